@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_driver_api::{Admin, Now};
 use quorate_replicator::{AdminError, MemberChange, NodeId};
 
-use crate::engine::{Admin, Now};
 use crate::responders::{Answer, Responders, sooner};
 
 /// Maximum number of pending local requests, and of pending forwarded ones. Admin requests are rare

@@ -5,9 +5,8 @@
 
 use std::collections::VecDeque;
 
+use quorate_driver_api::LogWrite;
 use quorate_storage::{Group, LogError, Record, Seq};
-
-use crate::engine::LogWrite;
 
 /// Pending log writes of all groups of a node, bounded by the engines' windows.
 #[derive(Debug)]

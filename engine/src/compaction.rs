@@ -16,12 +16,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_driver_api::{Now, StateHash};
 use quorate_replicator::LogTime;
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{CheckpointPolicy, Retain};
-use crate::engine::{Now, StateHash};
 use crate::state::Extent;
 
 /// The log is tracked in pieces of at least this weight, and trimmed in whole pieces.

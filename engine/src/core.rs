@@ -31,19 +31,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_driver_api::{
+    BatchEncoder, Checkpointed, Delivery, Engine, EngineDriver, EngineStatus, Input, Inspector,
+    Now, Opening, Outgoing, Output, StateHash, TimerId,
+};
 use quorate_replicator::{
     AdminError, CheckpointReader, GroupStatus, LogTime, NodeId, OpenError, Position, StateMachine,
 };
 use quorate_storage::{Entry, Index, Recovered, Seq};
 
 use crate::admin::AdminRequests;
-use crate::batch::BatchEncoder;
 use crate::compaction::{Compaction, Piece};
 use crate::config::CoreConfig;
-use crate::engine::{
-    Checkpointed, Delivery, Engine, EngineDriver, EngineStatus, Input, Inspector, Now, Opening,
-    Outgoing, Output, StateHash, TimerId,
-};
 use crate::forwarding::{self, Incoming};
 use crate::local_metadata::LocalMetadata;
 use crate::log_clock::LogClock;

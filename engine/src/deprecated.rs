@@ -52,7 +52,10 @@ impl crate::SnapshotSource {
 impl crate::Liveness {
     /// Former name of [`Self::tick`].
     #[deprecated(note = "renamed to `tick`")]
-    pub fn look(&mut self, now: crate::engine::Now) -> (bool, Vec<quorate_replicator::NodeId>) {
+    pub fn look(
+        &mut self,
+        now: quorate_driver_api::Now,
+    ) -> (bool, Vec<quorate_replicator::NodeId>) {
         self.tick(now)
     }
 }
@@ -60,7 +63,10 @@ impl crate::Liveness {
 impl crate::PeerSet {
     /// Former name of [`Self::tick`].
     #[deprecated(note = "renamed to `tick`")]
-    pub fn look(&mut self, now: crate::engine::Now) -> Option<Vec<quorate_replicator::Member>> {
+    pub fn look(
+        &mut self,
+        now: quorate_driver_api::Now,
+    ) -> Option<Vec<quorate_replicator::Member>> {
         self.tick(now)
     }
 
@@ -68,7 +74,7 @@ impl crate::PeerSet {
     #[deprecated(note = "renamed to `receive_members`")]
     pub fn told(
         &mut self,
-        now: crate::engine::Now,
+        now: quorate_driver_api::Now,
         from: quorate_replicator::NodeId,
         list: crate::MemberList,
     ) -> Option<Vec<quorate_replicator::Member>> {

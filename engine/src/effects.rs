@@ -3,10 +3,10 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use quorate_driver_api::{LogWrite, StateHash};
 use quorate_replicator::{CheckpointPairs, Event, NodeId};
 use quorate_storage::Index;
 
-use crate::engine::{LogWrite, StateHash};
 use crate::peer_set::MemberList;
 use crate::responders::{Answer, Responders};
 use crate::subscriptions::{Chunk, SubscriptionEndReason, SubscriptionId};

@@ -23,9 +23,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use quorate_driver_api::Now;
 use quorate_replicator::{NodeId, SessionId};
 
-use crate::engine::Now;
 use crate::responders::{CallId, sooner};
 
 /// Maximum bytes forwarded but not yet decided; enough for several full batches.

@@ -1,9 +1,9 @@
 //! Hashes that detect whether two nodes have applied the same history.
 
+use quorate_driver_api::StateHash;
 use quorate_replicator::{Frame, FrameId, LogTime, Outcomes, Rejection};
 use quorate_storage::Index;
 
-use crate::engine::StateHash;
 use crate::frame_outcome::FrameOutcome;
 
 /// Hash of a frame's shard, payload and expiry. Distinguishes a retry from a different frame that

@@ -8,12 +8,17 @@
 //!
 //! Neither part uses threads, clocks, sockets or files, so the simulator runs both unchanged.
 
-pub mod engine;
+/// The interface that a driver implements: a re-export of [`quorate_driver_api`].
+pub mod engine {
+    pub use quorate_driver_api::{
+        Admin, Checkpointed, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus,
+        Founding, Inherited, Input, Inspector, LogWrite, Message, Now, Opening, Outgoing, Output,
+        Placed, ReadAnswer, ReadId, StateHash, TimerId, Verdict,
+    };
+}
 
 mod admin;
 mod backlog;
-mod batch;
-mod codec;
 mod compaction;
 mod config;
 mod core;
@@ -39,7 +44,6 @@ mod subscriptions;
 mod wire;
 
 pub use backlog::Backlog;
-pub use batch::{BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash};
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
 pub use core::{
     HandOver, HandOverError, HostCore, Inheritance, Start, StoredCheckpoint, catch_panic,
@@ -52,6 +56,7 @@ pub use liveness::Liveness;
 pub use peer_set::{MemberList, PeerSet};
 pub use pool::HashedFrame;
 pub use proved::ProvedBatch;
+pub use quorate_driver_api::{BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash};
 pub use responders::{Answer, Responders};
 pub use sessions::SessionLimits;
 #[doc(hidden)]

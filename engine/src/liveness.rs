@@ -6,9 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_driver_api::Now;
 use quorate_replicator::NodeId;
-
-use crate::engine::Now;
 
 /// Heartbeat interval.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);

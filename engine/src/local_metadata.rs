@@ -1,9 +1,9 @@
 //! Node-local checkpoint metadata.
 
+use quorate_driver_api::msgpack;
 use quorate_replicator::RestoreError;
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
 use crate::compaction::Piece;
 
 /// Node-local checkpoint metadata. It describes the local log, which differs between nodes.
@@ -18,7 +18,7 @@ pub(crate) struct LocalMetadata {
 
 impl LocalMetadata {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        codec::encode(self)
+        msgpack::encode(self)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, RestoreError> {
@@ -27,7 +27,7 @@ impl LocalMetadata {
             [] => Ok(Self::default()),
             // Older checkpoints contain only the state metadata, encoded as a map.
             [0x80..=0x8f | 0xde | 0xdf, ..] => Ok(Self { state: bytes.to_vec(), log: Vec::new() }),
-            _ => codec::decode_all(bytes).map_err(RestoreError::new),
+            _ => msgpack::decode_all(bytes).map_err(RestoreError::new),
         }
     }
 }
@@ -42,7 +42,7 @@ mod tests {
     fn old_format_with_only_state_metadata_is_decoded() {
         for count in [0, 1, 100, 70_000] {
             let skips: BTreeMap<u64, Vec<u32>> = (0..count).map(|index| (index, vec![1])).collect();
-            let metadata = LocalMetadata { state: codec::encode(&skips), log: Vec::new() };
+            let metadata = LocalMetadata { state: msgpack::encode(&skips), log: Vec::new() };
             assert_eq!(LocalMetadata::decode(&metadata.state).unwrap(), metadata);
             assert_eq!(LocalMetadata::decode(&metadata.encode()).unwrap(), metadata);
         }

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_driver_api::Now;
 use quorate_replicator::LogTime;
-
-use crate::engine::Now;
 
 /// Estimates log time between batches as the last known log time plus the monotonic time elapsed.
 ///

@@ -17,11 +17,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_driver_api::Now;
 use quorate_replicator::{Member, MemberRole, NodeId};
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
-
-use crate::engine::Now;
 
 /// How long a removed node stays reachable. Covers a few elections and reconnect delays.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);

@@ -20,11 +20,11 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use bytes::Bytes;
+use quorate_driver_api::{Now, Placed};
 use quorate_replicator::limits::{BATCH_BYTES_MAX, BATCH_FRAMES_MAX, BATCH_RUNS_MAX};
 use quorate_replicator::{Decision, Frame, FrameId, LogTime, NodeId, ProposeError};
 use quorate_storage::Index;
 
-use crate::engine::{Now, Placed};
 use crate::history::PayloadHash;
 use crate::responders::{Answer, CallId, Calls, Responders};
 

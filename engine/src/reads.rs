@@ -7,10 +7,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorate_driver_api::{Now, Placed, ReadAnswer, ReadId};
 use quorate_replicator::{FrameId, ReadError};
 use quorate_storage::Index;
 
-use crate::engine::{Now, Placed, ReadAnswer, ReadId};
 use crate::responders::{Responders, sooner};
 
 /// Delay before a new request after the engine has answered `Retry`.

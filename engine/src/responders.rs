@@ -3,9 +3,9 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
+use quorate_driver_api::Now;
 use quorate_replicator::{AdminError, Decision, Position, ProposeError, ReadError, SubscribeError};
 
-use crate::engine::Now;
 use crate::subscriptions::SubscriptionId;
 
 /// The handles through which a shell receives answers, such as channel senders or, in a simulator,

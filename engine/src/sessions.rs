@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_driver_api::msgpack;
 use quorate_replicator::limits::{REFUSAL_BYTES_MAX, REPLY_KEPT_BYTES_MAX};
 use quorate_replicator::{
     Commit, Decision, Frame, FrameId, FrameRole, GroupId, LogTime, Pair, Position, Rejection,
@@ -12,7 +13,6 @@ use quorate_replicator::{
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
 use crate::frame_outcome::FrameOutcome;
 use crate::history::PayloadHash;
 
@@ -349,7 +349,7 @@ impl Sessions {
         let damaged = |problem: String| RestoreError::new(format!("session {id:02x?}: {problem}"));
         let id = <[u8; 16]>::try_from(id).map_err(|_| damaged("its id is not 16 bytes".into()))?;
         let id = SessionId::new(id);
-        let stored: StoredSession<'_> = codec::decode_all(bytes).map_err(damaged)?;
+        let stored: StoredSession<'_> = msgpack::decode_all(bytes).map_err(damaged)?;
         if stored.settled == EVERYTHING {
             let at = LogTime::from_ms(stored.last_used);
             self.ended.insert(id, Tombstone { at, changed: false });
@@ -543,9 +543,9 @@ impl SessionChanges {
             let key: Vec<u8> = std::iter::once(key).chain(id.bytes()).collect();
             match session {
                 Written::Live(session) => {
-                    Pair::put(key, codec::encode(&StoredSession::of(&session)))
+                    Pair::put(key, msgpack::encode(&StoredSession::of(&session)))
                 }
-                Written::Ended(at) => Pair::put(key, codec::encode(&StoredSession::ended(at))),
+                Written::Ended(at) => Pair::put(key, msgpack::encode(&StoredSession::ended(at))),
                 Written::Forgotten => Pair::remove(key),
             }
         })

@@ -4,18 +4,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_driver_api::msgpack;
+use quorate_driver_api::{HistoryHash, StateHash};
 use quorate_replicator::{
-    Batch, BatchFrame, CheckpointReader, Commit, Decision, Frame, FrameRole, GroupId, LogTime,
-    Outcomes, Position, ProposeError, Reply, RestoreError, StateMachine,
+    Batch, BatchFrame, CheckpointPairs, CheckpointReader, Commit, Decision, Frame, FrameId,
+    FrameRole, GroupId, LogTime, Outcomes, Position, ProposeError, Reply, RestoreError,
+    StateMachine,
 };
-use quorate_replicator::{CheckpointPairs, FrameId};
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
-use crate::batch::HistoryHash;
-use crate::codec;
 use crate::core::catch_panic;
-use crate::engine::StateHash;
 use crate::frame_outcome::FrameOutcome;
 use crate::history::{History, PayloadHash};
 use crate::pool::HashedFrame;
@@ -120,7 +119,7 @@ fn decode_metadata(metadata: &[u8]) -> Result<StateMetadata, RestoreError> {
              {METADATA_VERSION}; use the program that wrote it"
         )));
     }
-    codec::decode_all(metadata).map_err(|problem| {
+    msgpack::decode_all(metadata).map_err(|problem| {
         RestoreError::new(format!("cannot decode checkpoint metadata: {problem}"))
     })
 }
@@ -181,7 +180,7 @@ impl GroupState {
         let skips = match own {
             // The checkpoint came from another node, so it has no data about the local log.
             [] => BTreeMap::new(),
-            own => codec::decode_all(own).map_err(RestoreError::new)?,
+            own => msgpack::decode_all(own).map_err(RestoreError::new)?,
         };
         self.machine.restore(machine)?;
         let mut sessions = Sessions::new(limits);
@@ -409,8 +408,8 @@ impl GroupState {
             false => sessions,
         };
         StateCheckpoint {
-            words: codec::encode(&metadata),
-            own: codec::encode(&self.skips),
+            words: msgpack::encode(&metadata),
+            own: msgpack::encode(&self.skips),
             machine: self.machine.begin_checkpoint(),
             host: Box::new(sessions.pairs(SESSION_KEY)),
         }

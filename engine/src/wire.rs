@@ -10,11 +10,11 @@
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_driver_api::msgpack;
+use quorate_driver_api::{Admin, Message};
 use quorate_replicator::{AdminError, Channel, GroupId, NodeId, Resource};
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
-use crate::engine::{Admin, Message};
 use crate::peer_set::MemberList;
 
 /// The version of this encoding.
@@ -127,7 +127,7 @@ impl Packet {
         bytes.put_u8(self.kind());
         bytes.put_u32_le(group.number());
         match self {
-            Self::Alive(members) => bytes.put_slice(&codec::encode(members)),
+            Self::Alive(members) => bytes.put_slice(&msgpack::encode(members)),
             Self::Stopped => {}
             Self::Engine(Message { head, bodies }) => {
                 put_sized(&mut bytes, head);
@@ -144,16 +144,16 @@ impl Packet {
             Self::Refused(Refused { stream, number, why }) => {
                 bytes.put_u64_le(*stream);
                 bytes.put_u64_le(*number);
-                bytes.put_slice(&codec::encode(why));
+                bytes.put_slice(&msgpack::encode(why));
             }
             Self::Admin { ticket, within, admin } => {
                 bytes.put_u64_le(*ticket);
                 bytes.put_u32_le(millis(*within));
-                bytes.put_slice(&codec::encode(admin));
+                bytes.put_slice(&msgpack::encode(admin));
             }
             Self::AdminAnswer { ticket, answer } => {
                 bytes.put_u64_le(*ticket);
-                bytes.put_slice(&codec::encode(answer));
+                bytes.put_slice(&msgpack::encode(answer));
             }
         }
         bytes.freeze()
@@ -287,7 +287,7 @@ impl Rest<'_> {
     }
 
     fn value<T: serde::de::DeserializeOwned>(&mut self) -> Result<T, PacketError> {
-        codec::decode_all(&self.all()).map_err(|_| PacketError("malformed body"))
+        msgpack::decode_all(&self.all()).map_err(|_| PacketError("malformed body"))
     }
 }
 

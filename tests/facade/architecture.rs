@@ -11,18 +11,22 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
     let mut allowed = Vec::new();
     match name {
         "quorate-replicator" | "quorate-storage" | "quorate-certificate" | "quorate-planted" => {}
-        "quorate-engine" => allowed.extend(LEAVES),
+        "quorate-driver-api" => allowed.extend(LEAVES),
+        "quorate-engine" => {
+            allowed.extend(LEAVES);
+            allowed.push("quorate-driver-api");
+        }
         "quorate-host" => {
             allowed.extend(LEAVES);
             allowed.push("quorate-engine");
         }
         "quorate-driver-quorum" => {
             allowed.extend(LEAVES);
-            allowed.extend(["quorate-engine", "quorate-certificate"]);
+            allowed.extend(["quorate-driver-api", "quorate-certificate"]);
         }
         _ if name.starts_with("quorate-driver-") => {
             allowed.extend(LEAVES);
-            allowed.push("quorate-engine");
+            allowed.push("quorate-driver-api");
         }
         "quorate-shard" => allowed.push("quorate-replicator"),
         // Services of the namespaces.

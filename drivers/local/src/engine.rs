@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Founding, Inherited, Input, Now,
     Opening, Output, Placed, ReadAnswer,
 };

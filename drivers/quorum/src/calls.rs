@@ -12,7 +12,7 @@ use quorate_certificate::{
     CallFrame, CallHead, CallKey, CallProblem, ChainId, Genesis, PublicKey, Signature,
     verify_calls_by,
 };
-use quorate_engine::DecodedBatch;
+use quorate_driver_api::DecodedBatch;
 use quorate_replicator::{CallSignature, Frame, GroupId, LogTime, SessionId, Signer};
 
 use crate::keys::SignatureCache;
@@ -120,7 +120,7 @@ fn call_frame(frame: &Frame) -> CallFrame<'_> {
 #[cfg(test)]
 mod tests {
     use quorate_certificate::FaultModel;
-    use quorate_engine::{BatchEncoder, BatchHead, HistoryHash};
+    use quorate_driver_api::{BatchEncoder, BatchHead, HistoryHash};
     use quorate_replicator::{FrameId, ShardKey};
 
     use super::*;

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_certificate::{ChainId, Evidence, FaultModel, Genesis, ValidatorSet, ValueId};
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Delivery, Demand, Engine, EngineDriver, EngineStatus, Founding, Inherited, Input, Inspector,
     Message, Now, Opening, Outgoing, Output, Placed, StateHash, TimerId,
 };

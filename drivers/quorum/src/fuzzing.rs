@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use quorate_certificate::{ChainId, ChangeProposal};
-use quorate_engine::engine::Message;
+use quorate_driver_api::Message;
+use quorate_driver_api::codec::Writer;
 use quorate_replicator::LogTime;
 
-use crate::codec::Writer;
 use crate::engine::{attestation, evidence_of};
 use crate::mark::Mark;
 use crate::message::{self, PeerMessage};

@@ -9,7 +9,7 @@ use quorate_certificate::{
     Certificate, ChainId, ChangeProposal, FaultModel, Genesis, Signature, Validator, ValidatorSet,
     verify_header_by,
 };
-use quorate_engine::engine::{Inspector, Message};
+use quorate_driver_api::{Inspector, Message};
 use quorate_replicator::{Frame, NodeId, Signer};
 use quorate_storage::Body;
 
@@ -208,10 +208,10 @@ mod tests {
     };
 
     use super::*;
-    use crate::codec::Writer;
     use crate::keys::Keys;
     use crate::message;
     use crate::tendermint::signed_vote_of;
+    use quorate_driver_api::codec::Writer;
 
     const VALUE: [u8; 32] = [7; 32];
 

@@ -15,7 +15,6 @@
 //! 3. A node trusts data from a peer only as far as a quorum has signed it.
 
 mod calls;
-mod codec;
 mod config;
 mod engine;
 mod founder;
@@ -26,6 +25,7 @@ mod keys;
 mod mark;
 mod message;
 mod setup;
+mod signature;
 #[doc(hidden)]
 pub mod simulation;
 mod stored;

@@ -8,11 +8,10 @@ use quorate_certificate::{
     Certificate, ChainId, Decided, Genesis, HEADER_BYTES, Header, HistoryError, RECORD_BYTES_MAX,
     SIGNATURE_BYTES_MAX, VALIDATORS_MAX, ValidatorHistory, ValidatorSet, ValueId,
 };
-use quorate_engine::engine::StateHash;
+use quorate_driver_api::StateHash;
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::DecidedBatch;
 use quorate_storage::Index;
-
-use crate::codec::{Malformed, Reader, Writer};
 
 /// First byte of a mark that follows a decided height.
 const VERSION: u8 = 2;
@@ -247,7 +246,7 @@ impl Mark {
             return to
                 .u8(INHERITED)
                 .u64(self.height)
-                .array(state)
+                .raw(state)
                 .bytes(&self.validators.encode())
                 .finish();
         }

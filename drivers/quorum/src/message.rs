@@ -14,12 +14,13 @@ use quorate_certificate::{
     BodyKind, ChainId, ChangeProposal, HEADER_BYTES, Header, Signature, VALIDATORS_MAX, ValueId,
     body_hash,
 };
-use quorate_engine::engine::Message;
+use quorate_driver_api::Message;
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::LogTime;
 use quorate_storage::Body;
 
-use crate::codec::{Malformed, Reader, Writer};
 use crate::mark::PROOF_BYTES_MAX;
+use crate::signature;
 use crate::tendermint::ConsensusMessage;
 
 const VERSION: u8 = 1;
@@ -142,7 +143,7 @@ fn body_of(kind: BodyKind, bytes: Bytes) -> Result<Body, Malformed> {
 
 fn begin(chain: &ChainId, kind: u8) -> Writer {
     let mut to = Writer::default();
-    to.u8(VERSION).array(&mark_of(chain)).u8(kind);
+    to.u8(VERSION).raw(&mark_of(chain)).u8(kind);
     to
 }
 
@@ -224,7 +225,7 @@ pub(crate) fn compare(chain: &ChainId) -> Message {
 
 pub(crate) fn attest(chain: &ChainId, index: u64, signature: &Signature) -> Message {
     let mut to = begin(chain, ATTESTATION);
-    to.u64(index).signature(signature);
+    to.u64(index).bytes(signature.as_bytes());
     plain(to)
 }
 
@@ -236,7 +237,7 @@ pub(crate) fn time(chain: &ChainId, log_time: LogTime, asks: bool) -> Message {
 
 pub(crate) fn hello(chain: &ChainId, incarnation: &[u8; 16], since: u64) -> Message {
     let mut to = begin(chain, HELLO);
-    to.array(incarnation).u64(since);
+    to.raw(incarnation).u64(since);
     plain(to)
 }
 
@@ -246,7 +247,7 @@ pub(crate) fn welcome(
     Answer { is_confirmed, claim, votes }: Answer,
 ) -> Message {
     let mut to = begin(chain, WELCOME);
-    to.array(incarnation).u64(since).bool(is_confirmed).u64(claim).bool(votes);
+    to.raw(incarnation).u64(since).bool(is_confirmed).u64(claim).bool(votes);
     plain(to)
 }
 
@@ -259,7 +260,7 @@ pub(crate) fn approvals(
     let mut to = begin(chain, APPROVALS);
     to.u64(epoch).count(approvals.len());
     for (node, approval) in approvals {
-        to.u64(*node).signature(approval);
+        to.u64(*node).bytes(approval.as_bytes());
     }
     Message { head: to.finish(), bodies: vec![change_proposal.encode().into()] }
 }
@@ -303,7 +304,9 @@ impl PeerMessage {
             HELLO => Self::Hello { incarnation: from.array()?, since: from.u64()? },
             TIME => Self::Time { log_time: from.u64()?, asks: from.bool()? },
             COMPARE => Self::Compare,
-            ATTESTATION => Self::Attestation { index: from.u64()?, signature: from.signature()? },
+            ATTESTATION => {
+                Self::Attestation { index: from.u64()?, signature: signature::read(from)? }
+            }
             WELCOME => Self::Welcome {
                 incarnation: from.array()?,
                 since: from.u64()?,
@@ -318,7 +321,7 @@ impl PeerMessage {
                 let count = from.count(VALIDATORS_MAX, 8 + 4)?;
                 let mut approvals = Vec::with_capacity(count);
                 for _ in 0..count {
-                    let (node, approval) = (from.u64()?, from.signature()?);
+                    let (node, approval) = (from.u64()?, signature::read(from)?);
                     if approvals.last().is_some_and(|(last, _)| *last >= node) {
                         return Err(DecodeError::Malformed(Malformed(
                             "approvals are not in order",
@@ -375,7 +378,7 @@ mod tests {
             let mut to = begin(&chain, APPROVALS);
             to.u64(0).count(nodes.len());
             for node in nodes {
-                to.u64(node).signature(&approval);
+                to.u64(node).bytes(approval.as_bytes());
             }
             let message =
                 Message { head: to.finish(), bodies: vec![change_proposal.encode().into()] };

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use quorate_certificate::{
     CallKey, Certificate, ChainId, Header, SigningKey, ValidatorSet, ValueId,
 };
-use quorate_engine::engine::Message;
+use quorate_driver_api::Message;
+use quorate_driver_api::codec::Writer;
 use quorate_replicator::{LogTime, Signer};
 use quorate_storage::{Body, Seal};
 
 use crate::calls;
-use crate::codec::Writer;
 use crate::engine::attestation;
 use crate::keys::SignatureCache;
 use crate::mark::Mark;

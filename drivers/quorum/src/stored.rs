@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quorate_certificate::{Decided, Evidence, Genesis};
+use quorate_driver_api::codec::Malformed;
 
-use crate::codec::Malformed;
 use crate::engine::evidence_of;
 use crate::mark::{Mark, MarkError};
 

@@ -28,10 +28,10 @@ use malachitebft_core_types::{
     ValueOrigin, ValuePayload, VoteExtensionPolicy,
 };
 use quorate_certificate::{ChainId, Evidence, FaultModel, Signature, ValidatorSet, ValueId};
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
 
 use self::context::{Address, Context, Height, Id, Proposal, Validators, Value, Vote};
 use self::wire::WireMessage;
-use crate::codec::{Malformed, Reader, Writer};
 use crate::config::Timing;
 use crate::keys::Keys;
 

@@ -10,15 +10,14 @@
 
 use std::collections::BTreeSet;
 
-use quorate_engine::engine::{Admin, Engine, Output};
+use quorate_driver_api::{Admin, Engine, Output};
 use quorate_replicator::{AdminError, MemberChange, MemberRole, NodeId};
 
-use crate::codec::ADDRESS_BYTES_MAX;
 use crate::core::Core;
 use crate::engine::{Participation, RaftEngine};
 use crate::founding::names;
 use crate::hello::{Hello, ReceiverView};
-use crate::members::{Change, Intent, MEMBERS_MAX, MemberEntry};
+use crate::members::{ADDRESS_BYTES_MAX, Change, Intent, MEMBERS_MAX, MemberEntry};
 
 /// Maximum number of pending admin requests.
 const REQUESTS_MAX: usize = 64;

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::engine::{Now, Placed};
+use quorate_driver_api::{Now, Placed};
 use quorate_storage::{Entry, Index, Seq};
 pub(crate) use raft::eraftpb::Message as CoreMessage;
 use raft::eraftpb::{Entry as CoreEntry, HardState, Message};

@@ -6,7 +6,7 @@ mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_engine::engine::{
+use quorate_driver_api::{
     Demand, Engine, EngineDriver, EngineStatus, Founding, Inherited, Input, Now, Opening, Output,
     Placed, TimerId,
 };
@@ -15,11 +15,10 @@ use quorate_storage::{Body, Index, Recovered, Seq};
 
 use self::turns::succeed_removed_leader;
 use crate::admin::AdminRequests;
-use crate::codec::Incarnation;
 use crate::config::{RaftConfig, Timing};
 use crate::core::{Core, CoreInit};
 use crate::founding::NonMember;
-use crate::members::{MEMBERS_MAX, Mark, Members};
+use crate::members::{Incarnation, MEMBERS_MAX, Mark, Members};
 use crate::reads::Reads;
 use crate::sleep::Sleep;
 use crate::stored::Stored;

@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_replicator::NodeId;
 
-use crate::codec::Incarnation;
 use crate::hello::{Envelope, Hello, ReceiverView};
+use crate::members::Incarnation;
 use crate::stored::Identity;
 
 /// A node that is not yet a member.

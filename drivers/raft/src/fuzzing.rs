@@ -1,8 +1,8 @@
 //! Entry points for `fuzz/`. Each decodes its input and, if valid, encodes it again.
 
 use bytes::Bytes;
+use quorate_driver_api::codec::{Malformed, Writer};
 
-use crate::codec::{Malformed, Writer};
 use crate::core::{read_message, wire, write_message};
 use crate::hello::{Envelope, Head};
 use crate::members::{ChangeEntry, Mark};

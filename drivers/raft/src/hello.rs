@@ -1,11 +1,11 @@
 //! Message heads, and the hellos that nodes exchange with non-members.
 
 use bytes::Bytes;
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::NodeId;
 use quorate_storage::Index;
 
-use crate::codec::{Incarnation, Malformed, Reader, Writer};
-use crate::members::{MEMBERS_MAX, NUMBER_MAX};
+use crate::members::{Incarnation, MEMBERS_MAX, NUMBER_MAX};
 use crate::stored::{read_founding, write_founding};
 
 /// The sender's durable identity.
@@ -41,7 +41,7 @@ pub(crate) enum ReceiverView {
 
 impl Hello {
     pub(crate) fn write(&self, writer: &mut Writer) {
-        writer.incarnation(&self.incarnation).count(self.founders.len());
+        writer.raw(&self.incarnation).count(self.founders.len());
         for node in &self.founders {
             writer.node(*node);
         }
@@ -49,14 +49,14 @@ impl Hello {
         writer.bool(self.active).u64(self.raft).bool(self.asks);
         match self.receiver_view {
             ReceiverView::Unknown => writer.u8(0),
-            ReceiverView::Member(incarnation) => writer.u8(1).incarnation(&incarnation),
+            ReceiverView::Member(incarnation) => writer.u8(1).raw(&incarnation),
             ReceiverView::NotMember => writer.u8(2),
             ReceiverView::Removed(at) => writer.u8(3).u64(at),
         };
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let incarnation = reader.incarnation()?;
+        let incarnation = reader.array()?;
         let mut founders: Vec<NodeId> = Vec::new();
         for _ in 0..reader.count(MEMBERS_MAX, 8)? {
             founders.push(reader.node()?);
@@ -69,13 +69,13 @@ impl Hello {
             founders,
             stored: read_founding(reader)?,
             active: reader.bool()?,
-            raft: reader.u64(NUMBER_MAX)?,
+            raft: reader.u64_up_to(NUMBER_MAX)?,
             asks: reader.bool()?,
             receiver_view: match reader.u8()? {
                 0 => ReceiverView::Unknown,
-                1 => ReceiverView::Member(reader.incarnation()?),
+                1 => ReceiverView::Member(reader.array()?),
                 2 => ReceiverView::NotMember,
-                3 => ReceiverView::Removed(reader.u64(NUMBER_MAX)?),
+                3 => ReceiverView::Removed(reader.u64_up_to(NUMBER_MAX)?),
                 _ => return Err(Malformed("unknown receiver view")),
             },
         })
@@ -116,13 +116,13 @@ pub(crate) const MESSAGES_MAX: usize = 1024;
 
 impl Envelope {
     fn write(&self, writer: &mut Writer) {
-        writer.u64(self.from_raft).incarnation(&self.from);
-        writer.u64(self.to_raft).incarnation(&self.to);
+        writer.u64(self.from_raft).raw(&self.from);
+        writer.u64(self.to_raft).raw(&self.to);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (from_raft, from) = (reader.u64(NUMBER_MAX)?, reader.incarnation()?);
-        let (to_raft, to) = (reader.u64(NUMBER_MAX)?, reader.incarnation()?);
+        let (from_raft, from) = (reader.u64_up_to(NUMBER_MAX)?, reader.array()?);
+        let (to_raft, to) = (reader.u64_up_to(NUMBER_MAX)?, reader.array()?);
         if from_raft == 0 || to_raft == 0 || from_raft == to_raft {
             return Err(Malformed("invalid sender or receiver id"));
         }
@@ -184,7 +184,7 @@ impl<'a> Head<'a> {
             }
             SLEEP => {
                 let envelope = Envelope::read(&mut reader)?;
-                let (term, last) = (reader.u64(NUMBER_MAX)?, reader.u64(NUMBER_MAX)?);
+                let (term, last) = (reader.u64_up_to(NUMBER_MAX)?, reader.u64_up_to(NUMBER_MAX)?);
                 reader.finish()?;
                 Ok(Self::Sleep(envelope, term, last))
             }

@@ -15,7 +15,6 @@
 //! 4. All external input is validated before it reaches the core, and none reaches protobuf.
 
 mod admin;
-mod codec;
 mod config;
 mod core;
 mod engine;

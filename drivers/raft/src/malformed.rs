@@ -3,10 +3,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use quorate_engine::engine::{Input, Message};
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
+use quorate_driver_api::{Input, Message};
 use quorate_replicator::NodeId;
 
-use crate::codec::{Malformed, Reader, Writer};
 use crate::core::{CoreMessage, read_message, write_message};
 use crate::hello::{Envelope, Head, Hello, ReceiverView};
 use crate::members::{Change, ChangeEntry, Intent, Mark, Members};
@@ -123,10 +123,10 @@ fn any_message(random: &mut fastrand::Rng, writer: &mut Writer) {
             writer.u64(number()).bool(number() < 3).u64(number()).u64(number());
         }
         7 | 8 => {
-            writer.u64(number()).u64(number()).bytes(b"name");
+            writer.u64(number()).u64(number()).short_bytes(b"name");
         }
-        9 => _ = writer.bytes(b"name"),
-        10 => _ = writer.u64(number()).u64(number()).bytes(b"name"),
+        9 => _ = writer.short_bytes(b"name"),
+        10 => _ = writer.u64(number()).u64(number()).short_bytes(b"name"),
         _ => _ = writer.u64(number()),
     }
 }

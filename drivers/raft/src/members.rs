@@ -10,10 +10,15 @@
 //! ```
 
 use bytes::Bytes;
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::{Member, MemberRole, NodeId};
 use quorate_storage::Index;
 
-use crate::codec::{ADDRESS_BYTES_MAX, Incarnation, Malformed, Reader, Writer};
+/// The random id of a data directory.
+pub(crate) type Incarnation = [u8; 16];
+
+/// Maximum length of a member's address. Host names have at most 253 bytes.
+pub(crate) const ADDRESS_BYTES_MAX: usize = 512;
 
 /// Maximum number of members. More would only slow down every commit.
 pub(crate) const MEMBERS_MAX: usize = 64;
@@ -282,8 +287,8 @@ impl Members {
     fn write(&self, writer: &mut Writer) {
         writer.bool(self.joint).u64(self.next).u64(self.changed_at).count(self.list.len());
         for member in &self.list {
-            writer.u64(member.raft).node(member.node).incarnation(&member.incarnation);
-            writer.bytes(member.address.as_bytes()).bool(member.votes).bool(member.voted);
+            writer.u64(member.raft).node(member.node).raw(&member.incarnation);
+            writer.short_bytes(member.address.as_bytes()).bool(member.votes).bool(member.voted);
             member.intent.write(writer);
         }
         writer.count(self.removed.len());
@@ -293,14 +298,14 @@ impl Members {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (joint, next) = (reader.bool()?, reader.u64(NUMBER_MAX)?);
-        let changed_at = reader.u64(NUMBER_MAX)?;
+        let (joint, next) = (reader.bool()?, reader.u64_up_to(NUMBER_MAX)?);
+        let changed_at = reader.u64_up_to(NUMBER_MAX)?;
         let mut list: Vec<MemberEntry> = Vec::new();
         for _ in 0..reader.count(MEMBERS_MAX, 37)? {
             let member = MemberEntry {
-                raft: reader.u64(NUMBER_MAX)?,
+                raft: reader.u64_up_to(NUMBER_MAX)?,
                 node: reader.node()?,
-                incarnation: reader.incarnation()?,
+                incarnation: reader.array()?,
                 address: reader.text(ADDRESS_BYTES_MAX)?,
                 votes: reader.bool()?,
                 voted: reader.bool()?,
@@ -323,8 +328,8 @@ impl Members {
         }
         let mut removed = Vec::new();
         for _ in 0..reader.count(REMOVED_KEPT, 24)? {
-            let (raft, node) = (reader.u64(NUMBER_MAX)?, reader.node()?);
-            removed.push(Removed { raft, node, at: reader.u64(NUMBER_MAX)? });
+            let (raft, node) = (reader.u64_up_to(NUMBER_MAX)?, reader.node()?);
+            removed.push(Removed { raft, node, at: reader.u64_up_to(NUMBER_MAX)? });
         }
         Ok(Self { list, joint, next, changed_at, removed })
     }
@@ -340,7 +345,7 @@ impl Intent {
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        match reader.u64(u64::MAX)? {
+        match reader.u64()? {
             0 => Ok(Self::Stay),
             u64::MAX => Ok(Self::Vote),
             old if old < NUMBER_MAX => Ok(Self::Replace(old)),
@@ -371,7 +376,7 @@ impl Mark {
         if reader.u8()? != MARK_VERSION {
             return Err(Malformed("mark has an unsupported version or driver"));
         }
-        let (term, members) = (reader.u64(NUMBER_MAX)?, Members::read(&mut reader)?);
+        let (term, members) = (reader.u64_up_to(NUMBER_MAX)?, Members::read(&mut reader)?);
         reader.finish()?;
         Ok(Self { term, members })
     }
@@ -385,8 +390,8 @@ impl ChangeEntry {
         writer.u8(CHANGE_VERSION).u64(self.after);
         match &self.change {
             Change::AddLearner { raft, node, incarnation, address, intent } => {
-                writer.u8(1).u64(*raft).node(*node).incarnation(incarnation);
-                writer.bytes(address.as_bytes());
+                writer.u8(1).u64(*raft).node(*node).raw(incarnation);
+                writer.short_bytes(address.as_bytes());
                 intent.write(&mut writer);
             }
             Change::Intend { raft, intent } => {
@@ -414,14 +419,14 @@ impl ChangeEntry {
         if reader.u8()? != CHANGE_VERSION {
             return Err(Malformed("membership change has an unsupported version"));
         }
-        let after = reader.u64(NUMBER_MAX)?;
+        let after = reader.u64_up_to(NUMBER_MAX)?;
         let kind = reader.u8()?;
-        let mut raft = || reader.u64(NUMBER_MAX);
+        let mut raft = || reader.u64_up_to(NUMBER_MAX);
         let change = match kind {
             1 => Change::AddLearner {
                 raft: raft()?,
                 node: reader.node()?,
-                incarnation: reader.incarnation()?,
+                incarnation: reader.array()?,
                 address: reader.text(ADDRESS_BYTES_MAX)?,
                 intent: Intent::read(&mut reader)?,
             },

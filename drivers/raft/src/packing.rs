@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_engine::engine::{Message, Outgoing};
+use quorate_driver_api::{Message, Outgoing};
 use quorate_replicator::NodeId;
 use quorate_storage::Seq;
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_engine::engine::{Output, ReadAnswer, ReadId};
+use quorate_driver_api::{Output, ReadAnswer, ReadId};
 use quorate_storage::Index;
 
 use crate::core::Core;

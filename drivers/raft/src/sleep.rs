@@ -12,7 +12,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_engine::engine::{Message, Now, Outgoing, Output};
+use quorate_driver_api::{Message, Now, Outgoing, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::Index;
 

@@ -1,6 +1,6 @@
 //! Engine status: this node's role, its peers' progress, and the reason why it waits.
 
-use quorate_engine::engine::{Engine, EngineStatus};
+use quorate_driver_api::{Engine, EngineStatus};
 use quorate_replicator::{NodeId, PeerStatus, Role};
 
 use crate::core::{Core, CoreRole, ReplicationState};

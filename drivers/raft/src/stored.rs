@@ -1,11 +1,11 @@
 //! The state record in the log: term, vote, commit index and identity.
 
 use bytes::Bytes;
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::NodeId;
 use quorate_storage::Index;
 
-use crate::codec::{Incarnation, Malformed, Reader, Writer};
-use crate::members::{MEMBERS_MAX, NUMBER_MAX};
+use crate::members::{Incarnation, MEMBERS_MAX, NUMBER_MAX};
 
 const VERSION: u8 = 1;
 
@@ -49,12 +49,12 @@ impl Stored {
         if reader.u8()? != VERSION {
             return Err(Malformed("stored state has an unsupported version or driver"));
         }
-        let mut number = || reader.u64(NUMBER_MAX);
+        let mut number = || reader.u64_up_to(NUMBER_MAX);
         let (term, vote, commit) = (number()?, number()?, number()?);
         let identity = match reader.bool()? {
             false => None,
             true => Some(Identity {
-                raft: reader.u64(NUMBER_MAX)?,
+                raft: reader.u64_up_to(NUMBER_MAX)?,
                 active: reader.bool()?,
                 founding: read_founding(&mut reader)?,
             }),
@@ -67,7 +67,7 @@ impl Stored {
 pub(crate) fn write_founding(writer: &mut Writer, founding: &[(NodeId, Incarnation)]) {
     writer.count(founding.len());
     for (node, incarnation) in founding {
-        writer.node(*node).incarnation(incarnation);
+        writer.node(*node).raw(incarnation);
     }
 }
 
@@ -76,7 +76,7 @@ pub(crate) fn read_founding(
 ) -> Result<Vec<(NodeId, Incarnation)>, Malformed> {
     let mut founding: Vec<(NodeId, Incarnation)> = Vec::new();
     for _ in 0..reader.count(MEMBERS_MAX, 24)? {
-        let founder = (reader.node()?, reader.incarnation()?);
+        let founder = (reader.node()?, reader.array()?);
         if founding.last().is_some_and(|before| before.0 >= founder.0) {
             return Err(Malformed("founding members are out of order"));
         }

@@ -1,19 +1,17 @@
 //! Applies decided, durable batches, and answers the callers that wait for them.
 
+use quorate_driver_api::{DecodedBatch, Deliver, Input, Now, Placed, Verdict};
 use quorate_replicator::{Accepted, Decision, Frame, GroupId, LogTime, ReadError};
 use quorate_storage::{Body, Entry};
 
-use crate::batch::DecodedBatch;
+use super::{HostCore, before};
 use crate::effects::{Effects, Fetch, FetchFor};
-use crate::engine::{Deliver, Input, Now, Placed, Verdict};
 use crate::pool::HashedFrame;
 use crate::preview::Preview;
 use crate::reads::ReadKind;
 use crate::responders::{Answer, Responders};
 use crate::sessions::Lookup;
 use crate::subscriptions::{FETCH_BYTES, Next};
-
-use super::{HostCore, before};
 
 impl<C: Responders> HostCore<C> {
     /// Applies decided, durable batches until `frames_left` is used up. Returns whether any batch

@@ -11,13 +11,13 @@
 //!    decided more under the old driver.
 
 use bytes::Bytes;
+use quorate_driver_api::{EngineDriver, Inherited, StateHash};
 use quorate_replicator::{GroupId, LogTime, NodeId, OpenError, Position};
 use quorate_storage::Record;
 use thiserror::Error;
 
 use super::{HostCore, catch_panic};
 use crate::effects::CheckpointJob;
-use crate::engine::{EngineDriver, Inherited, StateHash};
 use crate::local_metadata::LocalMetadata;
 use crate::responders::Responders;
 use crate::state::StateCheckpoint;

@@ -1,19 +1,17 @@
 //! Traffic between the cores of two nodes: engine messages, forwarded frames and admin requests.
 
+use quorate_driver_api::{Admin, BatchHead, DecodedBatch, Demand, HistoryHash, Input, Now};
 use quorate_replicator::{
     AdminError, Frame, LogTime, Member, MemberChange, MemberRole, NodeId, ProposeError,
 };
 
+use super::{HostCore, INTERNAL_TICKET, LEADS_FULL_MAX, LEADS_FULL_MIN};
 use crate::admin::Route;
-use crate::batch::{BatchHead, DecodedBatch, HistoryHash};
 use crate::effects::{Effects, Sent};
-use crate::engine::{Admin, Demand, Input, Now};
 use crate::forwarding::{self, Last};
 use crate::pool::HashedFrame;
 use crate::responders::Responders;
 use crate::wire::{Forward, Packet, Refusal, Refused};
-
-use super::{HostCore, INTERNAL_TICKET, LEADS_FULL_MAX, LEADS_FULL_MIN};
 
 impl<C: Responders> HostCore<C> {
     /// Handles a packet from the authenticated node `from`.

@@ -2,18 +2,16 @@
 
 use std::time::Duration;
 
+use quorate_driver_api::{DecodedBatch, Input, Now};
 use quorate_replicator::{Accepted, Event, RestoreError};
 use quorate_storage::{Body, Entry, Index, Seq};
 
-use crate::batch::DecodedBatch;
+use super::{HostCore, StoredCheckpoint, catch_panic};
 use crate::compaction::Running;
 use crate::effects::{Effects, FetchFor, Fetched};
-use crate::engine::{Input, Now};
 use crate::local_metadata::LocalMetadata;
 use crate::responders::Responders;
 use crate::subscriptions::{SubscriptionEndReason, SubscriptionId};
-
-use super::{HostCore, StoredCheckpoint, catch_panic};
 
 impl<C: Responders> HostCore<C> {
     /// Reports that every write up to `seq` is on stable storage.

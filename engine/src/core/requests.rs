@@ -1,5 +1,6 @@
 //! Client requests and their admission checks.
 
+use quorate_driver_api::{Admin, Now};
 use quorate_replicator::limits::{RUN_BYTES_MAX, RUN_FRAMES_MAX, RUN_SIGNATURE_BYTES_MAX};
 use quorate_replicator::{
     Consistency, Cursor, DecidedBatch, FrameId, NodeId, Position, ProposeError, ReadError,
@@ -7,16 +8,14 @@ use quorate_replicator::{
 };
 use quorate_storage::Index;
 
+use super::{HostCore, Stopped};
 use crate::effects::Effects;
-use crate::engine::{Admin, Now};
 use crate::forwarding;
 use crate::pool::{HashedFrame, Load, cost};
 use crate::proved::ProvedBatch;
 use crate::reads::{ReadKind, Waiting};
 use crate::responders::{Answer, Responders};
 use crate::subscriptions::SubscriptionId;
-
-use super::{HostCore, Stopped};
 
 /// Checks that each signed run in `frames` is complete and fits in a batch.
 fn check_signed_runs(frames: &[HashedFrame]) -> Result<(), String> {
@@ -284,7 +283,7 @@ impl<C: Responders> HostCore<C> {
         ProvedBatch::InLog
     }
 
-    /// Returns the result of [`Engine::member_batches`](crate::engine::Engine::member_batches).
+    /// Returns the result of [`Engine::member_batches`](quorate_driver_api::Engine::member_batches).
     pub fn member_batches(&self, after: Index) -> Vec<DecidedBatch> {
         self.engine.member_batches(after)
     }

@@ -3,13 +3,16 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use quorate_driver_api::{BatchEncoder, BatchHead, Demand, Input, Now, Outgoing};
 use quorate_replicator::{Event, Role};
 use quorate_storage::{Body, Record};
 
-use crate::batch::{BatchEncoder, BatchHead};
+use super::{
+    APPLY_FRAMES_PER_TURN, COPIES_WAIT_AFTER, HostCore, STATUS_INTERVAL, WAITING_AFTER, before,
+    catch_panic,
+};
 use crate::compaction::Running;
 use crate::effects::{CheckpointJob, Effects, Fetch, FetchFor, Sent};
-use crate::engine::{Demand, Input, Now, Outgoing};
 use crate::local_metadata::LocalMetadata;
 use crate::log_clock::LogClock;
 use crate::peer_set::MemberList;
@@ -18,11 +21,6 @@ use crate::reads::ReadKind;
 use crate::responders::{Answer, Responders, sooner};
 use crate::state::StateCheckpoint;
 use crate::wire::Packet;
-
-use super::{
-    APPLY_FRAMES_PER_TURN, COPIES_WAIT_AFTER, HostCore, STATUS_INTERVAL, WAITING_AFTER, before,
-    catch_panic,
-};
 
 impl<C: Responders> HostCore<C> {
     /// Performs the pending work. Returns `true` if another turn should follow immediately.

@@ -1,11 +1,11 @@
 //! The snapshot stream format and its limits.
 
 use bytes::Bytes;
+use quorate_driver_api::StateHash;
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{Index, Summary, Tally};
 
 use super::SnapshotError;
-use crate::engine::StateHash;
 
 /// A piece ends with the pair that reaches this size. Smaller pieces enlarge the source's index,
 /// and larger ones need more memory at both ends.

@@ -23,14 +23,15 @@ use bytes::Bytes;
 use quorate_certificate::{
     ChainId, FaultModel, Signature, VALIDATORS_MAX, ValidatorSet, checkpoint_bytes,
 };
-use quorate_engine::engine::{Now, Output};
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
+use quorate_driver_api::{Now, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::{Index, Seal};
 
 use super::QuorumEngine;
-use crate::codec::{Malformed, Reader, Writer};
 use crate::mark::Mark;
 use crate::message;
+use crate::signature;
 
 /// Minimum time without a decision before a group counts as idle.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
@@ -90,7 +91,7 @@ pub(crate) fn encode<'a>(
     let mut to = Writer::default();
     to.count(attestations.len());
     for (node, signature) in attestations {
-        to.u64(node).signature(signature);
+        to.u64(node).bytes(signature.as_bytes());
     }
     to.finish()
 }
@@ -99,7 +100,7 @@ pub(crate) fn encode<'a>(
 pub(crate) fn decode(proof: &[u8]) -> Result<BTreeMap<u64, Signature>, Malformed> {
     let mut from = Reader::new(proof);
     let count = from.count(VALIDATORS_MAX, 8 + 4)?;
-    let attestations = (0..count).map(|_| Ok((from.u64()?, from.signature()?))).collect();
+    let attestations = (0..count).map(|_| Ok((from.u64()?, signature::read(from)?))).collect();
     from.finish()?;
     attestations
 }
@@ -230,8 +231,8 @@ impl QuorumEngine {
 #[cfg(test)]
 mod tests {
     use quorate_certificate::{Genesis, Scheme};
+    use quorate_driver_api::{Checkpointed, Deliver, Engine, Input, Opening};
     use quorate_engine::SnapshotOffer;
-    use quorate_engine::engine::{Checkpointed, Deliver, Engine, Input, Opening};
     use quorate_replicator::GroupId;
     use quorate_storage::Recovered;
 
@@ -342,7 +343,7 @@ mod tests {
             self.sender.step(now, input, &mut self.out);
         }
 
-        fn receive(&mut self, from: u64, message: quorate_engine::engine::Message) {
+        fn receive(&mut self, from: u64, message: quorate_driver_api::Message) {
             self.step(Input::Message { from: NodeId::new(from), message });
         }
 

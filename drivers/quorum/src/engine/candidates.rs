@@ -1,7 +1,7 @@
 //! Candidates: the batches proposed at the current height, and their validation.
 
 use quorate_certificate::{Header, is_provable};
-use quorate_engine::engine::{Output, Verdict};
+use quorate_driver_api::{Output, Verdict};
 use quorate_storage::{Body, Entry, Tag};
 
 use super::QuorumEngine;
@@ -179,7 +179,7 @@ impl QuorumEngine {
 #[cfg(test)]
 mod tests {
     use quorate_certificate::FaultModel;
-    use quorate_engine::engine::{Input, Opening};
+    use quorate_driver_api::{Input, Opening};
     use quorate_storage::Recovered;
 
     use super::*;

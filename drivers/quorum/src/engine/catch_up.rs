@@ -19,7 +19,7 @@ use bytes::Bytes;
 #[cfg(quorate_planted)]
 use quorate_certificate::Header;
 use quorate_certificate::{Certificate, PublicKey, Signature, verify_header_by};
-use quorate_engine::engine::{Deliver, Delivery, Message, Now, Outgoing, Output};
+use quorate_driver_api::{Deliver, Delivery, Message, Now, Outgoing, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::{Entry, Index, Record, Seal, Tag};
 
@@ -521,7 +521,7 @@ fn is_nearly_full(heights: &[CertifiedBlock]) -> bool {
 #[cfg(test)]
 mod tests {
     use quorate_certificate::{ChainId, FaultModel, Genesis, Header};
-    use quorate_engine::engine::{Engine, Input, Inspector};
+    use quorate_driver_api::{Engine, Input, Inspector};
     use quorate_storage::Body;
 
     use super::*;

@@ -57,7 +57,7 @@ impl QuorumEngine {
 #[cfg(test)]
 mod tests {
     use quorate_certificate::FaultModel;
-    use quorate_engine::engine::{Engine, Input, Now, Output, ReadAnswer, ReadId};
+    use quorate_driver_api::{Engine, Input, Now, Output, ReadAnswer, ReadId};
 
     use super::*;
     use crate::engine::testing::{genesis, open, opening};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_certificate::{Certificate, Header, ValueId, body_hash};
-use quorate_engine::engine::{Deliver, Delivery, Outgoing, Output, StateHash, TimerId};
+use quorate_driver_api::{Deliver, Delivery, Outgoing, Output, StateHash, TimerId};
 use quorate_replicator::NodeId;
 use quorate_storage::{Body, Entry, Index, Record, Tag};
 

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use quorate_certificate::ValidatorSet;
-use quorate_engine::engine::{Founding, Inherited};
+use quorate_driver_api::{Founding, Inherited};
 use quorate_replicator::NodeId;
 use quorate_storage::{Recovered, Tag};
 

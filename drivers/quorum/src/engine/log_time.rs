@@ -21,7 +21,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::{Now, Output};
+use quorate_driver_api::{Now, Output};
 use quorate_replicator::{LogTime, NodeId};
 
 use super::{EARLY, QuorumEngine};

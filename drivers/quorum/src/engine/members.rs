@@ -20,12 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_certificate::{ChangeProposal, MembersBody, Signature, ValidatorChange, ValidatorSet};
-use quorate_engine::engine::{Admin, Now, Output, TimerId};
+use quorate_driver_api::codec::Malformed;
+use quorate_driver_api::{Admin, Now, Output, TimerId};
 use quorate_replicator::{AdminError, Member, MemberChange, MemberRole, NodeId};
 use quorate_storage::Body;
 
 use super::{QuorumEngine, usable_keys};
-use crate::codec::Malformed;
 use crate::message;
 
 /// Fires to rebroadcast open change proposals.

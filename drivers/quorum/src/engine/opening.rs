@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_certificate::{Header, SigningKey, ValidatorSet};
-use quorate_engine::engine::{Deliver, Delivery, Now, Opening, Output};
+use quorate_driver_api::{Deliver, Delivery, Now, Opening, Output};
 use quorate_storage::{Entry, Index, Record, Recovered, Tag};
 
 use super::attestation::Attestations;

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_engine::engine::{Output, ReadAnswer, ReadId};
+use quorate_driver_api::{Output, ReadAnswer, ReadId};
 use quorate_replicator::NodeId;
 
 use super::QuorumEngine;

@@ -1,6 +1,6 @@
 //! The engine's status report.
 
-use quorate_engine::engine::EngineStatus;
+use quorate_driver_api::EngineStatus;
 use quorate_replicator::{NodeId, PeerStatus, Role};
 
 use super::QuorumEngine;
@@ -99,7 +99,7 @@ impl QuorumEngine {
 
 #[cfg(test)]
 mod tests {
-    use quorate_engine::engine::{Engine, Input};
+    use quorate_driver_api::{Engine, Input};
 
     use super::*;
     use crate::engine::testing::Voter;

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::{Now, Output};
+use quorate_driver_api::{Now, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::Body;
 
@@ -127,7 +127,7 @@ impl QuorumEngine {
 #[cfg(test)]
 mod tests {
     use quorate_certificate::Header;
-    use quorate_engine::engine::{Input, TimerId};
+    use quorate_driver_api::{Input, TimerId};
 
     use super::*;
     use crate::engine::testing::{Voter, header_after};

@@ -38,7 +38,7 @@ mod tests {
     use quorate_certificate::{
         ChangeProposal, FaultModel, PublicKey, Scheme, Signature, ValidatorChange,
     };
-    use quorate_engine::engine::Output;
+    use quorate_driver_api::Output;
 
     use super::*;
     use crate::config::QuorumConfig;

@@ -24,13 +24,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_certificate::{ChainId, Evidence, FaultModel, SIGNATURE_BYTES_MAX, ValidatorSet};
-use quorate_engine::engine::{Now, Outgoing, Output};
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
+use quorate_driver_api::{Now, Outgoing, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::Record;
 
 use super::claims::claimed_by_enough;
 use super::{HANDSHAKE, HANDSHAKE_INTERVAL, QuorumEngine};
-use crate::codec::{Malformed, Reader, Writer};
 use crate::message::{self, Answer};
 
 /// The random id of a data directory.
@@ -82,11 +82,11 @@ impl VotingStatus {
 
     pub(super) fn encode(&self, chain: &ChainId) -> Bytes {
         let mut to = Writer::default();
-        to.u8(VERSION).array(chain.as_bytes());
+        to.u8(VERSION).raw(chain.as_bytes());
         to.u64(self.since).u64(self.votes_from.unwrap_or(0));
         to.count(self.known.len());
         for (node, (since, incarnation)) in &self.known {
-            to.u64(node.number()).u64(*since).array(incarnation);
+            to.u64(node.number()).u64(*since).raw(incarnation);
         }
         to.count(self.evidence.len());
         for evidence in &self.evidence {

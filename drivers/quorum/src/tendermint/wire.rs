@@ -12,11 +12,11 @@ use malachitebft_core_types::{
 use quorate_certificate::{
     ChainId, Signature, VALIDATORS_MAX, ValueId, proposal_bytes, vote_bytes,
 };
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
 
 use super::context::{
     Address, Context, Height, Id, Proposal, Value, Vote, signed_kind, signed_value,
 };
-use crate::codec::{Malformed, Reader, Writer};
 
 /// The highest accepted round. Rounds advance one at a time with growing timeouts, so honest
 /// validators never reach it.
@@ -96,7 +96,7 @@ pub(super) fn encode_note(input: &Input<Context>) -> Option<Bytes> {
             let ProposedValue { height, round, valid_round, proposer, value, validity } = candidate;
             encode_round(to.u8(CANDIDATE).u64(height.0), *round);
             encode_pol(&mut to, *valid_round);
-            to.u64(proposer.0).array(&value.0.0);
+            to.u64(proposer.0).raw(&value.0.0);
             to.bool(validity.is_valid()).bool(origin.is_sync());
         }
         Input::StartHeight(..)
@@ -171,7 +171,7 @@ fn decode_pol(from: &mut Reader<'_>) -> Result<Round, Malformed> {
 
 fn encode_value(to: &mut Writer, value: &NilOrVal<Id>) {
     let value = signed_value(value);
-    to.bool(value.is_some()).array(value.unwrap_or(&[0; 32]));
+    to.bool(value.is_some()).raw(value.unwrap_or(&[0; 32]));
 }
 
 fn decode_value(from: &mut Reader<'_>) -> Result<NilOrVal<Id>, Malformed> {
@@ -197,7 +197,7 @@ fn encode_vote(to: &mut Writer, vote: &SignedVote<Context>) {
     encode_kind(to, *kind);
     encode_round(to.u64(height.0), *round);
     encode_value(to, value);
-    to.u64(validator.0).signature(&vote.signature);
+    to.u64(validator.0).bytes(vote.signature.as_bytes());
 }
 
 fn decode_vote(from: &mut Reader<'_>) -> Result<SignedVote<Context>, Malformed> {
@@ -208,14 +208,14 @@ fn decode_vote(from: &mut Reader<'_>) -> Result<SignedVote<Context>, Malformed> 
         value: decode_value(from)?,
         validator: Address(from.u64()?),
     };
-    Ok(SignedVote::new(vote, from.signature()?))
+    Ok(SignedVote::new(vote, signature::read(from)?))
 }
 
 fn encode_proposal(to: &mut Writer, proposal: &SignedProposal<Context>) {
     let Proposal { height, round, value, pol_round, proposer } = &proposal.message;
     encode_round(to.u64(height.0), *round);
-    encode_pol(to.array(&value.0.0), *pol_round);
-    to.u64(proposer.0).signature(&proposal.signature);
+    encode_pol(to.raw(&value.0.0), *pol_round);
+    to.u64(proposer.0).bytes(proposal.signature.as_bytes());
 }
 
 fn decode_proposal(from: &mut Reader<'_>) -> Result<SignedProposal<Context>, Malformed> {
@@ -226,14 +226,14 @@ fn decode_proposal(from: &mut Reader<'_>) -> Result<SignedProposal<Context>, Mal
         pol_round: decode_pol(from)?,
         proposer: Address(from.u64()?),
     };
-    Ok(SignedProposal::new(proposal, from.signature()?))
+    Ok(SignedProposal::new(proposal, signature::read(from)?))
 }
 
 fn encode_polka(to: &mut Writer, polka: &PolkaCertificate<Context>) {
     encode_round(to.u64(polka.height.0), polka.round);
-    to.array(&polka.value_id.0).count(polka.polka_signatures.len());
+    to.raw(&polka.value_id.0).count(polka.polka_signatures.len());
     for PolkaSignature { address, signature } in &polka.polka_signatures {
-        to.u64(address.0).signature(signature);
+        to.u64(address.0).bytes(signature.as_bytes());
     }
 }
 
@@ -244,7 +244,7 @@ fn decode_polka(from: &mut Reader<'_>) -> Result<PolkaCertificate<Context>, Malf
     let mut polka_signatures = Vec::with_capacity(count);
     for _ in 0..count {
         let address = Address(from.u64()?);
-        polka_signatures.push(PolkaSignature::new(address, from.signature()?));
+        polka_signatures.push(PolkaSignature::new(address, signature::read(from)?));
     }
     Ok(PolkaCertificate { height, round, value_id, polka_signatures })
 }
@@ -256,7 +256,7 @@ fn encode_rounds(to: &mut Writer, rounds: &RoundCertificate<Context>) {
     for RoundSignature { vote_type, value_id, address, signature } in &rounds.round_signatures {
         encode_kind(to, *vote_type);
         encode_value(to, value_id);
-        to.u64(address.0).signature(signature);
+        to.u64(address.0).bytes(signature.as_bytes());
     }
 }
 
@@ -270,7 +270,7 @@ fn decode_rounds(from: &mut Reader<'_>) -> Result<RoundCertificate<Context>, Mal
     let mut round_signatures = Vec::with_capacity(count);
     for _ in 0..count {
         let (kind, value) = (decode_kind(from)?, decode_value(from)?);
-        let (address, signature): (_, Signature) = (Address(from.u64()?), from.signature()?);
+        let (address, signature): (_, Signature) = (Address(from.u64()?), signature::read(from)?);
         round_signatures.push(RoundSignature::new(kind, value, address, signature));
     }
     Ok(RoundCertificate { height, round, cert_type, round_signatures })

@@ -6,8 +6,8 @@
 use std::time::Duration;
 
 use quorate_certificate::{ChainId, Scheme, ValueId};
+use quorate_driver_api::Message;
 use quorate_driver_quorum::simulation::{self, Ballot};
-use quorate_engine::engine::Message;
 
 use crate::harness::{Harness, batch, key};
 

@@ -9,13 +9,12 @@ use bytes::Bytes;
 use quorate_certificate::{
     Audit, AuditReport, ChangeProposal, Decided, FaultModel, Genesis, Scheme, SigningKey, Validator,
 };
+use quorate_driver_api::{
+    Admin, BatchEncoder, BatchHead, Checkpointed, Deliver, Delivery, Demand, Engine, EngineDriver,
+    EngineStatus, HistoryHash, Input, Inspector, Message, Now, Opening, Output, TimerId, Verdict,
+};
 use quorate_driver_quorum::simulation::{Ballot, Heard, hear};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
-use quorate_engine::engine::{
-    Admin, Checkpointed, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Input,
-    Inspector, Message, Now, Opening, Output, TimerId, Verdict,
-};
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash};
 use quorate_replicator::{
     AdminError, Frame, FrameId, GroupId, LogTime, Member, MemberChange, NodeId, SessionId, ShardKey,
 };

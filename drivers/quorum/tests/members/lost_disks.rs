@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use quorate_certificate::{ChangeProposal, FaultModel, Scheme, ValidatorChange};
+use quorate_driver_api::{Demand, EngineDriver, Opening, Output};
 use quorate_driver_quorum::simulation::Ballot;
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
-use quorate_engine::engine::{Demand, EngineDriver, Opening, Output};
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::Recovered;
 

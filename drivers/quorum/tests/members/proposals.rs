@@ -7,9 +7,8 @@ use bytes::Bytes;
 use quorate_certificate::{
     BodyKind, ChangeProposal, Header, Scheme, ValidatorChange, ValueId, body_hash,
 };
+use quorate_driver_api::{DecodedBatch, Message};
 use quorate_driver_quorum::simulation::{self, Ballot};
-use quorate_engine::DecodedBatch;
-use quorate_engine::engine::Message;
 use quorate_storage::Body;
 
 use crate::chain;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use quorate_certificate::{Genesis, Scheme};
-use quorate_engine::DecodedBatch;
+use quorate_driver_api::DecodedBatch;
 use quorate_replicator::{
     CallSignature, Durability, Frame, FrameId, Health, LogTime, NodeId, SessionId, ShardKey,
     Signer, Status, limits,

@@ -1,7 +1,7 @@
 //! Inputs of the core: ticks, messages, durable writes, applied entries and admin requests.
 
 use bytes::Bytes;
-use quorate_engine::engine::{Now, Output, Placed};
+use quorate_driver_api::{Now, Output, Placed};
 use quorate_storage::{Body, Entry, Index, Record, Seq};
 use raft::SnapshotStatus;
 use raft::eraftpb::{Message, MessageType, Snapshot};

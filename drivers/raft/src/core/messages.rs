@@ -7,9 +7,9 @@ use quorate_storage::Index;
 use raft::eraftpb::{Message, MessageType};
 
 use super::wire;
-use crate::codec::{Malformed, Reader, Writer};
 #[cfg(test)]
 use crate::members::{Change, ChangeEntry};
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
 
 /// Decodes a message, and sets its sender and receiver.
 pub(crate) fn read_message(

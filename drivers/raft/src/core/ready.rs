@@ -1,6 +1,6 @@
 //! Outputs of the core: writes, messages that wait for them, deliveries and released batches.
 
-use quorate_engine::engine::{Deliver, Delivery, Now, Output};
+use quorate_driver_api::{Deliver, Delivery, Now, Output};
 use quorate_storage::{Index, Record, Seq};
 use raft::Ready;
 use raft::eraftpb::{Entry as CoreEntry, Message, MessageType};

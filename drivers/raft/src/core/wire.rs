@@ -3,10 +3,10 @@
 //! Entry bodies travel outside the head, and share their buffers with the log.
 
 use bytes::Bytes;
+use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_storage::Index;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-use crate::codec::{Malformed, Reader, Writer};
 use crate::members::{Mark, NUMBER_MAX};
 
 /// Maximum number of entries in one append.
@@ -93,16 +93,16 @@ pub(super) fn write(message: &Message, writer: &mut Writer, bodies: &mut Vec<Byt
         MessageType::MsgRequestVoteResponse => write_vote_reply(VOTE_REPLY, m, writer),
         MessageType::MsgRequestPreVoteResponse => write_vote_reply(PRE_VOTE_REPLY, m, writer),
         MessageType::MsgHeartbeat => {
-            writer.u8(HEARTBEAT).u64(m.term).u64(m.commit).bytes(&m.context);
+            writer.u8(HEARTBEAT).u64(m.term).u64(m.commit).short_bytes(&m.context);
         }
         MessageType::MsgHeartbeatResponse => {
-            writer.u8(HEARTBEAT_REPLY).u64(m.term).u64(m.commit).bytes(&m.context);
+            writer.u8(HEARTBEAT_REPLY).u64(m.term).u64(m.commit).short_bytes(&m.context);
         }
         MessageType::MsgReadIndex => {
-            writer.u8(READ).bytes(&m.entries[0].data);
+            writer.u8(READ).short_bytes(&m.entries[0].data);
         }
         MessageType::MsgReadIndexResp => {
-            writer.u8(READ_REPLY).u64(m.term).u64(m.index).bytes(&m.entries[0].data);
+            writer.u8(READ_REPLY).u64(m.term).u64(m.index).short_bytes(&m.entries[0].data);
         }
         MessageType::MsgTimeoutNow => {
             writer.u8(TIMEOUT_NOW).u64(m.term);
@@ -178,7 +178,7 @@ pub(super) fn read(
                 _ => MessageType::MsgHeartbeatResponse,
             });
             (m.term, m.commit) = (term(reader)?, number(reader)?);
-            m.context = Bytes::copy_from_slice(reader.bytes(CONTEXT_BYTES_MAX)?);
+            m.context = Bytes::copy_from_slice(reader.short_bytes(CONTEXT_BYTES_MAX)?);
         }
         READ | READ_REPLY => {
             let (kind, bytes_max) = match kind {
@@ -189,7 +189,7 @@ pub(super) fn read(
             if kind == MessageType::MsgReadIndexResp {
                 (m.term, m.index) = (term(reader)?, number(reader)?);
             }
-            let data = Bytes::copy_from_slice(reader.bytes(bytes_max)?);
+            let data = Bytes::copy_from_slice(reader.short_bytes(bytes_max)?);
             let named = Entry { data, ..Entry::default() };
             m.set_entries(vec![named].into());
         }
@@ -230,7 +230,7 @@ fn read_entries(
 }
 
 fn number(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
-    reader.u64(NUMBER_MAX)
+    reader.u64_up_to(NUMBER_MAX)
 }
 
 /// Reads the term of a leader or candidate, which is never 0.

@@ -1,6 +1,6 @@
 //! Node identity: hellos, founding, and the check of each message's sender.
 
-use quorate_engine::engine::{Message, Outgoing, Output};
+use quorate_driver_api::{Message, Outgoing, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::{Index, Record};
 

@@ -1,8 +1,7 @@
 //! Driver switches: finds the committed entries offline, and founds a one-node group from a state.
 
-use quorate_engine::engine::{Founding, Inherited};
+use quorate_driver_api::{Founding, Inherited};
 use quorate_replicator::NodeId;
-
 use quorate_storage::Recovered;
 
 use super::{RaftEngine, unreadable};

@@ -1,6 +1,6 @@
 //! Ticks, turns, and the membership steps that a leader takes by itself.
 
-use quorate_engine::engine::Output;
+use quorate_driver_api::Output;
 use quorate_replicator::NodeId;
 use quorate_storage::{Index, Seq};
 

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_engine::engine::{
+use quorate_driver_api::codec::Reader;
+use quorate_driver_api::{
     Admin, Checkpointed, Deliver, Delivery, Engine, EngineDriver, Input, LogWrite, Message, Now,
     Opening, Outgoing, Output, ReadAnswer, ReadId,
 };
 use quorate_replicator::{GroupId, MemberChange, MemberRole, NodeId};
 use quorate_storage::{Body, Entry, Index, Record, Recovered, Seq};
 
-use crate::codec::Reader;
 use crate::core::{format_message, read_message};
 use crate::engine::TICK;
 use crate::hello::{Head, ReceiverView};

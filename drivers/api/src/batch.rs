@@ -11,8 +11,7 @@ use quorate_replicator::{CallSignature, Frame, FrameId, LogTime, SessionId, Shar
 use quorate_storage::Index;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::codec;
-use crate::engine::StateHash;
+use crate::msgpack;
 
 /// Format version (the first field) of a batch without signed frames.
 const VERSION: u8 = 1;
@@ -27,6 +26,9 @@ const SIGNED_VERSION: u8 = 2;
 const ENCODED_BYTES_MAX: usize = BATCH_BYTES_MAX + (64 << 10);
 
 const _: () = assert!(FRAME_BYTES_MAX <= BATCH_BYTES_MAX);
+
+/// Hash of a group's history.
+pub type StateHash = [u8; 32];
 
 /// Metadata that the proposer adds to a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -209,7 +211,7 @@ impl DecodedBatch {
         if bytes.len() > ENCODED_BYTES_MAX {
             return Err(BatchError(format!("{} bytes exceed the batch size limit", bytes.len())));
         }
-        let batch: DecodeBatch<'_> = codec::decode_all(bytes).map_err(BatchError)?;
+        let batch: DecodeBatch<'_> = msgpack::decode_all(bytes).map_err(BatchError)?;
         let is_signed = batch.frames.iter().any(|frame| frame.6.is_some());
         let version = if is_signed { SIGNED_VERSION } else { VERSION };
         if batch.version != version {

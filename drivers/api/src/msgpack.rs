@@ -8,7 +8,7 @@ use serde::de::IgnoredAny;
 const DEPTH_MAX: usize = 8;
 
 /// Decodes one value, which must consume all of `bytes`.
-pub(crate) fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
+pub fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, String> {
     let mut deserializer = rmp_serde::Deserializer::from_read_ref(bytes);
     deserializer.set_max_depth(DEPTH_MAX);
     let value = T::deserialize(&mut deserializer).map_err(|error| error.to_string())?;
@@ -24,6 +24,6 @@ pub(crate) fn decode_all<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, S
 }
 
 /// Encodes plain data, which cannot fail.
-pub(crate) fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
+pub fn encode<T: serde::Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec(value).expect("encoding to memory cannot fail")
 }

@@ -1,0 +1,129 @@
+//! The trait that a consensus protocol implements.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_replicator::{DecidedBatch, NodeId};
+use quorate_storage::{Body, Index};
+
+use crate::input::Input;
+use crate::inspector::Inspector;
+use crate::output::{Output, Placed};
+use crate::status::EngineStatus;
+
+/// Monotonic time, which engines only compare and subtract. It is neither wall time nor log time,
+/// which is stored in batches.
+pub type Now = Duration;
+
+/// A consensus protocol as a pure state machine with a single owner.
+///
+/// # Contract
+///
+/// No method blocks, reads a clock, draws randomness or fails. The engine receives its seed and
+/// signer when it is opened, and reports faults through [`Output::fault`]. The same inputs produce
+/// the same outputs. Rules R1 to R11 in the [crate documentation](crate) apply.
+pub trait Engine: fmt::Debug + Send {
+    /// Processes one input. The host may call this any number of times per turn.
+    fn step(&mut self, now: Now, input: Input, out: &mut Output);
+
+    /// Offers a batch; called only while [`demand`](Self::demand) is [`Demand::Here`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the batch if the engine cannot place it after all.
+    fn propose(&mut self, now: Now, batch: Body, out: &mut Output) -> Result<Placed, Body>;
+
+    /// Ends a turn and emits the combined output of its steps, where possible as one write and one
+    /// message per peer. The host reads `out` only after this call.
+    fn settle(&mut self, now: Now, out: &mut Output);
+
+    /// Returns where batches can be proposed, and how many. The host calls this after
+    /// [`settle`](Self::settle) and does not cache the result.
+    fn demand(&self) -> Demand;
+
+    /// Trims the log below `below`, because the disk is nearly full.
+    ///
+    /// A stored checkpoint covers these entries. The engine should also drop entries that it keeps
+    /// only to spare its peers a snapshot. The host calls this before [`settle`](Self::settle), and
+    /// may repeat an index. The default does nothing: the log then shrinks at the next
+    /// [`Input::Checkpointed`].
+    fn trim_log(&mut self, below: Index, out: &mut Output) {
+        let _ = (below, out);
+    }
+
+    /// Returns the current proposer, if known.
+    ///
+    /// The host calls this every turn, unlike [`status`](Self::status). Log time pauses while there
+    /// is no proposer, unless the members have agreed on a [maximum
+    /// drift](Self::log_time_drift_max).
+    fn proposer(&self) -> Option<NodeId> {
+        self.status().proposer
+    }
+
+    /// Returns the decided batches after index `after` that changed the membership, in order.
+    ///
+    /// A verifier needs them to check later batches. An engine without proofs returns none.
+    fn member_batches(&self, after: Index) -> Vec<DecidedBatch> {
+        let _ = after;
+        Vec::new()
+    }
+
+    /// Returns the engine's view of its group. The host calls this occasionally.
+    fn status(&self) -> EngineStatus;
+
+    /// Returns the inspector that checks messages before they reach [`step`](Self::step), or `None`
+    /// if messages need no expensive checks.
+    fn inspector(&self) -> Option<Arc<dyn Inspector>> {
+        None
+    }
+
+    /// Returns how far a batch's timestamp may run ahead of the local clock, if the members have
+    /// agreed on a limit.
+    ///
+    /// The limit overrides the node's configuration, because members with different limits would
+    /// disagree on which batches are valid. The host calls this once. An engine that returns a
+    /// limit receives the local clock ([`Input::Clock`]) and corrects it ([`Output::clock`]).
+    fn log_time_drift_max(&self) -> Option<Duration> {
+        None
+    }
+
+    /// Returns whether members may lie about the time. The host calls this once.
+    ///
+    /// If they may, a decided batch only proves that an honest member's clock was within the
+    /// allowed drift of its timestamp. Trusting the timestamp itself would let every batch advance
+    /// all clocks by that drift.
+    fn doubts_log_time(&self) -> bool {
+        false
+    }
+
+    /// Checks, using only local data, that this node has delivered every batch that its group has
+    /// decided. If so, another driver can take over from this node's state.
+    ///
+    /// The host calls this after opening the engine on stored data and reporting its writes as
+    /// durable, before the engine hears from any peer.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message that says which other nodes may have decided more, and how to resolve the
+    /// uncertainty. The default implementation always fails.
+    fn knows_all(&self) -> Result<(), String> {
+        Err("the driver cannot determine whether other nodes have decided more".into())
+    }
+}
+
+/// Where batches can be proposed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Demand {
+    /// On this node.
+    Here {
+        /// The number of consecutive batches that the engine accepts; at least one.
+        batches: u32,
+        /// Whether one of the batches may change the membership.
+        members: bool,
+    },
+    /// On these nodes. The host tries the first one, then the others if it does not respond.
+    At(Vec<NodeId>),
+    /// No proposer is known.
+    Nowhere,
+}
