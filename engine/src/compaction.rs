@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_driver_api::{Now, StateHash};
 use quorate_replicator::LogTime;
+use quorate_replicator::planted;
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
@@ -210,11 +211,7 @@ impl Compaction {
         // slow nodes.
         self.step = power_of_two(self.weight_since.max(self.policy.log_bytes));
         let below = self.trim_below(now).min(index + 1);
-        #[cfg(quorate_planted)]
-        let below = match quorate_planted::Bug::TrimmedTooFar.is_planted() {
-            true => index + 3,
-            false => below,
-        };
+        planted!(TrimmedTooFar, below = index + 3);
         (running, below)
     }
 

@@ -24,6 +24,7 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use quorate_driver_api::Now;
+use quorate_replicator::planted;
 use quorate_replicator::{NodeId, SessionId};
 
 use crate::responders::{CallId, sooner};
@@ -137,10 +138,7 @@ impl Outgoing {
     /// reported to its callers.
     pub(crate) fn fresh(&self, position: u64) -> Option<u64> {
         let position = usize::try_from(position.checked_sub(self.first)?).ok()?;
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::RefusedUnknown.is_planted() {
-            return self.sent.get(position).map(|(number, _)| *number);
-        }
+        planted!(RefusedUnknown, return self.sent.get(position).map(|(number, _)| *number));
         self.sent.get(position).filter(|(_, fresh)| *fresh).map(|(number, _)| *number)
     }
 

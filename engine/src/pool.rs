@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use bytes::Bytes;
 use quorate_driver_api::{Now, Placed};
 use quorate_replicator::limits::{BATCH_BYTES_MAX, BATCH_FRAMES_MAX, BATCH_RUNS_MAX};
+use quorate_replicator::planted;
 use quorate_replicator::{Decision, Frame, FrameId, LogTime, NodeId, ProposeError};
 use quorate_storage::Index;
 
@@ -389,8 +390,7 @@ impl<C: Responders> Pool<C> {
             }
             let batch = self.placed.remove(position).expect("the index is in range");
             let is_own = batch.placed == delivered;
-            #[cfg(quorate_planted)]
-            let is_own = is_own || quorate_planted::Bug::OtherBatch.is_planted();
+            planted!(OtherBatch, is_own = true);
             if is_own {
                 batch.frames.iter().for_each(|pending| self.forget(pending));
                 found = Some((batch.stamped, batch.frames));

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_driver_api::{Now, Placed, ReadAnswer, ReadId};
+use quorate_replicator::planted;
 use quorate_replicator::{FrameId, ReadError};
 use quorate_storage::Index;
 
@@ -194,11 +195,7 @@ impl<C: Responders> Reads<C> {
 
     /// Takes the reads that can be served now that everything up to `applied` is applied.
     pub(crate) fn served(&mut self, applied: Index) -> Vec<Waiting<C>> {
-        #[cfg(quorate_planted)]
-        let applied = match quorate_planted::Bug::ReadAtApplied.is_planted() {
-            true => Index::MAX,
-            false => applied,
-        };
+        planted!(ReadAtApplied, applied = Index::MAX);
         let mut served = Vec::new();
         for (_, at, waiting) in self.confirmed.extract_if(.., |(index, ..)| *index <= applied) {
             self.fresh_at = self.fresh_at.max(Some(at));

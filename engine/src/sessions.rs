@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_driver_api::msgpack;
 use quorate_replicator::limits::{REFUSAL_BYTES_MAX, REPLY_KEPT_BYTES_MAX};
+use quorate_replicator::planted;
 use quorate_replicator::{
     Commit, Decision, Frame, FrameId, FrameRole, GroupId, LogTime, Pair, Position, Rejection,
     Reply, Resource, RestoreError, SessionId, StateMachine,
@@ -263,11 +264,7 @@ impl Sessions {
             self.changed.push(id);
         }
         let session = Arc::make_mut(&mut kept.session);
-        #[cfg(quorate_planted)]
-        let now = match quorate_planted::Bug::UseForgotten.is_planted() {
-            true => session.last_used,
-            false => now,
-        };
+        planted!(UseForgotten, now = session.last_used);
         session.last_used = now;
         Some(session)
     }
@@ -307,8 +304,7 @@ impl Sessions {
         }
         let Ok(place) = session.find(id.serial) else { return Lookup::Undecided };
         let decided = &session.decided[place];
-        #[cfg(quorate_planted)]
-        let hash = hash.filter(|_| !quorate_planted::Bug::IdReused.is_planted());
+        planted!(IdReused, hash = None);
         if hash.is_some_and(|hash| hash != decided.hash) {
             return Lookup::Decided(Decision::Reject(Rejection::IdReused));
         }
@@ -404,16 +400,11 @@ impl Session {
         // Always admit the oldest open serial. The client needs its answer before it can settle
         // anything, so refusing it would leave the session full forever.
         let is_oldest = serial <= self.settled;
-        #[cfg(quorate_planted)]
-        let is_oldest = is_oldest && !quorate_planted::Bug::OldestRefused.is_planted();
+        planted!(OldestRefused, is_oldest = false);
         if self.decided.len() >= limits.unsettled_max && !is_oldest {
             return FrameOutcome::NoRoom(Resource::Unsettled, limits.unsettled_max as u64);
         }
-        #[cfg(quorate_planted)]
-        let now = match quorate_planted::Bug::ExpiredEarly.is_planted() {
-            true => now.plus_ms(1000),
-            false => now,
-        };
+        planted!(ExpiredEarly, now = now.plus_ms(1000));
         let rejection = if frame.valid_until.is_some_and(|until| until < now) {
             Some(Rejection::Expired)
         } else {

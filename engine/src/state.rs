@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_driver_api::msgpack;
 use quorate_driver_api::{HistoryHash, StateHash};
+use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Commit, Decision, Frame, FrameId,
     FrameRole, GroupId, LogTime, Outcomes, Position, ProposeError, Reply, RestoreError,
@@ -192,10 +193,7 @@ impl GroupState {
         }
         (self.epoch, self.began) = (metadata.epoch, metadata.began);
         self.log_time = LogTime::from_ms(metadata.log_time);
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::LogTimeNotRestored.is_planted() {
-            self.log_time = LogTime::ZERO;
-        }
+        planted!(LogTimeNotRestored, self.log_time = LogTime::ZERO);
         (self.accepted, self.bytes) = (metadata.accepted, metadata.bytes);
         self.history = History::new(index, history);
         self.sessions = sessions;
@@ -312,10 +310,7 @@ impl GroupState {
     }
 
     fn note_skips(&mut self, index: Index, fresh: usize) {
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::SkipsForgotten.is_planted() {
-            return;
-        }
+        planted!(SkipsForgotten, return);
         if fresh == self.frame_outcomes.len() {
             return;
         }
@@ -402,11 +397,7 @@ impl GroupState {
             bytes: self.bytes,
         };
         let sessions = self.sessions.begin_checkpoint();
-        #[cfg(quorate_planted)]
-        let sessions = match quorate_planted::Bug::SessionsNotStored.is_planted() {
-            true => self.sessions.begin_checkpoint(),
-            false => sessions,
-        };
+        planted!(SessionsNotStored, sessions = self.sessions.begin_checkpoint());
         StateCheckpoint {
             words: msgpack::encode(&metadata),
             own: msgpack::encode(&self.skips),

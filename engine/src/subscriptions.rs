@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use quorate_replicator::planted;
 use quorate_replicator::{Accepted, GroupId, Position, Scope};
 use quorate_storage::Index;
 
@@ -152,10 +153,7 @@ impl Subscriptions {
 
     /// Clears the cache when a snapshot replaces batches that were never applied locally.
     pub(crate) fn gap(&mut self) {
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::SubscriptionGap.is_planted() {
-            return;
-        }
+        planted!(SubscriptionGap, return);
         self.recent.clear();
         self.recent_bytes = 0;
     }

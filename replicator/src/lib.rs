@@ -41,6 +41,7 @@ mod id;
 mod machine;
 mod member;
 mod pinned;
+mod planted;
 mod position;
 mod proof;
 mod replicator;

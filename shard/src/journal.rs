@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_replicator::planted;
 use quorate_replicator::{CheckpointPairs, Pair};
 
 use crate::changes::Change;
@@ -128,8 +129,7 @@ impl Journal {
         } else {
             mark.in_checkpoint()
         };
-        #[cfg(quorate_planted)]
-        let in_checkpoint = in_checkpoint && !quorate_planted::Bug::ChangeNotStored.is_planted();
+        planted!(ChangeNotStored, in_checkpoint = false);
         if in_checkpoint {
             self.removed.insert(Removed::Row { shard: Arc::clone(shard), table, key });
         }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, PoisonError};
 
+use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, LogTime, Outcomes,
     RestoreError, StateMachine,
@@ -120,11 +121,13 @@ fn apply_frame(
             outcomes.answer(answer);
         }
         Err(refusal) => {
-            #[cfg(quorate_planted)]
-            if quorate_planted::Bug::RefusedKept.is_planted() {
-                context.commit(outcomes);
-                return outcomes.answer(envelope::encode_refusal(&refusal));
-            }
+            planted!(
+                RefusedKept,
+                return {
+                    context.commit(outcomes);
+                    outcomes.answer(envelope::encode_refusal(&refusal))
+                }
+            );
             context.roll_back();
             outcomes.answer(envelope::encode_refusal(&refusal));
         }

@@ -298,15 +298,13 @@ impl CheckpointStore {
             None => self.create()?,
         };
         let CheckpointWrite { meta, machine_pairs, host_pairs } = write;
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::IndexBeforeData.is_planted() {
-            self.first_error.run("write a checkpoint", || {
-                let transaction = durable(&database)?;
-                put_meta(&transaction, meta, &summary)?;
-                Ok(transaction.commit()?)
-            })?;
-        }
+
         let written = self.first_error.run("write a checkpoint", || {
+            planted!(IndexBeforeData, {
+                let early = durable(&database)?;
+                put_meta(&early, meta, &summary)?;
+                early.commit()?
+            });
             let transaction = durable(&database)?;
             put_pairs(&transaction, MACHINE, machine_pairs, &mut summary.machine)?;
             put_pairs(&transaction, HOST, host_pairs, &mut summary.host)?;

@@ -12,6 +12,9 @@
 //! the highest watermark of those checkpoints. [`Log`] is driven by its caller, so the simulator
 //! runs the same code as a node.
 
+#[macro_use]
+mod planted;
+
 mod checkpoint;
 mod data_dir;
 mod deprecated;

@@ -646,11 +646,7 @@ impl Log {
         let Some(block) = self.in_flight.take() else { return Ok(None) };
         let start = self.flush_latency.is_none().then(Instant::now);
         let synced = self.active.file.sync();
-        #[cfg(quorate_planted)]
-        let synced = match quorate_planted::Bug::SyncRetried.is_planted() {
-            true => synced.or_else(|_| self.active.file.sync()),
-            false => synced,
-        };
+        planted!(SyncRetried, synced = synced.or_else(|_| self.active.file.sync()));
         if let Err(error) = synced {
             return Err(self.shared.fault(&format!("sync a block: {error}")));
         }

@@ -7,6 +7,7 @@ use quorate_driver_api::{
     Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Founding, Inherited, Input, Now,
     Opening, Output, Placed, ReadAnswer,
 };
+use quorate_replicator::planted;
 use quorate_replicator::{AdminError, NodeId, Role};
 use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
 
@@ -134,8 +135,7 @@ impl Engine for LocalEngine {
         let entry = Entry { index: placed.index, tag: placed.tag, head: Bytes::new(), body: batch };
         let put = out.write(true, Record::Put(entry.clone()));
         let after = put;
-        #[cfg(quorate_planted)]
-        let after = if quorate_planted::Bug::AnsweredUnsynced.is_planted() { 0 } else { after };
+        planted!(AnsweredUnsynced, after = 0);
         out.deliveries.push(delivery(after, entry));
         self.in_flight.push_back((put, placed.index));
         Ok(placed)

@@ -11,6 +11,7 @@ use quorate_certificate::{
 use quorate_driver_api::StateHash;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::DecidedBatch;
+use quorate_replicator::planted;
 use quorate_storage::Index;
 
 /// First byte of a mark that follows a decided height.
@@ -176,11 +177,7 @@ impl Mark {
             None => (self.changes.clone(), self.next_validators.clone()),
         };
         let validators = self.next_validators.clone();
-        #[cfg(quorate_planted)]
-        let validators = match quorate_planted::Bug::ChangeTooEarly.is_planted() {
-            true => next_validators.clone(),
-            false => validators,
-        };
+        planted!(ChangeTooEarly, validators = next_validators.clone());
         Self {
             height: header.height,
             value: header.id(),

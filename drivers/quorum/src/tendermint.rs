@@ -29,6 +29,7 @@ use malachitebft_core_types::{
 };
 use quorate_certificate::{ChainId, Evidence, FaultModel, Signature, ValidatorSet, ValueId};
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
+use quorate_replicator::planted;
 
 use self::context::{Address, Context, Height, Id, Proposal, Validators, Value, Vote};
 use self::wire::WireMessage;
@@ -678,8 +679,7 @@ impl Tendermint {
                     }
                 };
                 let is_valid = keys.verify(&key, &bytes, &message.signature);
-                #[cfg(quorate_planted)]
-                let is_valid = is_valid || quorate_planted::Bug::VotesUnverified.is_planted();
+                planted!(VotesUnverified, is_valid = true);
                 resume.resume_with(is_valid)
             }
             Effect::VerifyCommitCertificate(certificate, _, _, resume) => {

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_driver_api::{Now, Placed};
+use quorate_replicator::planted;
 use quorate_storage::{Entry, Index, Seq};
 pub(crate) use raft::eraftpb::Message as CoreMessage;
 use raft::eraftpb::{Entry as CoreEntry, HardState, Message};
@@ -231,8 +232,7 @@ impl Core {
         let mut store = Store::new((base, base_term), hard, conf_state(&members));
         store.append(entries);
         let check_quorum = true;
-        #[cfg(quorate_planted)]
-        let check_quorum = check_quorum && !quorate_planted::Bug::DeafLeads.is_planted();
+        planted!(DeafLeads, check_quorum = false);
         let core_config = Config {
             id,
             election_tick: timing.election,

@@ -11,6 +11,7 @@ use quorate_driver_api::{
     Placed, TimerId,
 };
 use quorate_replicator::NodeId;
+use quorate_replicator::planted;
 use quorate_storage::{Body, Index, Recovered, Seq};
 
 use self::turns::succeed_removed_leader;
@@ -113,11 +114,7 @@ impl RaftEngine {
     ) -> Result<Self, String> {
         let Opening { node, members: mut founders, incarnation, seed, checkpoint, log, .. } =
             opening;
-        #[cfg(quorate_planted)]
-        let incarnation = match quorate_planted::Bug::WipedRejoins.is_planted() {
-            true => [node.number() as u8; 16],
-            false => incarnation,
-        };
+        planted!(WipedRejoins, incarnation = [node.number() as u8; 16]);
         founders.sort_unstable();
         founders.dedup();
         if founders.len() > MEMBERS_MAX {

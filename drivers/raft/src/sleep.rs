@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use quorate_driver_api::{Message, Now, Outgoing, Output};
 use quorate_replicator::NodeId;
+use quorate_replicator::planted;
 use quorate_storage::Index;
 
 use crate::core::{CoreMessage, Kind, describe};
@@ -80,10 +81,7 @@ impl RaftEngine {
 
     pub(crate) fn wake(&mut self, out: &mut Output) {
         self.sleep.quiet = 0;
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::NeverWakes.is_planted() {
-            return;
-        }
+        planted!(NeverWakes, return);
         let Some(since) = self.sleep.since.take() else { return };
         out.timers.push((TICK, Some(self.timing.tick)));
         // Time asleep does not count as time without contact.

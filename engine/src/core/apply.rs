@@ -1,6 +1,7 @@
 //! Applies decided, durable batches, and answers the callers that wait for them.
 
 use quorate_driver_api::{DecodedBatch, Deliver, Input, Now, Placed, Verdict};
+use quorate_replicator::planted;
 use quorate_replicator::{Accepted, Decision, Frame, GroupId, LogTime, ReadError};
 use quorate_storage::{Body, Entry};
 
@@ -25,11 +26,7 @@ impl<C: Responders> HostCore<C> {
         let mut applied = false;
         while *frames_left > 0 && self.stopped.is_none() && self.installing.is_none() {
             let durable = self.durable;
-            #[cfg(quorate_planted)]
-            let durable = match quorate_planted::Bug::DeliveredEarly.is_planted() {
-                true => self.out.last_seq(),
-                false => durable,
-            };
+            planted!(DeliveredEarly, durable = self.out.last_seq());
             if self.deliveries.front().is_none_or(|next| next.after > durable) {
                 break;
             }
@@ -226,10 +223,7 @@ impl<C: Responders> HostCore<C> {
     /// Another node's batch also sets the clock back, unless the engine manages the clock.
     /// Otherwise a fast clock would make log time jump when this node becomes the proposer.
     pub(super) fn observe_log_time(&mut self, now: Now, is_remote: bool) {
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::LogTimeBack.is_planted() {
-            return;
-        }
+        planted!(LogTimeBack, return);
         if is_remote && !self.reports_clock {
             self.clock.set(self.state.log_time(), now);
             return;

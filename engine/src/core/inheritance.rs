@@ -12,6 +12,7 @@
 
 use bytes::Bytes;
 use quorate_driver_api::{EngineDriver, Inherited, StateHash};
+use quorate_replicator::planted;
 use quorate_replicator::{GroupId, LogTime, NodeId, OpenError, Position};
 use quorate_storage::Record;
 use thiserror::Error;
@@ -106,11 +107,7 @@ impl<C: Responders> HostCore<C> {
         })?;
         let state = self.inheritance();
         let StateCheckpoint { words, own, machine, host } = self.state.begin_checkpoint();
-        #[cfg(quorate_planted)]
-        let machine = match quorate_planted::Bug::ChangesLeftBehind.is_planted() {
-            true => Box::new(std::iter::empty()),
-            false => machine,
-        };
+        planted!(ChangesLeftBehind, machine = Box::new(std::iter::empty()));
         let status = self.engine.status();
         let node = self.config.node;
         let members = status.members.into_iter().chain(status.learners);

@@ -2,6 +2,7 @@
 
 use quorate_driver_api::{Admin, Now};
 use quorate_replicator::limits::{RUN_BYTES_MAX, RUN_FRAMES_MAX, RUN_SIGNATURE_BYTES_MAX};
+use quorate_replicator::planted;
 use quorate_replicator::{
     Consistency, Cursor, DecidedBatch, FrameId, NodeId, Position, ProposeError, ReadError,
     Resource, Scope, SubscribeError,
@@ -325,11 +326,7 @@ impl<C: Responders> HostCore<C> {
             }
             Some(asked) => (asked.index, asked.slot),
         };
-        #[cfg(quorate_planted)]
-        let cursor = match quorate_planted::Bug::GivenAgain.is_planted() {
-            true => (cursor.0.saturating_sub(1), cursor.1),
-            false => cursor,
-        };
+        planted!(GivenAgain, cursor = (cursor.0.saturating_sub(1), cursor.1));
         let first_wanted = if cursor.1 == u32::MAX { cursor.0 + 1 } else { cursor.0 };
         if first_wanted < self.log_first && first_wanted <= reached.index {
             return Err(self.compacted());
@@ -346,10 +343,10 @@ impl<C: Responders> HostCore<C> {
         let stored = self.compaction.stored();
         let snapshot = (self.compaction.stores() && stored > 0)
             .then(|| self.state.position_of(stored, u32::MAX));
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::SentOnTooFar.is_planted() {
-            return (self.state.position_of(self.log_first.max(stored), 0), snapshot);
-        }
+        planted!(
+            SentOnTooFar,
+            return (self.state.position_of(self.log_first.max(stored), 0), snapshot)
+        );
         (self.state.position_of(self.log_first, 0), snapshot)
     }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_driver_api::{BatchEncoder, BatchHead, Demand, Input, Now, Outgoing};
+use quorate_replicator::planted;
 use quorate_replicator::{Event, Role};
 use quorate_storage::{Body, Record};
 
@@ -94,8 +95,7 @@ impl<C: Responders> HostCore<C> {
         // Waking for a deadline is useless while a batch is in flight or this node cannot propose.
         let can_propose = self.pool.placed() == 0 && matches!(demand, Demand::Here { .. });
         let due = self.state.next_deadline().filter(|_| can_propose);
-        #[cfg(quorate_planted)]
-        let due = due.filter(|_| !quorate_planted::Bug::NeverDue.is_planted());
+        planted!(NeverDue, due = None);
         let due = due.map(|at| now + self.clock.until(at, now));
         let overdue = self.overdue_after(now).filter(|_| self.waiting_since.is_none());
         // The clock may have been set at the end of this turn. If that made a deadline overdue,
@@ -223,11 +223,7 @@ impl<C: Responders> HostCore<C> {
         }
         self.sends.extend(self.out.sends.drain(..));
         let durable = self.durable;
-        #[cfg(quorate_planted)]
-        let durable = match quorate_planted::Bug::HeldSendsGoEarly.is_planted() {
-            true => self.out.last_seq(),
-            false => durable,
-        };
+        planted!(HeldSendsGoEarly, durable = self.out.last_seq());
         let mut held = VecDeque::new();
         for send in self.sends.drain(..) {
             if send.after <= durable {

@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use quorate_replicator::LogTime;
+use quorate_replicator::planted;
 
 use crate::kv::op::{Compare, Condition, Op, Transaction, TransactionOp, check_key};
 use crate::kv::reply::{self, StepResult};
@@ -91,11 +92,7 @@ fn put(
     let deadline: Option<LogTime> = ttl_ms.map(|ttl_ms| context.log_time().plus_ms(ttl_ms));
     let mut outcome = Err(0);
     context.update(TABLE, key, |row, new| {
-        #[cfg(quorate_planted)]
-        let deadline = match row.and_then(|row| row.deadline()) {
-            Some(first) if quorate_planted::Bug::DeadlineKept.is_planted() => Some(first),
-            _ => deadline,
-        };
+        planted!(DeadlineKept, deadline = row.and_then(|row| row.deadline()).or(deadline));
         let row = row.map(KvRow::of);
         if !condition.is_none_or(|condition| holds(condition, row)) {
             outcome = Err(row.map_or(0, |row| row.modified));
@@ -128,10 +125,7 @@ fn delete(
 }
 
 fn holds(condition: Condition<'_>, row: Option<KvRow<'_>>) -> bool {
-    #[cfg(quorate_planted)]
-    if quorate_planted::Bug::CompareIgnored.is_planted() {
-        return true;
-    }
+    planted!(CompareIgnored, return true);
     match (condition, row) {
         (Condition::Missing | Condition::Revision(0), row) => row.is_none(),
         (Condition::Exists, row) => row.is_some(),

@@ -7,10 +7,26 @@
 //!       no hooks, and no dependency on this crate
 //! ```
 //!
-//! A hook is one statement under `#[cfg(quorate_planted)]` at the site of the bug. It has no effect
-//! until the bug is planted, and then affects only the thread that planted it.
+//! A hook is one `planted!` statement at the site of the bug. It has no effect until the bug is
+//! planted, and then affects only the thread that planted it.
 
 use std::cell::Cell;
+
+/// The expansion of `planted!`, which has two forms:
+///
+/// - `planted!(Bug, name = value)` shadows the variable `name` with `value`.
+/// - `planted!(Bug, action)` evaluates `action`, for example `return`.
+#[macro_export]
+macro_rules! hook {
+    ($bug:ident, $name:ident = $value:expr $(,)?) => {
+        let $name = if $crate::Bug::$bug.is_planted() { $value } else { $name };
+    };
+    ($bug:ident, $action:expr $(,)?) => {
+        if $crate::Bug::$bug.is_planted() {
+            $action;
+        }
+    };
+}
 
 /// The kind of simulation that exposes a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

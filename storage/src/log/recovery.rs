@@ -109,8 +109,7 @@ pub(super) fn recover(
     }
     if let (Some(end), Some(&first)) = (&end, segments.first()) {
         let known = opening.durable_lsn;
-        #[cfg(quorate_planted)]
-        let known = if quorate_planted::Bug::DamageIsTornTail.is_planted() { 0 } else { known };
+        planted!(DamageIsTornTail, known = 0);
         if end.next_lsn <= known {
             return Err(LogError::Corrupt {
                 segment: u64::from(end.segment),
@@ -171,10 +170,7 @@ pub(super) fn recover(
 /// failure, the page cache still has the block, and another sync succeeds without writing it. The
 /// block must therefore be rewritten. Every earlier block was synced before the next was written.
 fn rewrite_last_block(disk: &dyn Disk, file: &dyn DiskFile, end: &End) -> io::Result<Duration> {
-    #[cfg(quorate_planted)]
-    if quorate_planted::Bug::LastBlockTrusted.is_planted() {
-        return Ok(Duration::ZERO);
-    }
+    planted!(LastBlockTrusted, return Ok(Duration::ZERO));
     let mut offset = end.last_block;
     let mut bytes = vec![0; WINDOW_BYTES as usize];
     while offset < end.offset {
@@ -630,10 +626,7 @@ impl Scan<'_> {
 
     /// Checks that this segment ends exactly where the next one begins.
     fn check_next(&self, found: &Scanned, next: &SegmentHeader) -> Result<(), LogError> {
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::DamageIsTornTail.is_planted() {
-            return Ok(());
-        }
+        planted!(DamageIsTornTail, return Ok(()));
         if found.end.next_lsn == next.first_lsn && found.end.chain == next.chain {
             return Ok(());
         }
@@ -653,14 +646,13 @@ impl Scan<'_> {
         opening: &Opening,
     ) -> Result<(), LogError> {
         let end = &found.end;
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::DamageIsTornTail.is_planted() {
-            return Ok(());
-        }
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::TornTailIsDamage.is_planted() && found.why.contains("checksum") {
-            return Err(self.corrupt(end.offset, None, found.why));
-        }
+        planted!(DamageIsTornTail, return Ok(()));
+        planted!(
+            TornTailIsDamage,
+            if found.why.contains("checksum") {
+                return Err(self.corrupt(end.offset, None, found.why));
+            }
+        );
         if end.next_lsn <= opening.durable_lsn {
             let what = format!(
                 "{}, but block {} is known to have been durable",

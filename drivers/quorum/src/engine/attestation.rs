@@ -26,6 +26,7 @@ use quorate_certificate::{
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_driver_api::{Now, Output};
 use quorate_replicator::NodeId;
+use quorate_replicator::planted;
 use quorate_storage::{Index, Seal};
 
 use super::QuorumEngine;
@@ -220,10 +221,7 @@ impl QuorumEngine {
             let known = mark.validators.get(*node)?;
             self.keys.verify(&known.key, &statement, signature).then_some(known.power)
         });
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::SnapshotUnvouched.is_planted() {
-            return power.sum::<u64>() > 0;
-        }
+        planted!(SnapshotUnvouched, return power.sum::<u64>() > 0);
         self.fault_model.has_honest(power.sum(), mark.validators.total_power())
     }
 }

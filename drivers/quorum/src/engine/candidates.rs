@@ -2,6 +2,7 @@
 
 use quorate_certificate::{Header, is_provable};
 use quorate_driver_api::{Output, Verdict};
+use quorate_replicator::planted;
 use quorate_storage::{Body, Entry, Tag};
 
 use super::QuorumEngine;
@@ -71,8 +72,7 @@ impl QuorumEngine {
         }
         let entry = Entry { index: header.height, tag: Tag(proposed.value), head, body };
         let follows = self.follows(&header, &entry.body);
-        #[cfg(quorate_planted)]
-        let follows = follows || quorate_planted::Bug::CandidatesUnjudged.is_planted();
+        planted!(CandidatesUnjudged, follows = true);
         let from = Some(proposed.proposer);
         let candidate =
             Candidate { entry, header, from, verdict: CandidateValidity::Open, is_stored: false };

@@ -21,6 +21,7 @@ use quorate_certificate::Header;
 use quorate_certificate::{Certificate, PublicKey, Signature, verify_header_by};
 use quorate_driver_api::{Deliver, Delivery, Message, Now, Outgoing, Output};
 use quorate_replicator::NodeId;
+use quorate_replicator::planted;
 use quorate_storage::{Entry, Index, Record, Seal, Tag};
 
 use super::log_time::ClockReading;
@@ -415,11 +416,7 @@ impl QuorumEngine {
         };
         let model = self.fault_model;
         let header = verify_header_by(&self.chain, model, validators, &certificate, &head, verify);
-        #[cfg(quorate_planted)]
-        let header = match quorate_planted::Bug::HeightsUnverified.is_planted() {
-            true => Ok(Header::decode(&head).map_err(drop)?),
-            false => header,
-        };
+        planted!(HeightsUnverified, header = Ok(Header::decode(&head).map_err(drop)?));
         let header = header.map_err(drop)?;
         let entry = Entry { index: header.height, tag: Tag(header.id()), head, body };
         let is_next = header.height == self.next()

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_certificate::{Certificate, Header, ValueId, body_hash};
 use quorate_driver_api::{Deliver, Delivery, Outgoing, Output, StateHash, TimerId};
 use quorate_replicator::NodeId;
+use quorate_replicator::planted;
 use quorate_storage::{Body, Entry, Index, Record, Tag};
 
 use super::candidates::{Candidate, CandidateValidity};
@@ -218,11 +219,7 @@ impl QuorumEngine {
         let urgent = block.is_none();
         let message = message::consensus(&self.chain, consensus_message, block);
         let (to, after) = (self.others(), self.gate);
-        #[cfg(quorate_planted)]
-        let after = match quorate_planted::Bug::WordsNotSynced.is_planted() {
-            true => 0,
-            false => after,
-        };
+        planted!(WordsNotSynced, after = 0);
         if !to.is_empty() {
             out.sends.push(Outgoing { to, after, urgent, message });
         }

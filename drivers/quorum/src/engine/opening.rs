@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_certificate::{Header, SigningKey, ValidatorSet};
 use quorate_driver_api::{Deliver, Delivery, Now, Opening, Output};
+use quorate_replicator::planted;
 use quorate_storage::{Entry, Index, Record, Recovered, Tag};
 
 use super::attestation::Attestations;
@@ -217,11 +218,7 @@ impl QuorumEngine {
         let index = self.next();
         let at = |note: &&(Index, Bytes)| note.0 == index;
         let journal: Vec<_> = log.notes.iter().filter(at).map(|(_, note)| note.clone()).collect();
-        #[cfg(quorate_planted)]
-        let journal = match quorate_planted::Bug::JournalNotReplayed.is_planted() {
-            true => Vec::new(),
-            false => journal,
-        };
+        planted!(JournalNotReplayed, journal = Vec::new());
         if journal.is_empty() {
             return Ok(());
         }

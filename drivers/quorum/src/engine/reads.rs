@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 
 use quorate_driver_api::{Output, ReadAnswer, ReadId};
 use quorate_replicator::NodeId;
+use quorate_replicator::planted;
 
 use super::QuorumEngine;
 use super::claims::Claims;
@@ -71,8 +72,7 @@ impl QuorumEngine {
         open.retain(|query| {
             let is_quorum = |power| self.validators().is_quorum(power, model);
             let knows = self.knows_newest(&query.claims, is_quorum);
-            #[cfg(quorate_planted)]
-            let knows = knows || quorate_planted::Bug::ReadAlone.is_planted();
+            planted!(ReadAlone, knows = true);
             if knows {
                 out.reads.push((query.id, ReadAnswer::At(self.mark.height)));
             }

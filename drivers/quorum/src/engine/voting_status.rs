@@ -27,6 +27,7 @@ use quorate_certificate::{ChainId, Evidence, FaultModel, SIGNATURE_BYTES_MAX, Va
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_driver_api::{Now, Outgoing, Output};
 use quorate_replicator::NodeId;
+use quorate_replicator::planted;
 use quorate_storage::Record;
 
 use super::claims::claimed_by_enough;
@@ -283,11 +284,7 @@ impl QuorumEngine {
         // The signers of the last height may no longer be validators. This node may also have known
         // that height with its old directory, and voted at the next.
         let highest = highest.max(self.next());
-        #[cfg(quorate_planted)]
-        let highest = match quorate_planted::Bug::WipedVotesAtOnce.is_planted() {
-            true => 0,
-            false => highest,
-        };
+        planted!(WipedVotesAtOnce, highest = 0);
         self.vote_from(highest.saturating_add(1), out);
     }
 

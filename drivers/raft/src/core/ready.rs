@@ -1,6 +1,7 @@
 //! Outputs of the core: writes, messages that wait for them, deliveries and released batches.
 
 use quorate_driver_api::{Deliver, Delivery, Now, Output};
+use quorate_replicator::planted;
 use quorate_storage::{Index, Record, Seq};
 use raft::Ready;
 use raft::eraftpb::{Entry as CoreEntry, Message, MessageType};
@@ -44,8 +45,7 @@ impl Core {
         }
         if let Some(hard) = ready.hs() {
             let ballot = (hard.term, hard.vote) != (self.stored.term, self.stored.vote);
-            #[cfg(quorate_planted)]
-            let ballot = ballot && !quorate_planted::Bug::TermNotStored.is_planted();
+            planted!(TermNotStored, ballot = false);
             let changed = self.undecided_changes.front().is_some_and(|at| *at <= hard.commit);
             self.undecided_changes.retain(|at| *at > hard.commit);
             let due = ballot || changed || must && hard.commit > self.stored.commit;
@@ -95,8 +95,7 @@ impl Core {
         let number = ready.number();
         self.raw.advance_append_async(ready);
         let is_durable = gate <= self.durable;
-        #[cfg(quorate_planted)]
-        let is_durable = is_durable || quorate_planted::Bug::LeaderNotSynced.is_planted();
+        planted!(LeaderNotSynced, is_durable = true);
         match self.persisting.back_mut() {
             None if is_durable => self.raw.on_persist_ready(number),
             // Heartbeats continue while a disk is stalled or full, so merge their ready states.
@@ -111,8 +110,7 @@ impl Core {
     pub(super) fn write_entries(&mut self, entries: Vec<CoreEntry>, out: &mut Output) {
         let from = entries.first().map_or(0, |entry| entry.index);
         let is_cut = from <= self.store().last();
-        #[cfg(quorate_planted)]
-        let is_cut = is_cut && !quorate_planted::Bug::NeverCut.is_planted();
+        planted!(NeverCut, is_cut = false);
         if is_cut {
             out.write(true, Record::Cut { from });
         }
@@ -154,11 +152,7 @@ impl Core {
         };
         assert_eq!(at, index, "the core restores the most recently staged snapshot");
         let reset = Record::Reset { index };
-        #[cfg(quorate_planted)]
-        let reset = match quorate_planted::Bug::SnapshotWithoutReset.is_planted() {
-            true => Record::Trim { below: 1 },
-            false => reset,
-        };
+        planted!(SnapshotWithoutReset, reset = Record::Trim { below: 1 });
         self.state_seq = out.write(true, reset);
         self.undecided_changes.clear();
         self.raw.mut_store().reset(index, term);
@@ -177,10 +171,7 @@ impl Core {
             self.change(entry.index, &entry.data, turn, out);
         }
         let changed_at = self.members.changed_at();
-        #[cfg(quorate_planted)]
-        if quorate_planted::Bug::OldMembersStored.is_planted() {
-            (self.mark.0, self.mark.1) = (entry.term, changed_at);
-        }
+        planted!(OldMembersStored, (self.mark.0, self.mark.1) = (entry.term, changed_at));
         if (self.mark.0, self.mark.1) != (entry.term, changed_at) {
             let mark = Mark { term: entry.term, members: self.members.clone() };
             self.mark = (entry.term, changed_at, mark.encode());
@@ -241,10 +232,7 @@ impl Core {
         while let Some((placed, bytes)) = self.proposed.front()
             && (!self.leads() || placed.tag != current)
         {
-            #[cfg(quorate_planted)]
-            if quorate_planted::Bug::OtherBatch.is_planted() {
-                return;
-            }
+            planted!(OtherBatch, return);
             out.released.push(*placed);
             self.proposed_bytes -= bytes;
             self.proposed.pop_front();

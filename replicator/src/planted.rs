@@ -1,0 +1,12 @@
+//! The hook for the deliberate bugs of `sim/planted`.
+
+/// Marks the site of a deliberate bug. Expands to nothing, except in the build of
+/// `sim/planted/run`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! planted {
+    ($($hook:tt)*) => {
+        #[cfg(quorate_planted)]
+        quorate_planted::hook!($($hook)*);
+    };
+}
