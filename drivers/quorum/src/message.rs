@@ -305,7 +305,7 @@ impl PeerMessage {
             TIME => Self::Time { log_time: from.u64()?, asks: from.bool()? },
             COMPARE => Self::Compare,
             ATTESTATION => {
-                Self::Attestation { index: from.u64()?, signature: signature::read(from)? }
+                Self::Attestation { index: from.u64()?, signature: signature::read(&mut from)? }
             }
             WELCOME => Self::Welcome {
                 incarnation: from.array()?,
@@ -321,7 +321,7 @@ impl PeerMessage {
                 let count = from.count(VALIDATORS_MAX, 8 + 4)?;
                 let mut approvals = Vec::with_capacity(count);
                 for _ in 0..count {
-                    let (node, approval) = (from.u64()?, signature::read(from)?);
+                    let (node, approval) = (from.u64()?, signature::read(&mut from)?);
                     if approvals.last().is_some_and(|(last, _)| *last >= node) {
                         return Err(DecodeError::Malformed(Malformed(
                             "approvals are not in order",

@@ -101,7 +101,7 @@ pub(crate) fn encode<'a>(
 pub(crate) fn decode(proof: &[u8]) -> Result<BTreeMap<u64, Signature>, Malformed> {
     let mut from = Reader::new(proof);
     let count = from.count(VALIDATORS_MAX, 8 + 4)?;
-    let attestations = (0..count).map(|_| Ok((from.u64()?, signature::read(from)?))).collect();
+    let attestations = (0..count).map(|_| Ok((from.u64()?, signature::read(&mut from)?))).collect();
     from.finish()?;
     attestations
 }

@@ -17,6 +17,7 @@ use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use super::context::{
     Address, Context, Height, Id, Proposal, Value, Vote, signed_kind, signed_value,
 };
+use crate::signature;
 
 /// The highest accepted round. Rounds advance one at a time with growing timeouts, so honest
 /// validators never reach it.
