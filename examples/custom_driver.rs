@@ -116,7 +116,7 @@ impl Engine for ChainedEngine {
     fn demand(&self) -> Demand {
         match WINDOW.saturating_sub(self.in_flight.len()) {
             0 => Demand::Nowhere,
-            free => Demand::Here { batches: free as u32, members: false },
+            free => Demand::here(free as u32),
         }
     }
 

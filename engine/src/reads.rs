@@ -155,6 +155,7 @@ impl<C: Responders> Reads<C> {
             self.in_flight.drain(..=position).flat_map(|in_flight| in_flight.waiting).collect();
         match answer {
             ReadAnswer::At(index) => self.confirmed.push((index, at, waiting)),
+            #[expect(deprecated, reason = "engines may still give this answer")]
             ReadAnswer::ThroughLog => self.through_log.push((at, waiting)),
             ReadAnswer::Retry => {
                 self.waiting.extend(waiting);

@@ -115,15 +115,24 @@ pub trait Engine: fmt::Debug + Send {
 /// Where batches can be proposed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Demand {
-    /// On this node.
+    /// On this node. Create it with [`Demand::here`].
     Here {
         /// The number of consecutive batches that the engine accepts; at least one.
         batches: u32,
-        /// Whether one of the batches may change the membership.
+        /// Has no effect. Membership changes reach the engine as [`Input::Admin`].
+        #[deprecated(note = "the host ignores this field; use `Demand::here`")]
         members: bool,
     },
     /// On these nodes. The host tries the first one, then the others if it does not respond.
     At(Vec<NodeId>),
     /// No proposer is known.
     Nowhere,
+}
+
+impl Demand {
+    /// Returns the demand of an engine that accepts `batches` consecutive batches on this node.
+    #[expect(deprecated, reason = "the variant cannot be built without its deprecated field")]
+    pub const fn here(batches: u32) -> Self {
+        Self::Here { batches, members: false }
+    }
 }

@@ -150,7 +150,7 @@ impl Engine for LocalEngine {
     fn demand(&self) -> Demand {
         let free =
             self.window - u32::try_from(self.in_flight.len()).expect("bounded by the window");
-        if free == 0 { Demand::Nowhere } else { Demand::Here { batches: free, members: false } }
+        if free == 0 { Demand::Nowhere } else { Demand::here(free) }
     }
 
     fn proposer(&self) -> Option<NodeId> {

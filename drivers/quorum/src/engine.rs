@@ -438,7 +438,7 @@ impl Engine for QuorumEngine {
 
     fn demand(&self) -> Demand {
         if self.may_propose() {
-            return Demand::Here { batches: 1, members: false };
+            return Demand::here(1);
         }
         let first = self.proposer_in(0);
         if first == self.node || self.fault.is_some() {

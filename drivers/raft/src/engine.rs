@@ -293,7 +293,7 @@ impl Engine for RaftEngine {
             if free == 0 || bytes >= UNDECIDED_BYTES_MAX || !core.has_taken_over() {
                 return Demand::Nowhere;
             }
-            return Demand::Here { batches: free, members: false };
+            return Demand::here(free);
         }
         match self.proposer() {
             Some(leader) if leader != self.node => Demand::At(vec![leader]),

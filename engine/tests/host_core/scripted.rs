@@ -158,7 +158,7 @@ impl Engine for ScriptedEngine {
             Some(leader) => {
                 Demand::At(std::iter::once(leader).chain(script.other_proposers.clone()).collect())
             }
-            None if script.wants => Demand::Here { batches: 1, members: false },
+            None if script.wants => Demand::here(1),
             None => Demand::Nowhere,
         }
     }
@@ -419,6 +419,7 @@ fn local_read_is_exempt_from_the_read_limit() {
 }
 
 #[test]
+#[expect(deprecated, reason = "the answer must keep working")]
 fn reads_through_the_log_wait_for_a_marker_that_began_after_them() {
     let (script, mut harness) = open();
     script.with(|script| script.read_answer = Some(ReadAnswer::ThroughLog));

@@ -42,6 +42,7 @@ impl<F: EngineFactory> World<'_, F> {
                 ),
             ),
             ReadAnswer::At(index) => self.reads[read_index].stage = Reading::Waits(index),
+            #[expect(deprecated, reason = "engines may still give this answer")]
             ReadAnswer::ThroughLog => {
                 let number = self.payloads.len();
                 let body = batch(format!("{}, seed {}, marker {number}", self.case, self.seed));

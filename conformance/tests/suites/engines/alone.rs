@@ -282,7 +282,7 @@ impl Engine for Alone {
         if self.stopped || free == 0 && self.fault != Fault::DemandsZeroBatches {
             return Demand::Nowhere;
         }
-        Demand::Here { batches: u32::try_from(free).unwrap(), members: false }
+        Demand::here(u32::try_from(free).unwrap())
     }
 
     fn status(&self) -> EngineStatus {

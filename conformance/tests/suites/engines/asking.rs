@@ -100,6 +100,7 @@ impl Engine for Asking {
                     self.decided = index;
                 }
             }
+            #[expect(deprecated, reason = "the suite must keep accepting this answer")]
             Input::Read(id) => out.reads.push((id, ReadAnswer::ThroughLog)),
             Input::Checkpointed { index, trim_below, .. } => {
                 out.write(false, Record::Trim { below: trim_below });
@@ -135,7 +136,7 @@ impl Engine for Asking {
     fn demand(&self) -> Demand {
         match WINDOW.saturating_sub(self.asked.len() + self.in_flight.len()) {
             0 => Demand::Nowhere,
-            free => Demand::Here { batches: u32::try_from(free).unwrap(), members: false },
+            free => Demand::here(u32::try_from(free).unwrap()),
         }
     }
 

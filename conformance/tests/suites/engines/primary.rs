@@ -377,7 +377,7 @@ impl Engine for Primary {
         }
         match WINDOW.saturating_sub(self.last - self.decided) {
             0 => Demand::Nowhere,
-            free => Demand::Here { batches: u32::try_from(free).unwrap(), members: false },
+            free => Demand::here(u32::try_from(free).unwrap()),
         }
     }
 
