@@ -131,7 +131,6 @@ pub enum Demand {
 
 impl Demand {
     /// Returns the demand of an engine that accepts `batches` consecutive batches on this node.
-    #[expect(deprecated, reason = "the variant cannot be built without its deprecated field")]
     pub const fn here(batches: u32) -> Self {
         Self::Here { batches, members: false }
     }
