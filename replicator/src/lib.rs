@@ -29,6 +29,7 @@
 pub mod key_file;
 pub mod limits;
 
+mod call_signature;
 mod clock;
 mod consistency;
 mod decision;
@@ -53,6 +54,7 @@ mod transport;
 
 pub use bytes::Bytes;
 
+pub use call_signature::CallSignature;
 pub use clock::{Clock, LogTime, MonotonicClock};
 pub use consistency::Consistency;
 pub use decision::{Commit, DecidedBatch, Decision, Rejection, Reply};
@@ -75,7 +77,7 @@ pub use proof::Proof;
 pub use replicator::{AcceptedStream, Replicator, ReplicatorExt};
 pub use session::{Attempt, Session, SessionCloseError, SessionError};
 pub use shard_key::{NameError, ShardKey};
-pub use signing::{CallSignature, Signer};
+pub use signing::Signer;
 pub use status::{Durability, GroupStatus, Health, PeerStatus, Role, Status};
 pub use transport::{
     BulkError, BulkId, BulkOffer, BulkSink, BulkSource, Channel, Inbound, PeerState, SendError,

@@ -11,35 +11,8 @@
 use std::fmt;
 use std::io;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
 use crate::limits::{RUN_BYTES_MAX, RUN_FRAMES_MAX, SESSION_IDLE_MS};
-use crate::{Frame, GroupId, LogTime, SessionId, ShardKey, Status};
-
-/// The signature of a run of frames, carried by its first frame.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CallSignature {
-    /// The number of frames in the run, at least 1.
-    pub frames: u32,
-    /// The public key, from which the session id is derived.
-    pub key: Bytes,
-    /// The signature over the frames, in order.
-    pub signature: Bytes,
-}
-
-impl CallSignature {
-    /// Returns the size of the key and signature in bytes.
-    pub fn size(&self) -> usize {
-        self.key.len() + self.signature.len()
-    }
-}
-
-impl fmt::Debug for CallSignature {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CallSignature").field("frames", &self.frames).finish_non_exhaustive()
-    }
-}
+use crate::{CallSignature, Frame, GroupId, LogTime, SessionId, ShardKey, Status};
 
 /// Signs a run of frames of one group.
 type Sign = dyn Fn(GroupId, &[&Frame]) -> io::Result<CallSignature> + Send + Sync;
@@ -142,6 +115,8 @@ impl fmt::Debug for Signer {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use crate::FrameId;
 
