@@ -9,9 +9,8 @@ use crate::codec::hex;
 use crate::decided::Decided;
 use crate::evidence::{Evidence, EvidenceError};
 use crate::genesis::Genesis;
-use crate::header::{BodyKind, Header};
+use crate::header::{BodyKind, Header, ValueId};
 use crate::validator_history::{HistoryError, ValidatorHistory};
-use crate::vote::ValueId;
 
 /// Maximum number of indexes whose claimed history hash is kept for comparison with later headers.
 const CLAIMS_MAX: usize = 1024;

@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 
-use crate::call::{CallFrame, CallHead};
+use crate::call_frame::{CallFrame, CallHead};
 use crate::codec::{Malformed, Writer, hash};
 use crate::header::BodyKind;
 

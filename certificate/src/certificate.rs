@@ -6,10 +6,10 @@ use crate::body::body_hash;
 use crate::codec::{Malformed, Reader, Writer, hex};
 use crate::fault_model::FaultModel;
 use crate::genesis::ChainId;
-use crate::header::{BodyKind, Header};
+use crate::header::{BodyKind, Header, ValueId};
 use crate::key::{PublicKey, Signature};
 use crate::validator::{VALIDATORS_MAX, ValidatorSet};
-use crate::vote::{ValueId, VoteType, vote_bytes};
+use crate::vote::{VoteType, vote_bytes};
 
 /// The precommits of a quorum for one batch.
 ///

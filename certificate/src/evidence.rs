@@ -4,9 +4,10 @@ use bytes::Bytes;
 
 use crate::codec::{Malformed, Reader, Writer};
 use crate::genesis::ChainId;
+use crate::header::ValueId;
 use crate::key::Signature;
 use crate::validator::ValidatorSet;
-use crate::vote::{ValueId, VoteType, proposal_bytes, vote_bytes};
+use crate::vote::{VoteType, proposal_bytes, vote_bytes};
 
 /// Two conflicting signed messages from one validator.
 ///

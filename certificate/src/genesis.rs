@@ -7,11 +7,11 @@ use serde::Deserialize;
 
 use crate::codec::{Malformed, Reader, Writer, from_hex, hash, hex};
 use crate::fault_model::FaultModel;
+use crate::header::ValueId;
 use crate::scheme::Scheme;
 use crate::validator::{
     Validator, ValidatorSet, ValidatorSetError, read_validators, write_validators,
 };
-use crate::vote::ValueId;
 
 /// The initial validators and fixed parameters of a cluster.
 ///

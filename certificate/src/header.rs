@@ -1,7 +1,10 @@
 //! Batch headers. Validators vote for the hash of a header.
 
 use crate::codec::{Malformed, Reader, Writer, hash};
-use crate::vote::ValueId;
+
+/// The id of a header, which also identifies its batch and all earlier ones. The log calls it a
+/// tag.
+pub type ValueId = [u8; 32];
 
 /// The kind of content in a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -19,9 +19,8 @@ use crate::codec::{Malformed, Reader, Writer, hex};
 use crate::decided::Decided;
 use crate::evidence::Evidence;
 use crate::genesis::Genesis;
-use crate::header::{HEADER_BYTES, Header};
+use crate::header::{HEADER_BYTES, Header, ValueId};
 use crate::validator_history::ValidatorHistory;
-use crate::vote::ValueId;
 
 /// Identifies the file format, and must not change.
 const MAGIC: &[u8; 16] = b"quorate.hist.001";

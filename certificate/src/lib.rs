@@ -44,6 +44,7 @@
 mod audit;
 mod body;
 mod call;
+mod call_frame;
 mod certificate;
 mod change;
 mod change_proposal;
@@ -69,9 +70,10 @@ mod vote;
 pub use audit::{Audit, AuditError, AuditReport, AuditedChange};
 pub use body::{FrameProof, FrameProofs, ProvenFrame, body_hash, frames_of, is_provable};
 pub use call::{
-    CALLS_MAX, CallError, CallFrame, CallHead, CallKey, CallProblem, call_bytes, session_of,
-    verify_body_calls, verify_calls, verify_calls_by,
+    CALLS_MAX, CallError, CallKey, CallProblem, call_bytes, session_of, verify_body_calls,
+    verify_calls, verify_calls_by,
 };
+pub use call_frame::{CallFrame, CallHead};
 pub use certificate::{
     Certificate, CertificateError, verify_certificate, verify_header, verify_header_by,
     verify_signatures,
@@ -88,7 +90,7 @@ pub use deprecated::*;
 pub use evidence::{Evidence, EvidenceError};
 pub use fault_model::FaultModel;
 pub use genesis::{ChainId, Genesis};
-pub use header::{BodyKind, HEADER_BYTES, Header};
+pub use header::{BodyKind, HEADER_BYTES, Header, ValueId};
 pub use history_file::{HistoryFileError, HistoryWriter, RECORD_BYTES_MAX, audit_history};
 pub use key::{PublicKey, SIGNATURE_BYTES_MAX, Signature, SigningError, SigningKey};
 pub use proof::{DecidedFrame, PROOF_BYTES_MAX, PROOF_MAGIC, ProofError, VerifiedProof};
@@ -96,4 +98,4 @@ pub use scheme::Scheme;
 pub use tip::Tip;
 pub use validator::{POWER_MAX, VALIDATORS_MAX, Validator, ValidatorSet, ValidatorSetError};
 pub use validator_history::{CHANGE_DELAY, HistoryError, ValidatorHistory};
-pub use vote::{ValueId, VoteType, checkpoint_bytes, proposal_bytes, vote_bytes};
+pub use vote::{VoteType, checkpoint_bytes, proposal_bytes, vote_bytes};

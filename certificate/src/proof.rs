@@ -6,9 +6,8 @@ use crate::body::{FrameProof, ProvenFrame};
 use crate::codec::{Malformed, Reader, Writer, hex};
 use crate::decided::Decided;
 use crate::genesis::Genesis;
-use crate::header::{BodyKind, HEADER_BYTES};
+use crate::header::{BodyKind, HEADER_BYTES, ValueId};
 use crate::validator_history::{HistoryError, ValidatorHistory};
-use crate::vote::ValueId;
 
 /// The magic bytes at the start of a proof file. They must not change.
 pub const PROOF_MAGIC: &[u8; 16] = b"quorate.proof.01";

@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{from_hex, hex};
-use crate::vote::ValueId;
+use crate::header::ValueId;
 
 /// A height and its header id, which identify the whole history up to that height.
 ///

@@ -2,10 +2,7 @@
 
 use crate::codec::Writer;
 use crate::genesis::ChainId;
-
-/// The id of a header, which also identifies its batch and all earlier ones. The log calls it a
-/// tag.
-pub type ValueId = [u8; 32];
+use crate::header::ValueId;
 
 /// The kind of a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
