@@ -24,6 +24,8 @@ mod format;
 #[doc(hidden)]
 pub mod fuzzing;
 mod group_log;
+mod opening;
+mod paths;
 mod queue;
 mod reader;
 mod recovery;
@@ -41,6 +43,8 @@ use bytes::Bytes;
 
 pub use config::LogConfig;
 pub use error::LogError;
+pub use opening::{LogMode, Opening};
+pub use paths::LOG_DIR;
 pub use queue::{LogFeed, LogQueue};
 pub use reader::LogReader;
 pub use stall::StallDetector;
@@ -51,15 +55,11 @@ use format::{
     BLOCK_HEADER, BlockBuilder, BlockHeader, BlockKind, Item, Loc, SECTOR, SegmentHeader,
     record_bytes, seed,
 };
+use group_log::{GAP_MAX, GroupLog};
+use paths::segment_name;
 use recovery::recover;
 use shared::{Shared, State};
 use spares::{Spare, Spares};
-
-/// The directory that holds the segments.
-pub const LOG_DIR: &str = "log";
-
-/// How far a record's index may be above its group's last entry. A larger gap is an engine bug.
-const GAP_MAX: u64 = 4096;
 
 /// How much of an old segment is copied forward in one step of maintenance.
 const COPY_BYTES: usize = 1 << 20;
@@ -70,38 +70,6 @@ const COPY_INDEXES: usize = 1024;
 /// The space that a data block leaves free in its segment: one sector for the block that releases
 /// old segments, and one for the close block. Both can thus be written on a full disk.
 const RESERVED_BYTES: u64 = 2 * SECTOR as u64;
-
-fn segment_name(segment: u32) -> String {
-    format!("{LOG_DIR}/segment-{segment:010}")
-}
-
-/// How a log is opened.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opening {
-    /// The id of the store, from its manifest. Segments of another store are refused.
-    pub store: [u8; 16],
-    /// The number of a block known to be durable, from the newest checkpoint, or 0. A log that ends
-    /// before this block is corrupt, not torn.
-    pub durable_lsn: u64,
-    /// The checkpoint index of each group.
-    ///
-    /// [`Recovered`] omits entries, decisions and notes at or below it; [`LogReader`] can still
-    /// read the entries. A group without a floor has all its retained records loaded into memory.
-    pub floors: BTreeMap<Group, Index>,
-    /// Whether the log may be created or written.
-    pub mode: LogMode,
-}
-
-/// Whether a log may be created or written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogMode {
-    /// A log is created if there is none.
-    Create,
-    /// There must be a log.
-    Existing,
-    /// There must be a log, and nothing is written.
-    ReadOnly,
-}
 
 /// The health of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -480,7 +448,7 @@ impl Log {
         {
             let group = pending.group;
             let (now, later) = locs.split_at(pending.rest().len().min(locs.len()));
-            let log = state.groups.entry(group).or_insert_with(group_log::GroupLog::new);
+            let log = state.groups.entry(group).or_insert_with(GroupLog::new);
             for ((_, _, record), loc) in pending.rest().iter().zip(now) {
                 log.apply(record, *loc);
             }
@@ -554,7 +522,7 @@ impl Log {
         }
         let mut items: Vec<(Group, Item)> = {
             let state = self.shared.state();
-            let head = |(&group, log): (&Group, &group_log::GroupLog)| {
+            let head = |(&group, log): (&Group, &GroupLog)| {
                 log.head().into_iter().map(move |item| (group, item)).collect::<Vec<_>>()
             };
             state.groups.iter().flat_map(head).collect()
@@ -751,7 +719,7 @@ impl Log {
         if segments == 0 {
             return false;
         }
-        let groups = |bytes: &dyn Fn(&group_log::GroupLog) -> u64| {
+        let groups = |bytes: &dyn Fn(&GroupLog) -> u64| {
             self.shared.state().groups.values().map(bytes).sum::<u64>()
         };
         let (ready, full) = self.spares.ready();
@@ -766,7 +734,7 @@ impl Log {
             return true;
         }
         let held = segments * self.config.segment_bytes;
-        held > self.config.pinned_bytes_max && 2 * groups(&group_log::GroupLog::live_bytes) <= held
+        held > self.config.pinned_bytes_max && 2 * groups(&GroupLog::live_bytes) <= held
     }
 
     /// Copies some live records of the oldest segment to the end. Returns `false` if none fit.

@@ -7,6 +7,9 @@ use bytes::Bytes;
 use super::format::{Item, Loc, record_bytes};
 use crate::{Index, Record, Tag};
 
+/// How far a record's index may be above its group's last entry. A larger gap is an engine bug.
+pub(super) const GAP_MAX: u64 = 4096;
+
 /// Records of one group, folded in order. The same fold runs at a commit and at recovery.
 ///
 /// # Invariants

@@ -20,9 +20,10 @@ use super::format::{
     BLOCK_HEADER, BlockHeader, BlockKind, HeaderError, Item, Loc, RUN_HEADER, RecordHeader,
     Records, SECTOR, SEGMENT_BYTES_MAX, SegmentHeader, VERSION, check_runs, run_len, seed,
 };
-use super::group_log::GroupLog;
+use super::group_log::{GAP_MAX, GroupLog};
+use super::paths::{LOG_DIR, segment_name};
 use super::shared::Cache;
-use super::{GAP_MAX, LOG_DIR, LogConfig, LogError, LogMode, Opening, segment_name};
+use super::{LogConfig, LogError, LogMode, Opening};
 use crate::{Disk, DiskFile, Entry, Group, Index, OpenMode, Record, Recovered, Tag};
 
 /// The result of recovery.
@@ -647,13 +648,9 @@ impl Scan<'_> {
     ) -> Result<(), LogError> {
         let end = &found.end;
         planted!(DamageIsTornTail, return Ok(()));
-        planted!(
-            TornTailIsDamage,
-            if found.why.contains("checksum") {
-                return Err(self.corrupt(end.offset, None, found.why));
-            }
-        );
-        if end.next_lsn <= opening.durable_lsn {
+        let was_durable = end.next_lsn <= opening.durable_lsn;
+        planted!(TornTailIsDamage, was_durable = was_durable || found.why.contains("checksum"));
+        if was_durable {
             let what = format!(
                 "{}, but block {} is known to have been durable",
                 found.why, opening.durable_lsn

@@ -7,8 +7,9 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use super::paths::{LOG_DIR, spare_name, temporary_name};
 use super::shared::Shared;
-use super::{LOG_DIR, LogConfig, LogError};
+use super::{LogConfig, LogError};
 use crate::disk::is_exhausted;
 use crate::{Disk, DiskFile, OpenMode};
 
@@ -61,14 +62,6 @@ struct Preparing {
     number: u64,
     file: Arc<dyn DiskFile>,
     filled: u64,
-}
-
-fn temporary(number: u64) -> String {
-    format!("{LOG_DIR}/spare-{number:010}.tmp")
-}
-
-pub(super) fn spare_name(number: u64) -> String {
-    format!("{LOG_DIR}/spare-{number:010}")
 }
 
 impl Spares {
@@ -155,7 +148,7 @@ impl Spares {
                 // Remove the partial file, so that other users of the disk can make progress.
                 if let Some(Preparing { number, file, .. }) = preparing.take() {
                     drop(file);
-                    self.remove(&temporary(number))?;
+                    self.remove(&temporary_name(number))?;
                 }
                 Ok(false)
             }
@@ -176,7 +169,7 @@ impl Spares {
             let number = self.next_number();
             let file = self
                 .disk
-                .open(&temporary(number), OpenMode::CreateNew)
+                .open(&temporary_name(number), OpenMode::CreateNew)
                 .map_err(|error| ("create a spare segment", error))?;
             *slot = Some(Preparing { number, file: Arc::from(file), filled: 0 });
         }
@@ -191,7 +184,7 @@ impl Spares {
         // Each slice is synced, so that the last sync does not keep the disk busy for long.
         preparing.file.sync().map_err(failed)?;
         if preparing.filled == self.segment_bytes {
-            let (from, name) = (temporary(preparing.number), spare_name(preparing.number));
+            let (from, name) = (temporary_name(preparing.number), spare_name(preparing.number));
             let file = Arc::clone(&preparing.file);
             *slot = None;
             self.disk
