@@ -19,66 +19,42 @@ mod backend;
 mod database;
 mod digest;
 mod error;
+mod file;
+mod first_error;
+mod meta;
 mod pin;
 mod seal;
 mod stage;
+mod summary;
+mod tables;
 
 use std::borrow::Borrow;
-use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::io;
-use std::ops::Bound;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-
-use bytes::Bytes;
-use redb::{Builder, Durability, ReadableDatabase, TableDefinition, WriteTransaction};
-use serde::{Deserialize, Serialize};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use error::CheckpointError;
+pub use file::CheckpointMode;
+pub use meta::CheckpointMeta;
 pub use pin::Pin;
 pub use seal::Seal;
-pub use stage::Stage;
+pub use stage::{Stage, Staged};
+pub use summary::{Summary, Tally};
+pub use tables::Changes;
 
-use crate::data_dir::CHECKPOINT_DIR;
-use crate::disk::is_exhausted;
-use crate::{Disk, Group, Index, OpenMode};
-use backend::{FileBackend, OverlayBackend};
+use crate::disk::{is_exhausted, remove_if_exists};
+use crate::{CHECKPOINT_DIR, Disk, Group, Index, OpenMode};
 use database::Database;
-use digest::Digest;
+use error::catch_corruption;
+use file::{Current, Paths, exists, open_checkpoint, open_database, prepare};
+use first_error::FirstError;
 use stage::StageFile;
+use tables::{HOST, MACHINE, begin_durable, put_meta, put_pairs};
 
-type Pairs = TableDefinition<'static, &'static [u8], &'static [u8]>;
+/// Smaller files are not worth compacting.
+const COMPACT_BYTES_MIN: u64 = 1 << 20;
 
-// The table names and the key are stored and must not change.
-const MACHINE: Pairs = TableDefinition::new("machine");
-const HOST: Pairs = TableDefinition::new("host");
-const META: TableDefinition<'static, &'static str, &'static [u8]> = TableDefinition::new("meta");
-const META_KEY: &str = "checkpoint";
-const FORMAT: u32 = 2;
-/// The first format, which has no node-local metadata.
-const FORMAT_1: u32 = 1;
-
-/// The metadata of a checkpoint.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckpointMeta {
-    /// The last index that the checkpoint includes.
-    pub index: Index,
-    /// The host's metadata about replicated state, such as position and log time.
-    pub position: Bytes,
-    /// The host's node-local metadata, for example about its log. Never sent to other nodes.
-    pub own: Bytes,
-    /// The engine's mark that was delivered with that index.
-    pub mark: Bytes,
-    /// The history hash up to `index`.
-    pub state: [u8; 32],
-    /// A log block that was durable at the time, from
-    /// [`LogReader::durable_lsn`](crate::LogReader::durable_lsn).
-    pub log_watermark: u64,
-}
-
-/// Changed keys with their new values, or `None` for a deletion. The last change of a key wins.
-pub type Changes = Vec<(Bytes, Option<Bytes>)>;
+/// The maximum number of passes in one compaction.
+const COMPACT_ROUNDS: usize = 4;
 
 /// A checkpoint to write, as the changes since the previous one.
 #[derive(Clone, Debug)]
@@ -89,43 +65,6 @@ pub struct CheckpointWrite {
     pub machine_pairs: Changes,
     /// Pairs of the host.
     pub host_pairs: Changes,
-}
-
-/// The count and digest of a set of key-value pairs.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
-    /// How many pairs there are.
-    pub pairs: u64,
-    /// The sum of BLAKE3(key length, key, value) over all pairs, modulo 2^256.
-    pub digest: [u8; 32],
-}
-
-impl Tally {
-    /// Adds a pair.
-    pub fn add(&mut self, key: &[u8], value: &[u8]) {
-        let mut digest = Digest::from_bytes(self.digest);
-        digest.add(key, value);
-        self.pairs += 1;
-        self.digest = digest.to_bytes();
-    }
-}
-
-/// The pair counts and digests of a checkpoint.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Summary {
-    /// The tally of the state machine's pairs.
-    pub machine: Tally,
-    /// The tally of the host's pairs.
-    pub host: Tally,
-}
-
-/// How a checkpoint file is opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CheckpointMode {
-    /// For reading and writing. The first write creates the file if it is missing.
-    Create,
-    /// For reading only. Nothing is written to the disk.
-    ReadOnly,
 }
 
 /// The checkpoints of a group.
@@ -144,76 +83,6 @@ pub struct CheckpointStore {
     stages: Arc<Mutex<u64>>,
     // Held briefly, to access the newest checkpoint.
     current: Mutex<Current>,
-}
-
-#[derive(Clone, Debug)]
-struct Current {
-    /// `None` until the first write, so that an empty group needs no file.
-    database: Option<Arc<Database>>,
-    latest: Option<(CheckpointMeta, Summary)>,
-}
-
-/// Where the files of a group are.
-#[derive(Clone, Debug)]
-struct Paths {
-    file: String,
-    new: String,
-    stage: String,
-}
-
-impl Paths {
-    fn new(group: Group) -> Self {
-        let path = |suffix: &str| format!("{CHECKPOINT_DIR}/g{}.{suffix}", group.number());
-        Self { file: path("redb"), new: path("new"), stage: path("stage") }
-    }
-}
-
-/// The error detail for a file that makes redb panic.
-const INVALID_PAGES: &str = "its pages are invalid";
-
-/// Records the first failure, which makes all later operations fail.
-#[derive(Debug, Default)]
-struct FirstError {
-    cause: OnceLock<Arc<str>>,
-}
-
-impl FirstError {
-    fn check(&self) -> Result<(), CheckpointError> {
-        match self.cause.get() {
-            None => Ok(()),
-            Some(cause) => Err(CheckpointError::Faulted { cause: Arc::clone(cause) }),
-        }
-    }
-
-    fn fault(&self, what: &str, error: impl Into<redb::Error>) -> CheckpointError {
-        let error = error.into();
-        let is_retryable = match &error {
-            redb::Error::Io(error) => is_exhausted(error),
-            // redb fails with this after any I/O error. No recorded cause means a full disk.
-            redb::Error::PreviousIo => self.cause.get().is_none(),
-            _ => false,
-        };
-        if is_retryable {
-            return CheckpointError::NoRoom { what: what.to_owned() };
-        }
-        let cause = || Arc::from(format!("{what}: {error}"));
-        CheckpointError::Faulted { cause: Arc::clone(self.cause.get_or_init(cause)) }
-    }
-}
-
-/// The on-disk form of a checkpoint's metadata.
-#[derive(Debug, Serialize, Deserialize)]
-struct Stored {
-    format: u32,
-    index: u64,
-    position: Bytes,
-    mark: Bytes,
-    state: [u8; 32],
-    log_watermark: u64,
-    summary: Summary,
-    /// Since format 2.
-    #[serde(default)]
-    own: Bytes,
 }
 
 impl CheckpointStore {
@@ -300,12 +169,8 @@ impl CheckpointStore {
         let CheckpointWrite { meta, machine_pairs, host_pairs } = write;
 
         let written = self.first_error.run("write a checkpoint", || {
-            planted!(IndexBeforeData, {
-                let early = durable(&database)?;
-                put_meta(&early, meta, &summary)?;
-                early.commit()?
-            });
-            let transaction = durable(&database)?;
+            planted!(IndexBeforeData, tables::commit_meta(&database, meta, &summary)?);
+            let transaction = begin_durable(&database)?;
             put_pairs(&transaction, MACHINE, machine_pairs, &mut summary.machine)?;
             put_pairs(&transaction, HOST, host_pairs, &mut summary.host)?;
             put_meta(&transaction, meta, &summary)?;
@@ -363,12 +228,7 @@ impl CheckpointStore {
             what: what.to_owned(),
         };
         let Some(pin) = self.pin()? else { return Ok(Summary::default()) };
-        let found = catch_corruption(&self.paths.file, || {
-            Ok(Summary {
-                machine: add_up(|from| pin.read_machine(from, VERIFY_PAIRS, VERIFY_BYTES))?,
-                host: add_up(|from| pin.read_host(from, VERIFY_PAIRS, VERIFY_BYTES))?,
-            })
-        })?;
+        let found = catch_corruption(&self.paths.file, || pin.recount())?;
         if found != pin.summary() {
             return Err(damaged("its pairs do not match its digests"));
         }
@@ -520,7 +380,7 @@ impl CheckpointStore {
             let file = self.disk.open(&self.paths.file, OpenMode::Read).and_then(|it| it.len());
             let all =
                 file.map_err(|error| self.first_error.fault("measure a checkpoint", error))?;
-            let live = self.first_error.run("measure a checkpoint", || live_bytes(database))?;
+            let live = self.first_error.run("measure a checkpoint", || database.live_bytes())?;
             if all < COMPACT_BYTES_MIN || live > all / 2 {
                 break;
             }
@@ -557,270 +417,4 @@ impl CheckpointStore {
     fn current(&self) -> MutexGuard<'_, Current> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// A received snapshot that is durable but not yet installed.
-///
-/// Dropping it leaves the file on disk for [`CheckpointStore::recover`].
-pub struct Staged {
-    database: Arc<Database>,
-    file: StageFile,
-    meta: CheckpointMeta,
-    summary: Summary,
-}
-
-impl Debug for Staged {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Staged").field("meta", &self.meta).finish_non_exhaustive()
-    }
-}
-
-impl Staged {
-    /// Returns the metadata of the snapshot.
-    pub fn meta(&self) -> &CheckpointMeta {
-        &self.meta
-    }
-
-    /// Computes the seal by scanning all stored pairs.
-    ///
-    /// # Errors
-    ///
-    /// [`CheckpointError::Faulted`] if they cannot be read.
-    pub fn seal(&self) -> Result<Seal, CheckpointError> {
-        let latest = (self.meta.clone(), self.summary);
-        Pin::new(Arc::clone(&self.database), latest, &self.file.path, Arc::default())?.seal()
-    }
-
-    /// Deletes the snapshot.
-    ///
-    /// Must not be called once the log has been reset to this snapshot: its state would be lost.
-    pub fn discard(self) {
-        let Self { database, mut file, .. } = self;
-        drop(database);
-        file.is_kept = false;
-    }
-}
-
-/// Smaller files are not worth compacting.
-const COMPACT_BYTES_MIN: u64 = 1 << 20;
-
-/// The maximum number of passes in one compaction.
-const COMPACT_ROUNDS: usize = 4;
-
-/// Returns the size of the pairs and their B-tree.
-fn live_bytes(database: &redb::Database) -> Result<u64, redb::Error> {
-    let transaction = database.begin_write()?;
-    let stats = transaction.stats()?;
-    transaction.abort()?;
-    Ok(stats.stored_bytes() + stats.metadata_bytes())
-}
-
-const VERIFY_PAIRS: usize = 10_000;
-const VERIFY_BYTES: usize = 4 << 20;
-
-fn add_up(
-    read: impl Fn(Bound<&[u8]>) -> Result<Vec<(Bytes, Bytes)>, CheckpointError>,
-) -> Result<Tally, CheckpointError> {
-    let mut tally = Tally::default();
-    let mut last: Option<Bytes> = None;
-    loop {
-        let pairs = read(last.as_deref().map_or(Bound::Unbounded, Bound::Excluded))?;
-        let Some((key, _)) = pairs.last() else { return Ok(tally) };
-        last = Some(key.clone());
-        pairs.iter().for_each(|(key, value)| tally.add(key, value));
-    }
-}
-
-impl FirstError {
-    /// Runs an operation and records its failure. Also catches redb's panics on corrupt pages.
-    fn run<T>(
-        &self,
-        what: &str,
-        act: impl FnOnce() -> Result<T, redb::Error>,
-    ) -> Result<T, CheckpointError> {
-        match catch_unwind(AssertUnwindSafe(act)) {
-            Ok(done) => done.map_err(|error| self.fault(what, error)),
-            Err(_) => Err(self.fault(what, redb::Error::Corrupted(INVALID_PAGES.to_owned()))),
-        }
-    }
-}
-
-fn durable(database: &redb::Database) -> Result<WriteTransaction, redb::Error> {
-    let mut transaction = database.begin_write()?;
-    transaction.set_durability(Durability::Immediate)?;
-    transaction.set_two_phase_commit(true);
-    transaction.set_quick_repair(true);
-    Ok(transaction)
-}
-
-/// Applies changes in key order, which is fastest for a B-tree, and updates the tally.
-fn put_pairs(
-    transaction: &WriteTransaction,
-    table: Pairs,
-    changes: &Changes,
-    tally: &mut Tally,
-) -> Result<(), redb::Error> {
-    let sorted: BTreeMap<&Bytes, &Option<Bytes>> =
-        changes.iter().map(|(key, value)| (key, value)).collect();
-    let mut digest = Digest::from_bytes(tally.digest);
-    let mut table = transaction.open_table(table)?;
-    for (key, value) in &sorted {
-        let old = match value {
-            Some(value) => {
-                digest.add(key, value);
-                tally.pairs += 1;
-                table.insert(&key[..], &value[..])?
-            }
-            None => table.remove(&key[..])?,
-        };
-        if let Some(old) = old {
-            digest.subtract(key, old.value());
-            tally.pairs -= 1;
-        }
-    }
-    tally.digest = digest.to_bytes();
-    Ok(())
-}
-
-fn put_meta(
-    transaction: &WriteTransaction,
-    meta: &CheckpointMeta,
-    summary: &Summary,
-) -> Result<(), redb::Error> {
-    let CheckpointMeta { index, position, own, mark, state, log_watermark } = meta.clone();
-    let (format, summary) = (FORMAT, *summary);
-    let stored = Stored { format, index, position, mark, state, log_watermark, summary, own };
-    let bytes = rmp_serde::to_vec(&stored).expect("plain fields can be encoded");
-    transaction.open_table(META)?.insert(META_KEY, &bytes[..])?;
-    Ok(())
-}
-
-fn decode_meta(bytes: &[u8], path: &str) -> Result<(CheckpointMeta, Summary), CheckpointError> {
-    let damaged = |what: String| CheckpointError::Damaged { path: path.to_owned(), what };
-    // The format number comes first, so that it is readable in every later format.
-    let format: u32 = match bytes {
-        [first, second, ..] if first & 0xf0 == 0x90 && *second < 0x80 => u32::from(*second),
-        _ => return Err(damaged("its metadata is invalid".to_owned())),
-    };
-    if !(FORMAT_1..=FORMAT).contains(&format) {
-        return Err(CheckpointError::Newer { path: path.to_owned(), format, known: FORMAT });
-    }
-    let stored: Stored = rmp_serde::from_slice(bytes)
-        .map_err(|error| damaged(format!("its metadata is invalid: {error}")))?;
-    let Stored { format: _, index, position, mark, state, log_watermark, summary, own } = stored;
-    Ok((CheckpointMeta { index, position, own, mark, state, log_watermark }, summary))
-}
-
-/// Runs an operation, and turns redb's panics on corrupt pages into errors.
-fn catch_corruption<T>(
-    path: &str,
-    act: impl FnOnce() -> Result<T, CheckpointError>,
-) -> Result<T, CheckpointError> {
-    catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|_| {
-        Err(CheckpointError::Damaged { path: path.to_owned(), what: INVALID_PAGES.to_owned() })
-    })
-}
-
-fn exists(disk: &dyn Disk, path: &str) -> Result<bool, CheckpointError> {
-    match disk.open(path, OpenMode::Read) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(CheckpointError::io(format!("open {path}"))(error)),
-    }
-}
-
-/// Creates a file with empty tables, under a temporary name until it is complete.
-fn prepare(disk: &dyn Disk, paths: &Paths, cache_bytes: usize) -> Result<(), CheckpointError> {
-    let failed = || CheckpointError::io(format!("create {}", paths.file));
-    remove_if_exists(disk, &paths.new).map_err(failed())?;
-    let file = disk.open(&paths.new, OpenMode::CreateNew).map_err(failed())?;
-    let make = || {
-        let database = builder(cache_bytes).create_with_backend(FileBackend::new(file))?;
-        let transaction = durable(&database)?;
-        transaction.open_table(MACHINE)?;
-        transaction.open_table(HOST)?;
-        transaction.open_table(META)?;
-        transaction.commit()?;
-        Ok(())
-    };
-    make().map_err(|error| redb_error(error, &paths.new))?;
-    disk.rename(&paths.new, &paths.file)
-        .and_then(|()| disk.sync_dir(CHECKPOINT_DIR))
-        .map_err(failed())
-}
-
-fn remove_if_exists(disk: &dyn Disk, path: &str) -> io::Result<()> {
-    match disk.remove(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
-}
-
-fn builder(cache_bytes: usize) -> Builder {
-    let mut builder = Builder::new();
-    builder.set_cache_size(cache_bytes);
-    builder
-}
-
-/// Opens a checkpoint file and reads its metadata.
-fn open_checkpoint(
-    disk: &dyn Disk,
-    path: &str,
-    mode: CheckpointMode,
-    cache_bytes: usize,
-) -> Result<Current, CheckpointError> {
-    catch_corruption(path, || {
-        let database = open_database(disk, path, mode, cache_bytes)?;
-        let latest = read_meta(&database, path)?;
-        Ok(Current { database: Some(Arc::new(database)), latest })
-    })
-}
-
-fn open_database(
-    disk: &dyn Disk,
-    path: &str,
-    mode: CheckpointMode,
-    cache_bytes: usize,
-) -> Result<Database, CheckpointError> {
-    let open_mode = match mode {
-        CheckpointMode::Create => OpenMode::Write,
-        CheckpointMode::ReadOnly => OpenMode::Read,
-    };
-    let file = disk.open(path, open_mode).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => CheckpointError::Missing { path: path.to_owned() },
-        _ => CheckpointError::io(format!("open {path}"))(error),
-    })?;
-    let opened = match mode {
-        CheckpointMode::Create => builder(cache_bytes).create_with_backend(FileBackend::new(file)),
-        CheckpointMode::ReadOnly => {
-            let overlay =
-                OverlayBackend::new(file).map_err(CheckpointError::io(format!("open {path}")))?;
-            builder(cache_bytes).create_with_backend(overlay)
-        }
-    };
-    opened.map(Database::from).map_err(|error| redb_error(error.into(), path))
-}
-
-fn redb_error(error: redb::Error, path: &str) -> CheckpointError {
-    match error {
-        // The read succeeded, but the content is not a redb database.
-        redb::Error::Io(error) if error.kind() == io::ErrorKind::InvalidData => {
-            CheckpointError::Damaged { path: path.to_owned(), what: error.to_string() }
-        }
-        redb::Error::Io(error) => CheckpointError::io(format!("open {path}"))(error),
-        other => CheckpointError::Damaged { path: path.to_owned(), what: other.to_string() },
-    }
-}
-
-fn read_meta(
-    database: &redb::Database,
-    path: &str,
-) -> Result<Option<(CheckpointMeta, Summary)>, CheckpointError> {
-    let read = || {
-        let table = database.begin_read()?.open_table(META)?;
-        let found = table.get(META_KEY)?;
-        Ok(found.map(|found| found.value().to_vec()))
-    };
-    let found: Option<Vec<u8>> = read().map_err(|error| redb_error(error, path))?;
-    found.map(|bytes| decode_meta(&bytes, path)).transpose()
 }

@@ -171,6 +171,14 @@ pub trait DiskFile: Debug + Send + Sync {
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 }
 
+/// Removes a file, and succeeds if there is none.
+pub(crate) fn remove_if_exists(disk: &dyn Disk, path: &str) -> io::Result<()> {
+    match disk.remove(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Whether an error reports a shortage that may pass: of disk space, quota or file descriptors.
 pub(crate) fn is_exhausted(error: &io::Error) -> bool {
     let is_full = matches!(

@@ -7,6 +7,16 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 #[derive(Debug)]
 pub(super) struct Database(Option<redb::Database>);
 
+impl Database {
+    /// Returns the size of the pairs and their B-tree.
+    pub(super) fn live_bytes(&self) -> Result<u64, redb::Error> {
+        let transaction = self.begin_write()?;
+        let stats = transaction.stats()?;
+        transaction.abort()?;
+        Ok(stats.stored_bytes() + stats.metadata_bytes())
+    }
+}
+
 impl From<redb::Database> for Database {
     fn from(database: redb::Database) -> Self {
         Self(Some(database))

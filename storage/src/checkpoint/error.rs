@@ -1,11 +1,15 @@
 //! Checkpoint errors.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use thiserror::Error;
 
 use crate::Index;
+
+/// The error detail for a file that makes redb panic.
+pub(super) const INVALID_PAGES: &str = "its pages are invalid";
 
 /// An error from a checkpoint operation.
 #[derive(Clone, Debug, Error)]
@@ -109,4 +113,14 @@ impl CheckpointError {
         let what = what.into();
         move |source| Self::Io { what, source: Arc::new(source) }
     }
+}
+
+/// Runs an operation, and turns redb's panics on corrupt pages into errors.
+pub(super) fn catch_corruption<T>(
+    path: &str,
+    act: impl FnOnce() -> Result<T, CheckpointError>,
+) -> Result<T, CheckpointError> {
+    catch_unwind(AssertUnwindSafe(act)).unwrap_or_else(|_| {
+        Err(CheckpointError::Damaged { path: path.to_owned(), what: INVALID_PAGES.to_owned() })
+    })
 }

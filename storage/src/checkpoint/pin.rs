@@ -7,11 +7,16 @@ use bytes::Bytes;
 use redb::{ReadOnlyTable, ReadableDatabase};
 
 use super::database::Database;
+use super::error::CheckpointError;
+use super::first_error::FirstError;
+use super::meta::{CheckpointMeta, decode_meta};
 use super::seal::{PairsHash, Seal, seal};
-use super::{
-    CheckpointError, CheckpointMeta, FirstError, HOST, MACHINE, META, META_KEY, Summary,
-    decode_meta,
-};
+use super::summary::{Summary, Tally};
+use super::tables::{HOST, MACHINE, META, META_KEY};
+
+/// The limits of one read while the pairs are recounted.
+const VERIFY_PAIRS: usize = 10_000;
+const VERIFY_BYTES: usize = 4 << 20;
 
 /// An immutable view of a checkpoint. Cheap to clone, and usable from any thread.
 ///
@@ -137,6 +142,14 @@ impl Pin {
         Ok(seal(&self.inner.meta, machine, host))
     }
 
+    /// Computes the summary from the stored pairs.
+    pub(super) fn recount(&self) -> Result<Summary, CheckpointError> {
+        Ok(Summary {
+            machine: add_up(|from| self.read_machine(from, VERIFY_PAIRS, VERIFY_BYTES))?,
+            host: add_up(|from| self.read_host(from, VERIFY_PAIRS, VERIFY_BYTES))?,
+        })
+    }
+
     fn scan(
         &self,
         table: &ReadOnlyTable<&'static [u8], &'static [u8]>,
@@ -187,5 +200,18 @@ impl Pin {
             }
             Ok(pairs)
         })
+    }
+}
+
+fn add_up(
+    read: impl Fn(Bound<&[u8]>) -> Result<Vec<(Bytes, Bytes)>, CheckpointError>,
+) -> Result<Tally, CheckpointError> {
+    let mut tally = Tally::default();
+    let mut last: Option<Bytes> = None;
+    loop {
+        let pairs = read(last.as_deref().map_or(Bound::Unbounded, Bound::Excluded))?;
+        let Some((key, _)) = pairs.last() else { return Ok(tally) };
+        last = Some(key.clone());
+        pairs.iter().for_each(|(key, value)| tally.add(key, value));
     }
 }

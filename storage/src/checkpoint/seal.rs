@@ -1,6 +1,6 @@
 //! Seals, which nodes compare to verify that they have the same checkpoint.
 
-use super::CheckpointMeta;
+use super::meta::CheckpointMeta;
 
 /// A hash of a checkpoint's replicated state: index, state metadata, history hash and all pairs.
 ///

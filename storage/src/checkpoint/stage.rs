@@ -4,13 +4,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use super::backend::FileBackend;
 use super::database::Database;
-use super::{
-    CHECKPOINT_DIR, Changes, CheckpointError, CheckpointMeta, FirstError, HOST, MACHINE, META,
-    Staged, Summary, builder, durable, put_meta, put_pairs, remove_if_exists,
-};
-use crate::{Disk, OpenMode};
+use super::error::CheckpointError;
+use super::file::create_database;
+use super::first_error::FirstError;
+use super::meta::CheckpointMeta;
+use super::pin::Pin;
+use super::seal::Seal;
+use super::summary::Summary;
+use super::tables::{Changes, HOST, MACHINE, commit_meta, put_pairs};
+use crate::disk::remove_if_exists;
+use crate::{CHECKPOINT_DIR, Disk, OpenMode};
 
 /// A snapshot that is being received into its own file. Dropping the stage removes the file.
 ///
@@ -41,20 +45,12 @@ impl Stage {
         let opened = remove_if_exists(&*file.disk, &file.path)
             .and_then(|()| file.disk.open(&file.path, OpenMode::CreateNew))
             .map_err(|error| first_error.fault("stage a snapshot", error))?;
-        let database = first_error.run("stage a snapshot", || {
-            let database = builder(cache_bytes).create_with_backend(FileBackend::new(opened))?;
-            let transaction = durable(&database)?;
-            transaction.open_table(MACHINE)?;
-            transaction.open_table(HOST)?;
-            transaction.open_table(META)?;
-            transaction.commit()?;
-            Ok(Database::from(database))
-        })?;
+        let database =
+            first_error.run("stage a snapshot", || create_database(opened, cache_bytes))?;
         Ok(Self { database, file, first_error, summary: Summary::default(), since_commit: 0 })
     }
 
-    /// Adds pairs from [`Pin::read_machine`](super::Pin::read_machine) and
-    /// [`Pin::read_host`](super::Pin::read_host). They are durable only after
+    /// Adds pairs from [`Pin::read_machine`] and [`Pin::read_host`]. They are durable only after
     /// [`finish`](Self::finish).
     ///
     /// # Errors
@@ -110,15 +106,56 @@ impl Stage {
             return Err(CheckpointError::Mismatch { what });
         }
         first_error.run("stage a snapshot", || {
-            let transaction = durable(&database)?;
-            put_meta(&transaction, &meta, &summary)?;
-            transaction.commit()?;
+            commit_meta(&database, &meta, &summary)?;
             // The file name must survive a crash, too.
             file.disk.sync_dir(CHECKPOINT_DIR).map_err(redb::Error::Io)
         })?;
         // The log may now be reset to this snapshot, so a plain drop must not delete it.
         file.is_kept = true;
         Ok(Staged { database: Arc::new(database), file, meta, summary })
+    }
+}
+
+/// A received snapshot that is durable but not yet installed.
+///
+/// Dropping it leaves the file on disk for
+/// [`CheckpointStore::recover`](super::CheckpointStore::recover).
+pub struct Staged {
+    pub(super) database: Arc<Database>,
+    pub(super) file: StageFile,
+    pub(super) meta: CheckpointMeta,
+    pub(super) summary: Summary,
+}
+
+impl std::fmt::Debug for Staged {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Staged").field("meta", &self.meta).finish_non_exhaustive()
+    }
+}
+
+impl Staged {
+    /// Returns the metadata of the snapshot.
+    pub fn meta(&self) -> &CheckpointMeta {
+        &self.meta
+    }
+
+    /// Computes the seal by scanning all stored pairs.
+    ///
+    /// # Errors
+    ///
+    /// [`CheckpointError::Faulted`] if they cannot be read.
+    pub fn seal(&self) -> Result<Seal, CheckpointError> {
+        let latest = (self.meta.clone(), self.summary);
+        Pin::new(Arc::clone(&self.database), latest, &self.file.path, Arc::default())?.seal()
+    }
+
+    /// Deletes the snapshot.
+    ///
+    /// Must not be called once the log has been reset to this snapshot: its state would be lost.
+    pub fn discard(self) {
+        let Self { database, mut file, .. } = self;
+        drop(database);
+        file.is_kept = false;
     }
 }
 

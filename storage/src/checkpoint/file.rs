@@ -1,0 +1,150 @@
+//! Creating and opening the checkpoint file of a group.
+
+use std::io;
+use std::sync::Arc;
+
+use redb::{Builder, ReadableDatabase};
+
+use super::backend::{FileBackend, OverlayBackend};
+use super::database::Database;
+use super::error::{CheckpointError, catch_corruption};
+use super::meta::{CheckpointMeta, decode_meta};
+use super::summary::Summary;
+use super::tables::{META, META_KEY, create_tables};
+use crate::disk::remove_if_exists;
+use crate::{CHECKPOINT_DIR, Disk, DiskFile, Group, OpenMode};
+
+/// How a checkpoint file is opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CheckpointMode {
+    /// For reading and writing. The first write creates the file if it is missing.
+    Create,
+    /// For reading only. Nothing is written to the disk.
+    ReadOnly,
+}
+
+/// Where the files of a group are.
+#[derive(Clone, Debug)]
+pub(super) struct Paths {
+    pub(super) file: String,
+    new: String,
+    pub(super) stage: String,
+}
+
+impl Paths {
+    pub(super) fn new(group: Group) -> Self {
+        let path = |suffix: &str| format!("{CHECKPOINT_DIR}/g{}.{suffix}", group.number());
+        Self { file: path("redb"), new: path("new"), stage: path("stage") }
+    }
+}
+
+/// An open file and the checkpoint that it holds.
+#[derive(Clone, Debug)]
+pub(super) struct Current {
+    /// `None` until the first write, so that an empty group needs no file.
+    pub(super) database: Option<Arc<Database>>,
+    pub(super) latest: Option<(CheckpointMeta, Summary)>,
+}
+
+pub(super) fn exists(disk: &dyn Disk, path: &str) -> Result<bool, CheckpointError> {
+    match disk.open(path, OpenMode::Read) {
+        Ok(_) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(CheckpointError::io(format!("open {path}"))(error)),
+    }
+}
+
+/// Creates a file with empty tables, under a temporary name until it is complete.
+pub(super) fn prepare(
+    disk: &dyn Disk,
+    paths: &Paths,
+    cache_bytes: usize,
+) -> Result<(), CheckpointError> {
+    let failed = || CheckpointError::io(format!("create {}", paths.file));
+    remove_if_exists(disk, &paths.new).map_err(failed())?;
+    let file = disk.open(&paths.new, OpenMode::CreateNew).map_err(failed())?;
+    // Closed at once, because the caller opens it under its final name.
+    drop(create_database(file, cache_bytes).map_err(|error| redb_error(error, &paths.new))?);
+    disk.rename(&paths.new, &paths.file)
+        .and_then(|()| disk.sync_dir(CHECKPOINT_DIR))
+        .map_err(failed())
+}
+
+/// Creates a database with empty tables in an empty file.
+pub(super) fn create_database(
+    file: Box<dyn DiskFile>,
+    cache_bytes: usize,
+) -> Result<Database, redb::Error> {
+    let database = builder(cache_bytes).create_with_backend(FileBackend::new(file))?;
+    create_tables(&database)?;
+    Ok(Database::from(database))
+}
+
+/// Opens a checkpoint file and reads its metadata.
+pub(super) fn open_checkpoint(
+    disk: &dyn Disk,
+    path: &str,
+    mode: CheckpointMode,
+    cache_bytes: usize,
+) -> Result<Current, CheckpointError> {
+    catch_corruption(path, || {
+        let database = open_database(disk, path, mode, cache_bytes)?;
+        let latest = read_meta(&database, path)?;
+        Ok(Current { database: Some(Arc::new(database)), latest })
+    })
+}
+
+pub(super) fn open_database(
+    disk: &dyn Disk,
+    path: &str,
+    mode: CheckpointMode,
+    cache_bytes: usize,
+) -> Result<Database, CheckpointError> {
+    let open_mode = match mode {
+        CheckpointMode::Create => OpenMode::Write,
+        CheckpointMode::ReadOnly => OpenMode::Read,
+    };
+    let file = disk.open(path, open_mode).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => CheckpointError::Missing { path: path.to_owned() },
+        _ => CheckpointError::io(format!("open {path}"))(error),
+    })?;
+    let opened = match mode {
+        CheckpointMode::Create => builder(cache_bytes).create_with_backend(FileBackend::new(file)),
+        CheckpointMode::ReadOnly => {
+            let overlay =
+                OverlayBackend::new(file).map_err(CheckpointError::io(format!("open {path}")))?;
+            builder(cache_bytes).create_with_backend(overlay)
+        }
+    };
+    opened.map(Database::from).map_err(|error| redb_error(error.into(), path))
+}
+
+fn builder(cache_bytes: usize) -> Builder {
+    let mut builder = Builder::new();
+    builder.set_cache_size(cache_bytes);
+    builder
+}
+
+fn read_meta(
+    database: &redb::Database,
+    path: &str,
+) -> Result<Option<(CheckpointMeta, Summary)>, CheckpointError> {
+    let read = || {
+        let table = database.begin_read()?.open_table(META)?;
+        let found = table.get(META_KEY)?;
+        Ok(found.map(|found| found.value().to_vec()))
+    };
+    let found: Option<Vec<u8>> = read().map_err(|error| redb_error(error, path))?;
+    found.map(|bytes| decode_meta(&bytes, path)).transpose()
+}
+
+fn redb_error(error: redb::Error, path: &str) -> CheckpointError {
+    match error {
+        // The read succeeded, but the content is not a redb database.
+        redb::Error::Io(error) if error.kind() == io::ErrorKind::InvalidData => {
+            CheckpointError::Damaged { path: path.to_owned(), what: error.to_string() }
+        }
+        redb::Error::Io(error) => CheckpointError::io(format!("open {path}"))(error),
+        other => CheckpointError::Damaged { path: path.to_owned(), what: other.to_string() },
+    }
+}

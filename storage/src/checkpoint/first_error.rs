@@ -1,0 +1,49 @@
+//! The first failure of a checkpoint file, which ends all further use of it.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, OnceLock};
+
+use super::error::{CheckpointError, INVALID_PAGES};
+use crate::disk::is_exhausted;
+
+/// Records the first failure, which makes all later operations fail.
+#[derive(Debug, Default)]
+pub(super) struct FirstError {
+    cause: OnceLock<Arc<str>>,
+}
+
+impl FirstError {
+    pub(super) fn check(&self) -> Result<(), CheckpointError> {
+        match self.cause.get() {
+            None => Ok(()),
+            Some(cause) => Err(CheckpointError::Faulted { cause: Arc::clone(cause) }),
+        }
+    }
+
+    pub(super) fn fault(&self, what: &str, error: impl Into<redb::Error>) -> CheckpointError {
+        let error = error.into();
+        let is_retryable = match &error {
+            redb::Error::Io(error) => is_exhausted(error),
+            // redb fails with this after any I/O error. No recorded cause means a full disk.
+            redb::Error::PreviousIo => self.cause.get().is_none(),
+            _ => false,
+        };
+        if is_retryable {
+            return CheckpointError::NoRoom { what: what.to_owned() };
+        }
+        let cause = || Arc::from(format!("{what}: {error}"));
+        CheckpointError::Faulted { cause: Arc::clone(self.cause.get_or_init(cause)) }
+    }
+
+    /// Runs an operation and records its failure. Also catches redb's panics on corrupt pages.
+    pub(super) fn run<T>(
+        &self,
+        what: &str,
+        act: impl FnOnce() -> Result<T, redb::Error>,
+    ) -> Result<T, CheckpointError> {
+        match catch_unwind(AssertUnwindSafe(act)) {
+            Ok(done) => done.map_err(|error| self.fault(what, error)),
+            Err(_) => Err(self.fault(what, redb::Error::Corrupted(INVALID_PAGES.to_owned()))),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The tables of a checkpoint file, and the transactions that write them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use redb::{Durability, TableDefinition, WriteTransaction};
+
+use super::digest::Digest;
+use super::meta::{CheckpointMeta, encode_meta};
+use super::summary::{Summary, Tally};
+
+/// Changed keys with their new values, or `None` for a deletion. The last change of a key wins.
+pub type Changes = Vec<(Bytes, Option<Bytes>)>;
+
+type Pairs = TableDefinition<'static, &'static [u8], &'static [u8]>;
+
+// The table names and the key are stored and must not change.
+pub(super) const MACHINE: Pairs = TableDefinition::new("machine");
+pub(super) const HOST: Pairs = TableDefinition::new("host");
+pub(super) const META: TableDefinition<'static, &'static str, &'static [u8]> =
+    TableDefinition::new("meta");
+pub(super) const META_KEY: &str = "checkpoint";
+
+/// Begins a transaction whose commit survives a power cut.
+pub(super) fn begin_durable(database: &redb::Database) -> Result<WriteTransaction, redb::Error> {
+    let mut transaction = database.begin_write()?;
+    transaction.set_durability(Durability::Immediate)?;
+    transaction.set_two_phase_commit(true);
+    transaction.set_quick_repair(true);
+    Ok(transaction)
+}
+
+/// Creates the empty tables of a new file, durably.
+pub(super) fn create_tables(database: &redb::Database) -> Result<(), redb::Error> {
+    let transaction = begin_durable(database)?;
+    transaction.open_table(MACHINE)?;
+    transaction.open_table(HOST)?;
+    transaction.open_table(META)?;
+    Ok(transaction.commit()?)
+}
+
+/// Applies changes in key order, which is fastest for a B-tree, and updates the tally.
+pub(super) fn put_pairs(
+    transaction: &WriteTransaction,
+    table: Pairs,
+    changes: &Changes,
+    tally: &mut Tally,
+) -> Result<(), redb::Error> {
+    let sorted: BTreeMap<&Bytes, &Option<Bytes>> =
+        changes.iter().map(|(key, value)| (key, value)).collect();
+    let mut digest = Digest::from_bytes(tally.digest);
+    let mut table = transaction.open_table(table)?;
+    for (key, value) in &sorted {
+        let old = match value {
+            Some(value) => {
+                digest.add(key, value);
+                tally.pairs += 1;
+                table.insert(&key[..], &value[..])?
+            }
+            None => table.remove(&key[..])?,
+        };
+        if let Some(old) = old {
+            digest.subtract(key, old.value());
+            tally.pairs -= 1;
+        }
+    }
+    tally.digest = digest.to_bytes();
+    Ok(())
+}
+
+pub(super) fn put_meta(
+    transaction: &WriteTransaction,
+    meta: &CheckpointMeta,
+    summary: &Summary,
+) -> Result<(), redb::Error> {
+    transaction.open_table(META)?.insert(META_KEY, &encode_meta(meta, summary)[..])?;
+    Ok(())
+}
+
+/// Writes the metadata in its own transaction, which also makes all earlier ones durable.
+pub(super) fn commit_meta(
+    database: &redb::Database,
+    meta: &CheckpointMeta,
+    summary: &Summary,
+) -> Result<(), redb::Error> {
+    let transaction = begin_durable(database)?;
+    put_meta(&transaction, meta, summary)?;
+    Ok(transaction.commit()?)
+}
