@@ -1,0 +1,172 @@
+//! Data directory errors.
+
+use std::fmt::{self, Debug};
+use std::io;
+
+use thiserror::Error;
+
+use crate::LogError;
+
+/// An error from opening or changing a data directory.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum DataDirError {
+    /// The directory is already open, in this process or another.
+    #[error(
+        "the data directory is in use: stop the node that holds its LOCK (`fuser -v LOCK` names \
+         it), use `--connect` if that node serves clients, or choose another directory"
+    )]
+    InUse,
+    /// The directory was never set up.
+    #[error("the data directory is not set up: it has no MANIFEST; check the path")]
+    NotSetUp,
+    /// The directory has data but no manifest.
+    #[error(
+        "the data directory has {found} but no MANIFEST: it belongs to another program or was \
+         partly deleted; restore it from a backup, or use an empty directory"
+    )]
+    NoManifest {
+        /// Some of the paths that were found.
+        found: String,
+    },
+    /// The manifest records a log, but the log is missing.
+    #[error(
+        "the data directory has a MANIFEST but no log: this node's votes and acknowledged writes \
+         are missing; restore the directory from a backup or, in a cluster, remove it and let this \
+         node join as a new member"
+    )]
+    NoLog,
+    // The simulator matches "is damaged", so that fragment must not change.
+    /// The manifest is corrupt.
+    #[error("the MANIFEST is damaged ({what}): restore it from a backup")]
+    Damaged {
+        /// A description of the problem.
+        what: String,
+    },
+    /// A later version set up the directory.
+    #[error(
+        "the data directory has format {format}, but this program supports up to format {known}: \
+         start it with the version that wrote it, or a later one"
+    )]
+    Newer {
+        /// Its format.
+        format: u32,
+        /// The newest format that this program supports.
+        known: u32,
+    },
+    /// The directory belongs to another cluster.
+    #[error(
+        "the data directory belongs to cluster {found}, not {wanted}: check the path and the \
+         configured cluster"
+    )]
+    OtherCluster {
+        /// The cluster in the manifest.
+        found: Hex,
+        /// The configured cluster.
+        wanted: Hex,
+    },
+    /// The directory belongs to another node.
+    #[error(
+        "the data directory belongs to node {found}, not {wanted}: a node must not use another \
+         node's log and votes; check the path and `node.id`, or pass the configuration of node \
+         {found} with `--config`"
+    )]
+    OtherNode {
+        /// The node in the manifest.
+        found: u64,
+        /// The configured node.
+        wanted: u64,
+    },
+    /// Another driver wrote the directory.
+    #[error(
+        "the data directory was written by driver `{found}`, but the configuration says \
+         `{wanted}`: run `quorate driver switch --to {wanted}` on the stopped node, or configure \
+         `{found}`"
+    )]
+    OtherDriver {
+        /// The driver in the manifest.
+        found: String,
+        /// The configured driver.
+        wanted: String,
+    },
+    /// The directory has a different number of groups.
+    #[error(
+        "the data directory has {found} groups, but the configuration says {wanted}: the number is \
+         chosen at the first start; configure groups = {found}"
+    )]
+    OtherGroups {
+        /// The number in the manifest.
+        found: u32,
+        /// The configured number.
+        wanted: u32,
+    },
+    /// The state belongs to another state machine, or to one with additional components.
+    #[error(
+        "the data directory belongs to state machine `{found}`, but this program has `{wanted}`: \
+         open it with the program that wrote it, which can also check it and switch its driver"
+    )]
+    OtherMachine {
+        /// The state machine in the manifest.
+        found: String,
+        /// The state machine of this program.
+        wanted: String,
+    },
+    /// The directory is not writable.
+    #[error(
+        "the data directory is on a read-only file system: mount it for writing, or open it \
+         read-only"
+    )]
+    ReadOnly,
+    /// The path is not a directory.
+    #[error("the data directory is not a directory: check the path")]
+    NotADirectory,
+    /// The driver name is invalid.
+    #[error("invalid driver name {name:?}: use 1 to 64 letters, digits, `-` and `_`")]
+    DriverName {
+        /// The name.
+        name: String,
+    },
+    /// The state machine name is invalid.
+    #[error(
+        "invalid state machine name {name:?}: use at most 1024 bytes without control characters"
+    )]
+    MachineName {
+        /// The name.
+        name: String,
+    },
+    /// A disk operation failed.
+    #[error("the data directory: cannot {what}: {source}")]
+    Io {
+        /// The operation that failed.
+        what: &'static str,
+        /// The underlying I/O error.
+        source: io::Error,
+    },
+    /// The log cannot be used.
+    #[error(transparent)]
+    Log(#[from] LogError),
+}
+
+pub(super) fn disk_error(what: &'static str) -> impl FnOnce(io::Error) -> DataDirError {
+    move |source| match source.kind() {
+        io::ErrorKind::ReadOnlyFilesystem => DataDirError::ReadOnly,
+        io::ErrorKind::NotADirectory | io::ErrorKind::AlreadyExists => DataDirError::NotADirectory,
+        _ => DataDirError::Io { what, source },
+    }
+}
+
+/// Bytes that are shown in hexadecimal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct Hex(pub [u8; 16]);
+
+impl fmt::Display for Hex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl Debug for Hex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}

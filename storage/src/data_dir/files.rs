@@ -1,0 +1,140 @@
+//! The files of the log and the checkpoints: finding, copying and removing them.
+
+use std::io;
+
+use crate::{Disk, LOG_DIR, OpenMode};
+
+/// The directory that holds the checkpoints.
+pub const CHECKPOINT_DIR: &str = "checkpoint";
+
+/// The name prefix of the directories that driver switches create. Stored; must not change.
+pub(super) const SWITCHED: &str = "switched-";
+
+/// The file name suffix of checkpoints.
+const CHECKPOINT_SUFFIX: &str = ".redb";
+
+/// The chunk size for copying. All-zero chunks of a checkpoint become holes in the copy.
+const COPY_BYTES: usize = 1 << 20;
+
+/// Returns the path of the data after `switched` driver switches.
+pub(super) fn data_path(switched: u32) -> String {
+    if switched == 0 { String::new() } else { format!("{SWITCHED}{switched}") }
+}
+
+/// Copies the checkpoints in `data` to `to`, and syncs their directory.
+pub(super) fn copy_checkpoints(data: &dyn Disk, to: &dyn Disk) -> io::Result<()> {
+    to.create_dir_all(CHECKPOINT_DIR)?;
+    for name in list_if_exists(data, CHECKPOINT_DIR)? {
+        if name.ends_with(CHECKPOINT_SUFFIX) {
+            let path = format!("{CHECKPOINT_DIR}/{name}");
+            copy_file(data, &path, to, &path)?;
+        }
+    }
+    to.sync_dir(CHECKPOINT_DIR)
+}
+
+/// Durably copies the files in `data` to the directory `root` of `to`. Returns the bytes read.
+pub(super) fn copy_data(data: &dyn Disk, to: &dyn Disk, root: &str) -> io::Result<u64> {
+    to.create_dir_all(root)?;
+    let mut copied = 0;
+    for (dir, name) in list_data(data)? {
+        to.create_dir_all(&in_data(root, dir))?;
+        let path = format!("{dir}/{name}");
+        copied += copy_file(data, &path, to, &in_data(root, &path))?;
+    }
+    for dir in [LOG_DIR, CHECKPOINT_DIR] {
+        to.create_dir_all(&in_data(root, dir))?;
+        to.sync_dir(&in_data(root, dir))?;
+    }
+    to.sync_dir(root)?;
+    to.sync_dir("")?;
+    Ok(copied)
+}
+
+/// Returns the total size of the files that [`copy_data`] copies.
+pub(super) fn measure_data(data: &dyn Disk) -> io::Result<u64> {
+    let len = |(dir, name)| data.open(&format!("{dir}/{name}"), OpenMode::Read)?.len();
+    list_data(data)?.into_iter().map(len).sum()
+}
+
+/// Removes all data from `disk`, except that after `active` driver switches.
+pub(super) fn remove_inactive(disk: &dyn Disk, active: u32) -> io::Result<()> {
+    for name in disk.list("")? {
+        let number = name.strip_prefix(SWITCHED).and_then(|number| number.parse().ok());
+        let of_first = [LOG_DIR, CHECKPOINT_DIR].contains(&&*name).then_some(0);
+        if let Some(number) = number.or(of_first)
+            && number != active
+        {
+            remove_data(disk, number)?;
+        }
+    }
+    Ok(())
+}
+
+/// Lists the files in `data` as directory and name, except spare segments.
+fn list_data(data: &dyn Disk) -> io::Result<Vec<(&'static str, String)>> {
+    let mut files = Vec::new();
+    for dir in [LOG_DIR, CHECKPOINT_DIR] {
+        let names = list_if_exists(data, dir)?.into_iter();
+        files.extend(names.filter(|name| !name.starts_with("spare-")).map(|name| (dir, name)));
+    }
+    Ok(files)
+}
+
+/// A path in the directory that holds the data, which may be the root.
+fn in_data(data: &str, path: &str) -> String {
+    if data.is_empty() { path.to_owned() } else { format!("{data}/{path}") }
+}
+
+fn list_if_exists(disk: &dyn Disk, dir: &str) -> io::Result<Vec<String>> {
+    match disk.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed,
+    }
+}
+
+fn remove_data(disk: &dyn Disk, switched: u32) -> io::Result<()> {
+    let data = data_path(switched);
+    for dir in [LOG_DIR, CHECKPOINT_DIR] {
+        let dir = in_data(&data, dir);
+        for name in list_if_exists(disk, &dir)? {
+            // Leave unrelated files alone.
+            if ["segment-", "spare-", "g"].iter().any(|ours| name.starts_with(ours)) {
+                disk.remove(&format!("{dir}/{name}"))?;
+            }
+        }
+        remove_dir_if_empty(disk, &dir)?;
+    }
+    if !data.is_empty() {
+        remove_dir_if_empty(disk, &data)?;
+    }
+    Ok(())
+}
+
+fn remove_dir_if_empty(disk: &dyn Disk, dir: &str) -> io::Result<()> {
+    match disk.remove_dir(dir).map_err(|error| (error.kind(), error)) {
+        Err((io::ErrorKind::NotFound | io::ErrorKind::DirectoryNotEmpty, _)) | Ok(()) => Ok(()),
+        Err((_, error)) => Err(error),
+    }
+}
+
+pub(super) fn copy_file(from: &dyn Disk, path: &str, to: &dyn Disk, copy: &str) -> io::Result<u64> {
+    let file = from.open(path, OpenMode::Read)?;
+    let copy = to.open(copy, OpenMode::CreateNew)?;
+    let len = file.len()?;
+    copy.set_len(len)?;
+    let mut bytes = vec![0; COPY_BYTES];
+    let mut at = 0;
+    while at < len {
+        let now = usize::try_from(len - at).map_or(COPY_BYTES, |left| left.min(COPY_BYTES));
+        let bytes = &mut bytes[..now];
+        file.read_at(at, bytes)?;
+        // The log relies on preallocated space, so its copy must have no holes.
+        if path.starts_with(LOG_DIR) || bytes.iter().any(|byte| *byte != 0) {
+            copy.write_at(at, bytes)?;
+        }
+        at += now as u64;
+    }
+    copy.sync()?;
+    Ok(len)
+}
