@@ -28,6 +28,7 @@ impl crate::DataDir {
     }
 }
 
+#[cfg(feature = "sim-disk")]
 impl crate::SimDisk {
     /// Former name of [`Self::flip_bits`].
     #[deprecated(note = "renamed to `flip_bits`")]

@@ -5,7 +5,7 @@
 //!               |
 //!             Disk ----> RealDisk    files under a directory
 //!                  ----> MemoryDisk  never fails, forgets everything: `durability = "memory"`
-//!                  ----> SimDisk     loses unsynced data, and fails on demand
+//!                  ----> SimDisk     loses unsynced data, and fails on demand (feature `sim-disk`)
 //! ```
 //!
 //! Paths are relative to the root of the disk, with `/` between their parts.
@@ -17,6 +17,7 @@
 mod fenced;
 mod memory_disk;
 mod real_disk;
+#[cfg(feature = "sim-disk")]
 mod sim_disk;
 mod subdir_disk;
 
@@ -26,6 +27,7 @@ use std::io;
 pub(crate) use fenced::{Fence, Fenced};
 pub use memory_disk::MemoryDisk;
 pub use real_disk::RealDisk;
+#[cfg(feature = "sim-disk")]
 pub use sim_disk::{Fault, Keep, SimDisk, is_power_cut};
 pub(crate) use subdir_disk::SubdirDisk;
 

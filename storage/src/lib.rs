@@ -10,7 +10,7 @@
 //!
 //! A node opens its [`DataDir`], then the [`CheckpointStore`] of each group, then the [`Log`] with
 //! the highest watermark of those checkpoints. [`Log`] is driven by its caller, so the simulator
-//! runs the same code as a node.
+//! runs the same code as a node. `SimDisk` requires the default feature `sim-disk`.
 
 #[macro_use]
 mod planted;
@@ -28,10 +28,9 @@ pub use checkpoint::{
     Pin, Seal, Stage, Staged, Summary, Tally,
 };
 pub use data_dir::{CHECKPOINT_DIR, DataDir, DataDirError, DataMode, Hex, Identity};
-pub use disk::{
-    Disk, DiskFile, Fault, Keep, MemoryDisk, OpenMode, RealDisk, SECTOR_BYTES, SimDisk,
-    is_power_cut,
-};
+pub use disk::{Disk, DiskFile, MemoryDisk, OpenMode, RealDisk, SECTOR_BYTES};
+#[cfg(feature = "sim-disk")]
+pub use disk::{Fault, Keep, SimDisk, is_power_cut};
 #[doc(hidden)]
 pub use log::fuzzing;
 pub use log::{
