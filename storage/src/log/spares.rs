@@ -60,6 +60,8 @@ impl List {
 #[derive(Debug)]
 struct Preparing {
     number: u64,
+    /// The current name of the file, under which it is removed if the disk is full.
+    name: String,
     file: Arc<dyn DiskFile>,
     filled: u64,
 }
@@ -145,10 +147,10 @@ impl Spares {
                 let mut list = self.list();
                 list.full = list.ready.len() < self.wanted;
                 drop(list);
-                // Remove the partial file, so that other users of the disk can make progress.
-                if let Some(Preparing { number, file, .. }) = preparing.take() {
+                // Remove the unfinished file, so that other users of the disk can make progress.
+                if let Some(Preparing { name, file, .. }) = preparing.take() {
                     drop(file);
-                    self.remove(&temporary_name(number))?;
+                    self.remove(&name)?;
                 }
                 Ok(false)
             }
@@ -167,11 +169,12 @@ impl Spares {
     ) -> Result<(), (&'static str, io::Error)> {
         if slot.is_none() {
             let number = self.next_number();
+            let name = temporary_name(number);
             let file = self
                 .disk
-                .open(&temporary_name(number), OpenMode::CreateNew)
+                .open(&name, OpenMode::CreateNew)
                 .map_err(|error| ("create a spare segment", error))?;
-            *slot = Some(Preparing { number, file: Arc::from(file), filled: 0 });
+            *slot = Some(Preparing { number, name, file: Arc::from(file), filled: 0 });
         }
         let Some(preparing) = slot else { return Ok(()) };
         let failed = |error| ("fill a spare segment", error);
@@ -184,14 +187,13 @@ impl Spares {
         // Each slice is synced, so that the last sync does not keep the disk busy for long.
         preparing.file.sync().map_err(failed)?;
         if preparing.filled == self.segment_bytes {
-            let (from, name) = (temporary_name(preparing.number), spare_name(preparing.number));
-            let file = Arc::clone(&preparing.file);
+            let failed = |error| ("rename a spare segment", error);
+            let name = spare_name(preparing.number);
+            self.disk.rename(&preparing.name, &name).map_err(failed)?;
+            preparing.name.clone_from(&name);
+            self.disk.sync_dir(LOG_DIR).map_err(failed)?;
+            self.list().add(Spare { name, file: Arc::clone(&preparing.file) }, self.wanted);
             *slot = None;
-            self.disk
-                .rename(&from, &name)
-                .and_then(|()| self.disk.sync_dir(LOG_DIR))
-                .map_err(|error| ("rename a spare segment", error))?;
-            self.list().add(Spare { name, file }, self.wanted);
         }
         Ok(())
     }

@@ -613,6 +613,26 @@ fn must_08_a_full_disk_heals_when_others_make_room() {
 }
 
 #[test]
+fn must_08_no_room_at_any_step_of_a_spare_leaks_no_file() {
+    let spares = |disk: &SimDisk| disk.files().keys().filter(|path| path.contains("spare")).count();
+    for at in 0.. {
+        let disk = SimDisk::new(1);
+        let (mut log, _) = open(&disk).unwrap();
+        let failing = disk.ops() + at;
+        disk.fail_at(failing, Fault::Full);
+        while log.maintain().unwrap() {}
+        if disk.ops() <= failing {
+            assert!(at > 0, "the log prepares spares");
+            break;
+        }
+        assert_eq!(log.health(), Health::Full, "full at {at}");
+        while log.maintain().unwrap() {}
+        assert_eq!(log.health(), Health::Ok, "full at {at}");
+        assert_eq!(spares(&disk), config().spares, "full at {at}");
+    }
+}
+
+#[test]
 fn must_08_room_for_a_part_of_a_segment_uses_up_no_reserve() {
     let (disk, mut config) = (SimDisk::new(1), config());
     config.fill_bytes = 4096;
