@@ -13,6 +13,7 @@
 //! The crate also provides shared test helpers:
 //!
 //! - [`linearizable()`](linearizable::linearizable) checks a history of key-value calls.
+//! - [`FakeReplicator`](fake::FakeReplicator) returns scripted responses to the code under test.
 //! - [`until`] waits for a condition.
 //! - [`each_source`] visits a crate's source files, for tests that restrict the names they use.
 //!
@@ -24,6 +25,7 @@
 //! [`Engine`]: quorate_engine::engine::Engine
 
 pub mod engine;
+pub mod fake;
 pub mod linearizable;
 pub mod replicator;
 pub mod transport;

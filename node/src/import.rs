@@ -796,7 +796,7 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let arguments = write_file(directory.path());
             let node = Scripted::new(seed * 7919);
-            let replicator: Arc<dyn Replicator> = Arc::<Scripted>::clone(&node);
+            let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
             let summary =
                 import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap();
             assert_eq!(summary.bad_lines, LINES / 100, "seed {seed}");
@@ -811,7 +811,7 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let arguments = write_file(directory.path());
             let node = Scripted::new(seed * 104_729);
-            let replicator: Arc<dyn Replicator> = Arc::<Scripted>::clone(&node);
+            let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
             for stop_after in [0, 1, seed * 37, 256, 1024] {
                 node.stop_after(Some(stop_after));
                 let stopped = import(&replicator, Some(directory.path()), &arguments, WITHIN).await;
@@ -835,7 +835,7 @@ mod tests {
         arguments.rate = Some(LINES / takes);
         let node = Scripted::new(11);
         node.forget_openings();
-        let replicator: Arc<dyn Replicator> = Arc::<Scripted>::clone(&node);
+        let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
         import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap();
         check_applied(&node, 11);
     }
@@ -845,7 +845,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let arguments = write_file(directory.path());
         let node = Scripted::new(3);
-        let replicator: Arc<dyn Replicator> = Arc::<Scripted>::clone(&node);
+        let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
         node.refuse(1);
         node.stop_after(Some(2000));
         import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap_err();
@@ -875,7 +875,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut arguments = write_file(directory.path());
         let node = Scripted::new(5);
-        let replicator: Arc<dyn Replicator> = Arc::<Scripted>::clone(&node);
+        let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
         node.stop_after(Some(500));
         import(&replicator, Some(directory.path()), &arguments, WITHIN).await.unwrap_err();
         node.stop_after(None);

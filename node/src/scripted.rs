@@ -2,15 +2,13 @@
 //! decision, transient refusals, and reordering of concurrent calls.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_core::Stream;
 use quorate::limits::SESSION_UNSETTLED_MAX;
 use quorate::*;
+use quorate_conformance::fake::{FakeReplicator, Script};
 
 #[derive(Debug, Default)]
 struct SessionState {
@@ -101,13 +99,13 @@ fn stopped() -> ProposeError {
     ProposeError::Faulted { cause: "scripted".into(), submitted: true }
 }
 
-/// The fault-injecting replicator.
+/// The script of the fault-injecting replicator.
 #[derive(Debug)]
 pub(crate) struct Scripted(Mutex<State>);
 
 impl Scripted {
-    pub(crate) fn new(seed: u64) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State { random: seed | 1, ..State::default() })))
+    pub(crate) fn new(seed: u64) -> Arc<FakeReplicator<Self>> {
+        FakeReplicator::new(Self(Mutex::new(State { random: seed | 1, ..State::default() })))
     }
 
     /// Stops the node after this many more frames. `None` keeps it running.
@@ -141,7 +139,7 @@ impl Scripted {
 }
 
 #[async_trait]
-impl Replicator for Scripted {
+impl Script for Scripted {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
         self.propose_many(vec![frame], within).await.map(|mut decisions| decisions.remove(0))
     }
@@ -187,54 +185,5 @@ impl Replicator for Scripted {
             }
             _ => Err(ReadError::Forgotten),
         }
-    }
-
-    async fn subscribe(
-        &self,
-        _scope: Scope,
-        _from: Cursor,
-        _handler: Arc<dyn Handler>,
-    ) -> Result<Subscription, SubscribeError> {
-        Err(SubscribeError::Closed)
-    }
-
-    async fn read_barrier(
-        &self,
-        _shard: &ShardKey,
-        _level: Consistency,
-        _within: Duration,
-    ) -> Result<Position, ReadError> {
-        Err(ReadError::Closed)
-    }
-
-    async fn pinned(&self, _shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        Err(ReadError::NoCheckpoint)
-    }
-
-    fn group(&self, _shard: &ShardKey) -> GroupId {
-        GroupId::new(0)
-    }
-
-    fn status(&self) -> Status {
-        Status::new(NodeId::new(1), "scripted", Durability::Disk, Health::Ready)
-    }
-
-    fn events(&self) -> EventStream {
-        Box::pin(NoEvents)
-    }
-
-    async fn close(&self) -> Result<(), CloseError> {
-        Ok(())
-    }
-}
-
-/// An empty event stream.
-struct NoEvents;
-
-impl Stream for NoEvents {
-    type Item = Event;
-
-    fn poll_next(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<Option<Event>> {
-        Poll::Ready(None)
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_replicator::limits::{self, SESSION_IDLE_MS};
 use quorate_replicator::*;
 
@@ -48,7 +49,7 @@ fn signature(frames: &[&Frame]) -> Bytes {
 }
 
 #[async_trait]
-impl Replicator for Group {
+impl Script for Group {
     async fn propose(&self, frame: Frame, _: Duration) -> Result<Decision, ProposeError> {
         self.with(|state| {
             state.proposed.push(frame.clone());
@@ -63,40 +64,6 @@ impl Replicator for Group {
                 FrameRole::OpenSession => accept(),
             }
         })
-    }
-
-    async fn propose_many(
-        &self,
-        _: Vec<Frame>,
-        _: Duration,
-    ) -> Result<Vec<Decision>, ProposeError> {
-        Ok(Vec::new())
-    }
-
-    async fn decision(&self, _: &ShardKey, _: FrameId, _: Duration) -> Result<Decision, ReadError> {
-        Ok(Decision::Undecided)
-    }
-
-    async fn subscribe(
-        &self,
-        _: Scope,
-        _: Cursor,
-        _: Arc<dyn Handler>,
-    ) -> Result<Subscription, SubscribeError> {
-        Err(SubscribeError::Closed)
-    }
-
-    async fn read_barrier(
-        &self,
-        _: &ShardKey,
-        _: Consistency,
-        _: Duration,
-    ) -> Result<Position, ReadError> {
-        Err(ReadError::Closed)
-    }
-
-    async fn pinned(&self, _: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        Err(ReadError::NoCheckpoint)
     }
 
     fn group(&self, shard: &ShardKey) -> GroupId {
@@ -126,14 +93,6 @@ impl Replicator for Group {
             Ok(CallSignature { frames: count, key, signature: signature(frames) })
         })))
     }
-
-    fn events(&self) -> EventStream {
-        unreachable!("the tests read no events")
-    }
-
-    async fn close(&self) -> Result<(), CloseError> {
-        Ok(())
-    }
 }
 
 fn shard() -> ShardKey {
@@ -151,8 +110,8 @@ fn assert_all_signed(proposed: &[Frame]) {
 
 #[tokio::test]
 async fn each_attempt_is_signed_with_the_key_of_its_session() {
-    let group = Arc::new(Group::default());
-    let session = Session::new(Arc::<Group>::clone(&group)).unwrap();
+    let group = FakeReplicator::new(Group::default());
+    let session = Session::new(Arc::clone(&group) as _).unwrap();
     let first = session.id();
     // A frame with an unknown outcome keeps its id, even after the session's id changes.
     group.with(|state| state.answers = vec![Ok(Decision::Timeout)]);
@@ -187,9 +146,9 @@ async fn each_attempt_is_signed_with_the_key_of_its_session() {
 
 #[tokio::test]
 async fn expired_opening_is_retried_with_the_new_log_time() {
-    let group = Arc::new(Group::default());
+    let group = FakeReplicator::new(Group::default());
     group.with(|state| state.now = 10 * SESSION_IDLE_MS);
-    let session = Session::new(Arc::<Group>::clone(&group)).unwrap();
+    let session = Session::new(Arc::clone(&group) as _).unwrap();
     session.propose(&shard(), "a", TIMEOUT).await.unwrap();
     let proposed = group.with(|state| std::mem::take(&mut state.proposed));
     assert_all_signed(&proposed);
@@ -200,9 +159,9 @@ async fn expired_opening_is_retried_with_the_new_log_time() {
 
 #[tokio::test]
 async fn a_session_is_closed_in_each_group_in_which_it_was_used() {
-    let group = Arc::new(Group::default());
+    let group = FakeReplicator::new(Group::default());
     group.with(|state| state.more_groups = 3);
-    let session = Session::new(Arc::<Group>::clone(&group)).unwrap();
+    let session = Session::new(Arc::clone(&group) as _).unwrap();
     assert_eq!(session.close(TIMEOUT).await, Ok(()), "it was used nowhere");
     let used = &group.shard_of_each_group()[1..];
     for shard in used {
@@ -241,7 +200,7 @@ async fn a_session_is_closed_in_each_group_in_which_it_was_used() {
 /// A remote node may report groups that do not exist.
 #[test]
 fn search_for_a_group_without_shards_terminates() {
-    let group = Group::default();
+    let group = FakeReplicator::new(Group::default());
     group.with(|state| state.phantom_groups = 2);
     assert_eq!(group.shard_of_each_group().len(), 1);
     // The search also succeeds with the maximum number of groups.
@@ -252,9 +211,9 @@ fn search_for_a_group_without_shards_terminates() {
 /// Otherwise a leaderless group would prevent settling in all groups until their tables are full.
 #[tokio::test]
 async fn open_attempt_does_not_block_settling_in_other_groups() {
-    let group = Arc::new(Group::default());
+    let group = FakeReplicator::new(Group::default());
     group.with(|state| state.more_groups = 1);
-    let session = Session::new(Arc::<Group>::clone(&group)).unwrap();
+    let session = Session::new(Arc::clone(&group) as _).unwrap();
     let shards = group.shard_of_each_group();
     let open = session.begin(&shards[1], "a", None);
     for _ in 0..2 {
@@ -271,8 +230,8 @@ async fn open_attempt_does_not_block_settling_in_other_groups() {
 
 #[tokio::test]
 async fn error_does_not_suggest_resuming_after_the_session_ended() {
-    let group = Arc::new(Group::default());
-    let session = Session::new(Arc::<Group>::clone(&group)).unwrap();
+    let group = FakeReplicator::new(Group::default());
+    let session = Session::new(Arc::clone(&group) as _).unwrap();
     let unknown = async |answers| {
         group.with(|state| state.answers = answers);
         let error = session.propose(&shard(), "a", TIMEOUT).await.unwrap_err();
@@ -290,6 +249,6 @@ async fn error_does_not_suggest_resuming_after_the_session_ended() {
 
 #[tokio::test]
 async fn maximum_timeout_does_not_overflow() {
-    let session = Session::new(Arc::new(Group::default())).unwrap();
+    let session = Session::new(FakeReplicator::new(Group::default())).unwrap();
     session.propose(&shard(), "a", Duration::MAX).await.unwrap();
 }

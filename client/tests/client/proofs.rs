@@ -11,13 +11,13 @@ use quorate_certificate::{
     ValidatorChange,
 };
 use quorate_client::{Client, ClientConfig};
+use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_conformance::replicator::{Cluster, MachineMaker, ReplicatorFactory, replicator};
 use quorate_conformance::until;
 use quorate_driver_quorum::QuorumDriver;
 use quorate_replicator::{
-    Bytes, CloseError, Consistency, Cursor, DecidedBatch, Decision, Durability, EventStream, Frame,
-    FrameId, GroupId, Handler, MemberChange, NodeId, Pinned, Position, ProposeError, ReadError,
-    Replicator, Scope, SessionId, ShardKey, Status, SubscribeError, Subscription,
+    Bytes, DecidedBatch, Decision, Durability, Frame, FrameId, GroupId, MemberChange, NodeId,
+    ProposeError, ReadError, Replicator, SessionId, ShardKey, Status,
 };
 use quorate_shard::kv::{Op, ReadOptions};
 use tempfile::TempDir;
@@ -113,7 +113,11 @@ struct Node {
 }
 
 #[async_trait]
-impl Replicator for Node {
+impl Script for Node {
+    fn inner(&self) -> Option<&dyn Replicator> {
+        Some(&*self.inner)
+    }
+
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
         let session = frame.id.serial == FrameId::OPEN;
         if matches!(self.lie, Some(Lie::OtherFrame)) && !session {
@@ -124,18 +128,6 @@ impl Replicator for Node {
             return Ok(decision);
         }
         self.inner.propose(frame, within).await
-    }
-
-    async fn propose_many(
-        &self,
-        frames: Vec<Frame>,
-        within: Duration,
-    ) -> Result<Vec<Decision>, ProposeError> {
-        let mut decisions = Vec::new();
-        for frame in frames {
-            decisions.push(self.propose(frame, within).await?);
-        }
-        Ok(decisions)
     }
 
     async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
@@ -175,54 +167,11 @@ impl Replicator for Node {
         }
     }
 
-    async fn decision(
-        &self,
-        shard: &ShardKey,
-        id: FrameId,
-        within: Duration,
-    ) -> Result<Decision, ReadError> {
-        self.inner.decision(shard, id, within).await
-    }
-
-    async fn subscribe(
-        &self,
-        scope: Scope,
-        from: Cursor,
-        handler: Arc<dyn Handler>,
-    ) -> Result<Subscription, SubscribeError> {
-        self.inner.subscribe(scope, from, handler).await
-    }
-
-    async fn read_barrier(
-        &self,
-        shard: &ShardKey,
-        level: Consistency,
-        within: Duration,
-    ) -> Result<Position, ReadError> {
-        self.inner.read_barrier(shard, level, within).await
-    }
-
-    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        self.inner.pinned(shard).await
-    }
-
-    fn group(&self, shard: &ShardKey) -> GroupId {
-        self.inner.group(shard)
-    }
-
     fn status(&self) -> Status {
         let mut status = self.inner.status();
         // Clients follow the first node.
         status.groups[0].leader = Some(NodeId::new(1));
         status
-    }
-
-    fn events(&self) -> EventStream {
-        self.inner.events()
-    }
-
-    async fn close(&self) -> Result<(), CloseError> {
-        self.inner.close().await
     }
 }
 
@@ -256,7 +205,7 @@ async fn set_lies(served: &Served<QuorumDriver>, lies: &[Option<Lie>]) {
     for (node, lie) in lies.iter().cloned().enumerate() {
         served.close_endpoint(node).await;
         let inner = served.cluster.node(NodeId::new(node as u64 + 1));
-        served.serve_through(node, Arc::new(Node { inner, lie }));
+        served.serve_through(node, FakeReplicator::new(Node { inner, lie }));
     }
 }
 

@@ -9,12 +9,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::stream;
 use quorate_client::{Client, ClientConfig, Service};
+use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_replicator::{
-    Accepted, AdminError, CloseError, ClusterId, Commit, Consistency, Cursor, Decision, Durability,
-    EventStream, Frame, FrameId, GroupId, GroupStatus, Handler, HandlerError, Health, MemberChange,
-    NodeId, Pinned, Position, ProposeError, ReadError, Replicator, Reply, Resource, Role, Scope,
-    SessionId, ShardKey, Status, SubscribeError, Subscription, SubscriptionControl,
-    SubscriptionEnd, Transport as _,
+    Accepted, AdminError, ClusterId, Commit, Cursor, Decision, Durability, EventStream, Frame,
+    FrameId, GroupId, GroupStatus, Handler, HandlerError, Health, MemberChange, NodeId, Position,
+    ProposeError, Replicator, Reply, Resource, Role, Scope, SessionId, ShardKey, Status,
+    SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, Transport as _,
 };
 use quorate_shard::Shards;
 use quorate_transport_quic::{Authority, Issued, QuicConfig, QuicTransport, Subject, Validity};
@@ -67,7 +67,7 @@ impl SubscriptionControl for Silent {
 }
 
 #[async_trait]
-impl Replicator for Scripted {
+impl Script for Scripted {
     async fn propose(&self, _: Frame, _: Duration) -> Result<Decision, ProposeError> {
         let action = self.actions.lock().unwrap().pop_front();
         match action.expect("the script has an action for every proposal") {
@@ -84,22 +84,6 @@ impl Replicator for Scripted {
         }
     }
 
-    async fn propose_many(
-        &self,
-        frames: Vec<Frame>,
-        within: Duration,
-    ) -> Result<Vec<Decision>, ProposeError> {
-        let mut decisions = Vec::new();
-        for frame in frames {
-            decisions.push(self.propose(frame, within).await?);
-        }
-        Ok(decisions)
-    }
-
-    async fn decision(&self, _: &ShardKey, _: FrameId, _: Duration) -> Result<Decision, ReadError> {
-        Ok(Decision::Undecided)
-    }
-
     async fn subscribe(
         &self,
         _: Scope,
@@ -112,15 +96,6 @@ impl Replicator for Scripted {
         }
     }
 
-    async fn read_barrier(
-        &self,
-        shard: &ShardKey,
-        _: Consistency,
-        _: Duration,
-    ) -> Result<Position, ReadError> {
-        Ok(Position::origin(self.group(shard)))
-    }
-
     /// Never answers if the script has an action left. Otherwise refuses the change.
     async fn change_members(&self, _: MemberChange, _: Duration) -> Result<(), AdminError> {
         let action = self.actions.lock().unwrap().pop_front();
@@ -129,14 +104,6 @@ impl Replicator for Scripted {
             std::future::pending().await
         }
         Err(AdminError::Refused { reason: "n3 is being removed".into() })
-    }
-
-    async fn pinned(&self, _: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        Err(ReadError::NoCheckpoint)
-    }
-
-    fn group(&self, shard: &ShardKey) -> GroupId {
-        GroupId::of(shard, 1)
     }
 
     fn status(&self) -> Status {
@@ -154,10 +121,6 @@ impl Replicator for Scripted {
         self.connected.fetch_add(1, Ordering::Relaxed);
         Box::pin(stream::pending())
     }
-
-    async fn close(&self) -> Result<(), CloseError> {
-        Ok(())
-    }
 }
 
 fn frame() -> Frame {
@@ -170,7 +133,7 @@ fn accepted() -> Decision {
     Decision::Accept(Commit { position, reply: Reply::Known("done".into()), proof: None })
 }
 
-type Nodes = Vec<(QuicTransport, Arc<Scripted>)>;
+type Nodes = Vec<(QuicTransport, Arc<FakeReplicator<Scripted>>)>;
 
 /// Starts scripted nodes with a minimal request budget, and connects two clients to the leader, n1.
 async fn serve(actions: Vec<Vec<Action>>) -> ([Client; 2], Nodes) {
@@ -210,7 +173,7 @@ fn nodes(actions: Vec<Vec<Action>>) -> (Issued, ClientConfig, Nodes) {
         let leader = Arc::clone(&leader);
         let scripted =
             Scripted { node, actions, leader, subscribe_errors, swallowed, connected, groups };
-        let scripted = Arc::new(scripted);
+        let scripted = FakeReplicator::new(scripted);
         quic.receive(Arc::new(NoPeers));
         let shards = Shards::builder().build().1;
         let service = Service::new(Arc::clone(&scripted) as _, &shards).request_bytes_total(0);

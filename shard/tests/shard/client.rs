@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_conformance::fake::FakeReplicator;
 use quorate_replicator::{Consistency, ReadError, Replicator, Session, SessionError};
 use quorate_shard::kv::{
     Changes, Condition, DeleteOptions, KvError, KvReadError, Op, OrgReadOptions, PutOptions,
@@ -15,7 +16,7 @@ use crate::support::{Direct, shard};
 
 const WITHIN: Duration = Duration::from_secs(5);
 
-fn kv() -> (Kv, Arc<Direct>) {
+fn kv() -> (Kv, Arc<FakeReplicator<Direct>>) {
     let (direct, shards) = Direct::new(Shards::builder().limit(|l| l.state_bytes_max = 100_000));
     let session = Session::new(Arc::clone(&direct) as Arc<dyn Replicator>).unwrap();
     (Kv::new(Arc::new(session), &shards), direct)

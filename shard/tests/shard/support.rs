@@ -3,19 +3,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
-use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_core::Stream;
 use proptest::test_runner::Config as ProptestConfig;
+use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_replicator::{
-    Batch, BatchFrame, Bytes, CheckpointReader, CloseError, Commit, Consistency, Cursor, Decision,
-    Durability, Event, EventStream, Frame, FrameId, FrameRole, GroupId, Handler, Health, LogTime,
-    NodeId, Outcomes, Pair, Pinned, Position, ProposeError, ReadError, Replicator, Reply,
-    RestoreError, Scope, SessionId, ShardKey, StateMachine, Status, SubscribeError, Subscription,
+    Batch, BatchFrame, Bytes, CheckpointReader, Commit, Consistency, Decision, Frame, FrameId,
+    FrameRole, GroupId, LogTime, Outcomes, Pair, Pinned, Position, ProposeError, ReadError, Reply,
+    RestoreError, SessionId, ShardKey, StateMachine,
 };
 use quorate_shard::{ShardMachine, Shards, ShardsBuilder};
 
@@ -147,8 +144,8 @@ impl Harness {
     }
 }
 
-/// A replicator that wraps a machine. Like a lagging follower, it applies other nodes' frames only
-/// at a linearizable barrier or a proposal.
+/// A script that wraps a machine. Like a lagging follower, it applies other nodes' frames only at
+/// a linearizable barrier or a proposal.
 pub(crate) struct Direct {
     harness: Mutex<Harness>,
     late: Mutex<Vec<Written>>,
@@ -159,7 +156,7 @@ pub(crate) struct Direct {
 }
 
 impl Direct {
-    pub(crate) fn new(builder: ShardsBuilder) -> (Arc<Self>, Shards) {
+    pub(crate) fn new(builder: ShardsBuilder) -> (Arc<FakeReplicator<Self>>, Shards) {
         let harness = Harness::new(builder);
         let shards = harness.shards.clone();
         let direct = Self {
@@ -169,7 +166,7 @@ impl Direct {
             lose_answers: Mutex::default(),
             barriers: Mutex::default(),
         };
-        (Arc::new(direct), shards)
+        (FakeReplicator::new(direct), shards)
     }
 
     pub(crate) fn harness(&self) -> std::sync::MutexGuard<'_, Harness> {
@@ -198,7 +195,7 @@ impl fmt::Debug for Direct {
 }
 
 #[async_trait]
-impl Replicator for Direct {
+impl Script for Direct {
     async fn propose(&self, frame: Frame, _: Duration) -> Result<Decision, ProposeError> {
         self.catch_up();
         let mut decided = self.decided.lock().unwrap();
@@ -219,18 +216,6 @@ impl Replicator for Direct {
         Ok(decision.clone())
     }
 
-    async fn propose_many(
-        &self,
-        frames: Vec<Frame>,
-        within: Duration,
-    ) -> Result<Vec<Decision>, ProposeError> {
-        let mut decisions = Vec::new();
-        for frame in frames {
-            decisions.push(self.propose(frame, within).await?);
-        }
-        Ok(decisions)
-    }
-
     async fn decision(
         &self,
         _: &ShardKey,
@@ -239,15 +224,6 @@ impl Replicator for Direct {
     ) -> Result<Decision, ReadError> {
         let decided = self.decided.lock().unwrap();
         Ok(decided.get(&id).cloned().unwrap_or(Decision::Undecided))
-    }
-
-    async fn subscribe(
-        &self,
-        _: Scope,
-        _: Cursor,
-        _: Arc<dyn Handler>,
-    ) -> Result<Subscription, SubscribeError> {
-        Err(SubscribeError::Closed)
     }
 
     async fn read_barrier(
@@ -272,29 +248,6 @@ impl Replicator for Direct {
         harness.checkpoint();
         let position = Position { group: GROUP, epoch: 0, index: harness.index, slot: 0 };
         Ok(Arc::new(PinnedStore { position, store: harness.store.clone() }))
-    }
-
-    fn group(&self, _: &ShardKey) -> GroupId {
-        GROUP
-    }
-
-    fn status(&self) -> Status {
-        Status::new(NodeId::new(1), "direct", Durability::Memory, Health::Ready)
-    }
-
-    fn events(&self) -> EventStream {
-        struct Nothing;
-        impl Stream for Nothing {
-            type Item = Event;
-            fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Event>> {
-                Poll::Ready(None)
-            }
-        }
-        Box::pin(Nothing)
-    }
-
-    async fn close(&self) -> Result<(), CloseError> {
-        Ok(())
     }
 }
 

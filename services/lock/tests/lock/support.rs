@@ -1,23 +1,19 @@
 //! A manually driven machine, and a replicator without consensus that runs it in virtual time.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::Stream;
 use proptest::test_runner::Config as ProptestConfig;
+use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_lock::protocol::{self, Acquired};
 use quorate_lock::{LockExtension, Locks};
 use quorate_replicator::{
-    Batch, BatchFrame, Bytes, CheckpointReader, CloseError, Commit, Consistency, Cursor, Decision,
-    Durability, Event, EventStream, Frame, FrameId, FrameRole, GroupId, Handler, Health, LogTime,
-    NodeId, Outcomes, Pinned, Position, ProposeError, ReadError, Replicator, Reply, Resource,
-    RestoreError, Scope, Session, SessionId, ShardKey, StateMachine, Status, SubscribeError,
-    Subscription,
+    Batch, BatchFrame, Bytes, CheckpointReader, Commit, Decision, Frame, FrameId, FrameRole,
+    GroupId, LogTime, Outcomes, Position, ProposeError, Replicator, Reply, Resource, RestoreError,
+    Session, SessionId, ShardKey, StateMachine,
 };
 use quorate_shard::{Kv, Refusal, ShardMachine, Shards, ShardsBuilder, envelope};
 use serde::Serialize;
@@ -200,7 +196,7 @@ impl Link {
 }
 
 /// Returns clients of one machine whose log time follows the runtime's clock, which must be paused.
-pub(crate) fn clients<const COUNT: usize>() -> [(Locks, Arc<Link>); COUNT] {
+pub(crate) fn clients<const COUNT: usize>() -> [(Locks, Arc<FakeReplicator<Link>>); COUNT] {
     let harness = Arc::new(Mutex::new(Harness::new(builder())));
     let (weak, began) = (Arc::downgrade(&harness), Instant::now());
     tokio::spawn(async move {
@@ -219,7 +215,7 @@ pub(crate) fn clients<const COUNT: usize>() -> [(Locks, Arc<Link>); COUNT] {
         let (delivery, proposed) =
             (Mutex::new(Delivery::Answered(Duration::ZERO)), AtomicU64::new(0));
         let (harness, answered) = (Arc::clone(&harness), Mutex::default());
-        let link = Arc::new(Link { harness, delivery, proposed, answered });
+        let link = FakeReplicator::new(Link { harness, delivery, proposed, answered });
         let session = Session::new(Arc::clone(&link) as Arc<dyn Replicator>).unwrap();
         let shards = link.harness().shards.clone();
         (Locks::new(Kv::new(Arc::new(session), &shards)).unwrap(), link)
@@ -227,7 +223,7 @@ pub(crate) fn clients<const COUNT: usize>() -> [(Locks, Arc<Link>); COUNT] {
 }
 
 #[async_trait]
-impl Replicator for Link {
+impl Script for Link {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
         self.proposed.fetch_add(1, Ordering::Relaxed);
         if frame.role() != FrameRole::Mutation {
@@ -251,62 +247,5 @@ impl Replicator for Link {
         }
         sleep(within).await;
         Ok(Decision::Timeout)
-    }
-
-    async fn propose_many(
-        &self,
-        _: Vec<Frame>,
-        _: Duration,
-    ) -> Result<Vec<Decision>, ProposeError> {
-        Err(ProposeError::Closed { submitted: false })
-    }
-
-    async fn decision(&self, _: &ShardKey, _: FrameId, _: Duration) -> Result<Decision, ReadError> {
-        Ok(Decision::Undecided)
-    }
-
-    async fn subscribe(
-        &self,
-        _: Scope,
-        _: Cursor,
-        _: Arc<dyn Handler>,
-    ) -> Result<Subscription, SubscribeError> {
-        Err(SubscribeError::Closed)
-    }
-
-    async fn read_barrier(
-        &self,
-        _: &ShardKey,
-        _: Consistency,
-        _: Duration,
-    ) -> Result<Position, ReadError> {
-        Ok(Position { group: GROUP, epoch: 0, index: 1, slot: 0 })
-    }
-
-    async fn pinned(&self, _: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
-        Err(ReadError::Timeout)
-    }
-
-    fn group(&self, _: &ShardKey) -> GroupId {
-        GROUP
-    }
-
-    fn status(&self) -> Status {
-        Status::new(NodeId::new(1), "by hand", Durability::Memory, Health::Ready)
-    }
-
-    fn events(&self) -> EventStream {
-        struct Nothing;
-        impl Stream for Nothing {
-            type Item = Event;
-            fn poll_next(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Event>> {
-                Poll::Ready(None)
-            }
-        }
-        Box::pin(Nothing)
-    }
-
-    async fn close(&self) -> Result<(), CloseError> {
-        Ok(())
     }
 }
