@@ -40,7 +40,9 @@
 //! - The same inputs produce the same outputs.
 //! - A driver that takes over from another driver continues after the last decided index.
 
+mod batch;
 mod durability;
+mod factory;
 mod foreign;
 mod inheritance;
 mod log_model;
@@ -52,15 +54,8 @@ mod repeat;
 mod restarts;
 mod world;
 
-use std::fmt;
-use std::time::Duration;
-
-use quorate_engine::engine::EngineDriver;
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash};
-use quorate_replicator::{Frame, FrameId, LogTime, MemberChange, SessionId, ShardKey};
-use quorate_storage::Body;
-
 pub use durability::{a_crash_loses_nothing_that_was_delivered, deliveries_wait_for_their_write};
+pub use factory::EngineFactory;
 pub use foreign::inputs_for_others_do_no_harm;
 pub use inheritance::what_is_inherited_goes_on_with_one_node;
 pub use membership::{
@@ -78,65 +73,6 @@ pub use restarts::{
     opening_begins_after_the_checkpoint, opening_delivers_again_what_is_decided,
     trims_stay_below_what_a_checkpoint_allows,
 };
-
-use world::World;
-
-/// Creates the engines under test.
-pub trait EngineFactory: fmt::Debug {
-    /// The driver that opens the engines.
-    type Driver: EngineDriver;
-
-    /// Returns the number of nodes in a group. A single-node driver must return 1.
-    fn nodes(&self) -> usize {
-        3
-    }
-
-    /// Returns a new driver. Called once per run, so that no driver state leaks between runs.
-    fn driver(&self) -> Self::Driver;
-
-    /// Returns the driver's configuration, which must be the same on every call.
-    fn config(&self) -> <Self::Driver as EngineDriver>::Config {
-        Default::default()
-    }
-
-    /// Returns whether the engines can add, replace and remove members. Engines that cannot must
-    /// answer such requests with an error.
-    fn changes_members(&self) -> bool {
-        false
-    }
-
-    /// Translates a membership change into the request that operators send, or returns `None` if
-    /// the engines do not support the change.
-    ///
-    /// Leader-based drivers use the change as it is. Drivers whose operators each approve a change
-    /// at their own node return it in the driver's encoding.
-    fn change(&self, change: MemberChange) -> Option<MemberChange> {
-        Some(change)
-    }
-
-    /// Returns the number of seeds per case: 8, or 100 if `QUORATE_TEST_BUDGET` is `long`.
-    fn seeds(&self) -> u64 {
-        crate::budget(8, 8, 100)
-    }
-
-    /// Returns the virtual time in which a healed group must deliver all offered batches.
-    fn patience(&self) -> Duration {
-        Duration::from_secs(60)
-    }
-}
-
-/// Returns a batch of one frame with `text` as its payload.
-fn batch(text: String) -> Body {
-    let id = FrameId { session: SessionId::new([1; 16]), serial: 1 };
-    let frame = Frame::new(
-        id,
-        ShardKey::new("conformance", "engine").expect("the shard key is valid"),
-        text,
-    );
-    let witness = HistoryHash { index: 0, history: [0; 32] };
-    let head = BatchHead { log_time: LogTime::ZERO, witness };
-    Body::Frames(BatchEncoder::default().encode(&head, [&frame].into_iter()))
-}
 
 macro_rules! cases {
     ($($case:ident),* $(,)?) => {
@@ -177,17 +113,3 @@ cases![
     what_is_inherited_goes_on_with_one_node,
     the_same_seed_gives_the_same_outputs,
 ];
-
-/// Runs a case to completion once per seed. For odd seeds the group first decides a batch, so that
-/// faults can hit an established leader.
-fn each_seed<F: EngineFactory>(case: &'static str, factory: &F, run: impl Fn(&mut World<'_, F>)) {
-    for seed in 0..factory.seeds() {
-        let mut world = World::open(case, factory, seed);
-        if seed % 2 == 1 {
-            world.offer(0);
-            world.finish();
-        }
-        run(&mut world);
-        world.finish();
-    }
-}

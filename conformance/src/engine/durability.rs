@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{EngineFactory, each_seed};
+use super::factory::EngineFactory;
+use super::world::each_seed;
 
 /// No new batch is delivered while a majority of disks are stalled. All are delivered afterwards.
 pub fn deliveries_wait_for_their_write<F: EngineFactory>(factory: &F) {

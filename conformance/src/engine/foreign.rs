@@ -6,7 +6,8 @@ use bytes::Bytes;
 use quorate_engine::engine::{Admin, Input, Message, TimerId, Verdict};
 use quorate_replicator::NodeId;
 
-use super::{EngineFactory, World, each_seed};
+use super::factory::EngineFactory;
+use super::world::{World, each_seed};
 
 /// Stray inputs do not make an engine panic, fault or lose work. They include messages from
 /// non-members, malformed messages, unknown timers and tickets, and impossible admin requests.

@@ -10,7 +10,8 @@ use quorate_engine::engine::{
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{Entry, Index, Record, Recovered};
 
-use super::{EngineFactory, batch};
+use super::batch::batch;
+use super::factory::EngineFactory;
 
 /// The last index that the previous driver decided.
 const LAST: Index = 7;

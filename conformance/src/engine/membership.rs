@@ -5,7 +5,8 @@ use std::time::Duration;
 use quorate_engine::engine::Admin;
 use quorate_replicator::{MemberChange, MemberRole};
 
-use super::{EngineFactory, World, each_seed};
+use super::factory::EngineFactory;
+use super::world::{World, each_seed};
 
 /// A node is added, catches up and becomes a voter. Another node replaces it and is then removed.
 pub fn members_come_and_go<F: EngineFactory>(factory: &F) {

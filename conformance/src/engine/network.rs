@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{EngineFactory, each_seed};
+use super::factory::EngineFactory;
+use super::world::each_seed;
 
 /// The group survives short and long one-way link failures.
 pub fn one_way_cuts_are_survived<F: EngineFactory>(factory: &F) {

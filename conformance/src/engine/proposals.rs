@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{EngineFactory, each_seed};
+use super::factory::EngineFactory;
+use super::world::each_seed;
 
 /// Batches offered at any node, singly or together, are decided and delivered on all nodes.
 pub fn an_offered_batch_is_decided<F: EngineFactory>(factory: &F) {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{EngineFactory, each_seed};
+use super::factory::EngineFactory;
+use super::world::each_seed;
 
 /// Reads on any node are linearizable while batches are being decided.
 pub fn reads_see_what_was_delivered_before<F: EngineFactory>(factory: &F) {

@@ -1,6 +1,8 @@
 //! The same inputs give the same outputs.
 
-use super::{EngineFactory, World, restarts};
+use super::factory::EngineFactory;
+use super::restarts;
+use super::world::World;
 
 /// Two runs with the same seed produce identical outputs. An engine must not depend on a real
 /// clock, an unseeded random source or hash map order.

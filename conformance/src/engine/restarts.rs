@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{EngineFactory, World, each_seed};
+use super::factory::EngineFactory;
+use super::world::{World, each_seed};
 
 /// An engine that persisted nothing before a crash opens as if for the first time.
 pub fn an_empty_log_opens_empty<F: EngineFactory>(factory: &F) {

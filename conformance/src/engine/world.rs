@@ -3,6 +3,7 @@
 //!
 //! This module checks every turn of every engine, so cases only have to inject requests and faults.
 
+mod admin_request;
 mod checker;
 mod deliveries;
 mod membership;
@@ -23,10 +24,11 @@ use quorate_replicator::{Member, NodeId};
 use quorate_storage::{Body, Index, Tag};
 use quorate_transport_memory::{Link, LinkFaults};
 
-use self::membership::AdminRequest;
-use self::node::{Event, Node, Offered, Read, Reading};
+use self::admin_request::AdminRequest;
+use self::node::{Event, Node, Offered, Payload, Read, Reading};
+use super::batch::batch;
+use super::factory::EngineFactory;
 use super::log_model::LogModel;
-use super::{EngineFactory, batch};
 
 /// Event times are rounded up to a multiple of this, so that events coincide and share a turn.
 const GRAIN: Duration = Duration::from_micros(100);
@@ -42,8 +44,6 @@ const READ_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The maximum number of batches that a shell offers per turn, regardless of the engine's demand.
 const OFFERED_PER_TURN: u32 = 64;
-
-type Payload = usize;
 
 /// The whole group.
 pub(super) struct World<'f, F: EngineFactory> {
@@ -290,5 +290,23 @@ impl<'f, F: EngineFactory> World<'f, F> {
     pub(super) fn violation(&self, node: usize, clause: impl fmt::Display) -> ! {
         let Self { case, seed, now, .. } = self;
         panic!("{case}: {clause} (node {}, seed {seed}, virtual time {now:?})", node + 1);
+    }
+}
+
+/// Runs a case to completion once per seed. For odd seeds the group first decides a batch, so that
+/// faults can hit an established leader.
+pub(super) fn each_seed<F: EngineFactory>(
+    case: &'static str,
+    factory: &F,
+    run: impl Fn(&mut World<'_, F>),
+) {
+    for seed in 0..factory.seeds() {
+        let mut world = World::open(case, factory, seed);
+        if seed % 2 == 1 {
+            world.offer(0);
+            world.finish();
+        }
+        run(&mut world);
+        world.finish();
     }
 }

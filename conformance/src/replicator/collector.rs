@@ -6,7 +6,6 @@ use async_trait::async_trait;
 use quorate_replicator::{Accepted, FrameId, FrameRole, Handler, HandlerError, Position};
 use tokio::sync::watch;
 
-use super::Fixture;
 use crate::eventually::eventually;
 
 /// Records the mutations that it receives.
@@ -54,17 +53,17 @@ impl Collector {
     }
 
     /// Waits for `count` mutations, checks them, and returns their positions and ids.
-    pub(super) async fn wait(&self, fixture: &Fixture, count: usize) -> Vec<(Position, FrameId)> {
-        let clause = fixture.clause("every accepted frame in scope reaches the subscriber");
+    pub(super) async fn wait(&self, case: &str, count: usize) -> Vec<(Position, FrameId)> {
+        let clause = format!("{case}: every accepted frame in scope reaches the subscriber");
         eventually(&clause, || self.count() >= count).await;
-        self.check(fixture);
+        self.check(case);
         self.positions()
     }
 
-    pub(super) fn check(&self, fixture: &Fixture) {
+    fn check(&self, case: &str) {
         let state = self.state();
         if let Some(clause) = state.broken {
-            panic!("{}: {clause}", fixture.case);
+            panic!("{case}: {clause}");
         }
         for pair in state.got.windows(2) {
             let (before, after) = (&pair[0], &pair[1]);
@@ -72,7 +71,7 @@ impl Collector {
                 before.position < after.position || before.position.group != after.position.group,
                 "{}: a subscriber receives each frame once, in the order of positions; {} at {} \
                  came after {} at {}",
-                fixture.case,
+                case,
                 after.frame.id,
                 after.position,
                 before.frame.id,

@@ -9,7 +9,7 @@ use quorate_replicator::{
     Reply, RestoreError, StateMachine,
 };
 
-use super::MachineMaker;
+use super::factory::MachineMaker;
 
 /// A payload prefix, followed by the requested reply length in bytes.
 const LONG: &str = "reply with bytes: ";

@@ -11,8 +11,9 @@ use quorate_replicator::{
 };
 
 use super::collector::Collector;
+use super::factory::ReplicatorFactory;
+use super::fixture::{Fixture, WAIT};
 use super::journal::count;
-use super::{Fixture, ReplicatorFactory, WAIT};
 use crate::eventually::{eventually, within};
 
 /// The status counts decided frames, and nodes at the same applied index report the same history.
@@ -112,7 +113,7 @@ pub async fn a_closed_node_is_closed<F: ReplicatorFactory>(factory: &F) {
     let stalled = Arc::new(Collector::default());
     stalled.stall(true);
     let in_call = fixture.subscribe_with(0, Scope::All, Cursor::beginning(), &stalled).await;
-    collector.wait(&fixture, 3).await;
+    collector.wait(fixture.case, 3).await;
     let mut events = node.events();
 
     let clause = fixture.clause("close returns, also when called twice at once");
@@ -249,7 +250,7 @@ pub async fn subscribers_resume_over_a_restart<F: ReplicatorFactory>(factory: &F
     }
     let (_rest, rest) = fixture.subscribe(0, Scope::All, cursor).await;
     let missing = positions.len() - seen.len().min(positions.len());
-    seen.extend(rest.wait(&fixture, missing).await);
+    seen.extend(rest.wait(fixture.case, missing).await);
     assert!(
         seen == positions,
         "{}: a subscriber that resumes at its cursor sees each frame once, in order; it saw \
@@ -257,7 +258,7 @@ pub async fn subscribers_resume_over_a_restart<F: ReplicatorFactory>(factory: &F
         fixture.case
     );
     let (_all, all) = fixture.subscribe(0, Scope::All, Cursor::beginning()).await;
-    let all = all.wait(&fixture, positions.len()).await;
+    let all = all.wait(fixture.case, positions.len()).await;
     assert!(
         all == positions,
         "{}: a subscriber from the beginning sees each frame once after restarts; it saw {all:?}",

@@ -11,8 +11,9 @@ use quorate_replicator::{
     Rejection, ReplicatorExt as _, Reply, Resource, Scope, SessionId,
 };
 
+use super::factory::ReplicatorFactory;
+use super::fixture::{Fixture, WAIT};
 use super::journal::{count, long_reply, reply};
-use super::{Fixture, ReplicatorFactory, WAIT};
 use crate::eventually::within;
 
 /// The timeout for calls that are expected to time out.
@@ -114,7 +115,7 @@ pub async fn concurrent_proposers_share_one_order<F: ReplicatorFactory>(factory:
     }
     answered.sort();
     for (node, (_, collector)) in subscribers.iter().enumerate() {
-        let got = collector.wait(&fixture, answered.len()).await;
+        let got = collector.wait(fixture.case, answered.len()).await;
         assert!(
             got == answered,
             "{}: subscribers on all nodes see the accepted frames, in the order of positions; \
@@ -180,7 +181,7 @@ pub async fn a_repeated_frame_happens_once<F: ReplicatorFactory>(factory: &F) {
         "{}: the state machine does not apply duplicate frames",
         fixture.case
     );
-    let got = collector.wait(&fixture, 4).await;
+    let got = collector.wait(fixture.case, 4).await;
     assert_eq!(got.len(), 4, "{}: repetitions are not delivered to subscribers", fixture.case);
     drop(subscription);
     fixture.close().await;

@@ -6,7 +6,8 @@ use quorate_replicator::{
     Consistency, Decision, Frame, FrameId, ReadError, Rejection, ReplicatorExt, SessionId,
 };
 
-use super::{Fixture, ReplicatorFactory, WAIT};
+use super::factory::ReplicatorFactory;
+use super::fixture::{Fixture, WAIT};
 use crate::eventually::within;
 
 /// A linearizable barrier on any node covers every acknowledged frame. Later barriers with weaker

@@ -6,8 +6,9 @@ use std::time::Duration;
 use quorate_replicator::limits::SESSION_UNSETTLED_MAX;
 use quorate_replicator::{Frame, ProposeError, Session, SessionError};
 
+use super::factory::ReplicatorFactory;
+use super::fixture::{Fixture, WAIT};
 use super::journal::count;
-use super::{Fixture, ReplicatorFactory, WAIT};
 use crate::eventually::within;
 
 /// A session numbers its frames so that each applies once, and settles answered frames so that it

@@ -7,7 +7,8 @@ use quorate_replicator::{
 };
 
 use super::collector::Collector;
-use super::{Fixture, ReplicatorFactory, shard};
+use super::factory::ReplicatorFactory;
+use super::fixture::{Fixture, WAIT, shard};
 use crate::eventually::{eventually, within};
 
 /// A subscription delivers exactly the frames after its cursor: the beginning, now, or a position.
@@ -20,7 +21,7 @@ pub async fn a_subscription_begins_where_it_is_told<F: ReplicatorFactory>(factor
         // Let the node catch up first, or `Cursor::now` would include frames it has yet to apply.
         let barrier = fixture.node(node);
         let level = quorate_replicator::Consistency::Linearizable;
-        let reached = barrier.read_barrier(&fixture.shard, level, super::WAIT).await;
+        let reached = barrier.read_barrier(&fixture.shard, level, WAIT).await;
         assert!(reached.is_ok(), "{}: {reached:?}", fixture.case);
         for skipped in [0, 1, 7, 19, 20] {
             let from = match skipped {
@@ -38,7 +39,7 @@ pub async fn a_subscription_begins_where_it_is_told<F: ReplicatorFactory>(factor
         .map(|(serial, commit)| (commit.position, FrameId { session, serial }))
         .collect();
     for (skipped, (subscription, collector)) in subscribers {
-        let got = collector.wait(&fixture, positions.len() - skipped).await;
+        let got = collector.wait(fixture.case, positions.len() - skipped).await;
         assert!(
             got == positions[skipped..],
             "{}: a subscription delivers exactly the frames after its cursor; the one after \
@@ -94,7 +95,7 @@ pub async fn scopes_hold_what_they_name<F: ReplicatorFactory>(factory: &F) {
             .collect();
         let (_late, late) = fixture.subscribe(0, scope.clone(), Cursor::beginning()).await;
         for collector in [live, &late] {
-            let mut got = collector.wait(&fixture, expected.len()).await;
+            let mut got = collector.wait(fixture.case, expected.len()).await;
             // Frames of different groups are unordered.
             got.sort();
             assert!(
@@ -150,7 +151,7 @@ async fn fails_at<F: ReplicatorFactory>(factory: &F, from: Cursor, frame: usize)
     let calls = failing.calls();
     let (_resumed, rest) = fixture.subscribe(0, Scope::All, cursor.clone()).await;
     let mut got = failing.positions();
-    got.extend(rest.wait(&fixture, 20 - handled).await);
+    got.extend(rest.wait(fixture.case, 20 - handled).await);
     assert_eq!(
         got.iter().map(|(position, _)| *position).collect::<Vec<_>>(),
         commits.iter().map(|commit| commit.position).collect::<Vec<_>>(),
@@ -167,7 +168,7 @@ pub async fn a_cancelled_subscription_ends<F: ReplicatorFactory>(factory: &F) {
     let session = fixture.session().await;
     let (subscription, collector) = fixture.subscribe(0, Scope::All, Cursor::beginning()).await;
     fixture.accept_many(session, 1, 10).await;
-    collector.wait(&fixture, 10).await;
+    collector.wait(fixture.case, 10).await;
     subscription.cancel();
     subscription.cancel();
     let end = within(&fixture.clause("a cancelled subscription ends"), subscription.ended()).await;
@@ -177,14 +178,15 @@ pub async fn a_cancelled_subscription_ends<F: ReplicatorFactory>(factory: &F) {
     let calls = collector.calls();
 
     let (dropped, of_dropped) = fixture.subscribe(0, Scope::All, Cursor::beginning()).await;
-    of_dropped.wait(&fixture, 10).await;
+    of_dropped.wait(fixture.case, 10).await;
     drop(dropped);
     let clause = fixture.clause("a dropped subscription releases its handler");
     eventually(&clause, || Arc::strong_count(&of_dropped) == 1).await;
 
     fixture.accept_many(session, 11, 10).await;
     let (_resumed, rest) = fixture.subscribe(0, Scope::All, cursor).await;
-    let serials: Vec<_> = rest.wait(&fixture, 10).await.iter().map(|(_, id)| id.serial).collect();
+    let serials: Vec<_> =
+        rest.wait(fixture.case, 10).await.iter().map(|(_, id)| id.serial).collect();
     assert_eq!(
         serials,
         (11..=20).collect::<Vec<_>>(),
@@ -210,10 +212,10 @@ pub async fn a_stalled_handler_blocks_nobody<F: ReplicatorFactory>(factory: &F) 
             .map(|serial| Frame { settled: first, ..fixture.frame(session, serial, "x") })
             .collect();
         let clause = fixture.clause("a stalled handler holds up no proposal");
-        let decisions = within(&clause, fixture.node(0).propose_many(frames, super::WAIT)).await;
+        let decisions = within(&clause, fixture.node(0).propose_many(frames, WAIT)).await;
         assert!(decisions.is_ok(), "{clause}: {decisions:?}");
     }
-    let positions = free.wait(&fixture, FRAMES as usize).await;
+    let positions = free.wait(fixture.case, FRAMES as usize).await;
     assert_eq!(positions.len(), FRAMES as usize, "{}: each frame once", fixture.case);
     assert!(
         stalled.count() == 0 && stalled.calls() <= 1,
@@ -221,7 +223,7 @@ pub async fn a_stalled_handler_blocks_nobody<F: ReplicatorFactory>(factory: &F) 
         fixture.case
     );
     stalled.stall(false);
-    let got = stalled.wait(&fixture, FRAMES as usize).await;
+    let got = stalled.wait(fixture.case, FRAMES as usize).await;
     assert!(got == positions, "{}: a resumed handler receives every frame once", fixture.case);
     fixture.close().await;
 }

@@ -10,7 +10,9 @@ use quorate_replicator::{
 };
 use tokio::sync::{Semaphore, mpsc};
 
-use super::{Fixture, TransportFactory, numbered};
+use super::factory::TransportFactory;
+use super::fixture::Fixture;
+use super::numbered::numbered;
 use crate::eventually::{eventually, within};
 
 /// Large enough that ten interruptions may each waste a third of a MiB of read-ahead.

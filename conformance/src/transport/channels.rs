@@ -6,7 +6,9 @@ use bytes::Bytes;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{Channel, NodeId, SendError, TransportExt};
 
-use super::{Fixture, TransportFactory, number, numbered};
+use super::factory::TransportFactory;
+use super::fixture::Fixture;
+use super::numbered::{number, numbered};
 use crate::eventually::eventually;
 
 /// A queue must refuse messages before it holds this many bytes, far above any sensible limit.

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_replicator::{Channel, PeerState, SendError};
 
-use super::{Fixture, TransportFactory, number, numbered};
+use super::factory::TransportFactory;
+use super::fixture::Fixture;
+use super::numbered::{number, numbered};
 use crate::eventually::{eventually, within};
 
 /// `peers` lists the other nodes and their connection states by id. State changes are announced.

@@ -4,7 +4,7 @@ use quorate_engine::engine::{Deliver, Delivery, LogWrite, Outgoing};
 use quorate_storage::{Body, Entry, Index, Record};
 
 use super::World;
-use crate::engine::EngineFactory;
+use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
     pub(super) fn written(&mut self, node: usize, write: LogWrite) {

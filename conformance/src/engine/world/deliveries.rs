@@ -7,7 +7,7 @@ use quorate_storage::{Body, Entry, Index};
 
 use super::World;
 use super::node::{Event, Reading};
-use crate::engine::EngineFactory;
+use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
     /// Schedules the next delivery to be applied, once its write is durable.

@@ -7,17 +7,10 @@ use quorate_replicator::{AdminError, Member, MemberChange, MemberRole, NodeId};
 use quorate_storage::Index;
 
 use super::World;
+use super::admin_request::AdminRequest;
 use super::node::Node;
-use crate::engine::EngineFactory;
+use crate::engine::factory::EngineFactory;
 use crate::engine::log_model::LogModel;
-
-/// An admin request sent to an engine.
-pub(super) struct AdminRequest {
-    pub(super) node: usize,
-    generation: u32,
-    pub(super) admin: Admin,
-    answer: Option<Result<(), AdminError>>,
-}
 
 /// How many times an unsuccessful admin request is retried, or polled for its answer.
 const ADMIN_RETRIES: u32 = 200;

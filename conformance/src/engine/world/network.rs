@@ -8,7 +8,7 @@ use quorate_transport_memory::{Fate, Link};
 
 use super::World;
 use super::node::Event;
-use crate::engine::EngineFactory;
+use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
     /// Lets the other nodes notice, after a delay, that a node has stopped or started.

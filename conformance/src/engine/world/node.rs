@@ -9,7 +9,6 @@ use quorate_engine::engine::{
 use quorate_replicator::NodeId;
 use quorate_storage::{Body, Entry, Index, Seq, Tag};
 
-use super::Payload;
 use crate::engine::log_model::LogModel;
 
 /// A node. Everything except `running` survives a crash.
@@ -59,6 +58,9 @@ impl Running {
         std::mem::replace(&mut self.placed, above).into_values()
     }
 }
+
+/// The index of an [`Offered`] batch, in the order of the offers.
+pub(super) type Payload = usize;
 
 /// A batch that a case has offered.
 pub(super) struct Offered {

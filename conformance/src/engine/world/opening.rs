@@ -13,7 +13,7 @@ use quorate_storage::{Index, Record};
 
 use super::World;
 use super::node::Running;
-use crate::engine::EngineFactory;
+use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
     /// Opens a node from its durable state, unless it is already running.

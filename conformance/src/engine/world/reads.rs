@@ -4,7 +4,8 @@ use quorate_engine::engine::{Input, ReadAnswer, ReadId};
 
 use super::World;
 use super::node::{Offered, Read, Reading};
-use crate::engine::{EngineFactory, batch};
+use crate::engine::batch::batch;
+use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
     pub(super) fn request_read(&mut self, read: usize) {

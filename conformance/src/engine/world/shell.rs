@@ -7,9 +7,9 @@ use quorate_engine::engine::{Demand, EngineStatus, Input, Placed, TimerId};
 use quorate_engine::panic_message;
 use quorate_replicator::NodeId;
 
-use super::node::{Event, Offered, Running};
-use super::{OFFERED_PER_TURN, Payload, WAITING_AFTER, World};
-use crate::engine::EngineFactory;
+use super::node::{Event, Offered, Payload, Running};
+use super::{OFFERED_PER_TURN, WAITING_AFTER, World};
+use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
     pub(super) fn step(&mut self, node: usize, input: Input) {

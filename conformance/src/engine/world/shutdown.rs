@@ -2,7 +2,7 @@
 
 use super::World;
 use super::node::{Node, Reading};
-use crate::engine::EngineFactory;
+use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
     /// Ends all faults, and waits for all pending batches, reads and admin requests to complete.

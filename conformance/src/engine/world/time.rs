@@ -7,7 +7,7 @@ use quorate_engine::engine::{Checkpointed, Input, Now};
 
 use super::node::{Event, Reading};
 use super::{GRAIN, READ_RETRY_INTERVAL, TICK, WAITING_AFTER, World};
-use crate::engine::EngineFactory;
+use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
     pub(super) fn schedule(&mut self, after: Duration, event: Event) {
