@@ -24,7 +24,7 @@ use quorate_shard::kv::{
 };
 
 use crate::counters::{CounterOp, IDLE_MS, REFUSED, index_key};
-use crate::oracle::{Checked, violation};
+use crate::violation::{Checked, violation};
 
 /// The reference model, shared by all state machines across nodes and restarts.
 #[derive(Clone, Debug, Default)]

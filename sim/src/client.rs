@@ -13,8 +13,8 @@ use quorate_shard::kv::{Compare, Condition, Op, Transaction, TransactionOp};
 
 use crate::call_keys::CallKeys;
 use crate::counters::CounterOp;
-use crate::oracle::{Checked, violation};
 use crate::registers;
+use crate::violation::{Checked, violation};
 
 /// The maximum number of unanswered requests per client.
 const SINGLES_MAX: usize = 6;

@@ -14,7 +14,10 @@
 //! A run starts with a fault phase. The simulator then heals all nodes, or only a majority, and the
 //! cluster must converge within ten election timeouts.
 
+mod admin;
 mod approvals;
+mod calls;
+mod change_proposals;
 mod event;
 mod faults;
 mod healing;
@@ -24,6 +27,7 @@ mod network;
 mod operator;
 mod quorum;
 mod report;
+mod snapshots;
 mod streams;
 mod subject;
 mod swarm;
@@ -43,11 +47,12 @@ use quorate_storage::{DataDir, Keep, Tag};
 use crate::call_keys::CallKeys;
 use crate::client::Client;
 use crate::node::{Node, StartParams};
-use crate::oracle::{Checked, Oracle, Violation, violation};
-
+use crate::oracle::Oracle;
 use crate::registers::Registers;
+use crate::violation::{Checked, Violation, violation};
 
-use approvals::ChangeProposals;
+use calls::{Caller, DecisionQuery, Probe, Read};
+use change_proposals::ChangeProposals;
 use event::{Event, Queue};
 use invariants::Invariants;
 use machine::Machine;
@@ -59,20 +64,14 @@ pub use report::{Changed, ClusterReport};
 use streams::Streams;
 use subject::Crash;
 pub use subject::{Group, RaftSubject, Subject};
-use swarm::Swarm;
+use swarm::{MS, Swarm};
 use watched::Opens;
-use workload::Caller;
-
-const MS: Duration = Duration::from_millis(1);
 
 /// A machine's stored data is verified before one in this many starts.
 const VERIFY_INTERVAL: u32 = 2;
 
 /// Checkpoints are compared at indexes that are multiples of this.
 const COMPARE_INTERVAL: u64 = 4;
-
-/// The time in which a healed cluster must converge, in multiples of `Swarm::timeout`.
-const CONVERGENCE_TIMEOUTS: u32 = 10;
 
 /// Simulates one seed on a cluster of the given driver. `trace` receives a log of events.
 ///
@@ -138,10 +137,10 @@ struct Cluster<'t> {
     hints: HashMap<usize, NodeId>,
     /// The caller of each pending proposal.
     calls: HashMap<u64, Caller>,
-    reads: HashMap<u64, workload::Read>,
-    queries: HashMap<u64, workload::DecisionQuery>,
+    reads: HashMap<u64, Read>,
+    queries: HashMap<u64, DecisionQuery>,
     /// The writes that test whether each healed node can commit.
-    probes: BTreeMap<usize, workload::Probe>,
+    probes: BTreeMap<usize, Probe>,
     /// The healed nodes that have answered a linearizable read.
     served: BTreeSet<usize>,
     /// The machines that must converge after healing.

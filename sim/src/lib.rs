@@ -25,13 +25,15 @@ mod node;
 mod oracle;
 mod registers;
 mod scenario;
+mod state_dump;
 mod sweep;
 mod switching;
+mod violation;
 
 pub use cluster::{
     Changed, ClusterReport, Control, Group, QuorumSubject, RaftSubject, Scenario, Subject,
     run_cluster,
 };
-pub use oracle::Violation;
 pub use scenario::{Report, run};
 pub use sweep::{Sweep, sweep, sweep_validators};
+pub use violation::Violation;

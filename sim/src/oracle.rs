@@ -1,7 +1,6 @@
 //! The client-visible guarantees that every run must satisfy.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound;
 
@@ -13,31 +12,11 @@ use quorate_replicator::{
 
 use crate::checker::Checker;
 use crate::node::Node;
-use crate::scenario::dump_state;
-
-/// A violated invariant.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    /// A description of the violation.
-    pub what: String,
-}
-
-impl fmt::Display for Violation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.what)
-    }
-}
-
-impl std::error::Error for Violation {}
+use crate::state_dump::dump_state;
+use crate::violation::{Checked, violation};
 
 /// Reused frame ids are drawn from this many of the most recent indexes.
 const IMPOSTOR_WINDOW: u64 = 20;
-
-pub(crate) type Checked<T = ()> = Result<T, Violation>;
-
-pub(crate) fn violation<T>(what: impl Into<String>) -> Checked<T> {
-    Err(Violation { what: what.into() })
-}
 
 /// A subscriber whose frames are compared with those of all other subscribers.
 #[derive(Clone, Copy, Debug)]

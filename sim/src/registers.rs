@@ -9,7 +9,7 @@ use quorate_replicator::{Decision, Frame, FrameId, Rejection, Reply, ShardKey};
 use quorate_shard::kv::{self, Condition, Op};
 
 use crate::node::Node;
-use crate::oracle::{Checked, violation};
+use crate::violation::{Checked, violation};
 
 /// The number of registers.
 pub(crate) const KEYS: u32 = 16;

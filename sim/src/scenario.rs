@@ -2,26 +2,24 @@
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::ops::Bound;
 use std::time::Duration;
 
 use quorate_driver_local::LocalConfig;
 use quorate_engine::SubscriptionId;
 use quorate_host::SwitchError;
 use quorate_replicator::{
-    Consistency, Cursor, Frame, FrameId, GroupId, LogTime, OpenError, Position, ReadError,
-    SubscribeError, limits,
+    Consistency, Cursor, Frame, FrameId, GroupId, OpenError, Position, ReadError, SubscribeError,
+    limits,
 };
-use quorate_shard::kv::Scan;
 use quorate_storage::{Fault, Keep, LogConfig, SimDisk};
 
-use crate::checker::{counter_line, line};
 use crate::client::{Client, refuses_all};
 use crate::copies::Copies;
-use crate::counters::{COUNTERS, count};
 use crate::node::{Node, NodeEvent, Settings, StartParams};
-use crate::oracle::{Checked, Observer, Oracle, Violation, violation};
+use crate::oracle::{Observer, Oracle};
+use crate::state_dump::dump_state;
 use crate::switching::{Drivers, Kind, NODE, active_driver};
+use crate::violation::{Checked, Violation, violation};
 
 /// Statistics of one or more single-node runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -770,34 +768,4 @@ impl<'a> Scenario<'a> {
             self.disk.ops()
         ));
     }
-}
-
-/// Returns all keys of all namespaces with their values and revisions, and all counters.
-pub(crate) fn dump_state(node: &Node) -> Vec<String> {
-    let kv = node.shards.kv();
-    let mut lines = Vec::new();
-    for shard in node.shards.namespaces("sim", None, 100) {
-        let page = |scan: &Scan| kv.scan(&shard, scan).expect("an in-memory read");
-        let mut now = page(&Scan::all());
-        lines.push(format!("{shard} {}", now.revision));
-        loop {
-            lines.extend(now.entries.iter().map(|it| {
-                let revisions = (it.created, it.modified);
-                line(&shard, &it.key, &it.value, revisions, it.expires.map(LogTime::as_ms))
-            }));
-            // A few large values fill a page.
-            let Some(next) = now.next else { break };
-            now = page(&Scan::all().after(next));
-        }
-        let counters = node.shards.read(&shard, |view| {
-            let rows = view.range(COUNTERS, Bound::Unbounded, Bound::Unbounded);
-            let all = rows.map(|(name, row)| {
-                let due = row.deadline().map_or(0, LogTime::as_ms);
-                counter_line(&shard, &String::from_utf8_lossy(name), count(row.bytes()), due)
-            });
-            all.collect::<Vec<_>>()
-        });
-        lines.extend(counters.expect("an in-memory read").unwrap_or_default());
-    }
-    lines
 }

@@ -3,8 +3,8 @@
 use quorate_storage::Keep;
 
 use crate::cluster::{QuorumSubject, run_cluster};
-use crate::oracle::Violation;
 use crate::scenario::{Plan, run_plan};
+use crate::violation::Violation;
 
 /// Statistics of a sweep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

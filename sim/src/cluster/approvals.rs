@@ -9,16 +9,15 @@
 //! Operators pursue one change at a time, or two competing ones. They never propose a validator set
 //! that cannot tolerate the run's Byzantine nodes and lost disks.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use quorate_certificate::{ChangeProposal, NewKey, Scheme, ValidatorChange, ValidatorSet};
 use quorate_engine::engine::Admin;
 use quorate_replicator::{AdminError, MemberChange, NodeId};
 
+use super::Cluster;
+use super::change_proposals::PendingChange;
 use super::quorum::Votes;
-use super::{Cluster, MS};
-use crate::oracle::{Checked, violation};
+use super::swarm::MS;
+use crate::violation::{Checked, violation};
 
 /// The maximum size to which operators grow the validator set.
 const VALIDATORS_MAX: usize = 7;
@@ -28,21 +27,6 @@ const POWER_MAX: u64 = 3;
 
 /// How long operators pursue a change, in multiples of `Swarm::timeout`.
 const PURSUIT_TIMEOUTS: u32 = 12;
-
-/// The change proposals in progress.
-#[derive(Debug, Default)]
-pub(super) struct ChangeProposals {
-    pending: Vec<PendingChange>,
-    /// The node and change proposal of each unanswered call.
-    calls: BTreeMap<u64, (NodeId, ChangeProposal)>,
-}
-
-#[derive(Debug)]
-struct PendingChange {
-    change_proposal: ChangeProposal,
-    epoch: u64,
-    until: Duration,
-}
 
 impl Cluster<'_> {
     /// Updates the pending change proposals, and has operators approve them at their nodes.

@@ -9,11 +9,11 @@
 
 use quorate_storage::{Fault, LogError};
 
+use super::Cluster;
 use super::event::{Event, OngoingFault};
-use super::swarm::Kind;
-use super::{Cluster, MS};
+use super::swarm::{Kind, MS};
 use crate::node::Node;
-use crate::oracle::{Checked, violation};
+use crate::violation::{Checked, violation};
 
 /// The sector size in bytes.
 const SECTOR: usize = quorate_storage::SECTOR_BYTES;

@@ -5,13 +5,14 @@ use std::hash::{Hash, Hasher};
 
 use quorate_replicator::{Frame, NodeId, Role, SessionId, ShardKey};
 
+use super::Cluster;
+use super::calls::Probe;
 use super::event::Event;
 use super::quorum::Votes;
-use super::workload::Probe;
-use super::{CONVERGENCE_TIMEOUTS, Cluster, MS};
+use super::swarm::{CONVERGENCE_TIMEOUTS, MS};
 use crate::node::Node;
-use crate::oracle::{Checked, violation};
-use crate::scenario::dump_state;
+use crate::state_dump::dump_state;
+use crate::violation::{Checked, violation};
 
 impl Cluster<'_> {
     /// Heals all nodes, or all but a minority, and waits for the cluster to converge.

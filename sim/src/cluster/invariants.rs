@@ -8,7 +8,7 @@ use quorate_replicator::{GroupStatus, LogTime, NodeId};
 use quorate_storage::{Body, Entry, Index, Seal, Tag};
 
 use crate::copies::Copies;
-use crate::oracle::{Checked, violation};
+use crate::violation::{Checked, violation};
 
 /// How far log time may outrun the clocks because of rounding.
 const ROUNDED_MS: u64 = 2;

@@ -3,29 +3,29 @@
 mod byzantine;
 mod counterfeit;
 mod forgery;
+mod genesis;
 mod keyring;
+mod scenario;
 mod votes;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
-use std::sync::Arc;
 
-use quorate_certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
+use quorate_certificate::{FaultModel, Scheme};
 use quorate_driver_quorum::simulation::Signatures;
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver};
 use quorate_replicator::NodeId;
 
-use super::MS;
 use super::subject::{Crash, Group, Subject};
-use super::swarm::{Kind, Swarm};
+use super::swarm::{Kind, MS, Swarm};
 use super::watched::Opener;
 pub(super) use byzantine::{ByzantineConfig, ByzantineEngine};
+pub(super) use genesis::DRIFT_MS;
+use genesis::genesis;
 pub(super) use keyring::Keyring;
+pub use scenario::{Control, Scenario};
 pub(super) use votes::Votes;
 use votes::VotesConfig;
-
-/// How far the genesis lets a batch's timestamp run ahead of a validator's clock.
-pub(super) const DRIFT_MS: u64 = 500;
 
 /// The maximum number of nodes in a run that changes validators.
 const NODES_MAX: u64 = 8;
@@ -35,128 +35,6 @@ const MESSAGES_MAX: u64 = 3_000;
 
 /// The maximum number of frames in a list.
 const LIST_MAX: usize = 128;
-
-/// The kind of fault that a run of validators focuses on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Scenario {
-    /// All validators are honest, under either fault model. Any other fault can occur.
-    Swarm,
-    /// All nodes lose power repeatedly.
-    Blackouts,
-    /// Disks are lost, up to the number of tolerated faults.
-    LostDisks,
-    /// A Byzantine validator sends nothing.
-    Silent,
-    /// A Byzantine validator runs as two processes with one key. Each sends to half of the other
-    /// nodes, and occasionally to all.
-    Twins,
-    /// A Byzantine validator sends conflicting votes and proposals.
-    Equivocation,
-    /// A Byzantine validator forgets its votes on every restart.
-    Amnesia,
-    /// A Byzantine validator sends its proposals to only some nodes.
-    Withhold,
-    /// A Byzantine validator flips bits in its messages.
-    Forge,
-    /// A Byzantine validator replays other nodes' messages, and votes from another cluster with the
-    /// same keys.
-    Replay,
-    /// A Byzantine validator floods the others with messages for distant heights and rounds.
-    Flood,
-    /// A Byzantine validator proposes only its own client's frames.
-    Censor,
-    /// A Byzantine validator proposes malformed batches.
-    Invalid,
-    /// A Byzantine validator timestamps its batches far in the future.
-    FarFuture,
-    /// A Byzantine validator reuses the timestamp of the previous batch.
-    Standstill,
-    /// A Byzantine validator sends tampered heights to lagging nodes, and false claims to readers.
-    LyingPeer,
-    /// A Byzantine validator lets only one node see a quorum of prevotes, and withholds its
-    /// precommits.
-    HiddenLock,
-    /// Frames are signed, and a Byzantine validator fabricates or alters frames in its proposals.
-    Invent,
-    /// Any other scenario, while operators change the validator set. If the seed picks the
-    /// scenario, one run in four includes such changes.
-    Changes,
-}
-
-impl Scenario {
-    /// Every scenario.
-    pub const ALL: &[Self] = &[
-        Self::Swarm,
-        Self::Blackouts,
-        Self::LostDisks,
-        Self::Silent,
-        Self::Twins,
-        Self::Equivocation,
-        Self::Amnesia,
-        Self::Withhold,
-        Self::Forge,
-        Self::Replay,
-        Self::Flood,
-        Self::Censor,
-        Self::Invalid,
-        Self::FarFuture,
-        Self::Standstill,
-        Self::LyingPeer,
-        Self::HiddenLock,
-        Self::Invent,
-        Self::Changes,
-    ];
-
-    /// Returns the name of the scenario on the command line.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Swarm => "swarm",
-            Self::Blackouts => "blackouts",
-            Self::LostDisks => "lost-disks",
-            Self::Silent => "silent",
-            Self::Twins => "twins",
-            Self::Equivocation => "equivocation",
-            Self::Amnesia => "amnesia",
-            Self::Withhold => "withhold",
-            Self::Forge => "forge",
-            Self::Replay => "replay",
-            Self::Flood => "flood",
-            Self::Censor => "censor",
-            Self::Invalid => "invalid",
-            Self::FarFuture => "far-future",
-            Self::Standstill => "standstill",
-            Self::LyingPeer => "lying-peer",
-            Self::HiddenLock => "hidden-lock",
-            Self::Invent => "invent",
-            Self::Changes => "changes",
-        }
-    }
-
-    const fn has_byzantine_nodes(self) -> bool {
-        !matches!(self, Self::Swarm | Self::Blackouts | Self::LostDisks)
-    }
-}
-
-/// A negative control: a deliberately broken assumption that the simulator must detect.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Control {
-    /// Nothing is broken.
-    #[default]
-    None,
-    /// There is one more Byzantine validator than the group tolerates. With twins, the network is
-    /// partitioned into halves that receive conflicting messages.
-    TooManyLiars,
-    /// Nodes lose their journals on every restart.
-    NoJournal,
-    /// Nodes lose the undecided batches that they voted for on every restart.
-    NoBodies,
-    /// Nodes treat writes as durable before they are flushed.
-    NoFlush,
-    /// The genesis does not require signed frames.
-    NoSignatures,
-}
 
 /// The production quorum driver, simulated alongside Byzantine validators.
 #[derive(Clone, Copy, Debug, Default)]
@@ -372,14 +250,4 @@ fn tune(
         }
         _ => {}
     }
-}
-
-fn genesis(cluster: u8, model: FaultModel, scheme: Scheme, keys: &[Arc<SigningKey>]) -> Genesis {
-    let validator = |(node, key): (u64, &Arc<SigningKey>)| Validator {
-        node,
-        power: 1,
-        key: key.public().clone(),
-    };
-    let validators = (1..).zip(keys).map(validator).collect();
-    Genesis::new([cluster; 16], model, scheme, DRIFT_MS, validators).expect("the genesis is valid")
 }

@@ -55,12 +55,3 @@ impl Subject for RaftSubject {
         }
     }
 }
-
-/// Per-seed Raft settings, except the election timeout, which is `Swarm::timeout`.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RaftTuning {
-    /// Batches that may be undecided at once.
-    pub(super) batches_in_flight: u32,
-    /// Bytes of the log that are kept for followers that lag.
-    pub(super) catch_up_bytes: u64,
-}

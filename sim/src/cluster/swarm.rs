@@ -5,10 +5,12 @@ use std::time::Duration;
 use quorate_storage::LogConfig;
 use quorate_transport_memory::LinkFaults;
 
-use super::subject::RaftTuning;
 use crate::node::Settings;
 
-const MS: Duration = Duration::from_millis(1);
+pub(super) const MS: Duration = Duration::from_millis(1);
+
+/// The time in which a healed cluster must converge, in multiples of `Swarm::timeout`.
+pub(super) const CONVERGENCE_TIMEOUTS: u32 = 10;
 
 /// The fault phase ends after this many messages.
 const MESSAGES_MAX: u64 = 15_000;
@@ -142,6 +144,15 @@ fn log_config(bulk: bool) -> LogConfig {
     config.fill_bytes = 64 << 10;
     config.pinned_bytes_max = 8 * config.segment_bytes;
     config
+}
+
+/// Per-seed Raft settings, except the election timeout, which is `Swarm::timeout`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RaftTuning {
+    /// Batches that may be undecided at once.
+    pub(super) batches_in_flight: u32,
+    /// Bytes of the log that are kept for followers that lag.
+    pub(super) catch_up_bytes: u64,
 }
 
 impl Swarm {

@@ -9,13 +9,14 @@ use quorate_engine::{Packet, Sent};
 use quorate_replicator::{Channel, LogTime, NodeId};
 use quorate_storage::Tag;
 
+use super::Cluster;
 use super::event::Event;
 use super::machine::Machine;
 use super::quorum::{DRIFT_MS, Votes};
+use super::swarm::MS;
 use super::watched::Observation;
-use super::{Cluster, MS};
 use crate::node::GROUP;
-use crate::oracle::{Checked, violation};
+use crate::violation::{Checked, violation};
 
 impl Cluster<'_> {
     /// Runs a node's turn and processes all of its output.

@@ -9,53 +9,15 @@ use quorate_replicator::{
     SubscribeError,
 };
 
+use super::Cluster;
+use super::calls::{Caller, DecisionQuery, Read};
 use super::event::Event;
 use super::quorum::Votes;
-use super::{Cluster, MS};
+use super::swarm::MS;
 use crate::client::refuses_all;
 use crate::node::{GROUP, NodeEvent};
-use crate::oracle::{Checked, violation};
 use crate::registers;
-
-/// The caller waiting for the answer to a proposal.
-#[derive(Debug)]
-pub(super) enum Caller {
-    /// A client, with the ids of its frames.
-    Client(usize, Vec<FrameId>),
-    /// The client has given up. The answer must still be correct.
-    Abandoned(Vec<FrameId>),
-    /// No caller: the proposal is a late duplicate of answered frames.
-    Duplicate(Vec<FrameId>),
-    /// A caller that reused the id of another frame.
-    Impostor(FrameId),
-    /// The probe that tests whether this machine can commit.
-    Probe(usize),
-}
-
-/// A read in flight, with the lowest position that it may return.
-#[derive(Debug)]
-pub(super) struct Read {
-    floor: Option<Position>,
-    /// The key and start time of a linearizable read. Later reads must not see an older state.
-    register: Option<(u32, Duration)>,
-}
-
-/// A pending query for the decision on a frame.
-#[derive(Debug)]
-pub(super) struct DecisionQuery {
-    client: usize,
-    id: FrameId,
-    /// Whether the frame was acknowledged before the query started.
-    acknowledged: bool,
-}
-
-/// A write that shows that a machine can commit.
-#[derive(Debug)]
-pub(super) struct Probe {
-    pub(super) frame: Frame,
-    pub(super) in_flight: bool,
-    pub(super) done: bool,
-}
+use crate::violation::{Checked, violation};
 
 impl Cluster<'_> {
     pub(super) const fn call(&mut self) -> u64 {

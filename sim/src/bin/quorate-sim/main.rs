@@ -1,5 +1,6 @@
 //! `quorate-sim`: simulates a range of seeds, or replays one.
 
+mod driver_name;
 #[cfg(quorate_planted)]
 mod planted;
 mod run_times;
@@ -11,10 +12,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use clap::{Parser, ValueEnum};
+use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate_sim::{Scenario, Violation};
 
+use driver_name::DriverName;
 use run_times::RunTimes;
 use total::Total;
 
@@ -66,16 +68,6 @@ struct Arguments {
     /// Run with this bug planted. Requires a build with planted bugs.
     #[arg(long, conflicts_with = "planted")]
     bug: Option<String>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum DriverName {
-    /// One node.
-    Local,
-    /// One to seven nodes.
-    Raft,
-    /// One to seven validators, some of which may be Byzantine.
-    Quorum,
 }
 
 /// Parses a scenario name.

@@ -5,7 +5,7 @@ use quorate_sim::{
     run_cluster,
 };
 
-use crate::DriverName;
+use crate::driver_name::DriverName;
 
 /// The sum of the reports of one or more runs.
 #[derive(Debug, PartialEq, Eq)]

@@ -15,7 +15,10 @@ use quorate_engine::{BatchEncoder, BatchHead, DecodedBatch};
 use quorate_replicator::{CallSignature, DecidedBatch, Frame, FrameId, LogTime, NodeId, ShardKey};
 use quorate_storage::{Body, Index};
 
-use super::{DRIFT_MS, Keyring, Scenario, forgery};
+use super::forgery;
+use super::genesis::DRIFT_MS;
+use super::keyring::Keyring;
+use super::scenario::Scenario;
 
 /// The interval between bursts of unsolicited messages.
 const BURST_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,7 +32,7 @@ const FAR_AHEAD_MS: u64 = 3_600_000;
 
 /// The configuration of the Byzantine validators.
 #[derive(Clone, Debug)]
-pub(in crate::cluster) struct ByzantineConfig {
+pub(crate) struct ByzantineConfig {
     pub(super) scenario: Scenario,
     pub(super) chain: ChainId,
     /// Another cluster with the same keys.
@@ -45,7 +48,7 @@ pub(in crate::cluster) struct ByzantineConfig {
 
 /// A Byzantine wrapper around an engine.
 #[derive(Debug)]
-pub(in crate::cluster) struct ByzantineEngine {
+pub(crate) struct ByzantineEngine {
     engine: Box<dyn Engine>,
     config: ByzantineConfig,
     node: NodeId,
@@ -65,7 +68,7 @@ pub(in crate::cluster) struct ByzantineEngine {
 }
 
 impl ByzantineEngine {
-    pub(in crate::cluster) fn new(
+    pub(crate) fn new(
         engine: Box<dyn Engine>,
         config: ByzantineConfig,
         node: NodeId,

@@ -17,7 +17,7 @@ const CACHE_BYTES: usize = 1 << 20;
 impl Votes {
     /// Returns a forged checkpoint and the attestations of all Byzantine validators for it. The
     /// forgery has valid digests, but differs in a key, a session, or its position and log time.
-    pub(in crate::cluster) fn forge(&self, pin: &Pin, rng: &mut fastrand::Rng) -> (Pin, Bytes) {
+    pub(crate) fn forge(&self, pin: &Pin, rng: &mut fastrand::Rng) -> (Pin, Bytes) {
         let all = |pairs: Result<Vec<(Bytes, Bytes)>, _>| -> Changes {
             let pairs = pairs.unwrap_or_default().into_iter();
             pairs.map(|(key, value)| (key, Some(value))).collect()

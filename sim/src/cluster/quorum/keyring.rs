@@ -30,7 +30,7 @@ pub(super) fn key(scheme: Scheme, number: u64) -> Arc<SigningKey> {
 
 /// The keys of all nodes, shared by the nodes and their operators.
 #[derive(Clone, Debug)]
-pub(in crate::cluster) struct Keyring(Arc<Mutex<Keys>>);
+pub(crate) struct Keyring(Arc<Mutex<Keys>>);
 
 #[derive(Debug)]
 struct Keys {
@@ -96,17 +96,13 @@ impl Keyring {
     }
 
     /// Returns the node's signing key for `public`, even if it is retired.
-    pub(in crate::cluster) fn of(
-        &self,
-        node: NodeId,
-        public: &PublicKey,
-    ) -> Option<Arc<SigningKey>> {
+    pub(crate) fn of(&self, node: NodeId, public: &PublicKey) -> Option<Arc<SigningKey>> {
         let keys = self.lock();
         keys.files.get(&node)?.all().find(|key| key.public() == public).cloned()
     }
 
     /// Returns a key of the node other than the one listed in `validators`.
-    pub(in crate::cluster) fn outdated(
+    pub(crate) fn outdated(
         &self,
         node: NodeId,
         validators: &ValidatorSet,
@@ -119,7 +115,7 @@ impl Keyring {
 
     /// Returns a validator's current and next key, or `None` if it cannot rotate yet because it may
     /// still need its previous key. `has_followed` means that the node is past that point.
-    pub(in crate::cluster) fn next(
+    pub(crate) fn next(
         &self,
         node: NodeId,
         validators: &ValidatorSet,
@@ -154,11 +150,7 @@ impl Keyring {
     }
 
     /// Returns the key with which a node joins the validators, and whether its key files changed.
-    pub(in crate::cluster) fn fresh(
-        &self,
-        node: NodeId,
-        scheme: Scheme,
-    ) -> Option<(Arc<SigningKey>, bool)> {
+    pub(crate) fn fresh(&self, node: NodeId, scheme: Scheme) -> Option<(Arc<SigningKey>, bool)> {
         let mut keys = self.lock();
         let Keys { files, made, .. } = &mut *keys;
         let files = files.get_mut(&node)?;
@@ -174,7 +166,7 @@ impl Keyring {
     }
 
     /// Discards next keys that were generated for an earlier validator set and never used.
-    pub(in crate::cluster) fn forget_unused(&self, validators: &ValidatorSet) {
+    pub(crate) fn forget_unused(&self, validators: &ValidatorSet) {
         for (node, files) in &mut self.lock().files {
             let known = validators.get(node.number()).map(|known| &known.key);
             if known.is_some_and(|known| known == files.key.public()) {

@@ -15,11 +15,14 @@ use quorate_engine::engine::Message;
 use quorate_replicator::NodeId;
 use quorate_storage::{Body, Entry, Index, Tag};
 
-use super::{Control, Keyring, Scenario, forgery};
+use super::forgery;
+use super::keyring::Keyring;
+use super::scenario::{Control, Scenario};
 use crate::call_keys::CallKeys;
 use crate::cluster::report::Changed;
+use crate::cluster::swarm::CONVERGENCE_TIMEOUTS;
 use crate::copies::Copies;
-use crate::oracle::{Checked, violation};
+use crate::violation::{Checked, violation};
 
 /// The per-seed configuration of a group of validators.
 #[derive(Debug)]
@@ -43,7 +46,7 @@ pub(super) struct VotesConfig {
 
 /// The voting history of a group, across all nodes and restarts.
 #[derive(Debug)]
-pub(in crate::cluster) struct Votes {
+pub(crate) struct Votes {
     of: VotesConfig,
     chain: ChainId,
     /// The nodes that have lost their disks.
@@ -53,17 +56,17 @@ pub(in crate::cluster) struct Votes {
     /// An epoch, and the validator sets that its change proposals would produce.
     possible: (u64, Vec<ValidatorSet>),
     /// The changes that were decided.
-    pub(in crate::cluster) changed: Changed,
+    pub(crate) changed: Changed,
     /// An audit of every decided height.
     audit: Audit,
     /// The votes of honest nodes, by height, round, type and node.
     sent: BTreeMap<(u64, u32, bool, NodeId), Option<ValueId>>,
     /// How many pieces of evidence honest nodes found.
-    pub(in crate::cluster) evidence: u64,
+    pub(crate) evidence: u64,
     /// The highest round in which a height was decided.
-    pub(in crate::cluster) latest_round: u64,
+    pub(crate) latest_round: u64,
     /// The number of tampered certificates that were rejected.
-    pub(in crate::cluster) refused: u64,
+    pub(crate) refused: u64,
 }
 
 impl Votes {
@@ -84,39 +87,39 @@ impl Votes {
     }
 
     /// Returns signing keys for clients, if the genesis requires signed frames.
-    pub(in crate::cluster) fn call_keys(&self) -> Option<CallKeys> {
+    pub(crate) fn call_keys(&self) -> Option<CallKeys> {
         self.of.genesis.signed_frames().then(|| CallKeys::new(self.of.genesis.clone()))
     }
 
     /// Returns all nodes that can ever be validators.
-    pub(in crate::cluster) fn nodes(&self) -> &[NodeId] {
+    pub(crate) fn nodes(&self) -> &[NodeId] {
         &self.of.nodes
     }
 
     /// Returns the genesis validators.
-    pub(in crate::cluster) fn founders(&self) -> &[NodeId] {
+    pub(crate) fn founders(&self) -> &[NodeId] {
         &self.of.founders
     }
 
-    pub(in crate::cluster) const fn keyring(&self) -> &Keyring {
+    pub(crate) const fn keyring(&self) -> &Keyring {
         &self.of.keyring
     }
 
-    pub(in crate::cluster) const fn genesis(&self) -> &Genesis {
+    pub(crate) const fn genesis(&self) -> &Genesis {
         &self.of.genesis
     }
 
     /// Returns whether operators also change the signature scheme.
-    pub(in crate::cluster) const fn changes_schemes(&self) -> bool {
+    pub(crate) const fn changes_schemes(&self) -> bool {
         self.of.schemes
     }
 
-    pub(in crate::cluster) fn is_byzantine(&self, node: NodeId) -> bool {
+    pub(crate) fn is_byzantine(&self, node: NodeId) -> bool {
         self.of.byzantine_nodes.contains(&node)
     }
 
     /// Returns the nodes that run as two processes.
-    pub(in crate::cluster) fn twins(&self) -> Vec<NodeId> {
+    pub(crate) fn twins(&self) -> Vec<NodeId> {
         match self.of.scenario {
             Scenario::Twins => self.of.byzantine_nodes.iter().copied().collect(),
             _ => Vec::new(),
@@ -124,12 +127,12 @@ impl Votes {
     }
 
     /// Returns whether the honest nodes are partitioned into halves, each with one of every twin.
-    pub(in crate::cluster) fn is_split(&self) -> bool {
+    pub(crate) fn is_split(&self) -> bool {
         self.of.control == Control::TooManyLiars && self.of.scenario == Scenario::Twins
     }
 
     /// Returns whether the final audit covers every node's log.
-    pub(in crate::cluster) const fn audits_all(&self) -> bool {
+    pub(crate) const fn audits_all(&self) -> bool {
         self.of.audits_all
     }
 
@@ -142,12 +145,12 @@ impl Votes {
     }
 
     /// Returns whether the node sends forged snapshots.
-    pub(in crate::cluster) fn forges(&self, node: NodeId) -> bool {
+    pub(crate) fn forges(&self, node: NodeId) -> bool {
         self.of.scenario == Scenario::LyingPeer && self.is_byzantine(node)
     }
 
     /// Returns the Byzantine validator that serves only its own client, if any.
-    pub(in crate::cluster) fn censor(&self) -> Option<NodeId> {
+    pub(crate) fn censor(&self) -> Option<NodeId> {
         match self.of.scenario {
             Scenario::Censor => self.of.byzantine_nodes.first().copied(),
             _ => None,
@@ -155,12 +158,12 @@ impl Votes {
     }
 
     /// Returns whether founders can finish their first start while a minority is permanently down.
-    pub(in crate::cluster) fn founds_without_some(&self) -> bool {
+    pub(crate) fn founds_without_some(&self) -> bool {
         self.of.genesis.fault_model() == FaultModel::Byzantine
     }
 
     /// Returns whether a restart loses the node's journal, and whether it loses undecided batches.
-    pub(in crate::cluster) fn forgets(&self, node: NodeId) -> (bool, bool) {
+    pub(crate) fn forgets(&self, node: NodeId) -> (bool, bool) {
         match self.of.control {
             _ if self.is_byzantine(node) => {
                 let forgets = self.of.scenario == Scenario::Amnesia;
@@ -173,19 +176,19 @@ impl Votes {
     }
 
     /// Returns whether nodes treat unflushed writes as durable.
-    pub(in crate::cluster) fn is_unflushed(&self) -> bool {
+    pub(crate) fn is_unflushed(&self) -> bool {
         self.of.control == Control::NoFlush
     }
 
     /// Returns whether the group can tolerate the loss of this node's disk.
-    pub(in crate::cluster) fn may_lose(&self, node: NodeId) -> bool {
+    pub(crate) fn may_lose(&self, node: NodeId) -> bool {
         let is_next = self.lost.contains(&node) || self.lost.len() < self.of.losses;
         !self.is_byzantine(node) && is_next && self.tolerates_failures(&[node].into())
     }
 
     /// Returns whether the group tolerates the failure of `others` on top of its Byzantine nodes
     /// and lost disks. Checks the upcoming validator sets and all that pending changes may produce.
-    pub(in crate::cluster) fn tolerates_failures(&self, others: &BTreeSet<NodeId>) -> bool {
+    pub(crate) fn tolerates_failures(&self, others: &BTreeSet<NodeId>) -> bool {
         let newest = self.validators().at(u64::MAX);
         let (epoch, possible) = &self.possible;
         let possible = possible.iter().filter(|_| *epoch == newest.epoch());
@@ -209,22 +212,22 @@ impl Votes {
     /// A Byzantine validator can waste every round that it proposes in, and round timeouts grow. A
     /// node that lost its disk resumes voting two heights after the one it learns of. In 1,200
     /// runs, the maximum was 9.8 and the median below 1.
-    pub(in crate::cluster) fn convergence_timeouts(&self) -> u32 {
+    pub(crate) fn convergence_timeouts(&self) -> u32 {
         if self.of.byzantine_nodes.is_empty() && self.lost.is_empty() {
-            crate::cluster::CONVERGENCE_TIMEOUTS
+            CONVERGENCE_TIMEOUTS
         } else {
             15
         }
     }
 
-    pub(in crate::cluster) fn loses(&mut self, node: NodeId) {
+    pub(crate) fn loses(&mut self, node: NodeId) {
         self.lost.insert(node);
     }
 
     // ----- validator set changes
 
     /// Returns the validator sets by height.
-    pub(in crate::cluster) const fn validators(&self) -> &ValidatorHistory {
+    pub(crate) const fn validators(&self) -> &ValidatorHistory {
         self.audit.validators()
     }
 
@@ -233,20 +236,20 @@ impl Votes {
     }
 
     /// Returns the validators of the next height to be decided.
-    pub(in crate::cluster) fn next_validators(&self) -> &ValidatorSet {
+    pub(crate) fn next_validators(&self) -> &ValidatorSet {
         self.validators().at(self.tip() + 1)
     }
 
     /// Returns the set that a new change applies to, or `None` while a decided change is not yet in
     /// effect.
-    pub(in crate::cluster) fn base(&self) -> Option<&ValidatorSet> {
+    pub(crate) fn base(&self) -> Option<&ValidatorSet> {
         let base = self.next_validators();
         (self.validators().at(u64::MAX).epoch() == base.epoch()).then_some(base)
     }
 
     /// Returns whether operators may propose `change_proposal`, and if so records the resulting
     /// set. The change must be valid, and the set must tolerate the Byzantine nodes and lost disks.
-    pub(in crate::cluster) fn may_propose(&mut self, change_proposal: &ChangeProposal) -> bool {
+    pub(crate) fn may_propose(&mut self, change_proposal: &ChangeProposal) -> bool {
         let Some(base) = self.base() else { return false };
         let Ok(changed) = base.change(&self.of.genesis.key_chain(), change_proposal.changes())
         else {
@@ -264,12 +267,12 @@ impl Votes {
     }
 
     /// Records that the operator of `node` approves `change_proposal`.
-    pub(in crate::cluster) fn asks(&mut self, node: NodeId, change_proposal: &ChangeProposal) {
+    pub(crate) fn asks(&mut self, node: NodeId, change_proposal: &ChangeProposal) {
         self.asked.entry(change_proposal.digest()).or_default().insert(node);
     }
 
     /// Returns whether the validator set of any epoch reflects `change_proposal`.
-    pub(in crate::cluster) fn took_effect(&self, change_proposal: &ChangeProposal) -> bool {
+    pub(crate) fn took_effect(&self, change_proposal: &ChangeProposal) -> bool {
         let epochs = 0..=self.validators().at(u64::MAX).epoch();
         let mut sets = epochs.filter_map(|epoch| self.validators().of_epoch(epoch));
         sets.any(|set| change_proposal.is_done(set))
@@ -306,7 +309,7 @@ impl Votes {
     }
 
     /// Checks that a node's mark after `height` has the right validators for the next two heights.
-    pub(in crate::cluster) fn check_mark(&self, node: NodeId, height: u64, mark: &[u8]) -> Checked {
+    pub(crate) fn check_mark(&self, node: NodeId, height: u64, mark: &[u8]) -> Checked {
         let Some(sets) = simulation::validators_after(&self.chain, mark) else {
             return violation(format!("{node} has a malformed mark after height {height}"));
         };
@@ -325,7 +328,7 @@ impl Votes {
 
     /// Audits a node's log and checkpoint mark. The audit must find the same changes and approvers
     /// as the audit of the whole run.
-    pub(in crate::cluster) fn audits(
+    pub(crate) fn audits(
         &self,
         node: NodeId,
         mark: Option<&[u8]>,
@@ -375,11 +378,7 @@ impl Votes {
     }
 
     /// Returns whether `honest` and the Byzantine validators together form a quorum at `height`.
-    pub(in crate::cluster) fn is_quorum(
-        &self,
-        height: u64,
-        honest: impl Iterator<Item = NodeId>,
-    ) -> bool {
+    pub(crate) fn is_quorum(&self, height: u64, honest: impl Iterator<Item = NodeId>) -> bool {
         let all = honest.chain(self.of.byzantine_nodes.iter().copied());
         self.is_quorum_of(self.validators().at(height), all)
     }
@@ -391,7 +390,7 @@ impl Votes {
     }
 
     /// Checks the messages that an honest node sends.
-    pub(in crate::cluster) fn check_messages<'a>(
+    pub(crate) fn check_messages<'a>(
         &mut self,
         node: NodeId,
         copies: &Copies,
@@ -512,12 +511,7 @@ impl Votes {
 
     /// Checks a height when an honest node first delivers it. `pick` selects how to tamper with its
     /// certificate.
-    pub(in crate::cluster) fn delivered(
-        &mut self,
-        entry: &Entry,
-        mark: &[u8],
-        pick: u64,
-    ) -> Checked {
+    pub(crate) fn delivered(&mut self, entry: &Entry, mark: &[u8], pick: u64) -> Checked {
         let index = entry.index;
         let Some((header, certificate)) = simulation::proved(&self.chain, mark) else {
             return violation(format!("height {index} is delivered without a certificate"));
@@ -613,7 +607,7 @@ impl Votes {
     }
 
     /// Checks that evidence found by an honest node is valid and accuses a Byzantine node.
-    pub(in crate::cluster) fn found(&mut self, node: NodeId, evidence: &Bytes) -> Checked {
+    pub(crate) fn found(&mut self, node: NodeId, evidence: &Bytes) -> Checked {
         self.evidence += 1;
         let evidence = match Evidence::decode(evidence) {
             Ok(evidence) => evidence,

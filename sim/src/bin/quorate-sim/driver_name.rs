@@ -1,0 +1,13 @@
+//! The values of `--driver`.
+
+use clap::ValueEnum;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum DriverName {
+    /// One node.
+    Local,
+    /// One to seven nodes.
+    Raft,
+    /// One to seven validators, some of which may be Byzantine.
+    Quorum,
+}
