@@ -16,6 +16,7 @@ mod certificate;
 mod checkpoint;
 mod client;
 mod config;
+mod genesis;
 mod input;
 mod lines;
 mod log;

@@ -1,33 +1,16 @@
 //! Fuzzes the messages and stored data of the quorum driver.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_certificate::{ChainId, FaultModel, Genesis, Scheme, SigningKey, Validator};
 use quorate_driver_quorum::{fuzzing, simulation};
 use quorate_engine::engine::Message;
 use quorate_storage::Record;
 
+use crate::genesis::{CHAIN, key};
 use crate::input::{Input, SeedBuilder, is_canonical, reaches_fixed_point};
 use crate::validators::Group;
-
-/// Returns a validator's key.
-pub(crate) fn key(node: u8) -> SigningKey {
-    SigningKey::from_bytes(&[&[1][..], &[node; 32]].concat()).expect("any 32 bytes are a key")
-}
-
-/// A genesis of four validators, which tolerates one Byzantine fault.
-pub(crate) static GENESIS: LazyLock<Genesis> = LazyLock::new(|| {
-    let validator =
-        |node: u8| Validator { node: node.into(), power: 1, key: key(node).public().clone() };
-    let (model, scheme) = (FaultModel::Byzantine, Scheme::Ed25519);
-    Genesis::new([7; 16], model, scheme, 500, (1..=4).map(validator).collect())
-        .expect("the genesis is valid")
-});
-
-/// The chain id of the only group.
-pub(crate) static CHAIN: LazyLock<ChainId> = LazyLock::new(|| GENESIS.chain(0));
 
 /// Runs the decoder that the first byte selects. A message is a head followed by its bodies.
 pub(crate) fn check(bytes: &[u8]) {

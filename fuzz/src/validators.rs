@@ -20,8 +20,8 @@ use quorate_engine::{BatchEncoder, BatchHead, HistoryHash};
 use quorate_replicator::{Frame, FrameId, GroupId, LogTime, NodeId, SessionId, ShardKey};
 use quorate_storage::{Body, Entry, Index, Record, Recovered, Tag};
 
+use crate::genesis::{CHAIN, GENESIS, key};
 use crate::input::{Input, SeedBuilder};
-use crate::quorum::{CHAIN, GENESIS, key};
 
 /// The Byzantine validator, which is also the first proposer.
 const BYZANTINE_NODE: u8 = 1;
