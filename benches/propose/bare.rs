@@ -6,8 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::machine::Numbers;
-use crate::{BYTES, KEYS};
+use crate::keys::{BYTES, KEYS, Numbers};
 
 /// A map with all keys.
 #[derive(Debug)]

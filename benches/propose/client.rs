@@ -1,11 +1,15 @@
 //! Clients in a closed loop: each waits for the answer to its call before it makes the next one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_replicator::{Decision, Frame, FrameId, Replicator, SessionId, ShardKey};
 use tokio::task::JoinSet;
 
-use crate::machine::{CALL_TIMEOUT, Kind, Payloads};
+use crate::machine::{Kind, Payloads};
+
+/// The timeout for each call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The kind of call that clients make.
 #[derive(Clone, Copy, Debug)]

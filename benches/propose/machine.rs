@@ -1,18 +1,14 @@
 //! The benchmarked state machines and their payloads.
 
 use std::fmt;
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::{
-    Batch, CheckpointPairs, CheckpointReader, Outcomes, Pair, Replicator, RestoreError,
-    StateMachine,
+    Batch, CheckpointPairs, CheckpointReader, Outcomes, Pair, RestoreError, StateMachine,
 };
 use quorate_shard::{Shards, kv::Op};
 
-use crate::client::{Call, Clients};
-use crate::{BYTES, KEYS};
+use crate::keys::{BYTES, Numbers};
 
 /// The state machine to benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,17 +35,6 @@ impl Kind {
             Self::Kv => Box::new(Shards::builder().build().0),
         }
     }
-
-    /// Brings the machine to the size at which it is measured.
-    pub(crate) async fn fill(self, replicator: &Arc<dyn Replicator>) {
-        if self == Self::Counter {
-            return;
-        }
-        const MANY: usize = 1000;
-        let mut clients = Clients::open(replicator, self, 1, Call::Many(MANY)).await;
-        clients.run(KEYS / MANY as u64).await;
-        clients.close().await;
-    }
 }
 
 /// The payload generator of one client. The first client puts every key once before repeating any.
@@ -72,30 +57,6 @@ impl Payloads {
         }
     }
 }
-
-/// Cycles through all [`KEYS`] keys in a scattered order.
-#[derive(Debug)]
-pub(crate) struct Numbers(u64);
-
-impl Numbers {
-    pub(crate) fn new(client: u64) -> Self {
-        Self(client.wrapping_mul(7919) % KEYS)
-    }
-
-    /// Returns the next 16-byte key. Consecutive keys are far apart in sort order.
-    pub(crate) fn key(&mut self) -> [u8; 16] {
-        let number = self.0;
-        self.0 = (number + 1) % KEYS;
-        let spread = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let mut key = [0; 16];
-        key[..8].copy_from_slice(&spread.to_be_bytes());
-        key[8..].copy_from_slice(&number.to_be_bytes());
-        key
-    }
-}
-
-/// The timeout for each call.
-pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 struct Counter(u64);

@@ -11,6 +11,7 @@
 mod bare;
 mod client;
 mod counting_disk;
+mod keys;
 mod machine;
 mod meter;
 mod table;
@@ -26,15 +27,10 @@ use tokio::runtime::Runtime;
 
 use crate::client::{Call, Clients};
 use crate::counting_disk::CountingDisk;
+use crate::keys::{BYTES, KEYS};
 use crate::machine::Kind;
 use crate::meter::Meter;
 use crate::table::{Row, Table};
-
-/// Length of a payload, or of a value.
-const BYTES: usize = 64;
-
-/// Keys that the KV holds.
-const KEYS: u64 = 1_000_000;
 
 /// The workloads: the number of concurrent calls, and the kind of call.
 const CALLS: [(usize, Call); 5] =
@@ -82,6 +78,17 @@ fn open(runtime: &Runtime, machine: Kind, durability: Durability) -> Bench {
     Bench { replicator, disk, directory }
 }
 
+/// Brings the machine to the size at which it is measured.
+async fn fill(machine: Kind, replicator: &Arc<dyn Replicator>) {
+    if machine == Kind::Counter {
+        return;
+    }
+    const MANY: usize = 1000;
+    let mut clients = Clients::open(replicator, machine, 1, Call::Many(MANY)).await;
+    clients.run(KEYS / MANY as u64).await;
+    clients.close().await;
+}
+
 /// Runs all workloads on one node. The node is opened only if one of its benchmarks is selected.
 fn node(
     criterion: &mut Criterion,
@@ -110,7 +117,7 @@ fn node(
         group.bench_function(BenchmarkId::from_parameter(&parameters), |bencher| {
             let bench = bench.get_or_insert_with(|| {
                 let bench = open(runtime, machine, durability);
-                runtime.block_on(machine.fill(&bench.replicator));
+                runtime.block_on(fill(machine, &bench.replicator));
                 bench
             });
             let mut clients =
