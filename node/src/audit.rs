@@ -12,12 +12,11 @@ use serde_json::json;
 
 use crate::cli::{AuditArgs, Output};
 use crate::exit::{Exit, Failure};
-use crate::founding::{GENESIS_FILE, QUORUM};
+use crate::founding::{GENESIS_FILE, QUORUM, read_genesis};
+use crate::output::print_as;
 use crate::status::hex;
-use crate::{eprint_line, open, print_as, proof};
-
-/// Largest genesis file that is read, in bytes.
-const GENESIS_BYTES_MAX: u64 = 1 << 20;
+use crate::stderr::eprint_line;
+use crate::{open, proof};
 
 /// Length of the prefix that identifies the type of a file.
 const MAGIC_BYTES: u64 = 16;
@@ -167,16 +166,6 @@ fn stored_in(
         }
     };
     Ok((data_dir, genesis))
-}
-
-pub(crate) fn read_genesis(path: &Path) -> Result<Genesis, Failure> {
-    let wrong = |problem: &dyn std::fmt::Display| {
-        Failure::usage(format!("genesis {}: {problem}", path.display()))
-    };
-    let mut text = String::new();
-    let file = File::open(path).map_err(|error| wrong(&error))?;
-    file.take(GENESIS_BYTES_MAX).read_to_string(&mut text).map_err(|error| wrong(&error))?;
-    toml::from_str(&text).map_err(|error| wrong(&error))
 }
 
 fn report(audited: &AuditReport, output: Output) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::cli::{BenchArgs, Output};
 use crate::exit::{Exit, Failure};
-use crate::print_as;
+use crate::output::print_as;
 use crate::target::{Target, TargetSpec};
 use crate::within::Within;
 

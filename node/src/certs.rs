@@ -11,8 +11,8 @@ use serde_json::json;
 use crate::cli::{Global, Output, RenewArgs};
 use crate::cluster::Cluster;
 use crate::exit::{Exit, Failure};
+use crate::output::{print_as, print_done};
 use crate::target::TargetSpec;
-use crate::{print_as, print_done};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 

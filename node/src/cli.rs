@@ -9,7 +9,7 @@ use quorate::certificate::Tip;
 use quorate::certificate::{FaultModel, Scheme};
 use quorate::{Config, ConfigError, NodeId, Origin, ShardKey};
 
-use crate::cluster::NodeAt;
+use crate::address::NodeAt;
 use crate::exit::{EXIT_HELP, Failure};
 
 /// Replicated key-value store, locks and events with pluggable consensus

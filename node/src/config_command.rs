@@ -6,7 +6,8 @@ use serde_json::json;
 use crate::cli::{ConfigCommand, Output};
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
-use crate::{open, print, print_as, tolerance};
+use crate::output::{print, print_as};
+use crate::{open, tolerance};
 
 pub(crate) fn run(
     config: &Config,

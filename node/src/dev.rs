@@ -22,11 +22,12 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
+use crate::address::NodeAt;
 use crate::cli::{DevArgs, Global};
-use crate::cluster::{CLIENT_FILE, Cluster, NODE_FILE, NodeAt};
-use crate::eprint_dated;
+use crate::cluster::{CLIENT_FILE, Cluster, NODE_FILE};
 use crate::exit::{Exit, Failure};
 use crate::founding::GenesisOptions;
+use crate::stderr::eprint_dated;
 
 /// Locked by the `quorate dev` that runs in a directory.
 const LOCK_FILE: &str = "dev.lock";

@@ -8,12 +8,13 @@ use quorate::builtin::{
 use quorate::{Config, Durability, NodeError};
 use serde_json::{Value, json};
 
+use crate::change_file::JOIN_FILE;
 use crate::cli::{DriverCommand, Output, SwitchArgs};
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
+use crate::output::{print_as, print_done};
 use crate::status::hex;
-use crate::validator::JOIN_FILE;
-use crate::{open, print_as, print_done, stored};
+use crate::{open, stored};
 
 /// Maximum number of namespaces listed in text output.
 const NAMESPACES_LISTED_MAX: usize = 8;

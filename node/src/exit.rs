@@ -1,6 +1,7 @@
 //! Exit codes and command failures.
 
 use std::fmt;
+use std::path::Path;
 use std::process::ExitCode;
 
 /// The exit codes. Scripts depend on these numbers; `--help` and docs/cli.md list them.
@@ -49,6 +50,11 @@ pub(crate) struct Failure {
 impl Failure {
     pub(crate) fn usage(message: impl fmt::Display) -> Self {
         Self { exit: Exit::Usage, message: message.to_string() }
+    }
+
+    /// Reports a file that the command cannot read or write.
+    pub(crate) fn file(path: &Path, problem: &dyn fmt::Display) -> Self {
+        Self::usage(format!("{}: {problem}", path.display()))
     }
 
     pub(crate) fn data(message: impl fmt::Display) -> Self {

@@ -9,11 +9,12 @@ use quorate::kv::{OrgReadOptions, Scan};
 use crate::cli::ExportArgs;
 use crate::exit::{Exit, Failure};
 use crate::kv::read_failure;
+use crate::output::output_failure;
 use crate::output_file::{Access, OutputFile};
 use crate::signals::{Signals, Stop};
 use crate::target::TargetSpec;
 use crate::within::Within;
-use crate::{ndjson, output_failure, status};
+use crate::{ndjson, status};
 
 pub(crate) async fn run(
     spec: TargetSpec,

@@ -1,8 +1,8 @@
 //! The genesis and validator keys of a new cluster of driver quorum.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::Read as _;
 use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use std::sync::Arc;
 use quorate::certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
 use quorate::{ClusterId, Config, NodeId, builtin};
 
-use crate::cluster::NodeAt;
+use crate::address::NodeAt;
+use crate::change_file::write_join;
 use crate::exit::Failure;
 use crate::output_file::{Access, write_new};
-use crate::validator::write_join;
 
 /// The driver whose members are validators.
 pub(crate) const QUORUM: &str = "quorum";
@@ -23,6 +23,9 @@ pub(crate) const GENESIS_FILE: &str = "genesis.toml";
 
 /// The signing key of a validator, stored only in its node's directory.
 pub(crate) const KEY_FILE: &str = "validator.key";
+
+/// Largest genesis file that is read, in bytes.
+const GENESIS_BYTES_MAX: u64 = 1 << 20;
 
 /// The options of `init-cluster` that go into the genesis.
 #[derive(Clone, Copy, Debug)]
@@ -108,7 +111,7 @@ impl Founding {
     /// Writes the genesis into a directory.
     pub(crate) fn write_genesis(&self, directory: &Path) -> Result<(), Failure> {
         let path = directory.join(GENESIS_FILE);
-        fs::write(&path, self.genesis.to_toml()).map_err(|error| failed(&path, error))
+        fs::write(&path, self.genesis.to_toml()).map_err(|error| Failure::file(&path, &error))
     }
 
     /// Writes a node's genesis and key. A joining node also gets the change file that adds it.
@@ -117,7 +120,7 @@ impl Founding {
         let path = directory.join(KEY_FILE);
         let key = self.keys.get(&at.node).expect("each node of a new cluster has a key");
         write_new(&path, key.to_text().as_bytes(), Access::Secret)
-            .map_err(|error| failed(&path, error))?;
+            .map_err(|error| Failure::file(&path, &error))?;
         if self.genesis.validators().get(at.node.number()).is_some() {
             return Ok(());
         }
@@ -125,12 +128,18 @@ impl Founding {
     }
 }
 
+pub(crate) fn read_genesis(path: &Path) -> Result<Genesis, Failure> {
+    let wrong = |problem: &dyn std::fmt::Display| {
+        Failure::usage(format!("genesis {}: {problem}", path.display()))
+    };
+    let mut text = String::new();
+    let file = File::open(path).map_err(|error| wrong(&error))?;
+    file.take(GENESIS_BYTES_MAX).read_to_string(&mut text).map_err(|error| wrong(&error))?;
+    toml::from_str(&text).map_err(|error| wrong(&error))
+}
+
 /// Permits the node in this directory to found its cluster alone.
 pub(crate) fn permit(directory: &Path) -> Result<(), Failure> {
     let key = directory.join(KEY_FILE);
-    builtin::permit_founding(&key).map_err(|error| failed(&key, error))
-}
-
-fn failed(path: &Path, error: io::Error) -> Failure {
-    Failure::usage(format!("{}: {error}", path.display()))
+    builtin::permit_founding(&key).map_err(|error| Failure::file(&key, &error))
 }

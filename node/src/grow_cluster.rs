@@ -5,10 +5,11 @@ use std::path::Path;
 use quorate::Config;
 use quorate::builtin::{self, DataDirInfo, shell_word};
 
-use crate::cluster::NodeAt;
+use crate::address::NodeAt;
 use crate::exit::Failure;
 use crate::founding::QUORUM;
-use crate::{eprint_line, stored};
+use crate::stderr::eprint_line;
+use crate::stored;
 
 /// Refuses a directory whose node could not add the other nodes on its own.
 pub(crate) fn check(

@@ -22,7 +22,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use hdrhistogram::Histogram;
 use quorate::limits::{FRAME_BYTES_MAX, SESSION_IDLE_MS, SESSION_UNSETTLED_MAX};
 use quorate::{
     Commit, Decision, Durability, Frame, FrameId, ProposeError, ReadError, Rejection, Replicator,
@@ -35,11 +34,12 @@ use crate::cli::{ImportArgs, Output};
 use crate::exit::{Exit, Failure};
 use crate::import_state::ImportState;
 use crate::ndjson::{BadLine, Line, Lines};
+use crate::operation;
+use crate::output::print_done;
 use crate::progress::Progress;
 use crate::summary::Summary;
 use crate::target::{Target, TargetSpec};
 use crate::within::Within;
-use crate::{operation, print_done};
 
 /// Maximum number of frames in flight or unsettled.
 const WINDOW_FRAMES: usize = SESSION_UNSETTLED_MAX;
@@ -722,11 +722,6 @@ fn unusable_state(directory: &Path, error: &std::io::Error) -> Failure {
         "cannot keep the progress of the import in {}: {error}; --state selects another directory",
         directory.display()
     ))
-}
-
-/// Latencies in microseconds up to an hour, to three digits.
-pub(crate) fn latencies() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 3_600_000_000, 3).expect("fixed bounds")
 }
 
 #[cfg(test)]

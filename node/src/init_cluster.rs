@@ -8,13 +8,15 @@ use quorate::builtin::shell_word;
 use quorate::certificate::FaultModel;
 use serde_json::json;
 
+use crate::address::NodeAt;
+use crate::change_file::JOIN_FILE;
 use crate::cli::{InitClusterArgs, InitNodeArgs, Output};
-use crate::cluster::{CLIENT_FILE, Cluster, NODE_FILE, NodeAt};
+use crate::cluster::{CLIENT_FILE, Cluster, NODE_FILE};
 use crate::exit::{Exit, Failure};
 use crate::founding::{Founding, GENESIS_FILE, GenesisOptions, QUORUM};
+use crate::output::print_done;
 use crate::status::hex;
-use crate::validator::JOIN_FILE;
-use crate::{print_done, tolerance};
+use crate::tolerance;
 
 /// The default driver, because a cluster usually has several nodes.
 const DRIVER: &str = "raft";

@@ -10,10 +10,11 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use crate::cli::Output;
+use crate::cluster_status::STATUS_TIMEOUT;
+use crate::dev;
 use crate::exit::{Exit, Failure};
-use crate::status::STATUS_TIMEOUT;
+use crate::output::print_as;
 use crate::target::{connect, failure};
-use crate::{dev, print_as};
 
 /// Writes that have to be answered before the leader is killed, and again before the end.
 const WRITES: usize = 50;

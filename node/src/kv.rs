@@ -14,11 +14,11 @@ use quorate::{Kv, ProposeError, ReadError, SessionError, ShardKey};
 use serde_json::json;
 
 use crate::cli::{KvCommand, Output};
+use crate::cluster_status::status_hint;
 use crate::exit::{Exit, Failure};
-use crate::status::status_hint;
+use crate::output::{output_failure, print, print_as, print_done};
 use crate::target::TargetSpec;
 use crate::within::Within;
-use crate::{output_failure, print, print_as, print_done};
 
 /// How long to wait for the session to close. The result does not depend on it.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);

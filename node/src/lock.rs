@@ -14,12 +14,12 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::cli::{LockCommand, LockReleaseArgs, LockRunArgs, LockShowArgs, Output};
+use crate::cluster_status::status_hint;
 use crate::exit::{Exit, Failure};
 use crate::job::Job;
 use crate::kv::read_failure;
-use crate::print;
+use crate::output::print;
 use crate::signals::{Signals, Stop};
-use crate::status::status_hint;
 use crate::target::{Target, TargetSpec};
 use crate::within::Within;
 

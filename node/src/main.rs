@@ -1,10 +1,13 @@
 //! The `quorate` binary.
 
+mod address;
 mod audit;
 mod bench;
 mod certs;
+mod change_file;
 mod cli;
 mod cluster;
+mod cluster_status;
 mod config_command;
 mod dev;
 mod driver_command;
@@ -23,7 +26,9 @@ mod member;
 mod ndjson;
 mod open;
 mod operation;
+mod output;
 mod output_file;
+mod processes;
 mod progress;
 mod proof;
 #[cfg(test)]
@@ -31,6 +36,7 @@ mod scripted;
 mod serve;
 mod signals;
 mod status;
+mod stderr;
 mod stored;
 mod summary;
 mod target;
@@ -41,17 +47,13 @@ mod voting_power;
 mod watchdog;
 mod within;
 
-use std::io::{self, IsTerminal as _, Write};
+use std::io::{self, Write as _};
 use std::process::ExitCode;
-use std::time::SystemTime;
 
 use clap::Parser as _;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tracing_subscriber::EnvFilter;
 
-use crate::cli::{
-    CertsCommand, Cli, Command, DevArgs, DevCommand, KvCommand, Output, ValidatorCommand,
-};
+use crate::cli::{CertsCommand, Cli, Command, DevArgs, DevCommand, KvCommand, ValidatorCommand};
 use crate::exit::{Exit, Failure};
 use crate::target::TargetSpec;
 use crate::within::Within;
@@ -70,7 +72,7 @@ fn main() -> ExitCode {
     if !matches!(cli.command, Command::Lock(_)) || cli.global.connect.is_none() {
         raise_open_file_limit();
     }
-    log_to_stderr(cli.global.verbose, matches!(cli.command, Command::Serve(_)));
+    stderr::start_logging(cli.global.verbose, matches!(cli.command, Command::Serve(_)));
     match run(&cli) {
         Ok(exit) => exit.into(),
         Err(failure) if failure.exit == Exit::Done => Exit::Done.into(),
@@ -87,7 +89,7 @@ fn run(cli: &Cli) -> Result<Exit, Failure> {
     let output = global.output;
     let config = || global.local_config();
     let within = Within::new(global.within);
-    let spec = || TargetSpec::of(global).map(|spec| spec.connect_within(within));
+    let spec = || TargetSpec::of(global).map(|spec| within.apply_to(spec));
     signals::survive_file_size_limit().map_err(Failure::service)?;
     match command {
         Command::Config(command) => config_command::run(&config()?, command, output),
@@ -132,84 +134,4 @@ fn run(cli: &Cli) -> Result<Exit, Failure> {
 fn in_runtime(job: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(Failure::service)?.block_on(job)
-}
-
-/// Sets up logging, by default for warnings only. A long-running process adds timestamps, as
-/// [`eprint_dated`] does.
-fn log_to_stderr(verbose: u8, is_long_running: bool) {
-    let default = match verbose {
-        0 => "warn",
-        1 => "quorate=info,warn",
-        _ => "debug",
-    };
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
-    let format = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(io::stderr)
-        .with_ansi(io::stderr().is_terminal());
-    // Warnings stay short; verbose output includes the time and the module.
-    match verbose {
-        0 if is_long_running && !io::stderr().is_terminal() => format.with_target(false).init(),
-        0 => format.without_time().with_target(false).init(),
-        _ => format.init(),
-    }
-}
-
-/// Writes a line to standard error in one call, because the processes of `quorate dev` share it.
-/// The caller supplies the newline.
-pub(crate) fn eprint_line(line: &str) {
-    // A closed standard error is no reason to stop.
-    let _ = io::stderr().write_all(line.as_bytes());
-}
-
-/// Writes a line to standard error, with a timestamp unless it goes to a terminal.
-pub(crate) fn eprint_dated(line: &str) {
-    if io::stderr().is_terminal() {
-        eprint_line(line);
-    } else {
-        eprint_line(&format!("{} {line}", humantime::format_rfc3339_millis(SystemTime::now())));
-    }
-}
-
-/// Writes a document to standard output.
-pub(crate) fn print(text: impl std::fmt::Display) -> Result<(), Failure> {
-    let mut out = io::stdout().lock();
-    writeln!(out, "{text}").and_then(|()| out.flush()).map_err(output_failure)
-}
-
-/// Writes a document to standard output, as JSON or as text.
-pub(crate) fn print_as(
-    output: Output,
-    json: impl FnOnce() -> serde_json::Value,
-    text: impl FnOnce() -> String,
-) -> Result<(), Failure> {
-    match output {
-        Output::Json => print(json()),
-        Output::Text => print(text()),
-    }
-}
-
-/// Prints the result of a completed change. An output error is only a warning, so that the exit
-/// code reflects the change.
-pub(crate) fn print_done(
-    output: Output,
-    json: impl FnOnce() -> serde_json::Value,
-    text: impl FnOnce() -> String,
-) {
-    if let Err(failure) = print_as(output, json, text)
-        && failure.exit != Exit::Done
-    {
-        eprint_line(&format!(
-            "warning: {}; the exit code still reports the result\n",
-            failure.message
-        ));
-    }
-}
-
-/// Converts an output error. A broken pipe, as after `| head`, ends the command successfully.
-pub(crate) fn output_failure(error: io::Error) -> Failure {
-    match error.kind() {
-        io::ErrorKind::BrokenPipe => Failure { exit: Exit::Done, message: String::new() },
-        _ => Failure::usage(format!("cannot write the output: {error}")),
-    }
 }

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate::certificate::{ChangeProposal, ValidatorChange};
-use quorate::{
-    Client, ClientConfig, GroupStatus, Health, MemberChange, MemberRole, NodeId, Status,
-};
+use quorate::{Client, ClientConfig, Health, MemberChange, MemberRole, NodeId, Status};
 use serde_json::json;
 use tokio::task::JoinSet;
 
+use crate::address::NodeAt;
 use crate::cli::{MemberArgs, MemberCommand, Output};
-use crate::cluster::NodeAt;
+use crate::cluster_status::{NOT_ASKED, STATUS_TIMEOUT, members, newest};
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
-use crate::status::{NOT_ASKED, STATUS_TIMEOUT, newest};
+use crate::output::{print_as, print_done};
+use crate::stderr::eprint_line;
 use crate::target::{TargetSpec, connect};
 use crate::within::Within;
-use crate::{eprint_line, print_as, print_done, validator, voting_power};
+use crate::{change_file, voting_power};
 
 pub(crate) async fn run(
     spec: TargetSpec,
@@ -32,14 +32,14 @@ pub(crate) async fn run(
         ));
     };
     let approved = match &arguments.command {
-        MemberCommand::Approve { files } => Some(validator::read_all(files)?),
+        MemberCommand::Approve { files } => Some(change_file::read_all(files)?),
         MemberCommand::Power { node, power } => {
             let change = ValidatorChange::Power { node: node.number(), power: *power };
-            Some(validator::change_proposal(vec![change], Vec::new())?)
+            Some(change_file::change_proposal(vec![change], Vec::new())?)
         }
         MemberCommand::Remove { node } if needs_approval(&config, *node).await? => {
             let change = ValidatorChange::Remove { node: node.number() };
-            Some(validator::change_proposal(vec![change], Vec::new())?)
+            Some(change_file::change_proposal(vec![change], Vec::new())?)
         }
         _ => None,
     };
@@ -296,9 +296,4 @@ async fn list(client: &Client, output: Output) -> Result<Exit, Failure> {
         },
     )?;
     Ok(Exit::Done)
-}
-
-pub(crate) fn members(group: &GroupStatus) -> impl Iterator<Item = (NodeId, MemberRole)> {
-    let voters = group.members.iter().map(|node| (*node, MemberRole::Voter));
-    voters.chain(group.learners.iter().map(|node| (*node, MemberRole::Learner)))
 }

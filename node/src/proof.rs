@@ -17,9 +17,11 @@ use serde_json::{Value, json};
 use crate::cli::{Global, Output};
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
+use crate::open;
+use crate::output::print_as;
 use crate::output_file::{Access, write_new};
 use crate::status::hex;
-use crate::{eprint_line, open, print_as};
+use crate::stderr::eprint_line;
 
 /// Saves and prints a proof of the newest decided write of a key, from a stopped node's data.
 pub(crate) fn write(

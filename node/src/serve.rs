@@ -23,7 +23,8 @@ use crate::certs;
 use crate::cli::ServeArgs;
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
-use crate::{eprint_dated, open};
+use crate::open;
+use crate::stderr::eprint_dated;
 
 /// How often to poll for changes that have no event, such as the reason why the node waits.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,24 +4,16 @@ use std::collections::BTreeSet;
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use quorate::{Client, GroupStatus, Health, Kv, NodeId, Status};
+use quorate::{Client, GroupStatus, Health, NodeId, Status};
 use serde_json::{Value, json};
 
 use crate::cli::{Output, StatusArgs};
+use crate::cluster_status::{NOT_ASKED, STATUS_TIMEOUT, Statuses, members, newest};
 use crate::exit::{Exit, Failure};
-use crate::member::members;
+use crate::open;
+use crate::output::{print, print_as};
 use crate::target::{TargetSpec, connect};
 use crate::within::Within;
-use crate::{open, print, print_as};
-
-/// How long to wait for the status of a node.
-pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Shown for a member that is missing from the client configuration.
-pub(crate) const NOT_ASKED: &str = "not asked: it is not in [client.nodes]";
-
-/// The status of each configured node, or the error from querying it.
-pub(crate) type Statuses = Vec<(NodeId, Result<Status, String>)>;
 
 pub(crate) async fn run(
     spec: TargetSpec,
@@ -55,15 +47,6 @@ pub(crate) async fn run(
     );
     let exit = if status.health == Health::Ready { Exit::Done } else { Exit::Service };
     open::close(&node, printed.map(|()| exit)).await
-}
-
-/// Returns a hint for a timeout: the health of the serving node, and where to find more.
-pub(crate) fn status_hint(kv: &Kv) -> String {
-    let Status { node, health, .. } = kv.session().replicator().status();
-    match health {
-        Health::Ready => "`quorate status` shows the health of the nodes".into(),
-        health => format!("{node} is {health}; `quorate status` shows the health of all nodes"),
-    }
 }
 
 /// Prints the status of the cluster once, or repeatedly with `--watch`.
@@ -103,12 +86,6 @@ fn exit_code(statuses: &Statuses) -> Exit {
         ready if ready < statuses.len() => Exit::Problems,
         _ => Exit::Done,
     }
-}
-
-/// Returns the first group's status from the node with the highest term.
-pub(crate) fn newest(statuses: &Statuses) -> Option<&GroupStatus> {
-    let known = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
-    known.flat_map(|status| status.groups.first()).max_by_key(|group| group.term)
 }
 
 /// Returns the members that are missing from the client configuration.

@@ -8,7 +8,6 @@ use hdrhistogram::Histogram;
 use quorate::Status;
 use serde_json::json;
 
-use crate::import::latencies;
 use crate::ndjson::BadLine;
 
 /// The counters of one run of `import`, with its file, driver and durability.
@@ -122,4 +121,9 @@ impl fmt::Display for Summary {
         writeln!(f, "durability   {}", self.durability)?;
         write!(f, "elapsed      {:.3} s", self.elapsed.as_secs_f64())
     }
+}
+
+/// Latencies in microseconds up to an hour, to three digits.
+fn latencies() -> Histogram<u64> {
+    Histogram::new_with_bounds(1, 3_600_000_000, 3).expect("fixed bounds")
 }

@@ -9,7 +9,6 @@ use quorate::{Client, ClientConfig, ClientError, Config, Kv, Node, Replicator};
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::open;
-use crate::within::Within;
 
 /// The configuration of a target that is not open yet.
 #[derive(Debug)]
@@ -42,14 +41,6 @@ impl TargetSpec {
             )));
         }
         Ok(Self::Remote(Box::new(ClientConfig::from_file(file).map_err(failure)?)))
-    }
-
-    /// Applies `--within` to the first contact with a cluster.
-    pub(crate) fn connect_within(mut self, within: Within) -> Self {
-        if let Self::Remote(config) = &mut self {
-            config.connect_within = within.or(config.connect_within);
-        }
-        self
     }
 
     /// Opens the node, or connects to the cluster.

@@ -2,7 +2,7 @@
 
 use quorate::certificate::FaultModel;
 
-use crate::eprint_line;
+use crate::stderr::eprint_line;
 
 /// Warns if this many voters of equal power tolerate no failure.
 pub(crate) fn warn_if_none(voters: usize, model: FaultModel) {

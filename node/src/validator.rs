@@ -1,32 +1,22 @@
 //! `quorate validator`: creates validator keys, and the change files that operators approve.
 
-use std::fs::{self, File};
-use std::io::{ErrorKind, Read as _};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use quorate::Config;
 use quorate::builtin;
-use quorate::certificate::{
-    CHANGE_PROPOSAL_BYTES_MAX, ChangeProposal, Genesis, NewKey, SigningKey, ValidatorChange,
-};
+use quorate::certificate::{ChangeProposal, NewKey, SigningKey, ValidatorChange};
 use serde_json::json;
 
+use crate::change_file::{self, change_proposal, read_all};
 use crate::cli::{Global, Output, ValidatorCommand};
-use crate::cluster::NodeAt;
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
+use crate::output::{print_as, print_done};
 use crate::output_file::{Access, write_new};
+use crate::stderr::eprint_line;
 use crate::target::TargetSpec;
-use crate::{eprint_line, open, print_as, print_done, voting_power};
-
-/// The change that adds a new node, in its directory.
-pub(crate) const JOIN_FILE: &str = "join.change";
-
-/// The initial voting power of a joining node. `member power` changes it.
-const JOIN_POWER: u64 = 1;
-
-/// Maximum size of a change file: the hex-encoded change plus its description.
-const FILE_BYTES_MAX: u64 = 2 * CHANGE_PROPOSAL_BYTES_MAX as u64 + (64 << 10);
+use crate::{open, voting_power};
 
 pub(crate) fn run(
     config: impl FnOnce() -> Result<Config, Failure>,
@@ -58,9 +48,9 @@ pub(crate) fn run(
             let change_proposal = change_proposal(vec![change], Vec::new())?;
             // Write the key first: the change is useless without it, and an existing key must stay.
             write_new(&next, new.to_text().as_bytes(), Access::Secret)
-                .map_err(|error| failed(&next, &error))?;
-            if let Err(failure) = write(out, &change_proposal) {
-                fs::remove_file(&next).map_err(|error| failed(&next, &error))?;
+                .map_err(|error| Failure::file(&next, &error))?;
+            if let Err(failure) = change_file::write(out, &change_proposal) {
+                fs::remove_file(&next).map_err(|error| Failure::file(&next, &error))?;
                 return Err(failure);
             }
             made(&change_proposal, out, output, || {
@@ -78,7 +68,7 @@ pub(crate) fn run(
         }
         ValidatorCommand::Scheme { files, out } => {
             let change_proposal = one_scheme(&read_all(files)?)?;
-            write(out, &change_proposal)?;
+            change_file::write(out, &change_proposal)?;
             made(&change_proposal, out, output, || {
                 format!("made {}: {change_proposal}", out.display())
             })
@@ -119,28 +109,6 @@ fn made(
     Ok(Exit::Done)
 }
 
-/// Builds a change proposal.
-pub(crate) fn change_proposal(
-    changes: Vec<ValidatorChange>,
-    addresses: Vec<(u64, String)>,
-) -> Result<ChangeProposal, Failure> {
-    ChangeProposal::new(changes, addresses).map_err(Failure::usage)
-}
-
-/// Writes the change that adds a node, beside its new key.
-pub(crate) fn write_join(
-    directory: &Path,
-    genesis: &Genesis,
-    at: &NodeAt,
-    key: &SigningKey,
-) -> Result<(), Failure> {
-    let node = at.node.number();
-    let add = ValidatorChange::add(&genesis.key_chain(), node, JOIN_POWER, key);
-    let add = add.map_err(Failure::service)?;
-    let change_proposal = change_proposal(vec![add], vec![(node, at.address.to_string())])?;
-    write(&directory.join(JOIN_FILE), &change_proposal)
-}
-
 /// Combines the new keys of all validators into a change of the signature scheme.
 fn one_scheme(keys: &ChangeProposal) -> Result<ChangeProposal, Failure> {
     let mut new = Vec::new();
@@ -160,30 +128,4 @@ fn one_scheme(keys: &ChangeProposal) -> Result<ChangeProposal, Failure> {
         _ => return Err(Failure::usage(format!("{keys}: all keys must use the same scheme"))),
     };
     change_proposal(vec![ValidatorChange::Scheme { scheme, keys: new }], Vec::new())
-}
-
-/// Merges the changes in these files into one proposal.
-pub(crate) fn read_all(files: &[PathBuf]) -> Result<ChangeProposal, Failure> {
-    let change_proposals = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
-    ChangeProposal::merge(change_proposals).map_err(Failure::usage)
-}
-
-fn read(path: &Path) -> Result<ChangeProposal, Failure> {
-    let mut text = String::new();
-    let file = File::open(path).map_err(|error| failed(path, &error))?;
-    file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| failed(path, &error))?;
-    text.parse().map_err(|error| failed(path, &error))
-}
-
-/// Writes a new file. An existing one may be awaiting approvals, and is never overwritten.
-fn write(path: &Path, change_proposal: &ChangeProposal) -> Result<(), Failure> {
-    let written = write_new(path, change_proposal.to_text().as_bytes(), Access::Public);
-    written.map_err(|error| match error.kind() {
-        ErrorKind::AlreadyExists => failed(path, &"the file already exists; name a new file"),
-        _ => failed(path, &error),
-    })
-}
-
-fn failed(path: &Path, problem: &dyn std::fmt::Display) -> Failure {
-    Failure::usage(format!("{}: {problem}", path.display()))
 }

@@ -6,8 +6,9 @@ use serde_json::{Value, json};
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
+use crate::output::print_as;
 use crate::status::hex;
-use crate::{open, print_as, stored};
+use crate::{open, stored};
 
 pub(crate) fn run(config: &Config, output: Output) -> Result<Exit, Failure> {
     if config.node.durability == Durability::Memory {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::cli::WatchdogArgs;
 use crate::exit::{Exit, Failure};
-use crate::job::Processes;
+use crate::processes::Processes;
 use crate::signals::Signals;
 
 /// A running watchdog. Dropping it triggers it.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use quorate::{Client, Health, NodeId, Status};
 use tokio::time::sleep;
 
-use crate::status::{STATUS_TIMEOUT, newest, status_hint};
-use crate::target::Target;
+use crate::cluster_status::{STATUS_TIMEOUT, newest, status_hint};
+use crate::target::{Target, TargetSpec};
 
 /// Covers an election even with long timeouts, which a client cannot know.
 const DEFAULT: Duration = Duration::from_secs(60);
@@ -35,6 +35,14 @@ impl Within {
     /// The given time, or another default.
     pub(crate) fn or(self, default: Duration) -> Duration {
         self.0.unwrap_or(default)
+    }
+
+    /// Applies the given time to the first contact with a cluster.
+    pub(crate) fn apply_to(self, mut spec: TargetSpec) -> TargetSpec {
+        if let TargetSpec::Remote(config) = &mut spec {
+            config.connect_within = self.or(config.connect_within);
+        }
+        spec
     }
 
     /// Runs `work`. Without `--within`, drops it if no election can succeed, and returns why.

@@ -1,0 +1,35 @@
+//! Reads the statuses that nodes report, for all commands that depend on them.
+
+use std::time::Duration;
+
+use quorate::{GroupStatus, Health, Kv, MemberRole, NodeId, Status};
+
+/// How long to wait for the status of a node.
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Shown for a member that is missing from the client configuration.
+pub(crate) const NOT_ASKED: &str = "not asked: it is not in [client.nodes]";
+
+/// The status of each configured node, or the error from querying it.
+pub(crate) type Statuses = Vec<(NodeId, Result<Status, String>)>;
+
+/// Returns the first group's status from the node with the highest term.
+pub(crate) fn newest(statuses: &Statuses) -> Option<&GroupStatus> {
+    let known = statuses.iter().filter_map(|(_, status)| status.as_ref().ok());
+    known.flat_map(|status| status.groups.first()).max_by_key(|group| group.term)
+}
+
+/// Returns a hint for a timeout: the health of the serving node, and where to find more.
+pub(crate) fn status_hint(kv: &Kv) -> String {
+    let Status { node, health, .. } = kv.session().replicator().status();
+    match health {
+        Health::Ready => "`quorate status` shows the health of the nodes".into(),
+        health => format!("{node} is {health}; `quorate status` shows the health of all nodes"),
+    }
+}
+
+/// Returns the voters of a group, and then its learners.
+pub(crate) fn members(group: &GroupStatus) -> impl Iterator<Item = (NodeId, MemberRole)> {
+    let voters = group.members.iter().map(|node| (*node, MemberRole::Voter));
+    voters.chain(group.learners.iter().map(|node| (*node, MemberRole::Learner)))
+}
