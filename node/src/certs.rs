@@ -10,6 +10,7 @@ use serde_json::json;
 
 use crate::cli::{Global, Output, RenewArgs};
 use crate::cluster::Cluster;
+use crate::cluster::issuer::Issuer;
 use crate::exit::{Exit, Failure};
 use crate::output::{print_as, print_done};
 use crate::target::TargetSpec;
@@ -92,7 +93,7 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
                 authority.join(&name).display()
             )));
         }
-        cluster.issuer(authority)?.renew(&directory, &subject, *validity_days)?;
+        Issuer::load(&cluster, authority)?.renew(&directory, &subject, *validity_days)?;
     } else if node.is_some() {
         return Err(Failure::usage(format!(
             "{} does not exist; name {name}'s directory with --out",
@@ -100,7 +101,7 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
         )));
     } else {
         cluster.founding = cluster.read_founding(authority)?;
-        cluster.issuer(authority)?.client(&directory, &name, *validity_days)?;
+        Issuer::load(&cluster, authority)?.client(&directory, &name, *validity_days)?;
     }
     let directory = directory.display();
     let done = match node {

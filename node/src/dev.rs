@@ -24,7 +24,8 @@ use tokio::task::JoinSet;
 
 use crate::address::NodeAt;
 use crate::cli::{DevArgs, Global};
-use crate::cluster::{CLIENT_FILE, Cluster, NODE_FILE};
+use crate::cluster::configs::{CLIENT_FILE, NODE_FILE};
+use crate::cluster::{Cluster, creation};
 use crate::exit::{Exit, Failure};
 use crate::founding::GenesisOptions;
 use crate::stderr::eprint_dated;
@@ -137,8 +138,8 @@ fn cluster(global: &Global, arguments: &DevArgs) -> Result<Cluster, Failure> {
         let at = format!("n{number}=127.0.0.1:{port}").parse::<NodeAt>();
         named.push(at.map_err(Failure::usage)?);
     }
-    let cluster = Cluster::new(&named, driver, GenesisOptions::default())?;
-    cluster.create(dir, &[CLIENT.to_owned()], VALIDITY_DAYS)?;
+    let cluster = creation::describe(&named, driver, GenesisOptions::default())?;
+    creation::create(&cluster, dir, &[CLIENT.to_owned()], VALIDITY_DAYS)?;
     Ok(cluster)
 }
 

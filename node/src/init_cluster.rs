@@ -11,7 +11,9 @@ use serde_json::json;
 use crate::address::NodeAt;
 use crate::change_file::JOIN_FILE;
 use crate::cli::{InitClusterArgs, InitNodeArgs, Output};
-use crate::cluster::{CLIENT_FILE, Cluster, NODE_FILE};
+use crate::cluster::configs::{CLIENT_FILE, NODE_FILE};
+use crate::cluster::issuer::Issuer;
+use crate::cluster::{Cluster, creation};
 use crate::exit::{Exit, Failure};
 use crate::founding::{Founding, GENESIS_FILE, GenesisOptions, QUORUM};
 use crate::output::print_done;
@@ -30,11 +32,11 @@ pub(crate) fn cluster(
     let driver = driver.unwrap_or(DRIVER);
     let choice = choice(arguments, driver)?;
     let cluster = match from {
-        Some(directory) => Cluster::grown(nodes, driver, directory, choice)?,
-        None => Cluster::new(nodes, driver, choice)?,
+        Some(directory) => creation::describe_grown(nodes, driver, directory, choice)?,
+        None => creation::describe(nodes, driver, choice)?,
     };
     check_clients(clients)?;
-    cluster.create(out, clients, *validity_days)?;
+    creation::create(&cluster, out, clients, *validity_days)?;
     match driver {
         QUORUM => tolerance::warn_if_none(nodes.len(), choice.fault_model),
         DRIVER => tolerance::warn_if_none(nodes.len(), FaultModel::Crash),
@@ -97,7 +99,7 @@ pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Fai
             node.node
         )));
     }
-    cluster.issuer(authority)?.node(&directory, node, *validity_days)?;
+    Issuer::load(&cluster, authority)?.node(&directory, node, *validity_days)?;
     cluster.write(authority)?;
     let config = directory.join(NODE_FILE).display().to_string();
     print_done(

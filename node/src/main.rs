@@ -14,7 +14,6 @@ mod driver_command;
 mod exit;
 mod export;
 mod founding;
-mod grow_cluster;
 mod import;
 mod import_state;
 mod init_cluster;

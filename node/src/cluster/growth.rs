@@ -12,7 +12,7 @@ use crate::stderr::eprint_line;
 use crate::stored;
 
 /// Refuses a directory whose node could not add the other nodes on its own.
-pub(crate) fn check(
+pub(super) fn check(
     directory: &Path,
     dir_info: &DataDirInfo,
     nodes: &[NodeAt],
