@@ -1,0 +1,255 @@
+//! The session of an import, which makes each line apply once, even across restarts.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::limits::SESSION_IDLE_MS;
+use quorate::{
+    Decision, Frame, FrameId, ProposeError, ReadError, Rejection, Replicator, SessionId, ShardKey,
+    Signer,
+};
+use tokio::time::Instant;
+
+use super::chunk::{Chunk, ChunkResult, sign};
+use super::retry::{ATTEMPT_TIMEOUT, Backoff, is_transient};
+use super::state::ImportState;
+use crate::cli::ImportArgs;
+use crate::exit::Failure;
+
+/// How often the import renews its session in every group that it has used. A session expires after
+/// [`SESSION_IDLE_MS`] without use, and a namespace may reappear anywhere in the file.
+pub(super) const RENEW_INTERVAL: Duration = Duration::from_millis(SESSION_IDLE_MS / 5);
+
+/// The error message for an expired import session.
+///
+/// The session is not reopened, because it could no longer detect duplicates.
+const SESSION_GONE: &str = "\
+cannot resume the import because its session has expired; the imported lines remain; use --anew \
+to import the file from its first line";
+
+/// A session that is opened in each group on first use.
+#[derive(Debug)]
+pub(super) struct Session<'a> {
+    replicator: &'a Arc<dyn Replicator>,
+    id: SessionId,
+    /// Set if the cluster requires signed frames.
+    signer: Option<Arc<Signer>>,
+    state: Option<ImportState>,
+    /// For each group in use: the first shard seen, and the first unsettled serial.
+    groups: HashMap<u32, (ShardKey, u64)>,
+    /// When the session was last renewed in all groups.
+    renewed: Instant,
+    /// How long a request may stay unanswered before the import gives up.
+    within: Duration,
+}
+
+impl<'a> Session<'a> {
+    /// Returns the session for the file with this digest, and whether an earlier run began it.
+    pub(super) fn begin(
+        replicator: &'a Arc<dyn Replicator>,
+        state_dir: Option<&Path>,
+        digest: &blake3::Hash,
+        options: &ImportArgs,
+        within: Duration,
+    ) -> Result<(Self, bool), Failure> {
+        let signer = replicator.signer().map_err(Failure::service)?.map(Arc::new);
+        // A signed import cannot resume, because its signing key is not stored.
+        let state_dir = state_dir.filter(|_| signer.is_none());
+        let (state, resumed) = match state_dir {
+            None => (None, false),
+            Some(directory) => {
+                let (state, resumed) =
+                    ImportState::begin(directory, digest, &options.file, options.anew)
+                        .map_err(|error| unusable_state(directory, &error))?;
+                (Some(state), resumed)
+            }
+        };
+        let id = match (&state, &signer) {
+            (_, Some(signer)) => signer.session(),
+            (Some(state), None) => state.session(),
+            (None, None) => SessionId::random().map_err(Failure::service)?,
+        };
+        let (groups, renewed) = (HashMap::new(), Instant::now());
+        Ok((Self { replicator, id, signer, state, groups, renewed, within }, resumed))
+    }
+
+    /// Returns the id of the frame for a line.
+    pub(super) fn frame_id(&self, line: u64) -> FrameId {
+        FrameId { session: self.id, serial: line }
+    }
+
+    /// Returns a task that proposes the chunk until each of its frames is answered.
+    pub(super) fn propose(
+        &self,
+        chunk: Chunk,
+    ) -> impl Future<Output = Result<ChunkResult, Failure>> + use<> {
+        chunk.propose(Arc::clone(self.replicator), self.signer.clone(), self.within)
+    }
+
+    /// Returns whether any run of this import has recorded a refused line.
+    pub(super) fn has_refused(&self) -> bool {
+        self.state.as_ref().is_some_and(ImportState::has_refused)
+    }
+
+    /// Records for later runs that a line was refused.
+    pub(super) fn record_refusal(&mut self) -> Result<(), Failure> {
+        self.state.as_mut().map_or(Ok(()), ImportState::refused).map_err(state_failure)
+    }
+
+    /// Returns the first serial to propose in the group of `shard`. Opens the session on the first
+    /// use of a group.
+    pub(super) async fn first_serial(
+        &mut self,
+        shard: &ShardKey,
+        serial: u64,
+    ) -> Result<u64, Failure> {
+        let group = self.replicator.group(shard).number();
+        if let Some((_, first)) = self.groups.get(&group) {
+            return Ok(*first);
+        }
+        let first = if self.state.as_ref().is_some_and(|state| state.is_open_in(group)) {
+            self.first_unsettled(shard).await?
+        } else {
+            self.open(shard).await?;
+            if let Some(state) = &mut self.state {
+                state.opened(group).map_err(state_failure)?;
+            }
+            serial
+        };
+        self.groups.insert(group, (shard.clone(), first));
+        Ok(first)
+    }
+
+    /// Asks the group how far the earlier run got: the smallest serial that is not settled.
+    async fn first_unsettled(&self, shard: &ShardKey) -> Result<u64, Failure> {
+        // No line has this number, so it counts as settled only if the session has ended.
+        let mut unsettled = FrameId::CLOSE - 1;
+        if self.is_settled(shard, unsettled).await? {
+            return Err(Failure::service(SESSION_GONE));
+        }
+        let mut settled = 0;
+        // Search exponentially first: line numbers are small compared to the range of serials.
+        let mut probe = 1;
+        while probe < unsettled && self.is_settled(shard, probe).await? {
+            settled = probe;
+            probe = probe.saturating_mul(2);
+        }
+        unsettled = unsettled.min(probe);
+        while unsettled - settled > 1 {
+            let middle = settled + (unsettled - settled) / 2;
+            if self.is_settled(shard, middle).await? {
+                settled = middle;
+            } else {
+                unsettled = middle;
+            }
+        }
+        Ok(unsettled)
+    }
+
+    async fn is_settled(&self, shard: &ShardKey, serial: u64) -> Result<bool, Failure> {
+        let id = FrameId { session: self.id, serial };
+        let deadline = Instant::now() + self.within;
+        let mut backoff = Backoff::new();
+        loop {
+            match self.replicator.decision(shard, id, self.within.min(ATTEMPT_TIMEOUT)).await {
+                Ok(_) => return Ok(false),
+                Err(ReadError::Forgotten) => return Ok(true),
+                // An election is in progress, or a node is restarting.
+                Err(
+                    ReadError::Timeout
+                    | ReadError::Overloaded { .. }
+                    | ReadError::Unreachable { .. },
+                ) if Instant::now() < deadline => {}
+                Err(error) => return Err(Failure::service(error)),
+            }
+            backoff.wait().await;
+        }
+    }
+
+    /// Reopens the session in every group in use, before it expires.
+    pub(super) async fn renew_if_due(&mut self) -> Result<(), Failure> {
+        if self.renewed.elapsed() <= RENEW_INTERVAL {
+            return Ok(());
+        }
+        for (shard, _) in self.groups.values() {
+            self.open(shard).await?;
+        }
+        self.renewed = Instant::now();
+        Ok(())
+    }
+
+    async fn open(&self, shard: &ShardKey) -> Result<(), Failure> {
+        let deadline = Instant::now() + self.within;
+        let mut backoff = Backoff::new();
+        loop {
+            let open = match &self.signer {
+                Some(signer) => signer.open_session(shard, &self.replicator.status()),
+                None => Ok(Frame::open_session(self.id, shard.clone())),
+            };
+            let open = open.map_err(Failure::service)?;
+            let problem =
+                match self.replicator.propose(open, self.within.min(ATTEMPT_TIMEOUT)).await {
+                    Ok(Decision::Accept(_)) => return Ok(()),
+                    // The log time that an idle group last reported was stale.
+                    Ok(Decision::Reject(rejection @ Rejection::Expired)) => rejection.to_string(),
+                    Ok(Decision::Reject(rejection)) => return Err(Failure::service(rejection)),
+                    // Nodes may no longer have the proof of an old opening. An unproven answer is
+                    // enough here, because every line gets its own proof.
+                    Ok(Decision::Timeout | Decision::Undecided) if self.is_open(shard).await => {
+                        return Ok(());
+                    }
+                    Ok(Decision::Timeout | Decision::Undecided) => {
+                        "no decision in time".to_string()
+                    }
+                    Err(error) if is_transient(&error) => error.to_string(),
+                    Err(ProposeError::SessionEnded) => return Err(Failure::service(SESSION_GONE)),
+                    Err(error) => return Err(Failure::service(error)),
+                };
+            if Instant::now() > deadline {
+                return Err(Failure::service(format!(
+                    "the session could not be opened: {problem}"
+                )));
+            }
+            backoff.wait().await;
+        }
+    }
+
+    /// Returns whether a node reports the session as open.
+    async fn is_open(&self, shard: &ShardKey) -> bool {
+        let id = FrameId { session: self.id, serial: FrameId::OPEN };
+        let decision = self.replicator.decision(shard, id, self.within.min(ATTEMPT_TIMEOUT)).await;
+        matches!(decision, Ok(Decision::Accept(_)))
+    }
+
+    /// Removes the stored progress and closes the session, once every line is answered.
+    pub(super) async fn finish(&mut self) -> Result<(), Failure> {
+        if let Some(state) = self.state.take() {
+            state.finish().map_err(state_failure)?;
+        }
+        for (shard, _) in self.groups.values() {
+            let mut close = Frame::close_session(self.id, shard.clone());
+            sign(self.signer.as_deref(), std::slice::from_mut(&mut close))?;
+            if let Err(error) =
+                self.replicator.propose(close, self.within.min(ATTEMPT_TIMEOUT)).await
+            {
+                // The unused session expires eventually.
+                tracing::warn!(%error, "the session of the import was not closed");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Reports an I/O error on the import's state file.
+fn state_failure(error: std::io::Error) -> Failure {
+    Failure::data(format!("cannot save the progress of the import: {error}"))
+}
+
+fn unusable_state(directory: &Path, error: &std::io::Error) -> Failure {
+    Failure::data(format!(
+        "cannot keep the progress of the import in {}: {error}; --state selects another directory",
+        directory.display()
+    ))
+}
