@@ -1,6 +1,5 @@
-//! The public client and its errors.
+//! The public client.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,8 @@ use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::ClientConfig;
+use crate::config::ClientConfig;
+use crate::error::ClientError;
 use crate::link::Link;
 use crate::links::{Links, NoLink};
 use crate::remote::Remote;
@@ -183,53 +183,4 @@ impl Drop for Client {
         // This also closes the replicators that were handed out.
         self.remote.links().close();
     }
-}
-
-impl ClientError {
-    /// Creates a configuration error for a file or one of its fields.
-    pub(crate) fn config(place: impl Display, problem: impl Into<String>) -> Self {
-        Self::Config { file: place.to_string(), problem: problem.into() }
-    }
-}
-
-/// An error while connecting to a cluster.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ClientError {
-    /// The configuration is invalid.
-    #[error("{file}: {problem}")]
-    Config {
-        /// The file or field.
-        file: String,
-        /// A description of the problem and its location.
-        problem: String,
-    },
-    /// The TLS certificate, its key or the certificate authority is unusable.
-    #[error("{0}")]
-    Identity(String),
-    /// No node answered.
-    #[error("no node answered within {within:?}: {problem}")]
-    Unreachable {
-        /// The timeout.
-        within: Duration,
-        /// The error of each attempt.
-        problem: String,
-    },
-    /// A genesis is configured, but the cluster's driver provides no proofs.
-    #[error(
-        "{node} uses the {driver} driver, which provides no proofs; remove genesis_file to trust \
-         the nodes"
-    )]
-    ProvesNothing {
-        /// The node that answered.
-        node: NodeId,
-        /// Its driver.
-        driver: String,
-    },
-    /// The system has no random source.
-    #[error("no random source: {0}")]
-    Random(std::io::Error),
-    /// The calling thread has no tokio runtime with timers and I/O.
-    #[error("{0}")]
-    Runtime(String),
 }

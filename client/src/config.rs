@@ -9,7 +9,7 @@ use quorate_replicator::NodeId;
 use quorate_transport_quic::{Limits, peer_table};
 use serde::{Deserialize, Serialize};
 
-use crate::ClientError;
+use crate::error::ClientError;
 
 /// A client's credentials and the addresses of the nodes.
 ///

@@ -27,6 +27,7 @@
 mod call;
 mod client;
 mod config;
+mod error;
 mod feed;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -41,6 +42,7 @@ mod service;
 mod subscribe;
 mod trust;
 
-pub use client::{Client, ClientError};
+pub use client::Client;
 pub use config::ClientConfig;
+pub use error::ClientError;
 pub use service::Service;
