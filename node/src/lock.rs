@@ -20,6 +20,7 @@ use crate::job::Job;
 use crate::kv::read_failure;
 use crate::output::print;
 use crate::signals::{Signals, Stop};
+use crate::stderr::BackgroundWriter;
 use crate::target::{Target, TargetSpec};
 use crate::within::Within;
 
@@ -42,6 +43,11 @@ pub(crate) async fn run(
     within: Within,
     output: Output,
 ) -> Result<Exit, Failure> {
+    // A blocked message must not delay a renewal, or the end of a command that lost its lock.
+    let _writer = matches!(command, LockCommand::Run(_))
+        .then(BackgroundWriter::start)
+        .transpose()
+        .map_err(Failure::service)?;
     let target = match command {
         LockCommand::Run(_) => spec.open().await?,
         LockCommand::Show(_) | LockCommand::Release(_) => spec.open_existing().await?,

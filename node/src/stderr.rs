@@ -1,9 +1,18 @@
 //! Writes messages and the log to standard error.
 
 use std::io::{self, IsTerminal as _, Write};
+use std::sync::mpsc::{self, SyncSender};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
 use std::time::SystemTime;
 
 use tracing_subscriber::EnvFilter;
+
+/// Messages that may wait for a [`BackgroundWriter`]. Further ones are dropped.
+const QUEUED_MAX: usize = 4096;
+
+/// The queue of the [`BackgroundWriter`], while one exists.
+static QUEUE: Mutex<Option<SyncSender<Vec<u8>>>> = Mutex::new(None);
 
 /// Sets up logging, by default for warnings only. A long-running process adds timestamps, as
 /// [`eprint_dated`] does.
@@ -16,7 +25,7 @@ pub(crate) fn start_logging(verbose: u8, is_long_running: bool) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
     let format = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(io::stderr)
+        .with_writer(|| Messages)
         .with_ansi(io::stderr().is_terminal());
     // Warnings stay short; verbose output includes the time and the module.
     match verbose {
@@ -30,7 +39,7 @@ pub(crate) fn start_logging(verbose: u8, is_long_running: bool) {
 /// The caller supplies the newline.
 pub(crate) fn eprint_line(line: &str) {
     // A closed standard error is no reason to stop.
-    let _ = io::stderr().write_all(line.as_bytes());
+    let _ = Messages.write_all(line.as_bytes());
 }
 
 /// Writes a line to standard error, with a timestamp unless it goes to a terminal.
@@ -39,5 +48,56 @@ pub(crate) fn eprint_dated(line: &str) {
         eprint_line(line);
     } else {
         eprint_line(&format!("{} {line}", humantime::format_rfc3339_millis(SystemTime::now())));
+    }
+}
+
+/// A thread that writes all messages, so that a full pipe or a paused terminal blocks no other.
+///
+/// Dropping it waits until the queued messages are written.
+#[derive(Debug)]
+pub(crate) struct BackgroundWriter(Option<JoinHandle<()>>);
+
+impl BackgroundWriter {
+    pub(crate) fn start() -> io::Result<Self> {
+        let (sender, messages) = mpsc::sync_channel::<Vec<u8>>(QUEUED_MAX);
+        let thread = thread::Builder::new().name("quorate-stderr".into()).spawn(|| {
+            for message in messages {
+                // A closed standard error is no reason to stop.
+                let _ = io::stderr().write_all(&message);
+            }
+        })?;
+        *queue() = Some(sender);
+        Ok(Self(Some(thread)))
+    }
+}
+
+impl Drop for BackgroundWriter {
+    fn drop(&mut self) {
+        *queue() = None;
+        // A panic of the thread only loses messages.
+        let _ = self.0.take().map(JoinHandle::join);
+    }
+}
+
+fn queue() -> MutexGuard<'static, Option<SyncSender<Vec<u8>>>> {
+    // Every update is a single step, so poisoning is harmless.
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Standard error, or the queue of the [`BackgroundWriter`]. Each write is one message.
+struct Messages;
+
+impl Write for Messages {
+    fn write(&mut self, message: &[u8]) -> io::Result<usize> {
+        if let Some(queue) = &*queue() {
+            // Waiting for a full queue would block the caller after all.
+            let _ = queue.try_send(message.to_vec());
+            return Ok(message.len());
+        }
+        io::stderr().write_all(message).map(|()| message.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

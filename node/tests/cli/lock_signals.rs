@@ -2,14 +2,14 @@
 
 use std::process::Command;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate::ShardKey;
 use quorate::kv::ReadOptions;
 use quorate::lock::{LockOptions, Locks};
 use rustix::process::Signal;
 
-use crate::common::process::{Cluster, PATIENCE, Process, through};
+use crate::common::process::{Cluster, PATIENCE, Process, through, wait_until};
 use crate::common::writer::{connect, runtime};
 
 const SIGNALS: [Signal; 7] = [
@@ -39,15 +39,6 @@ fn lock_run(cluster: &Cluster, ttl: &str, script: &str) -> Process {
 
 fn command_id(holder: &mut Process) -> u32 {
     holder.next("a process id", |line| line.parse().ok())
-}
-
-#[track_caller]
-fn wait_until(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "the condition never held");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 #[test]

@@ -13,6 +13,8 @@ mod driver_switch;
 mod import;
 mod kv;
 mod lock;
+#[cfg(target_os = "linux")]
+mod lock_loss;
 mod lock_signals;
 mod mistakes;
 mod output_files;

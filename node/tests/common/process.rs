@@ -150,6 +150,16 @@ impl Drop for Process {
     }
 }
 
+/// Polls `condition` until it holds.
+#[track_caller]
+pub(crate) fn wait_until(condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !condition() {
+        assert!(Instant::now() < deadline, "the condition never held");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
 /// Appends `inner` to the arguments of a wrapper, with the same directory and environment.
 pub(crate) fn through(mut outer: Command, inner: &Command) -> Command {
     outer.arg(inner.get_program()).args(inner.get_args()).stdin(Stdio::null());
