@@ -10,6 +10,7 @@ use rustix::termios::tcgetpgrp;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep_until};
 
+use crate::process_tree::Adoption;
 use crate::processes::Processes;
 use crate::signals::{Signals, is_ignored};
 use crate::stderr::eprint_line;
@@ -25,6 +26,8 @@ pub(crate) struct Job<'a> {
     signals: &'a mut Signals,
     /// SIGTSTP, if the terminal does not send it to the command.
     suspensions: Signals,
+    /// SIGCHLD, if this process adopts the orphans of the command.
+    child_exits: Signals,
     watchdog: Option<Watchdog>,
 }
 
@@ -32,6 +35,7 @@ impl<'a> Job<'a> {
     /// Starts the command in its own process group, so that signals reach its children, too.
     ///
     /// With a terminal as standard input it stays in our group, or it could not read from it.
+    /// Its children are then signalled one by one.
     pub(crate) fn start(
         command: &mut Command,
         grace: Duration,
@@ -41,14 +45,18 @@ impl<'a> Job<'a> {
         signals.catch(Signal::INT.as_raw())?;
         signals.catch(Signal::TERM.as_raw())?;
         let is_group = !io::stdin().is_terminal();
-        let mut suspensions = Signals::default();
+        let (mut suspensions, mut child_exits) = (Signals::default(), Signals::default());
         if is_group {
             command.process_group(0);
             if !is_ignored(Signal::TSTP) {
                 suspensions.catch(Signal::TSTP.as_raw())?;
             }
+        } else {
+            child_exits.catch(Signal::CHILD.as_raw())?;
         }
         let watchdog = Watchdog::start(grace, is_group);
+        // After the start of the watchdog, which would otherwise count as part of the command.
+        let adoption = if is_group { None } else { Adoption::begin() };
         let child = command.kill_on_drop(true).spawn()?;
         let id = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         let id = id.expect("the child has not been reaped");
@@ -56,8 +64,9 @@ impl<'a> Job<'a> {
         if let Err(error) = &watchdog {
             tracing::warn!(%error, "no watchdog: the command continues if this process is killed");
         }
-        let processes = Processes { id, is_group };
-        Ok(Self { child, processes, grace, signals, suspensions, watchdog: watchdog.ok() })
+        let processes = Processes::of(id, is_group, adoption);
+        let watchdog = watchdog.ok();
+        Ok(Self { child, processes, grace, signals, suspensions, child_exits, watchdog })
     }
 
     /// Waits for the command, forwards signals to it, and ends it if the lock is lost.
@@ -84,11 +93,13 @@ impl<'a> Job<'a> {
                 }
                 _ = self.suspensions.next() => self.suspend(guard)?,
                 status = self.child.wait() => break status?,
+                _ = self.child_exits.next() => self.processes.reap(),
             }
         };
         // Signalled children must not overlap with the next holder. Processes that an undisturbed
         // command leaves behind are meant to stay.
-        if self.processes.is_group && (is_signalled || kill_at.is_some()) {
+        let reaches_children = !matches!(self.processes, Processes::Single(_));
+        if reaches_children && (is_signalled || kill_at.is_some()) {
             self.processes.kill_at(kill_at.unwrap_or_else(|| Instant::now() + self.grace)).await;
         }
         if let Some(watchdog) = self.watchdog {
@@ -97,10 +108,10 @@ impl<'a> Job<'a> {
         Ok((status, kill_at.is_some()))
     }
 
-    fn forward(&self, signal: Signal) {
+    fn forward(&mut self, signal: Signal) {
         // The terminal sends ^C and ^\ to its whole foreground group.
         let is_delivered = matches!(signal, Signal::INT | Signal::QUIT)
-            && !self.processes.is_group
+            && !matches!(self.processes, Processes::Group(_))
             && tcgetpgrp(io::stdin()) == Ok(getpgrp());
         if !is_delivered {
             self.processes.signal(signal);
@@ -108,7 +119,7 @@ impl<'a> Job<'a> {
     }
 
     /// Stops the command and this process until SIGCONT, as nothing renews the lock meanwhile.
-    fn suspend(&self, guard: &Guard) -> io::Result<()> {
+    fn suspend(&mut self, guard: &Guard) -> io::Result<()> {
         self.processes.signal(Signal::STOP);
         signal_hook::low_level::raise(Signal::STOP.as_raw())?;
         // The next holder may already run, so there is no time for an orderly exit.

@@ -25,6 +25,7 @@ mod ndjson;
 mod open;
 mod output;
 mod output_file;
+mod process_tree;
 mod processes;
 mod proof;
 #[cfg(test)]

@@ -61,7 +61,7 @@ pub(crate) async fn run(arguments: &WatchdogArgs) -> Result<Exit, Failure> {
     let input = io::read_to_string(io::stdin()).map_err(Failure::service)?;
     // To `kill`, group 1 means all processes.
     if let Some(id) = input.parse().ok().filter(|id| *id > 1).and_then(Pid::from_raw) {
-        let processes = Processes { id, is_group: arguments.group };
+        let mut processes = Processes::of(id, arguments.group, None);
         processes.signal(Signal::TERM);
         processes.kill_at(Instant::now() + Duration::from_millis(arguments.grace_ms.into())).await;
     }
