@@ -44,6 +44,7 @@ mod watchdog;
 mod within;
 
 use std::io::{self, Write as _};
+use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::Parser as _;
@@ -127,7 +128,15 @@ fn run(cli: &Cli) -> Result<Exit, Failure> {
     }
 }
 
+/// Runs an asynchronous command.
 fn in_runtime(job: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
+    block_on(Box::pin(job))
+}
+
+/// Not generic, so that tokio's schedulers are compiled once instead of once for each command.
+fn block_on(
+    job: Pin<Box<dyn Future<Output = Result<Exit, Failure>> + '_>>,
+) -> Result<Exit, Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     runtime.map_err(Failure::service)?.block_on(job)
 }
