@@ -27,6 +27,7 @@
 mod call;
 mod client;
 mod config;
+mod decoder;
 mod error;
 mod feed;
 #[doc(hidden)]

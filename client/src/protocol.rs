@@ -26,8 +26,7 @@ use quorate_shard::envelope;
 use quorate_shard::kv::{OrgReadOptions, ReadOptions, Scan};
 use serde::{Deserialize, Serialize};
 
-/// Maximum nesting depth, so that a hostile body cannot overflow the stack.
-const DEPTH_MAX: usize = 16;
+use crate::decoder::decode_all;
 
 /// Size of a request header: the call number and the timeout.
 const REQUEST_HEAD_BYTES: usize = 12;
@@ -280,7 +279,7 @@ impl Parts {
 
 /// Decodes a body, and rejects trailing bytes.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Malformed> {
-    envelope::decode_nested(body, DEPTH_MAX).map_err(|refusal| Malformed(refusal.to_string()))
+    decode_all(body).map_err(|mismatch| Malformed(mismatch.to_string()))
 }
 
 /// Converts to milliseconds, rounding up so that a short timeout does not become zero.
