@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bytes::Bytes;
 use futures_util::stream;
 use quorate_replicator::{
     AdminError, CloseError, Consistency, Cursor, DecidedBatch, Decision, Event, EventStream, Frame,
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 use crate::call::Unanswered;
 use crate::link::Link;
 use crate::links::{ConnectionState, Links, NoLink};
-use crate::protocol::{self, REQUEST_BYTES_MAX, Request};
+use crate::protocol::{self, Malformed, REQUEST_BYTES_MAX, Request};
 use crate::subscribe;
 use crate::trust::{Decisions, Trust, VerifyError};
 
@@ -44,15 +45,27 @@ pub(crate) struct Remote {
     trust: Option<Trust>,
 }
 
-/// The outcome of sending a request.
-enum CallOutcome<T> {
-    Answer(T, Arc<Link>),
+/// Why no node answered a call.
+enum CallError {
     /// The call timed out. A node may have read the request.
     Deadline,
     /// The call timed out before any node was connected.
     Unreachable(String),
     TooLarge(usize),
     Closed,
+}
+
+impl CallError {
+    fn into_read_error(self) -> ReadError {
+        match self {
+            Self::Deadline => ReadError::Timeout,
+            Self::Unreachable(problem) => ReadError::Unreachable { problem },
+            Self::TooLarge(size) => ReadError::Unreachable {
+                problem: format!("the request has {size} bytes; the limit is {REQUEST_BYTES_MAX}"),
+            },
+            Self::Closed => ReadError::Closed,
+        }
+    }
 }
 
 /// The state of a call across its attempts.
@@ -122,40 +135,63 @@ impl Remote {
         }
     }
 
-    /// Sends a request to the connected node, and fails over until the deadline.
-    async fn ask<T: DeserializeOwned>(&self, call: &mut Call, request: &Request) -> CallOutcome<T> {
+    /// Sends a request until a node answers with a `T`, or until the deadline.
+    ///
+    /// This is compiled for each type of answer, so it leaves all but decoding to other methods.
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        call: &mut Call,
+        request: &Request,
+    ) -> Result<(T, Arc<Link>), CallError> {
         loop {
-            let link = match self.links.current(call.deadline).await {
-                Ok(link) => link,
-                Err(NoLink::Closed) => return CallOutcome::Closed,
-                Err(NoLink::Unreachable(_)) if call.may_have_been_read => {
-                    return CallOutcome::Deadline;
-                }
-                Err(NoLink::Unreachable(problem)) => return CallOutcome::Unreachable(problem),
-            };
+            let (body, link) = self.send(call, request).await?;
+            match protocol::decode(&body) {
+                Ok(answer) => return Ok((answer, link)),
+                Err(malformed) => self.discard_answer(call, &link, &malformed).await,
+            }
+        }
+    }
+
+    /// Sends a request to the connected node, and fails over until the deadline.
+    async fn send(
+        &self,
+        call: &mut Call,
+        request: &Request,
+    ) -> Result<(Bytes, Arc<Link>), CallError> {
+        loop {
+            let link =
+                self.links.current(call.deadline).await.map_err(|no_link| match no_link {
+                    NoLink::Closed => CallError::Closed,
+                    NoLink::Unreachable(_) if call.may_have_been_read => CallError::Deadline,
+                    NoLink::Unreachable(problem) => CallError::Unreachable(problem),
+                })?;
             let calls = if is_long(request) { &link.pages } else { &link.calls };
             match calls.ask(request, call.left()).await {
-                Ok(body) => match protocol::decode(&body) {
-                    Ok(answer) => return CallOutcome::Answer(answer, link),
-                    Err(malformed) => {
-                        tracing::warn!(node = %link.node, "cannot decode the answer: {malformed}");
-                        call.may_have_been_read = true;
-                        self.links.leave(&link).await;
-                        self.pause(call).await;
-                    }
-                },
-                Err(Unanswered::TooLarge(size)) => return CallOutcome::TooLarge(size),
+                Ok(body) => return Ok((body, link)),
+                Err(Unanswered::TooLarge(size)) => return Err(CallError::TooLarge(size)),
                 Err(Unanswered::Lost) => {
                     call.may_have_been_read = true;
                     if self.links.is_closed() {
-                        return CallOutcome::Closed;
+                        return Err(CallError::Closed);
                     }
                     // Wait until the link is marked as lost, so that the retry does not use it.
                     link.lost().await;
                 }
-                Err(Unanswered::Deadline) => return CallOutcome::Deadline,
+                Err(Unanswered::Deadline) => return Err(CallError::Deadline),
             }
         }
+    }
+
+    async fn discard_answer(&self, call: &mut Call, link: &Arc<Link>, malformed: &Malformed) {
+        tracing::warn!(node = %link.node, "cannot decode the answer: {malformed}");
+        call.may_have_been_read = true;
+        self.fail_over(call, link).await;
+    }
+
+    /// Abandons a link, and waits before the next attempt.
+    async fn fail_over(&self, call: &Call, link: &Arc<Link>) {
+        self.links.leave(link).await;
+        self.pause(call).await;
     }
 
     /// Verifies a node's accepts, if a genesis is configured. Returns whether all were proved.
@@ -213,7 +249,7 @@ impl Remote {
         loop {
             let asked = self.ask::<Result<T, ProposeError>>(&mut call, &request).await;
             let (error, link) = match asked {
-                CallOutcome::Answer(Ok(mut decided), link) => {
+                Ok((Ok(mut decided), link)) => {
                     let verified = self.verify(&call, &request, decided.decisions(), &link).await;
                     // The node may have proposed the frames, regardless of its answer.
                     call.may_have_been_read = true;
@@ -237,20 +273,19 @@ impl Remote {
                             }
                         }
                     }
-                    self.links.leave(&link).await;
-                    self.pause(&call).await;
+                    self.fail_over(&call, &link).await;
                     continue;
                 }
-                CallOutcome::Answer(Err(error), link) => (error, link),
-                CallOutcome::Deadline => return Ok(unknown()),
-                CallOutcome::Unreachable(problem) => {
+                Ok((Err(error), link)) => (error, link),
+                Err(CallError::Deadline) => return Ok(unknown()),
+                Err(CallError::Unreachable(problem)) => {
                     return Err(ProposeError::Unreachable { problem });
                 }
-                CallOutcome::TooLarge(size) => {
+                Err(CallError::TooLarge(size)) => {
                     let what = "request to a node in bytes".into();
                     return Err(ProposeError::TooLarge { what, size, limit: REQUEST_BYTES_MAX });
                 }
-                CallOutcome::Closed => {
+                Err(CallError::Closed) => {
                     return Err(ProposeError::Closed { submitted: call.may_have_been_read });
                 }
             };
@@ -285,23 +320,11 @@ impl Remote {
         let mut call = Call::new(within);
         loop {
             match self.ask::<Result<T, E>>(&mut call, &request).await {
-                CallOutcome::Answer(Err(error), link)
-                    if error.is_node_specific() && !call.is_over() =>
-                {
-                    self.links.leave(&link).await;
-                    self.pause(&call).await;
+                Ok((Err(error), link)) if error.is_node_specific() && !call.is_over() => {
+                    self.fail_over(&call, &link).await;
                 }
-                CallOutcome::Answer(answer, _) => return answer,
-                CallOutcome::Deadline => return Err(ReadError::Timeout.into()),
-                CallOutcome::Unreachable(problem) => {
-                    return Err(ReadError::Unreachable { problem }.into());
-                }
-                CallOutcome::TooLarge(size) => {
-                    let problem =
-                        format!("the request has {size} bytes; the limit is {REQUEST_BYTES_MAX}");
-                    return Err(ReadError::Unreachable { problem }.into());
-                }
-                CallOutcome::Closed => return Err(ReadError::Closed.into()),
+                Ok((answer, _)) => return answer,
+                Err(error) => return Err(error.into_read_error().into()),
             }
         }
     }
@@ -327,23 +350,23 @@ impl Remote {
         let unfinished = |reason: &str| AdminError::Unfinished { reason: reason.into() };
         match self.ask::<Result<(), AdminError>>(&mut call, &request).await {
             // An earlier attempt of this call may have caused the error.
-            CallOutcome::Answer(Err(error), _)
+            Ok((Err(error), _))
                 if call.may_have_been_read && !matches!(error, AdminError::Unfinished { .. }) =>
             {
                 Err(unfinished(&format!(
                     "the first answer was lost, and the retry failed: {error}"
                 )))
             }
-            CallOutcome::Answer(answer, _) => answer,
-            CallOutcome::Deadline => Err(unfinished(&self.no_answer())),
-            CallOutcome::Unreachable(problem) => Err(AdminError::Unreachable { problem }),
-            CallOutcome::TooLarge(size) => Err(AdminError::Refused {
+            Ok((answer, _)) => answer,
+            Err(CallError::Deadline) => Err(unfinished(&self.no_answer())),
+            Err(CallError::Unreachable(problem)) => Err(AdminError::Unreachable { problem }),
+            Err(CallError::TooLarge(size)) => Err(AdminError::Refused {
                 reason: format!("the request has {size} bytes; the limit is {REQUEST_BYTES_MAX}"),
             }),
-            CallOutcome::Closed if call.may_have_been_read => {
+            Err(CallError::Closed) if call.may_have_been_read => {
                 Err(unfinished("the client was closed"))
             }
-            CallOutcome::Closed => Err(AdminError::Closed),
+            Err(CallError::Closed) => Err(AdminError::Closed),
         }
     }
 }
