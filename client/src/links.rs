@@ -240,6 +240,19 @@ enum PreferredNode {
     Serving,
 }
 
+impl PreferredNode {
+    /// Returns the link to the preferred node, unless `current` turns out to be as good.
+    fn accept(self, opened: Arc<Link>, current: &Link) -> Result<Arc<Link>, String> {
+        // Followers keep naming a leader whose disk is stalled. Returning to it would block calls
+        // until the client leaves it again.
+        let may_be_waiting = matches!(self, Self::Leader(_)) && !serves(&current.status());
+        if may_be_waiting || serves(&opened.status()) {
+            return Ok(opened);
+        }
+        Err(format!("{} is not serving", opened.node))
+    }
+}
+
 /// A connection attempt.
 type Opening = Pin<Box<dyn Future<Output = Result<Arc<Link>, String>> + Send>>;
 
@@ -302,19 +315,16 @@ impl LinkManager {
                 Ok(()) = status.changed() => {}
                 Some((preferred, opened)) = outcome(&mut attempt) => {
                     attempt = None;
-                    match opened {
-                        Ok(opened)
-                            if preferred != PreferredNode::Serving || serves(&opened.status()) =>
-                        {
+                    match opened.and_then(|opened| preferred.accept(opened, &link)) {
+                        Ok(opened) => {
                             // Pending calls finish on the old link.
                             close_when_useless(&link);
                             link = opened;
                             status = link.watch();
                             self.set_state(ConnectionState::Linked(Arc::clone(&link)));
                         }
-                        Ok(_) => {}
                         Err(problem) => {
-                            tracing::debug!("cannot reach a preferred node: {problem}");
+                            tracing::debug!("cannot use a preferred node: {problem}");
                             if let PreferredNode::Leader(leader) = preferred {
                                 self.shun(leader);
                             }

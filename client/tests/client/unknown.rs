@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use async_trait::async_trait;
 use futures_util::stream;
 use quorate_client::{Client, ClientConfig, Service};
 use quorate_conformance::fake::{FakeReplicator, Script};
+use quorate_conformance::until;
 use quorate_replicator::{
     Accepted, AdminError, ClusterId, Commit, Cursor, Decision, Durability, EventStream, Frame,
     FrameId, GroupId, GroupStatus, Handler, HandlerError, Health, MemberChange, NodeId, Position,
@@ -43,6 +44,7 @@ struct Scripted {
     /// The errors for the next subscribe requests.
     subscribe_errors: Mutex<VecDeque<SubscribeError>>,
     swallowed: Notify,
+    is_stalled: AtomicBool,
     /// Number of client connections so far.
     connected: AtomicUsize,
     /// Number of groups in the reported status.
@@ -108,6 +110,9 @@ impl Script for Scripted {
 
     fn status(&self) -> Status {
         let mut status = Status::new(self.node, "scripted", Durability::Memory, Health::Ready);
+        if self.is_stalled.load(Ordering::Relaxed) {
+            status.health = Health::Waiting { reason: "the disk is stalled".into() };
+        }
         for group in 0..self.groups.load(Ordering::Relaxed) {
             let mut group = GroupStatus::new(GroupId::new(group), Role::Follower);
             group.leader = Some(NodeId::new(self.leader.load(Ordering::Relaxed)));
@@ -169,10 +174,18 @@ fn nodes(actions: Vec<Vec<Action>>) -> (Issued, ClientConfig, Nodes) {
         let quic = quic.unwrap();
         let (actions, swallowed) = (Mutex::new(actions.into()), Notify::new());
         let (connected, groups) = (AtomicUsize::new(0), AtomicU32::new(1));
-        let subscribe_errors = Mutex::default();
+        let (subscribe_errors, is_stalled) = (Mutex::default(), AtomicBool::new(false));
         let leader = Arc::clone(&leader);
-        let scripted =
-            Scripted { node, actions, leader, subscribe_errors, swallowed, connected, groups };
+        let scripted = Scripted {
+            node,
+            actions,
+            leader,
+            subscribe_errors,
+            swallowed,
+            is_stalled,
+            connected,
+            groups,
+        };
         let scripted = FakeReplicator::new(scripted);
         quic.receive(Arc::new(NoPeers));
         let shards = Shards::builder().build().1;
@@ -341,6 +354,26 @@ async fn a_node_that_stopped_for_many_calls_is_left_once() {
     }
     let connected = nodes[0].1.connected.load(Ordering::Relaxed);
     assert!(connected <= 4, "{connected} connections of two clients");
+    client.close().await;
+}
+
+/// The follower keeps naming the leader.
+#[tokio::test]
+async fn client_stays_with_a_follower_while_the_disk_of_the_leader_is_stalled() {
+    let ([client, other], nodes) = serve(vec![vec![], vec![]]).await;
+    other.close().await;
+    let (leader, follower) = (&nodes[0].1, &nodes[1].1);
+    let connections = |node: &Scripted| node.connected.load(Ordering::Relaxed);
+    let used = || client.replicator().status().node;
+    let before = (connections(leader), connections(follower));
+
+    leader.is_stalled.store(true, Ordering::Relaxed);
+    let attempts = || connections(leader) - before.0;
+    until("three attempts to return", WITHIN, attempts, |it| *it >= 3).await;
+    assert_eq!((used(), connections(follower) - before.1), (follower.node, 1));
+
+    leader.is_stalled.store(false, Ordering::Relaxed);
+    until("the return to the leader", WITHIN, used, |it| *it == leader.node).await;
     client.close().await;
 }
 
