@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::journal::Mark;
 use crate::key::Key;
 use crate::limits::CHANGE_BYTES;
+use crate::mark::Mark;
 use crate::row::{Row, RowView};
 
 /// One write to a watched table.

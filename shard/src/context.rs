@@ -1,6 +1,5 @@
 //! An extension's access to a shard during one operation.
 
-use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -8,59 +7,15 @@ use std::sync::Arc;
 use quorate_replicator::{LogTime, Outcomes, ShardKey};
 
 use crate::changes::Change;
-use crate::extension::Deadline;
+use crate::core::{Core, Write};
+use crate::deadline::Deadline;
 use crate::fingerprint::Fingerprint;
-use crate::histories::Histories;
-use crate::journal::{Journal, Mark};
-use crate::key::Key;
+use crate::key::{Key, prefix_end};
 use crate::limits::{ANSWER_BYTES_FREE, BATCH_REPLY_BYTES_MAX, KEY_BYTES_MAX};
+use crate::mark::Mark;
 use crate::row::{HEADER_BYTES, Row, RowView};
 use crate::shard::{Cell, Shard, State, row_cost};
-use crate::{Limits, Refusal, Table};
-
-/// State that spans all shards of a machine, owned by the apply thread.
-#[derive(Debug)]
-pub(crate) struct Core {
-    pub(crate) limits: Limits,
-    pub(crate) journal: Journal,
-    pub(crate) deadlines: BTreeSet<Deadline>,
-    /// Total bytes charged for all shards.
-    pub(crate) bytes: u64,
-    /// The share of `bytes` held by change lists.
-    pub(crate) histories: Histories,
-    /// Remaining reply budget of the current batch, in bytes.
-    pub(crate) reply_budget: usize,
-    /// Remaining bulk removal budget of the current batch, in rows.
-    pub(crate) removals: usize,
-    /// The current operation's writes, to be rolled back or added to the change list.
-    writes: Vec<Write>,
-    /// Buffer for building rows.
-    scratch: Vec<u8>,
-}
-
-#[derive(Debug)]
-struct Write {
-    table: u8,
-    key: Key,
-    before: Option<Row>,
-    after: Option<Row>,
-}
-
-impl Core {
-    pub(crate) fn new(limits: Limits) -> Self {
-        Self {
-            limits,
-            journal: Journal::new(),
-            deadlines: BTreeSet::new(),
-            bytes: 0,
-            histories: Histories::default(),
-            reply_budget: 0,
-            removals: 0,
-            writes: Vec::new(),
-            scratch: Vec::new(),
-        }
-    }
-}
+use crate::{Refusal, Table};
 
 /// One operation on one shard: reads and writes of the extension's own tables.
 ///
@@ -438,12 +393,4 @@ impl NewRow<'_> {
     pub fn append(&mut self, part: &[u8]) {
         self.bytes.extend_from_slice(part);
     }
-}
-
-/// Returns the first key after all keys that start with `prefix`, if there is one.
-pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
-    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    Some(end)
 }

@@ -8,16 +8,17 @@
 //! Bodies are tuples of numbers, byte strings and lists of such tuples, so decoding never recurses.
 //! The frame size bounds a body, and each list has its own limit.
 
+mod version;
+
 use bytes::Bytes;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
 use std::marker::PhantomData;
 
-use crate::Refusal;
+pub use version::VERSION;
 
-/// The envelope version that this crate writes, and the newest that it reads.
-pub const VERSION: u8 = 1;
+use crate::Refusal;
 
 const DONE: u8 = 0;
 const REFUSED: u8 = 1;

@@ -3,9 +3,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use quorate_replicator::LogTime;
-
-use crate::{Refusal, ShardContext, ShardView};
+use crate::{Refusal, ShardContext, ShardView, Table};
 
 /// The first operation kind available to applications. Lower kinds are reserved for current and
 /// future built-in services.
@@ -13,16 +11,6 @@ pub const KINDS_FREE_FROM: u16 = 500;
 
 /// The first table number available to applications.
 pub const TABLES_FREE_FROM: u8 = 40;
-
-/// The built-in services, which may use reserved numbers. The stored names must not change.
-const BUILT_IN: [&str; 5] = ["kv", "state limit", "rules", "locks", "events"];
-
-/// Returns whether an extension that is not built in uses reserved kinds or tables.
-pub(crate) fn uses_reserved_numbers(extension: &dyn Extension) -> bool {
-    let is_reserved = *extension.kinds().start() < KINDS_FREE_FROM
-        || extension.tables().iter().any(|table| table.number < TABLES_FREE_FROM);
-    is_reserved && !BUILT_IN.contains(&extension.name())
-}
 
 /// A service stored in shards. It defines operation kinds, tables, and the handling of due rows.
 ///
@@ -125,35 +113,4 @@ pub trait Extension: fmt::Debug + Send + Sync + 'static {
         let _ = (table, key, row);
         Ok(())
     }
-}
-
-/// A table of an extension.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Table {
-    /// The table number, from 1 to 250. Other numbers are reserved for the shard.
-    pub number: u8,
-    /// Whether the table's changes are added to the change list for watches.
-    pub watched: bool,
-}
-
-impl Table {
-    /// Creates a table that cannot be watched.
-    pub const fn new(number: u8) -> Self {
-        Self { number, watched: false }
-    }
-
-    /// Creates a table whose changes are added to the change list.
-    pub const fn watched(number: u8) -> Self {
-        Self { number, watched: true }
-    }
-}
-
-/// A row's deadline. All nodes handle due rows in the sort order of this type.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Deadline {
-    pub(crate) at: LogTime,
-    pub(crate) shard: quorate_replicator::ShardKey,
-    pub(crate) table: u8,
-    pub(crate) key: crate::key::Key,
 }

@@ -4,7 +4,7 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::{Arc, PoisonError};
 
-use crate::context::Core;
+use crate::journal::Journal;
 use crate::shard::Shard;
 
 /// An eviction drops at least `1 / DROPPED_PART` of all history, to amortize scanning the lists.
@@ -31,41 +31,37 @@ impl Histories {
             self.shards.remove(&ByName(Arc::clone(shard)));
         }
     }
-}
 
-impl Core {
-    /// Evicts history until the state is within its limit. The caller must not hold a shard lock.
+    /// Drops changes worth at least `excess` bytes, if there are so many. Returns the bytes freed.
     ///
     /// Eviction depends only on replicated state, so a restored node evicts the same changes.
-    pub(crate) fn make_room(&mut self) {
-        let limit = self.limits.state_bytes_max;
-        if self.bytes <= limit {
-            return;
-        }
-        let enough = limit.min(self.bytes - self.histories.bytes / DROPPED_PART);
+    pub(crate) fn evict(&mut self, excess: u64, journal: &mut Journal) -> u64 {
+        let wanted = excess.max(self.bytes / DROPPED_PART);
         let length = |ByName(shard): &ByName| {
             let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
             (state.changes.bytes(), Reverse(ByName(Arc::clone(shard))))
         };
-        let mut longest: BinaryHeap<_> = self.histories.shards.iter().map(length).collect();
-        while self.bytes > enough {
+        let mut longest: BinaryHeap<_> = self.shards.iter().map(length).collect();
+        let mut freed = 0;
+        while freed < wanted {
             // Writes are refused if eviction cannot make room, but a restored checkpoint may exceed
             // its own limit.
-            let Some((before, Reverse(ByName(shard)))) = longest.pop() else { return };
+            let Some((before, Reverse(ByName(shard)))) = longest.pop() else { break };
             let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
             let (number, change) =
                 state.changes.pop().expect("a list with charged bytes is not empty");
-            self.journal.remove_change(&shard, number, &change);
+            journal.remove_change(&shard, number, &change);
             state.bytes -= change.cost();
-            self.bytes -= change.cost();
+            freed += change.cost();
             let (after, head) = (state.changes.bytes(), state.head());
-            self.journal.put_head(&mut state.mark, &shard, head);
+            journal.put_head(&mut state.mark, &shard, head);
             drop(state);
-            self.histories.changed(&shard, before, after);
+            self.changed(&shard, before, after);
             if after > 0 {
                 longest.push((after, Reverse(ByName(shard))));
             }
         }
+        freed
     }
 }
 

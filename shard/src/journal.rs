@@ -14,28 +14,11 @@ use quorate_replicator::{CheckpointPairs, Pair};
 use crate::changes::Change;
 use crate::key::Key;
 use crate::layout;
+use crate::mark::Mark;
 use crate::row::Row;
 use crate::shard::{Head, Shard};
 
-/// An item's location in the journal, and whether a checkpoint contains the item.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Mark {
-    slot: u32,
-    generation: u32,
-}
-
-impl Mark {
-    /// In no journal and in no checkpoint.
-    pub(crate) const NEW: Self = Self { slot: 0, generation: 0 };
-    /// In the checkpoint that was restored.
-    pub(crate) const RESTORED: Self = Self { slot: 0, generation: 1 };
-
-    /// Returns whether an earlier journal, and therefore the checkpoint, contains the item.
-    fn in_checkpoint(self) -> bool {
-        self.generation != Self::NEW.generation
-    }
-}
-
+/// The first generation after those of [`Mark::NEW`] and [`Mark::RESTORED`].
 const FIRST_GENERATION: u32 = 2;
 
 #[derive(Debug)]

@@ -18,8 +18,8 @@
 use quorate_replicator::{Pair, RestoreError, ShardKey};
 
 use crate::changes::Change;
-use crate::journal::Mark;
 use crate::key::Key;
+use crate::mark::Mark;
 use crate::row::{HEADER_BYTES, Row};
 use crate::shard::Head;
 

@@ -3,20 +3,23 @@
 use std::fmt;
 use std::sync::{Arc, PoisonError};
 
+use bytes::Bytes;
 use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, LogTime, Outcomes,
     RestoreError, StateMachine,
 };
 
-use crate::context::{Core, ShardContext};
+use crate::context::ShardContext;
+use crate::core::Core;
+use crate::deadline::Deadline;
 use crate::envelope;
-use crate::extension::Deadline;
+use crate::extensions::Extensions;
 use crate::limits::{BATCH_REMOVALS_MAX, BATCH_REPLY_BYTES_MAX, DUE_MAX};
 use crate::restore::restore;
 use crate::rules::RuleBook;
 use crate::shard::{Shard, ShardView, State};
-use crate::shards::{Extensions, World};
+use crate::world::World;
 use crate::{Refusal, Shards};
 
 /// The state machine that applies frames to shards.
@@ -116,25 +119,23 @@ fn apply_frame(
     envelope::begin_answer(&mut answer);
     let applied = extension.apply(kind, body, &mut context, &mut answer);
     match applied.and_then(|()| context.charge_reply(answer.len())) {
-        Ok(()) => {
-            context.commit(outcomes);
-            outcomes.answer(answer);
-        }
+        Ok(()) => commit(context, answer.into(), outcomes),
         Err(refusal) => {
-            planted!(
-                RefusedKept,
-                return {
-                    context.commit(outcomes);
-                    outcomes.answer(envelope::encode_refusal(&refusal))
-                }
-            );
+            let answer = envelope::encode_refusal(&refusal);
+            planted!(RefusedKept, return commit(context, answer, outcomes));
             context.roll_back();
-            outcomes.answer(envelope::encode_refusal(&refusal));
+            outcomes.answer(answer);
         }
     }
     if state.revision == 0 {
         core.bytes -= charge;
     }
+}
+
+/// Commits an operation, and answers it.
+fn commit(context: ShardContext<'_>, answer: Bytes, outcomes: &mut Outcomes) {
+    context.commit(outcomes);
+    outcomes.answer(answer);
 }
 
 /// Refusal reason for activating an unregistered rules version, which no node should propose.

@@ -6,15 +6,15 @@ use quorate_replicator::{CheckpointReader, RestoreError, ShardKey};
 
 use crate::Limits;
 use crate::changes::ChangeList;
-use crate::context::Core;
-use crate::extension::Deadline;
-use crate::journal::Mark;
+use crate::core::Core;
+use crate::deadline::Deadline;
+use crate::extensions::Extensions;
 use crate::key::Key;
 use crate::layout::{self, CheckpointKey};
+use crate::mark::Mark;
 use crate::row::{HEADER_BYTES, Row};
-use crate::rules;
 use crate::shard::{Cell, Shard, ShardView, State, row_cost};
-use crate::shards::{Extensions, World};
+use crate::world::World;
 
 /// Rebuilds the state from a checkpoint, validating all data before relying on it.
 pub(crate) fn restore(
@@ -153,7 +153,7 @@ impl<'a> Restoring<'a> {
         if self.state.bytes != self.bytes {
             return Err(damaged("row count", &self.shard));
         }
-        let rules = rules::active_version(ShardView { state: &self.state });
+        let rules = ShardView { state: &self.state }.rules();
         self.extensions.rules.check_version(rules).map_err(|problem| {
             RestoreError::new(format!(
                 "the active rules of shard {} are unavailable: {problem}",

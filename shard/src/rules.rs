@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_replicator::Frame;
 
-use crate::extension::{Extension, Table};
-use crate::{Refusal, ShardContext, ShardView, envelope};
+use crate::rules_version::{self, KEY, TABLE};
+use crate::{Extension, Refusal, ShardContext, ShardView, Table, envelope};
 
 /// Rules for the frames of a namespace: a schema, a policy, a quota.
 ///
@@ -65,10 +65,6 @@ pub trait Rules: fmt::Debug + Send + Sync + 'static {
     fn check(&self, frame: &Frame, shard: ShardView<'_>) -> Result<(), String>;
 }
 
-/// The table that stores a namespace's active rules version.
-const TABLE: u8 = 2;
-// Stored in the data directory; must not change.
-const KEY: &[u8] = b"version";
 /// The kind of the operation that activates a version.
 const KIND: u16 = 100;
 
@@ -80,15 +76,6 @@ pub(crate) fn encode(version: u32) -> Bytes {
 /// Decodes the namespace's revision from the reply to [`encode`].
 pub(crate) fn read_answer(answer: &[u8]) -> Option<u64> {
     answer.try_into().ok().map(u64::from_le_bytes)
-}
-
-/// Returns the shard's active rules version, or 0 if there is none.
-pub(crate) fn active_version(shard: ShardView<'_>) -> u32 {
-    shard.get(TABLE, KEY).and_then(|row| read_row(row.bytes())).unwrap_or(0)
-}
-
-fn read_row(row: &[u8]) -> Option<u32> {
-    row.try_into().ok().map(u32::from_le_bytes)
 }
 
 /// The registered rules, and the extension that stores the active version.
@@ -133,7 +120,7 @@ impl RuleBook {
 
     /// Checks a frame against the active rules.
     pub(crate) fn check(&self, frame: &Frame, shard: ShardView<'_>) -> Result<(), String> {
-        match active_version(shard) {
+        match shard.rules() {
             0 => Ok(()),
             version => self
                 .versions
@@ -166,7 +153,7 @@ impl Extension for RuleBook {
         answer: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
         let (version,): (u32,) = envelope::decode_body(body)?;
-        let before = context.get(TABLE, KEY).and_then(|row| read_row(row.bytes())).unwrap_or(0);
+        let before = rules_version::active(context.get(TABLE, KEY));
         if version == 0 {
             context.remove(TABLE, KEY);
         } else if version != before {
@@ -179,7 +166,7 @@ impl Extension for RuleBook {
     /// Checks only the format, because the change list may refer to a version that is no longer
     /// registered.
     fn check_row(&self, _table: u8, key: &[u8], row: &[u8]) -> Result<(), String> {
-        match read_row(row) {
+        match rules_version::decode(row) {
             Some(version) if version > 0 && key == KEY => Ok(()),
             _ => Err("it is not a valid rules version".into()),
         }

@@ -8,11 +8,11 @@ use std::sync::{Arc, RwLock};
 use quorate_replicator::ShardKey;
 
 use crate::changes::{ChangeList, ChangeView};
-use crate::journal::Mark;
 use crate::key::Key;
 use crate::limits::{DEADLINE_BYTES, NAMESPACE_BYTES, ROW_BYTES};
+use crate::mark::Mark;
 use crate::row::{Row, RowView};
-use crate::rules;
+use crate::rules_version;
 
 /// One namespace's state behind a lock. A shard has no task, file or timer of its own.
 pub(crate) struct Shard {
@@ -156,7 +156,7 @@ impl<'a> ShardView<'a> {
 
     /// Returns the active version of the [rules](crate::Rules), or 0 if there is none.
     pub fn rules(self) -> u32 {
-        rules::active_version(self)
+        rules_version::active(self.get(rules_version::TABLE, rules_version::KEY))
     }
 
     /// Returns the number of rows in a table.

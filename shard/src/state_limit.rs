@@ -6,8 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use quorate_replicator::GroupId;
 
-use crate::extension::{Extension, Table};
-use crate::{Refusal, ShardContext, envelope};
+use crate::{Extension, Refusal, ShardContext, Table, envelope};
 
 /// A group's state size and limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

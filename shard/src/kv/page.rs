@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_replicator::{LogTime, ShardKey};
 use serde::{Deserialize, Serialize};
 
-use crate::context::prefix_end;
+use crate::key::prefix_end;
 use crate::kv::row::KvRow;
 use crate::limits::PAGE_KEYS_MAX;
 use crate::row::RowView;

@@ -1,0 +1,77 @@
+//! Builds a machine from its extensions, rules and limits.
+
+use std::sync::Arc;
+
+use crate::core::Core;
+use crate::extensions::Extensions;
+use crate::kv::KvExtension;
+use crate::rules::{RuleBook, Rules};
+use crate::state_limit::LimitExtension;
+use crate::{Extension, Limits, ShardMachine, Shards};
+
+/// A builder for a shard state machine.
+#[derive(Debug)]
+pub struct ShardsBuilder {
+    extensions: Vec<Arc<dyn Extension>>,
+    rules: RuleBook,
+    limits: Limits,
+}
+
+impl Shards {
+    /// Returns a builder for a machine that includes the [KV](crate::kv).
+    pub fn builder() -> ShardsBuilder {
+        ShardsBuilder {
+            extensions: vec![Arc::new(KvExtension), Arc::new(LimitExtension)],
+            rules: RuleBook::default(),
+            limits: Limits::default(),
+        }
+    }
+}
+
+impl ShardsBuilder {
+    /// Plugs in a service.
+    #[must_use]
+    pub fn extension(mut self, extension: impl Extension) -> Self {
+        self.extensions.push(Arc::new(extension));
+        self
+    }
+
+    /// Registers rules under a version, which [`Kv::set_rules`](crate::Kv::set_rules) can activate
+    /// in a namespace.
+    ///
+    /// # Panics
+    ///
+    /// If the version is 0 or already registered.
+    #[must_use]
+    pub fn rules(mut self, version: u32, rules: impl Rules) -> Self {
+        self.rules.add(version, rules);
+        self
+    }
+
+    /// Sets the limits. Every node of the group must use the same limits at every start.
+    #[must_use]
+    pub fn limits(mut self, limits: Limits) -> Self {
+        self.limits = limits;
+        self
+    }
+
+    /// Changes one of the limits: `.limit(|limits| limits.changes_max = 64)`.
+    #[must_use]
+    pub fn limit(mut self, change: impl FnOnce(&mut Limits)) -> Self {
+        change(&mut self.limits);
+        self
+    }
+
+    /// Returns the machine to pass to a driver, and a handle for reading its shards.
+    ///
+    /// # Panics
+    ///
+    /// If two extensions share a kind or a table, or an extension has no kinds or uses a reserved
+    /// number.
+    pub fn build(mut self) -> (ShardMachine, Shards) {
+        self.extensions.push(Arc::new(self.rules.clone()));
+        let extensions = Arc::new(Extensions::new(self.extensions, self.rules));
+        let shards = Shards::new(Arc::clone(&extensions));
+        (ShardMachine::new(shards.clone(), Core::new(self.limits), extensions), shards)
+    }
+}

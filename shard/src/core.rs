@@ -1,0 +1,63 @@
+//! The state that all shards of a machine share.
+
+use std::collections::BTreeSet;
+
+use crate::Limits;
+use crate::deadline::Deadline;
+use crate::histories::Histories;
+use crate::journal::Journal;
+use crate::key::Key;
+use crate::row::Row;
+
+/// State that spans all shards of a machine, owned by the apply thread.
+#[derive(Debug)]
+pub(crate) struct Core {
+    pub(crate) limits: Limits,
+    pub(crate) journal: Journal,
+    pub(crate) deadlines: BTreeSet<Deadline>,
+    /// Total bytes charged for all shards.
+    pub(crate) bytes: u64,
+    /// The share of `bytes` held by change lists.
+    pub(crate) histories: Histories,
+    /// Remaining reply budget of the current batch, in bytes.
+    pub(crate) reply_budget: usize,
+    /// Remaining bulk removal budget of the current batch, in rows.
+    pub(crate) removals: usize,
+    /// The current operation's writes, to be rolled back or added to the change list.
+    pub(crate) writes: Vec<Write>,
+    /// Buffer for building rows.
+    pub(crate) scratch: Vec<u8>,
+}
+
+/// One write of the current operation.
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) table: u8,
+    pub(crate) key: Key,
+    pub(crate) before: Option<Row>,
+    pub(crate) after: Option<Row>,
+}
+
+impl Core {
+    pub(crate) fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            journal: Journal::new(),
+            deadlines: BTreeSet::new(),
+            bytes: 0,
+            histories: Histories::default(),
+            reply_budget: 0,
+            removals: 0,
+            writes: Vec::new(),
+            scratch: Vec::new(),
+        }
+    }
+
+    /// Evicts history until the state is within its limit. The caller must not hold a shard lock.
+    pub(crate) fn make_room(&mut self) {
+        let excess = self.bytes.saturating_sub(self.limits.state_bytes_max);
+        if excess > 0 {
+            self.bytes -= self.histories.evict(excess, &mut self.journal);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The extensions of a machine.
+
+use std::sync::Arc;
+
+use crate::layout::TABLE_MAX;
+use crate::rules::RuleBook;
+use crate::{Extension, KINDS_FREE_FROM, Refusal, TABLES_FREE_FROM, envelope};
+
+/// Extensions by their kinds and tables.
+#[derive(Debug)]
+pub(crate) struct Extensions {
+    list: Vec<Arc<dyn Extension>>,
+    pub(crate) rules: RuleBook,
+}
+
+impl Extensions {
+    pub(crate) fn new(list: Vec<Arc<dyn Extension>>, rules: RuleBook) -> Self {
+        for (index, one) in list.iter().enumerate() {
+            assert!(!one.kinds().is_empty(), "{} has no kind of operation", one.name());
+            assert!(
+                !uses_reserved_numbers(one.as_ref()),
+                "{} uses numbers reserved for built-in services; applications take kinds from \
+                 {KINDS_FREE_FROM} and tables from {TABLES_FREE_FROM} on",
+                one.name()
+            );
+            for table in one.tables() {
+                assert!(
+                    (1..=TABLE_MAX).contains(&table.number),
+                    "{} has table {}; tables are 1 to {TABLE_MAX}",
+                    one.name(),
+                    table.number
+                );
+            }
+            for other in &list[index + 1..] {
+                let apart = one.kinds().end() < other.kinds().start()
+                    || other.kinds().end() < one.kinds().start();
+                assert!(apart, "{} and {} share a kind of operation", one.name(), other.name());
+                let shared = one
+                    .tables()
+                    .iter()
+                    .find(|table| other.tables().iter().any(|other| other.number == table.number));
+                assert!(shared.is_none(), "{} and {} share a table", one.name(), other.name());
+            }
+        }
+        Self { list, rules }
+    }
+
+    /// Returns the joined names of all extensions, which form the machine's name.
+    pub(crate) fn names(&self) -> String {
+        let names: Vec<_> = self.list.iter().map(|extension| extension.name()).collect();
+        names.join("+")
+    }
+
+    /// Returns the extension that handles an operation, with the operation's kind and body.
+    pub(crate) fn of_op<'a>(
+        &self,
+        payload: &'a [u8],
+    ) -> Result<(&dyn Extension, u16, &'a [u8]), Refusal> {
+        let (kind, body) = envelope::open_op(payload)?;
+        let mut list = self.list.iter().map(AsRef::as_ref);
+        let extension = list.find(|extension| extension.kinds().contains(&kind));
+        Ok((extension.ok_or(Refusal::UnknownKind { kind })?, kind, body))
+    }
+
+    pub(crate) fn of_table(&self, table: u8) -> Option<&dyn Extension> {
+        let list = self.list.iter().map(AsRef::as_ref);
+        list.into_iter().find(|own| own.tables().iter().any(|own| own.number == table))
+    }
+}
+
+/// The built-in services, which may use reserved numbers. The stored names must not change.
+const BUILT_IN: [&str; 5] = ["kv", "state limit", "rules", "locks", "events"];
+
+/// Returns whether an extension that is not built in uses reserved kinds or tables.
+fn uses_reserved_numbers(extension: &dyn Extension) -> bool {
+    let is_reserved = *extension.kinds().start() < KINDS_FREE_FROM
+        || extension.tables().iter().any(|table| table.number < TABLES_FREE_FROM);
+    is_reserved && !BUILT_IN.contains(&extension.name())
+}

@@ -1,0 +1,23 @@
+//! The tables in which an extension keeps its rows.
+
+/// A table of an extension.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Table {
+    /// The table number, from 1 to 250. Other numbers are reserved for the shard.
+    pub number: u8,
+    /// Whether the table's changes are added to the change list for watches.
+    pub watched: bool,
+}
+
+impl Table {
+    /// Creates a table that cannot be watched.
+    pub const fn new(number: u8) -> Self {
+        Self { number, watched: false }
+    }
+
+    /// Creates a table whose changes are added to the change list.
+    pub const fn watched(number: u8) -> Self {
+        Self { number, watched: true }
+    }
+}
