@@ -3,18 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Commit, Position, ReplicatorExt as _, Session, SessionError, ShardKey};
+use quorate_replicator::{Attempt, ReplicatorExt as _, Session, ShardKey};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::envelope::{self, AnswerError};
-use crate::kv::reads::{Applied, DEFAULT_TIMEOUT, KvReadError, OrgReadOptions, ReadOptions, Reads};
+use crate::kv::reads::{Applied, KvReadError, OrgReadOptions, ReadOptions, Reads};
+use crate::kv::results::{
+    Answered, Committed, DeleteDone, DeletePrefixDone, PutDone, RulesDone, TransactionDone,
+    answered, read_commit, refused,
+};
 use crate::kv::{
-    Changes, Condition, Got, NamespacePage, Op, OrgPage, Page, PinnedKv, Reply, Scan, Transaction,
-    TransactionReply,
+    Changes, Condition, DeleteOptions, Got, KvError, NamespacePage, Op, OrgPage, Page, PinnedKv,
+    PutOptions, Reply, Scan, Transaction,
 };
 use crate::limits::DELETE_PREFIX_MAX;
-use crate::{Refusal, Shards, StateLimit, rules, state_limit};
+use crate::{Shards, StateLimit, envelope, rules, state_limit};
 
 /// A client for the keys of all namespaces. Clones share its session.
 ///
@@ -23,222 +26,6 @@ use crate::{Refusal, Shards, StateLimit, rules, state_limit};
 pub struct Kv {
     session: Arc<Session>,
     reads: Arc<dyn Reads>,
-}
-
-/// Options for a put.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct PutOptions<'a> {
-    /// The time to live in milliseconds of log time, or `None` for no expiry.
-    pub ttl_ms: Option<u64>,
-    /// A precondition. If it fails, the call returns [`KvError::CompareFailed`].
-    pub condition: Option<Condition<'a>>,
-    /// How long to wait for the decision. Defaults to two seconds.
-    pub within: Duration,
-}
-
-impl Default for PutOptions<'_> {
-    fn default() -> Self {
-        Self { ttl_ms: None, condition: None, within: DEFAULT_TIMEOUT }
-    }
-}
-
-impl<'a> PutOptions<'a> {
-    /// Sets the time to live.
-    #[must_use]
-    pub fn ttl_ms(mut self, ttl_ms: u64) -> Self {
-        self.ttl_ms = Some(ttl_ms);
-        self
-    }
-
-    /// Sets the condition.
-    #[must_use]
-    pub fn only_if(mut self, condition: Condition<'a>) -> Self {
-        self.condition = Some(condition);
-        self
-    }
-
-    /// Sets how long to wait.
-    #[must_use]
-    pub fn within(mut self, within: Duration) -> Self {
-        self.within = within;
-        self
-    }
-}
-
-/// Options for a delete.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct DeleteOptions<'a> {
-    /// A precondition. If it fails, the call returns [`KvError::CompareFailed`].
-    pub condition: Option<Condition<'a>>,
-    /// How long to wait for the decision. Defaults to two seconds.
-    pub within: Duration,
-}
-
-impl Default for DeleteOptions<'_> {
-    fn default() -> Self {
-        Self { condition: None, within: DEFAULT_TIMEOUT }
-    }
-}
-
-impl<'a> DeleteOptions<'a> {
-    /// Sets the condition.
-    #[must_use]
-    pub fn only_if(mut self, condition: Condition<'a>) -> Self {
-        self.condition = Some(condition);
-        self
-    }
-
-    /// Sets how long to wait.
-    #[must_use]
-    pub fn within(mut self, within: Duration) -> Self {
-        self.within = within;
-        self
-    }
-}
-
-/// The result of an extension's operation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Answered<T> {
-    /// The operation's position in the log.
-    pub position: Position,
-    /// The extension's reply.
-    pub answer: T,
-}
-
-/// The result of a put.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct PutDone {
-    /// The operation's position in the log.
-    pub position: Position,
-    /// The namespace's revision, which is also the key's modification revision.
-    pub revision: u64,
-    /// The revision that created the key.
-    pub created: u64,
-}
-
-/// The result of a delete.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct DeleteDone {
-    /// The operation's position in the log.
-    pub position: Position,
-    /// The namespace's revision.
-    pub revision: u64,
-    /// Whether the key existed.
-    pub existed: bool,
-}
-
-/// The result of a prefix delete.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[must_use = "there may be more to delete"]
-pub struct DeletePrefixDone {
-    /// The operation's position in the log.
-    pub position: Position,
-    /// The namespace's revision.
-    pub revision: u64,
-    /// The number of keys removed.
-    pub removed: u32,
-    /// Whether keys with the prefix are left: call again.
-    pub more: bool,
-}
-
-/// The result of activating rules.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RulesDone {
-    /// The operation's position in the log.
-    pub position: Position,
-    /// The namespace's revision.
-    pub revision: u64,
-}
-
-/// The result of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[must_use = "its compares may have failed"]
-pub struct TransactionDone {
-    /// The operation's position in the log.
-    pub position: Position,
-    /// The decoded reply.
-    pub reply: TransactionReply,
-}
-
-/// An accepted operation and its reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[must_use = "it may have been refused"]
-pub struct Committed {
-    /// The operation's position in the log.
-    pub position: Position,
-    /// The decoded reply.
-    pub reply: Reply,
-}
-
-/// Why a write failed or has an unknown outcome.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum KvError {
-    /// The condition did not hold; nothing was changed.
-    #[error("condition does not hold: {}", actual_text(.actual))]
-    CompareFailed {
-        /// The namespace's revision.
-        revision: u64,
-        /// The key's modification revision, or 0 if the key does not exist.
-        actual: u64,
-    },
-    /// The shard refused the operation, or would have; nothing was changed.
-    #[error(transparent)]
-    Refused(Refusal),
-    /// The frame was not accepted, or its outcome is unknown. In the latter case, the error holds
-    /// an attempt that can be [resumed](Kv::resume).
-    #[error(transparent)]
-    Session(#[from] SessionError),
-    /// The operation was accepted earlier, and its reply is no longer retained.
-    #[error("accepted at {position}, but its reply is no longer retained; read the state")]
-    ReplyForgotten {
-        /// The operation's position in the log.
-        position: Position,
-    },
-    /// The operation was accepted, but its reply could not be decoded.
-    #[error("accepted at {position}, but its answer cannot be read: {error}")]
-    Answer {
-        /// The operation's position in the log.
-        position: Position,
-        /// The decoding error.
-        error: AnswerError,
-    },
-}
-
-impl KvError {
-    /// Returns whether the operation may have taken effect, or may still do so.
-    pub fn may_commit(&self) -> bool {
-        match self {
-            Self::CompareFailed { .. } | Self::Refused(_) => false,
-            Self::Session(error) => error.may_commit(),
-            Self::ReplyForgotten { .. } | Self::Answer { .. } => true,
-        }
-    }
-}
-
-/// Decodes the reply to an operation of another extension.
-fn answered<T>(commit: &Commit, read: impl FnOnce(&[u8]) -> Option<T>) -> Result<T, KvError> {
-    let position = commit.position;
-    let answer = commit.reply.bytes().ok_or(KvError::ReplyForgotten { position })?;
-    let malformed = |error| KvError::Answer { position, error };
-    let body = envelope::open_answer(answer).map_err(malformed)?.map_err(KvError::Refused)?;
-    read(body).ok_or_else(|| malformed(AnswerError::Malformed))
-}
-
-fn actual_text(actual: &u64) -> String {
-    match actual {
-        0 => "the key does not exist".into(),
-        actual => format!("the key was modified at revision {actual}"),
-    }
 }
 
 impl Kv {
@@ -510,7 +297,7 @@ impl Kv {
     /// As [`Session::resume`].
     pub async fn resume_call<T: DeserializeOwned>(
         &self,
-        attempt: quorate_replicator::Attempt,
+        attempt: Attempt,
         within: Duration,
     ) -> Result<Answered<T>, KvError> {
         let commit = self.session.resume(attempt, within).await?;
@@ -557,11 +344,7 @@ impl Kv {
     /// # Cancel safety
     ///
     /// As [`Session::resume`].
-    pub async fn resume(
-        &self,
-        attempt: quorate_replicator::Attempt,
-        within: Duration,
-    ) -> Result<Committed, KvError> {
+    pub async fn resume(&self, attempt: Attempt, within: Duration) -> Result<Committed, KvError> {
         read_commit(self.session.resume(attempt, within).await?)
     }
 
@@ -695,21 +478,5 @@ impl Kv {
     /// Cancel safe.
     pub async fn pinned(&self, shard: &ShardKey) -> Result<PinnedKv, KvReadError> {
         Ok(PinnedKv::new(self.session.replicator().pinned(shard).await?))
-    }
-}
-
-fn read_commit(commit: Commit) -> Result<Committed, KvError> {
-    let Commit { position, reply, .. } = commit;
-    let answer = reply.bytes().ok_or(KvError::ReplyForgotten { position })?;
-    let reply = Reply::decode(answer).map_err(|error| KvError::Answer { position, error })?;
-    Ok(Committed { position, reply })
-}
-
-/// Converts an unexpected reply into an error.
-fn refused(position: Position, reply: Reply) -> KvError {
-    match reply {
-        Reply::CompareFailed { revision, actual } => KvError::CompareFailed { revision, actual },
-        Reply::Refused(refusal) => KvError::Refused(refusal),
-        _ => KvError::Answer { position, error: AnswerError::Malformed },
     }
 }

@@ -24,6 +24,7 @@
 
 mod apply;
 mod client;
+mod error;
 mod joined;
 mod local;
 mod op;
@@ -31,13 +32,13 @@ mod page;
 mod pinned;
 mod reads;
 mod reply;
+mod results;
 mod row;
+mod write_options;
 
 pub use apply::KvExtension;
-pub use client::{
-    Answered, Committed, DeleteDone, DeleteOptions, DeletePrefixDone, Kv, KvError, PutDone,
-    PutOptions, RulesDone, TransactionDone,
-};
+pub use client::Kv;
+pub use error::KvError;
 pub use local::Local;
 pub use op::{Compare, Condition, Op, Transaction, TransactionOp};
 pub use page::{
@@ -46,6 +47,10 @@ pub use page::{
 pub use pinned::PinnedKv;
 pub use reads::{Applied, KvReadError, OrgReadOptions, ReadOptions, Reads};
 pub use reply::{Reply, TransactionReply, TransactionResult};
+pub use results::{
+    Answered, Committed, DeleteDone, DeletePrefixDone, PutDone, RulesDone, TransactionDone,
+};
+pub use write_options::{DeleteOptions, PutOptions};
 
 /// The KV's operation kinds.
 pub(crate) mod kind {

@@ -1,0 +1,59 @@
+//! The error of a write.
+
+use quorate_replicator::{Position, SessionError};
+
+use crate::Refusal;
+use crate::envelope::AnswerError;
+
+/// Why a write failed or has an unknown outcome.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum KvError {
+    /// The condition did not hold; nothing was changed.
+    #[error("condition does not hold: {}", actual_text(.actual))]
+    CompareFailed {
+        /// The namespace's revision.
+        revision: u64,
+        /// The key's modification revision, or 0 if the key does not exist.
+        actual: u64,
+    },
+    /// The shard refused the operation, or would have; nothing was changed.
+    #[error(transparent)]
+    Refused(Refusal),
+    /// The frame was not accepted, or its outcome is unknown. In the latter case, the error holds
+    /// an attempt that can be [resumed](crate::Kv::resume).
+    #[error(transparent)]
+    Session(#[from] SessionError),
+    /// The operation was accepted earlier, and its reply is no longer retained.
+    #[error("accepted at {position}, but its reply is no longer retained; read the state")]
+    ReplyForgotten {
+        /// The operation's position in the log.
+        position: Position,
+    },
+    /// The operation was accepted, but its reply could not be decoded.
+    #[error("accepted at {position}, but its answer cannot be read: {error}")]
+    Answer {
+        /// The operation's position in the log.
+        position: Position,
+        /// The decoding error.
+        error: AnswerError,
+    },
+}
+
+impl KvError {
+    /// Returns whether the operation may have taken effect, or may still do so.
+    pub fn may_commit(&self) -> bool {
+        match self {
+            Self::CompareFailed { .. } | Self::Refused(_) => false,
+            Self::Session(error) => error.may_commit(),
+            Self::ReplyForgotten { .. } | Self::Answer { .. } => true,
+        }
+    }
+}
+
+fn actual_text(actual: &u64) -> String {
+    match actual {
+        0 => "the key does not exist".into(),
+        actual => format!("the key was modified at revision {actual}"),
+    }
+}
