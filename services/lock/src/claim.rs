@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{ProposeError, SessionError, ShardKey};
+use quorate_replicator::ShardKey;
 use quorate_shard::kv::{KvError, ReadOptions};
 use quorate_shard::{Kv, Refusal};
 use serde::Serialize;
@@ -17,14 +17,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::guard::{Grant, ReleaseResponder};
 use crate::protocol::{self, Acquired};
 use crate::release::{RELEASE_TIMEOUT, Release};
+use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable};
 use crate::tracker::Task;
 use crate::{LockError, LockOptions, row};
-
-/// The timeout of a single request.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The delay before retrying a failed request.
-pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The longest renewal interval. Bounds how late a holder with a long TTL notices a lost lock.
 const RENEW_MAX: Duration = Duration::from_secs(10);
@@ -247,23 +242,5 @@ impl Claim {
         // A grant that arrives any later would already count as lost.
         let within = REQUEST_TIMEOUT.min(self.safe_ttl());
         Ok(self.kv.call(&self.shard, kind, body, within).await?.answer)
-    }
-}
-
-/// Returns whether the error is a timeout or a transient failure.
-pub(crate) fn is_retryable(error: &KvError) -> bool {
-    let KvError::Session(error) = error else { return false };
-    match error {
-        SessionError::Unknown { error: None, .. } => true,
-        SessionError::Unknown { error: Some(error), .. } | SessionError::Propose(error) => {
-            matches!(
-                error,
-                ProposeError::Overloaded { .. }
-                    | ProposeError::NotLeader { .. }
-                    | ProposeError::Unreachable { .. }
-                    | ProposeError::SessionEnded
-            )
-        }
-        _ => false,
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::claim::Claim;
 use crate::release::{RELEASE_TIMEOUT, Release};
 use crate::tracker::Tracker;
-use crate::{Guard, Lock, Waiter, protocol};
+use crate::{Guard, Lock, LockError, LockOptions, Waiter, protocol};
 
 /// Upper bound of [`Locks::within`], so that deadlines cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -33,112 +33,9 @@ pub struct Locks {
     within: Option<Duration>,
 }
 
-/// Options for acquiring a lock.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct LockOptions {
-    /// The time to live (TTL): how long the lock stays held after the holder's last request.
-    /// Defaults to ten seconds. A waiter keeps its queue position for the same time.
-    ///
-    /// A short TTL frees the lock soon after a holder crashes. A long TTL lets the holder survive
-    /// an outage.
-    ///
-    /// With Byzantine validators, log time can run ahead by three times `log_time_drift_max` (1.5 s
-    /// in total, unless the genesis changes it). A fifth of the TTL must exceed that.
-    pub ttl: Duration,
-    /// How long to wait for a held lock. Defaults to one minute. Each request may add two seconds.
-    pub wait: Duration,
-    /// Waiters with a higher priority get the lock first. Defaults to 0.
-    pub priority: i32,
-    /// Text that other clients see when they inspect the lock.
-    pub metadata: String,
-}
-
-impl Default for LockOptions {
-    fn default() -> Self {
-        Self {
-            ttl: Duration::from_secs(10),
-            wait: Duration::from_secs(60),
-            priority: 0,
-            metadata: String::new(),
-        }
-    }
-}
-
-impl LockOptions {
-    /// Sets the time to live.
-    #[must_use]
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.ttl = ttl;
-        self
-    }
-
-    /// Sets how long to wait.
-    #[must_use]
-    pub fn wait(mut self, wait: Duration) -> Self {
-        self.wait = wait;
-        self
-    }
-
-    /// Sets the priority.
-    #[must_use]
-    pub fn priority(mut self, priority: i32) -> Self {
-        self.priority = priority;
-        self
-    }
-
-    /// Sets the metadata.
-    #[must_use]
-    pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
-        self.metadata = metadata.into();
-        self
-    }
-}
-
-/// Why acquiring or releasing a lock failed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum LockError {
-    /// Another holder still had the lock when the wait ended.
-    #[error("lock is held by {by}, for another {left:?} unless renewed")]
-    Held {
-        /// The holder's name.
-        by: String,
-        /// The time until the lock expires, unless its holder renews or releases it.
-        left: Duration,
-    },
-    /// The lock's queue is full.
-    #[error("the lock's queue is full ({} waiters); try again later", crate::limits::WAITERS_MAX)]
-    QueueFull,
-    /// The cluster refused the request, or the request could not be submitted.
-    #[error(transparent)]
-    Kv(KvError),
-    /// The cluster did not reply in time, and the request may have taken effect. Except after
-    /// [`Locks::release_token`], a background task tries to release the lock until it expires.
-    #[error("the cluster did not answer in time{}", reason(.0))]
-    Unanswered(Option<ProposeError>),
-    /// The runtime that ran the lock's task has shut down. A held lock expires after its TTL.
-    #[error("the runtime that requested the lock has shut down")]
-    RuntimeEnded,
-}
-
-impl From<KvError> for LockError {
-    fn from(error: KvError) -> Self {
-        match error {
-            // Drop the attempt: the background task retries, and the caller cannot resume it.
-            KvError::Session(SessionError::Unknown { error, .. }) => Self::Unanswered(error),
-            error => Self::Kv(error),
-        }
-    }
-}
-
 /// The error after [`Locks::close`]: the same as that of a closed node.
 fn closed(submitted: bool) -> LockError {
     LockError::Kv(KvError::Session(SessionError::Propose(ProposeError::Closed { submitted })))
-}
-
-fn reason(error: &Option<ProposeError>) -> String {
-    error.as_ref().map(|error| format!(": {error}")).unwrap_or_default()
 }
 
 impl Locks {

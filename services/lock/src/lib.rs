@@ -72,13 +72,18 @@ pub mod protocol;
 
 mod claim;
 mod client;
+mod error;
 mod extension;
 mod guard;
+mod options;
 mod release;
+mod retry;
 mod row;
 mod tracker;
 
-pub use client::{LockError, LockOptions, Locks};
+pub use client::Locks;
+pub use error::LockError;
 pub use extension::LockExtension;
 pub use guard::Guard;
+pub use options::LockOptions;
 pub use protocol::{Lock, Waiter};

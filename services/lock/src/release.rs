@@ -7,7 +7,7 @@ use quorate_shard::Kv;
 use quorate_shard::kv::KvError;
 use tokio::time::{Instant, sleep};
 
-use crate::claim::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable};
+use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable};
 use crate::{LockError, protocol};
 
 /// The default timeout of a release. It is longer than an election.

@@ -1,0 +1,48 @@
+//! The error of acquiring or releasing a lock.
+
+use std::time::Duration;
+
+use quorate_replicator::{ProposeError, SessionError};
+use quorate_shard::kv::KvError;
+
+/// Why acquiring or releasing a lock failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum LockError {
+    /// Another holder still had the lock when the wait ended.
+    #[error("lock is held by {by}, for another {left:?} unless renewed")]
+    Held {
+        /// The holder's name.
+        by: String,
+        /// The time until the lock expires, unless its holder renews or releases it.
+        left: Duration,
+    },
+    /// The lock's queue is full.
+    #[error("the lock's queue is full ({} waiters); try again later", crate::limits::WAITERS_MAX)]
+    QueueFull,
+    /// The cluster refused the request, or the request could not be submitted.
+    #[error(transparent)]
+    Kv(KvError),
+    /// The cluster did not reply in time, and the request may have taken effect. Except after
+    /// [`Locks::release_token`](crate::Locks::release_token), a background task tries to release
+    /// the lock until it expires.
+    #[error("the cluster did not answer in time{}", reason(.0))]
+    Unanswered(Option<ProposeError>),
+    /// The runtime that ran the lock's task has shut down. A held lock expires after its TTL.
+    #[error("the runtime that requested the lock has shut down")]
+    RuntimeEnded,
+}
+
+impl From<KvError> for LockError {
+    fn from(error: KvError) -> Self {
+        match error {
+            // Drop the attempt: the background task retries, and the caller cannot resume it.
+            KvError::Session(SessionError::Unknown { error, .. }) => Self::Unanswered(error),
+            error => Self::Kv(error),
+        }
+    }
+}
+
+fn reason(error: &Option<ProposeError>) -> String {
+    error.as_ref().map(|error| format!(": {error}")).unwrap_or_default()
+}

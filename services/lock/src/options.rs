@@ -1,0 +1,65 @@
+//! The options for acquiring a lock.
+
+use std::time::Duration;
+
+/// Options for acquiring a lock.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct LockOptions {
+    /// The time to live (TTL): how long the lock stays held after the holder's last request.
+    /// Defaults to ten seconds. A waiter keeps its queue position for the same time.
+    ///
+    /// A short TTL frees the lock soon after a holder crashes. A long TTL lets the holder survive
+    /// an outage.
+    ///
+    /// With Byzantine validators, log time can run ahead by three times `log_time_drift_max` (1.5 s
+    /// in total, unless the genesis changes it). A fifth of the TTL must exceed that.
+    pub ttl: Duration,
+    /// How long to wait for a held lock. Defaults to one minute. Each request may add two seconds.
+    pub wait: Duration,
+    /// Waiters with a higher priority get the lock first. Defaults to 0.
+    pub priority: i32,
+    /// Text that other clients see when they inspect the lock.
+    pub metadata: String,
+}
+
+impl Default for LockOptions {
+    fn default() -> Self {
+        Self {
+            ttl: Duration::from_secs(10),
+            wait: Duration::from_secs(60),
+            priority: 0,
+            metadata: String::new(),
+        }
+    }
+}
+
+impl LockOptions {
+    /// Sets the time to live.
+    #[must_use]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.ttl = ttl;
+        self
+    }
+
+    /// Sets how long to wait.
+    #[must_use]
+    pub fn wait(mut self, wait: Duration) -> Self {
+        self.wait = wait;
+        self
+    }
+
+    /// Sets the priority.
+    #[must_use]
+    pub fn priority(mut self, priority: i32) -> Self {
+        self.priority = priority;
+        self
+    }
+
+    /// Sets the metadata.
+    #[must_use]
+    pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
+        self.metadata = metadata.into();
+        self
+    }
+}
