@@ -55,6 +55,12 @@ pub(crate) fn org_start(org: &str) -> Vec<u8> {
     bytes
 }
 
+/// Returns whether `key` belongs to a shard of `org`.
+pub(crate) fn is_in_org(key: &[u8], org: &str) -> bool {
+    // A prefix test would let an invalid name with a zero byte match part of another organisation.
+    key.strip_prefix(&[SHARDS]).and_then(split_name).is_some_and(|(name, _)| name == org)
+}
+
 /// Returns the prefix of all keys of a shard, with capacity for `more` bytes.
 fn shard_start(shard: &ShardKey, more: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(shard.as_str().len() + 3 + more);

@@ -5,7 +5,8 @@ use quorate_replicator::{ReadError, ShardKey};
 
 use crate::kv::TABLE;
 use crate::kv::page::{
-    Change, Changes, Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, Page, PageToken, Scan,
+    Change, Changes, Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, OrgStart, Page,
+    PageToken, Scan,
 };
 use crate::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX, PAGE_NAMESPACES_MAX};
 use crate::{ShardView, Shards};
@@ -67,7 +68,7 @@ impl Local {
     }
 
     /// Lists up to `max` namespaces of `org` that follow `after`, in byte order. `max` is capped at
-    /// [`PAGE_KEYS_MAX`].
+    /// [`PAGE_KEYS_MAX`]. The page is empty if `org` or `after` is not a valid name.
     pub fn namespaces(
         &self,
         org: &str,
@@ -94,16 +95,20 @@ impl Local {
 
     /// Returns a page of keys across an organisation's namespaces, ordered by namespace and key.
     ///
-    /// Each namespace's part is consistent and has its own revision.
+    /// Each namespace's part is consistent and has its own revision. The page is empty if `org` or
+    /// the token is invalid.
     pub fn scan_org(&self, org: &str, scan: &Scan) -> Result<OrgPage, ReadError> {
-        let resume = scan.token().and_then(PageToken::split_org);
+        let resumed = match scan.org_start(org) {
+            OrgStart::First => None,
+            OrgStart::After(shard, key) => Some((shard, key)),
+            OrgStart::Invalid => return Ok(OrgPage { parts: Vec::new(), next: None }),
+        };
         let mut budget = Budget::new(scan.keys_max());
         let mut parts: Vec<OrgPart> = Vec::new();
         // Resume in the namespace where the previous page ended.
-        let mut last_key = resume.map(|(_, key)| key);
-        let mut names: Vec<ShardKey> =
-            resume.and_then(|(name, _)| ShardKey::new(org, name).ok()).into_iter().collect();
-        let mut after = resume.map(|(name, _)| name.to_owned());
+        let (first, mut last_key) = resumed.unzip();
+        let mut names = Vec::from_iter(first);
+        let mut after: Option<String> = None;
         let mut visited = 0;
         loop {
             for shard in names {

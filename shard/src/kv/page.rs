@@ -117,6 +117,14 @@ impl Scan {
         self.after.as_ref()
     }
 
+    /// Returns where a scan of `org` starts.
+    pub(crate) fn org_start(&self, org: &str) -> OrgStart<'_> {
+        let Some(token) = self.token().filter(|token| !token.0.is_empty()) else {
+            return OrgStart::First;
+        };
+        token.split_org(org).map_or(OrgStart::Invalid, |(shard, key)| OrgStart::After(shard, key))
+    }
+
     /// Returns the bounds of the remaining keys, given the last key of the previous page.
     pub(crate) fn bounds<'a>(
         &'a self,
@@ -129,6 +137,16 @@ impl Scan {
         let to = self.to.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         (from, to)
     }
+}
+
+/// Where a page of an organisation scan starts.
+pub(crate) enum OrgStart<'a> {
+    /// At the first key of the first namespace.
+    First,
+    /// After this key of this shard.
+    After(ShardKey, &'a [u8]),
+    /// The token is invalid and matches nothing. Starting over would repeat keys.
+    Invalid,
 }
 
 /// Marks the end of a page. A token is valid for the same scan on any node, even after keys are
@@ -153,10 +171,12 @@ impl PageToken {
         Self([shard.namespace().as_bytes(), &[0], key].concat().into())
     }
 
-    /// Returns the namespace and key of a token created by [`in_org`](Self::in_org).
-    pub(crate) fn split_org(&self) -> Option<(&str, &[u8])> {
+    /// Returns the shard and key of a token created by [`in_org`](Self::in_org), or `None` for any
+    /// other bytes.
+    fn split_org(&self, org: &str) -> Option<(ShardKey, &[u8])> {
         let end = self.0.iter().position(|byte| *byte == 0)?;
-        Some((str::from_utf8(&self.0[..end]).ok()?, &self.0[end + 1..]))
+        let shard = ShardKey::new(org, str::from_utf8(&self.0[..end]).ok()?).ok()?;
+        Some((shard, &self.0[end + 1..]))
     }
 }
 

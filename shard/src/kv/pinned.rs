@@ -10,7 +10,7 @@ use quorate_replicator::{Pinned, Position, ReadError, ShardKey};
 use crate::kv::TABLE;
 use crate::kv::local::Budget;
 use crate::kv::page::{
-    Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, Page, PageToken, Scan,
+    Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, OrgStart, Page, PageToken, Scan,
 };
 use crate::kv::row::KvRow;
 use crate::layout::{self, CheckpointKey};
@@ -78,8 +78,9 @@ impl PinnedKv {
     ) -> Result<NamespacePage, ReadError> {
         let max = max.clamp(1, PAGE_KEYS_MAX);
         let mut namespaces: Vec<Namespace> = Vec::new();
-        let mut seek_key = match after.and_then(|after| ShardKey::new(org, after).ok()) {
-            Some(after) => layout::shard_end(&after),
+        let mut seek_key = match after.map(|after| ShardKey::new(org, after)) {
+            Some(Ok(after)) => layout::shard_end(&after),
+            Some(Err(_)) => return Ok(NamespacePage { namespaces, next: None }),
             None => layout::org_start(org),
         };
         while let Some((shard, head)) = self.next_shard(org, &seek_key)? {
@@ -97,8 +98,11 @@ impl PinnedKv {
     /// Returns a page of keys across an organisation's namespaces, like
     /// [`Local::scan_org`](crate::kv::Local::scan_org), but consistent across namespaces.
     pub fn scan_org(&self, org: &str, scan: &Scan) -> Result<OrgPage, ReadError> {
-        let resumed = scan.token().and_then(PageToken::split_org);
-        let resumed = resumed.and_then(|(name, key)| Some((ShardKey::new(org, name).ok()?, key)));
+        let resumed = match scan.org_start(org) {
+            OrgStart::First => None,
+            OrgStart::After(shard, key) => Some((shard, key)),
+            OrgStart::Invalid => return Ok(OrgPage { parts: Vec::new(), next: None }),
+        };
         // The scan resumes within the token's namespace, so start at that namespace's head.
         let mut seek_key = match &resumed {
             Some((shard, _)) => layout::head_key(shard),
@@ -182,7 +186,7 @@ impl PinnedKv {
         let Some((key, value)) = self.first(Bound::Included(seek_key))? else {
             return Ok(None);
         };
-        if !key.starts_with(&layout::org_start(org)) {
+        if !layout::is_in_org(&key, org) {
             return Ok(None);
         }
         match layout::read_key(&key) {

@@ -197,6 +197,40 @@ fn token_for_a_missing_namespace_skips_no_keys() {
 }
 
 #[test]
+fn invalid_names_match_no_namespace() {
+    let mut harness = Harness::new(Shards::builder());
+    put_all(&mut harness, &[("acme/a", b"k".to_vec(), vec![]), ("acme/b", b"k".to_vec(), vec![])]);
+    let (pinned, kv) = (pinned(&mut harness), harness.shards.kv());
+    let long = "a".repeat(NAMESPACE_BYTES_MAX + 1);
+    let cursors = ["", "a\n", &long].map(|after| ("acme", Some(after)));
+    // In a checkpoint, a zero byte separates the organisation from the namespace.
+    for (org, after) in cursors.into_iter().chain([("acme\0a", None)]) {
+        let scan = after
+            .map_or_else(Scan::all, |name| Scan::all().after(PageToken::new(format!("{name}\0k"))));
+        for page in [kv.namespaces(org, after, 10), pinned.namespaces(org, after, 10)] {
+            let page = page.unwrap();
+            assert_eq!((page.namespaces, page.next), (vec![], None), "{org:?} after {after:?}");
+        }
+        for page in [kv.scan_org(org, &scan), pinned.scan_org(org, &scan)] {
+            assert_eq!(flat(page.unwrap()), (vec![], None), "{org:?} after {after:?}");
+        }
+    }
+}
+
+#[test]
+fn malformed_token_does_not_restart_an_organisation_scan() {
+    let mut harness = Harness::new(Shards::builder());
+    put_all(&mut harness, &[("acme/a", b"k".to_vec(), vec![])]);
+    let (pinned, kv) = (pinned(&mut harness), harness.shards.kv());
+    for (token, keys) in [(&b"k"[..], 0), (b"\xff\0k", 0), (b"", 1)] {
+        let scan = Scan::all().after(PageToken::new(token));
+        for page in [kv.scan_org("acme", &scan), pinned.scan_org("acme", &scan)] {
+            assert_eq!(flat(page.unwrap()).0.len(), keys, "{token:?}");
+        }
+    }
+}
+
+#[test]
 fn organisation_scan_stops_at_the_namespace_limit_and_resumes() {
     let mut harness = Harness::new(Shards::builder());
     let count = PAGE_NAMESPACES_MAX + 10;
