@@ -93,6 +93,7 @@ impl Claim {
         let began = Instant::now();
         let deadline = began.checked_add(self.options.wait);
         let mut answered = began;
+        let mut may_commit = false;
         while !caller.is_closed() {
             let sent_at = Instant::now();
             // A request with a wait of zero either gets the lock or leaves the queue.
@@ -108,6 +109,7 @@ impl Claim {
                 Ok(Acquired::QueueFull) => return Err(LockError::QueueFull),
                 Ok(Acquired::Waiting { place, .. }) => {
                     answered = Instant::now();
+                    may_commit = true;
                     let again = sent_at + self.options.ttl / 3;
                     let until = deadline.map_or(again, |deadline| deadline.min(again));
                     self.poll_for_grant(place, began, until, caller).await;
@@ -115,8 +117,9 @@ impl Claim {
                 Err(error) => {
                     let has_time = !is_last || answered.elapsed() < self.within.unwrap_or_default();
                     if !has_time || !is_retryable(&error) {
-                        return Err(error.into());
+                        return Err(LockError::of_last_request(error, may_commit));
                     }
+                    may_commit |= error.may_commit();
                     sleep(RETRY_DELAY).await;
                 }
             }

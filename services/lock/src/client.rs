@@ -33,11 +33,6 @@ pub struct Locks {
     within: Option<Duration>,
 }
 
-/// The error after [`Locks::close`]: the same as that of a closed node.
-fn closed(submitted: bool) -> LockError {
-    LockError::Kv(KvError::Session(SessionError::Propose(ProposeError::Closed { submitted })))
-}
-
 impl Locks {
     /// Creates a client for the cluster of `kv`, which must have the
     /// [extension](crate::LockExtension).
@@ -93,8 +88,9 @@ impl Locks {
     ///
     /// Every guard reports that it is [lost](Guard::lost), and renewals stop. A lock is released
     /// when its guard is dropped. Otherwise it expires, because work may still run under it.
-    /// Waiters leave the queue; they and later calls of [`acquire`](Self::acquire) fail with
-    /// [`ProposeError::Closed`]. Outside of a tokio runtime, this does not wait.
+    /// Waiters leave the queue, and fail with [`LockError::Unanswered`]. Later calls of
+    /// [`acquire`](Self::acquire) fail with [`LockError::Kv`]. Both hold [`ProposeError::Closed`].
+    /// Outside of a tokio runtime, this does not wait.
     ///
     /// # Cancel safety
     ///
@@ -128,7 +124,8 @@ impl Locks {
         let (owner, task) = self.tracker.register(claim);
         // Checked after registering, so that `close` cannot miss a claim that proceeds.
         if self.tracker.is_closed() {
-            return Err(closed(false));
+            let closed = SessionError::Propose(ProposeError::Closed { submitted: false });
+            return Err(KvError::Session(closed).into());
         }
         let (kv, shard) = (self.kv.clone(), shard.clone());
         let claim = Claim::new(kv, shard, name.into(), holder, options, self.within, task)
@@ -137,7 +134,10 @@ impl Locks {
         tokio::spawn(claim.run(caller));
         let grant = tokio::select! {
             biased;
-            () = self.tracker.closed() => Err(closed(true)),
+            // The claim may be queued or even granted. A closed node reports the same error.
+            () = self.tracker.closed() => {
+                Err(LockError::Unanswered(Some(ProposeError::Closed { submitted: true })))
+            }
             answer = answer => answer.unwrap_or(Err(LockError::RuntimeEnded)),
         };
         Ok(Guard::new(grant?, owner))

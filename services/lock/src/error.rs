@@ -33,6 +33,28 @@ pub enum LockError {
     RuntimeEnded,
 }
 
+impl LockError {
+    /// Returns whether a request of the failed call may have taken effect, or may still do so.
+    pub fn may_commit(&self) -> bool {
+        match self {
+            Self::Held { .. } | Self::QueueFull => false,
+            Self::Kv(error) => error.may_commit(),
+            Self::Unanswered(_) | Self::RuntimeEnded => true,
+        }
+    }
+
+    /// Converts the error of a call's last request. If an earlier request may have taken effect,
+    /// the outcome is unknown even though the last one was not submitted.
+    pub(crate) fn of_last_request(error: KvError, earlier_may_commit: bool) -> Self {
+        match error {
+            KvError::Session(SessionError::Propose(error)) if earlier_may_commit => {
+                Self::Unanswered(Some(error))
+            }
+            error => error.into(),
+        }
+    }
+}
+
 impl From<KvError> for LockError {
     fn from(error: KvError) -> Self {
         match error {

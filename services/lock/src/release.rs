@@ -22,11 +22,13 @@ pub(crate) struct Release<'a> {
     /// lock already released and report it as not held. If its session has ended, a new one is
     /// needed.
     attempt: Option<Attempt>,
+    /// Whether any attempt may have released the lock, even if its session has ended.
+    may_commit: bool,
 }
 
 impl<'a> Release<'a> {
     pub(crate) fn new(kv: &'a Kv, shard: &'a ShardKey, name: &'a str, token: u64) -> Self {
-        Self { kv, shard, name, token, attempt: None }
+        Self { kv, shard, name, token, attempt: None, may_commit: false }
     }
 
     /// Returns whether the token held the lock. Tries at least once, and retries transient errors
@@ -50,8 +52,9 @@ impl<'a> Release<'a> {
             {
                 self.attempt = Some(Attempt::clone(attempt));
             }
+            self.may_commit |= error.may_commit();
             if is_final {
-                return Err(error.into());
+                return Err(LockError::of_last_request(error, self.may_commit));
             }
             sleep(RETRY_DELAY).await;
         }

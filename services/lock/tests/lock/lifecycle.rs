@@ -37,10 +37,49 @@ async fn close_removes_waiters_and_refuses_new_ones() {
         locks.close(SECOND).await;
         assert_eq!(link.harness().rows(), 1);
     });
-    for result in [waited, locks.acquire(&shard, "b", LockOptions::default()).await] {
-        let Err(LockError::Kv(KvError::Session(error))) = result else { panic!("{result:?}") };
-        assert!(matches!(error, SessionError::Propose(ProposeError::Closed { .. })), "{error}");
+    let error = waited.unwrap_err();
+    assert!(error.may_commit(), "the waiter may have been granted the lock: {error}");
+    assert!(matches!(error, LockError::Unanswered(Some(ProposeError::Closed { .. }))), "{error}");
+    let result = locks.acquire(&shard, "b", LockOptions::default()).await;
+    let Err(LockError::Kv(KvError::Session(error))) = result else { panic!("{result:?}") };
+    assert!(matches!(error, SessionError::Propose(ProposeError::Closed { .. })), "{error}");
+    assert!(!error.may_commit());
+}
+
+#[tokio::test(start_paused = true)]
+async fn acquire_may_commit_once_any_of_its_requests_may() {
+    // Before the refusals, the first request is refused too, is queued, or loses its reply.
+    let queued = Delivery::Answered(Duration::ZERO);
+    let unanswered = Delivery::Answered(Duration::MAX);
+    for (first, may_commit) in [(Delivery::Refused, false), (queued, true), (unanswered, true)] {
+        let ([(holder, _), (locks, link)], shard) = (clients(), shard());
+        let _guard = holder.acquire(&shard, "a", LockOptions::default()).await.unwrap();
+        link.set(first);
+        let options = LockOptions::default().wait(5 * SECOND);
+        let (waited, ()) = tokio::join!(locks.acquire(&shard, "a", options), async {
+            sleep(SECOND).await;
+            link.set(Delivery::Refused);
+        });
+        let error = waited.unwrap_err();
+        assert_eq!(error.may_commit(), may_commit, "{first:?}: {error}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn release_may_commit_after_the_session_of_its_attempt_ended() {
+    let ([(holder, _), (locks, link)], shard) = (clients(), shard());
+    let guard = holder.acquire(&shard, "a", LockOptions::default()).await.unwrap();
+    link.set(Delivery::Answered(Duration::MAX));
+    let (released, ()) = tokio::join!(locks.release_token(&shard, "a", guard.token()), async {
+        sleep(SECOND).await;
+        link.set(Delivery::SessionEnded);
+        // Until the first request has timed out and was resumed.
+        sleep(SECOND + SECOND / 5).await;
+        link.set(Delivery::Refused);
+    });
+    assert_eq!(link.harness().holder(), None);
+    let error = released.unwrap_err();
+    assert!(error.may_commit(), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -162,6 +162,8 @@ pub(crate) enum Delivery {
     Answered(Duration),
     /// The proposal fails with a transient error.
     Refused,
+    /// The proposal fails because the cluster has forgotten its session.
+    SessionEnded,
 }
 
 /// One client's link to the shared machine.
@@ -237,6 +239,7 @@ impl Script for Link {
             Delivery::Refused => {
                 return Err(ProposeError::Overloaded { resource: Resource::Frames, limit: 1 });
             }
+            Delivery::SessionEnded => return Err(ProposeError::SessionEnded),
             Delivery::Answered(after) => {
                 let decision = self.apply_once(frame);
                 if after < within {
