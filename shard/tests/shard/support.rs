@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use proptest::test_runner::Config as ProptestConfig;
+use quorate_conformance::budget;
 use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_replicator::{
     Batch, BatchFrame, Bytes, CheckpointReader, Commit, Consistency, Decision, Frame, FrameId,
@@ -24,8 +25,7 @@ pub(crate) fn shard(text: &str) -> ShardKey {
 
 /// Returns a config with `usual` cases, or twenty times as many with `QUORATE_TEST_BUDGET=long`.
 pub(crate) fn cases(usual: u32) -> ProptestConfig {
-    let long = std::env::var("QUORATE_TEST_BUDGET").is_ok_and(|budget| budget == "long");
-    ProptestConfig::with_cases(if long { usual * 20 } else { usual })
+    ProptestConfig::with_cases(budget(usual, usual, usual * 20))
 }
 
 /// A checkpoint store: the pairs of all checkpoints so far, merged.

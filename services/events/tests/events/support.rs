@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use proptest::test_runner::Config as ProptestConfig;
+use quorate_conformance::budget;
 use quorate_events::{Event, Events};
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointReader, Frame, FrameId, GroupId, LogTime, Outcomes, Pair,
@@ -26,8 +27,7 @@ pub(crate) const FEED: u16 = 235;
 
 /// Returns a config with `usual` cases, or twenty times as many with `QUORATE_TEST_BUDGET=long`.
 pub(crate) fn cases(usual: u32) -> ProptestConfig {
-    let long = std::env::var("QUORATE_TEST_BUDGET").is_ok_and(|budget| budget == "long");
-    ProptestConfig::with_cases(if long { usual * 20 } else { usual })
+    ProptestConfig::with_cases(budget(usual, usual, usual * 20))
 }
 
 /// Number, revision and data.
