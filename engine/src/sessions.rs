@@ -386,11 +386,10 @@ impl Session {
         if serial < self.settled {
             return FrameOutcome::SessionEnded;
         }
-        let at = match self.find(serial) {
-            #[cfg(quorate_planted)]
-            Ok(at) if quorate_planted::Bug::AppliedTwice.is_planted() => at,
-            #[cfg(quorate_planted)]
-            Ok(_) if quorate_planted::Bug::IdReused.is_planted() => return FrameOutcome::Repeated,
+        let found = self.find(serial);
+        planted!(AppliedTwice, found = Err(found.unwrap_or_else(|at| at)));
+        planted!(IdReused, hash = found.map_or(hash, |at| self.decided[at].hash));
+        let at = match found {
             Ok(found) if self.decided[found].hash != hash => {
                 return FrameOutcome::Rejected(Rejection::IdReused);
             }
@@ -566,12 +565,7 @@ struct StoredDecided<'a> {
 impl<'a> StoredSession<'a> {
     fn of(session: &'a Session) -> Self {
         let decided = session.decided.iter();
-        #[cfg(quorate_planted)]
-        let decided = decided.take(if quorate_planted::Bug::SerialsNotStored.is_planted() {
-            0
-        } else {
-            usize::MAX
-        });
+        planted!(SerialsNotStored, decided = Default::default());
         let decided = decided.map(|decided| {
             let (rejected, reply) = match &decided.outcome {
                 Outcome::Accepted(Reply::Known(reply)) => (None, Some(&reply[..])),

@@ -216,12 +216,7 @@ impl GroupState {
         assert_eq!(index, self.history.index() + 1, "batches are applied in order");
         // A proposer whose estimate is behind must not turn time back.
         let before = self.log_time;
-        #[cfg(quorate_planted)]
-        let before = match quorate_planted::Bug::LogTimeBack.is_planted() && stamped > LogTime::ZERO
-        {
-            true => LogTime::ZERO,
-            false => before,
-        };
+        planted!(LogTimeBack, before = if stamped > LogTime::ZERO { stamped } else { before });
         self.log_time = before.max(stamped);
         self.sessions.expire(self.log_time);
         self.frame_outcomes.clear();

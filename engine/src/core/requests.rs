@@ -343,11 +343,9 @@ impl<C: Responders> HostCore<C> {
         let stored = self.compaction.stored();
         let snapshot = (self.compaction.stores() && stored > 0)
             .then(|| self.state.position_of(stored, u32::MAX));
-        planted!(
-            SentOnTooFar,
-            return (self.state.position_of(self.log_first.max(stored), 0), snapshot)
-        );
-        (self.state.position_of(self.log_first, 0), snapshot)
+        let first = self.log_first;
+        planted!(SentOnTooFar, first = first.max(stored));
+        (self.state.position_of(first, 0), snapshot)
     }
 
     /// Reports that a subscriber has handled its chunk and is ready for the next.
