@@ -26,19 +26,16 @@ mod shutdown;
 mod turn;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_driver_api::{
     BatchEncoder, Checkpointed, Delivery, Engine, EngineDriver, EngineStatus, Input, Inspector,
-    Now, Opening, Outgoing, Output, StateHash, TimerId,
+    Now, Opening, Outgoing, Output, TimerId,
 };
-use quorate_replicator::{
-    AdminError, CheckpointReader, GroupStatus, LogTime, NodeId, OpenError, Position, StateMachine,
-};
-use quorate_storage::{Entry, Index, Recovered, Seq};
+use quorate_replicator::{AdminError, GroupStatus, LogTime, NodeId, OpenError, Position};
+use quorate_storage::{Entry, Index, Seq};
 
 use crate::admin::AdminRequests;
 use crate::compaction::{Compaction, Piece};
@@ -51,6 +48,7 @@ use crate::pool::Pool;
 use crate::proved::ProofCache;
 use crate::reads::Reads;
 use crate::responders::Responders;
+use crate::start::{Start, StoredCheckpoint};
 use crate::state::GroupState;
 use crate::subscriptions::Subscriptions;
 
@@ -84,65 +82,6 @@ const FIRST_EPOCH: u32 = 1;
 fn before(log_time: LogTime, by: Duration) -> LogTime {
     let by = u64::try_from(by.as_millis()).unwrap_or(u64::MAX);
     LogTime::from_ms(log_time.as_ms().saturating_sub(by))
-}
-
-/// Returns the message of a panic payload.
-pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
-    panic
-        .downcast_ref::<String>()
-        .map(String::as_str)
-        .or_else(|| panic.downcast_ref::<&str>().copied())
-        .unwrap_or("no message")
-}
-
-/// Runs `work` and catches any panic.
-///
-/// # Errors
-///
-/// Returns the panic message if `work` panics.
-pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(work)).map_err(|panic| panic_message(&*panic).to_owned())
-}
-
-/// A stored checkpoint from which a core restores its state.
-pub struct StoredCheckpoint<'a> {
-    /// The last index in the checkpoint.
-    pub index: Index,
-    /// The engine's mark.
-    pub mark: Bytes,
-    /// Hash of the history up to `index`.
-    pub state: StateHash,
-    /// The host's replicated metadata.
-    pub words: Bytes,
-    /// The host's node-local metadata; empty in a snapshot.
-    pub own: Bytes,
-    /// The state machine's pairs.
-    pub machine: &'a mut dyn CheckpointReader,
-    /// The host's pairs.
-    pub host: &'a mut dyn CheckpointReader,
-}
-
-impl std::fmt::Debug for StoredCheckpoint<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StoredCheckpoint").field("index", &self.index).finish_non_exhaustive()
-    }
-}
-
-/// The stored state and parameters that a core is opened with.
-#[derive(Debug)]
-pub struct Start<'a> {
-    /// The voting members at the first start of the group.
-    pub members: Vec<NodeId>,
-    /// A random id chosen when the data directory was created.
-    pub incarnation: [u8; 16],
-    /// The seed for the engine's random choices.
-    pub seed: u64,
-    /// The state machine, in its initial state.
-    pub machine: Box<dyn StateMachine>,
-    /// The newest stored checkpoint, if there is one.
-    pub checkpoint: Option<StoredCheckpoint<'a>>,
-    /// The group's log.
-    pub log: Recovered,
 }
 
 /// The replica of one group on one node.

@@ -26,10 +26,12 @@ mod deprecated;
 mod effects;
 mod forwarding;
 mod frame_outcome;
+mod hashed_frame;
 mod history;
 mod liveness;
 mod local_metadata;
 mod log_clock;
+mod panics;
 mod peer_set;
 mod pool;
 mod preview;
@@ -38,6 +40,7 @@ mod reads;
 mod responders;
 mod sessions;
 mod snapshot;
+mod start;
 mod state;
 mod stores;
 mod subscriptions;
@@ -45,16 +48,14 @@ mod wire;
 
 pub use backlog::Backlog;
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
-pub use core::{
-    HandOver, HandOverError, HostCore, Inheritance, Start, StoredCheckpoint, catch_panic,
-    panic_message,
-};
+pub use core::{HandOver, HandOverError, HostCore, Inheritance};
 pub use deprecated::*;
 pub use effects::{CheckpointJob, Effects, Fetch, FetchFor, Fetched, Sent};
+pub use hashed_frame::HashedFrame;
 pub use history::PayloadHash;
 pub use liveness::Liveness;
+pub use panics::{catch_panic, panic_message};
 pub use peer_set::{MemberList, PeerSet};
-pub use pool::HashedFrame;
 pub use proved::ProvedBatch;
 pub use quorate_driver_api::{BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash};
 pub use responders::{Answer, Responders};
@@ -64,6 +65,7 @@ pub use snapshot::fuzzing;
 pub use snapshot::{
     SnapshotError, SnapshotHead, SnapshotOffer, SnapshotPlan, SnapshotSink, SnapshotSource,
 };
+pub use start::{Start, StoredCheckpoint};
 pub use state::checkpoint_position;
 pub use stores::{GroupStores, RecoveredCheckpoint, Stores, StoresConfig};
 pub use subscriptions::{Chunk, SubscriptionEndReason, SubscriptionId};

@@ -26,23 +26,9 @@ use quorate_replicator::planted;
 use quorate_replicator::{Decision, Frame, FrameId, LogTime, NodeId, ProposeError};
 use quorate_storage::Index;
 
+use crate::hashed_frame::{HashedFrame, cost};
 use crate::history::PayloadHash;
 use crate::responders::{Answer, CallId, Calls, Responders};
-
-/// A frame with its payload hash, which is computed on the caller's thread.
-#[derive(Clone, Debug)]
-pub struct HashedFrame {
-    /// The frame.
-    pub frame: Frame,
-    /// The frame's payload hash.
-    pub hash: PayloadHash,
-}
-
-impl From<Frame> for HashedFrame {
-    fn from(frame: Frame) -> Self {
-        Self { hash: PayloadHash::of(&frame), frame }
-    }
-}
 
 /// A frame in the pool, with its waiter.
 #[derive(Clone, Debug)]
@@ -677,9 +663,4 @@ fn detached(mut hashed: HashedFrame) -> HashedFrame {
         signed.signature = Bytes::copy_from_slice(&signed.signature);
     }
     hashed
-}
-
-/// Returns how much a frame counts against the byte limits.
-pub(crate) fn cost(frame: &Frame) -> usize {
-    frame.cost() + frame.signed.as_ref().map_or(0, |signed| signed.size())
 }

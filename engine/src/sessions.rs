@@ -1,47 +1,26 @@
 //! The replicated session table, which ensures that each frame is applied at most once.
 
+mod limits;
+mod session;
+mod stored;
+
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_driver_api::msgpack;
-use quorate_replicator::limits::{REFUSAL_BYTES_MAX, REPLY_KEPT_BYTES_MAX};
 use quorate_replicator::planted;
 use quorate_replicator::{
-    Commit, Decision, Frame, FrameId, FrameRole, GroupId, LogTime, Pair, Position, Rejection,
-    Reply, Resource, RestoreError, SessionId, StateMachine,
+    Commit, Decision, Frame, FrameId, FrameRole, GroupId, LogTime, Position, Rejection, Reply,
+    Resource, RestoreError, SessionId, StateMachine,
 };
-use quorate_storage::Index;
-use serde::{Deserialize, Serialize};
 
 use crate::frame_outcome::FrameOutcome;
 use crate::history::PayloadHash;
+use session::{GroupPosition, Outcome, Session};
+use stored::{SessionChanges, StoredSession, Written};
 
-/// Limits of a session table. They affect replicated state, so all nodes of a group must use the
-/// same values.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SessionLimits {
-    /// Maximum number of live sessions, and of remembered ended sessions.
-    pub sessions_max: usize,
-    /// Maximum number of decided but unsettled serials per session.
-    pub unsettled_max: usize,
-    /// Maximum bytes of replies retained per session.
-    pub reply_bytes_max: usize,
-    /// Idle timeout of a session, in milliseconds of log time.
-    pub idle_ms: u64,
-}
-
-impl Default for SessionLimits {
-    fn default() -> Self {
-        use quorate_replicator::limits;
-        Self {
-            sessions_max: limits::SESSIONS_MAX,
-            unsettled_max: limits::SESSION_UNSETTLED_MAX,
-            reply_bytes_max: limits::SESSION_REPLY_BYTES_MAX,
-            idle_ms: limits::SESSION_IDLE_MS,
-        }
-    }
-}
+pub use limits::SessionLimits;
 
 /// The sessions of one group.
 ///
@@ -85,44 +64,6 @@ struct TrackedSession {
     /// Shared with a checkpoint that is being written, and copied on the first change after that.
     session: Arc<Session>,
     changed: bool,
-}
-
-#[derive(Clone, Debug)]
-struct Session {
-    opened: GroupPosition,
-    last_used: LogTime,
-    settled: u64,
-    /// Decided and not settled, by serial.
-    decided: VecDeque<Decided>,
-    reply_bytes: usize,
-}
-
-/// A position without its group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct GroupPosition(u32, Index, u32);
-
-impl GroupPosition {
-    const fn of(position: Position) -> Self {
-        Self(position.epoch, position.index, position.slot)
-    }
-
-    const fn in_group(self, group: GroupId) -> Position {
-        Position { group, epoch: self.0, index: self.1, slot: self.2 }
-    }
-}
-
-#[derive(Clone, Debug)]
-struct Decided {
-    serial: u64,
-    hash: PayloadHash,
-    place: GroupPosition,
-    outcome: Outcome,
-}
-
-#[derive(Clone, Debug)]
-enum Outcome {
-    Accepted(Reply),
-    Rejected(Rejection),
 }
 
 /// The status of a frame in the session table.
@@ -346,8 +287,7 @@ impl Sessions {
         let id = <[u8; 16]>::try_from(id).map_err(|_| damaged("its id is not 16 bytes".into()))?;
         let id = SessionId::new(id);
         let stored: StoredSession<'_> = msgpack::decode_all(bytes).map_err(damaged)?;
-        if stored.settled == EVERYTHING {
-            let at = LogTime::from_ms(stored.last_used);
+        if let Some(at) = stored.ended_at() {
             self.ended.insert(id, Tombstone { at, changed: false });
             self.by_end.insert((at, id));
             return Ok(());
@@ -359,271 +299,10 @@ impl Sessions {
     }
 }
 
-/// The stored `settled` value of an ended session: all serials are settled.
-const EVERYTHING: u64 = u64::MAX;
-
-impl Session {
-    fn find(&self, serial: u64) -> Result<usize, usize> {
-        // Fast path: serials usually arrive in order and belong at the end.
-        match self.decided.back() {
-            None => Err(0),
-            Some(last) if last.serial < serial => Err(self.decided.len()),
-            Some(_) => self.decided.binary_search_by_key(&serial, |decided| decided.serial),
-        }
-    }
-
-    fn evaluate(
-        &mut self,
-        frame: &Frame,
-        hash: PayloadHash,
-        place: GroupPosition,
-        now: LogTime,
-        machine: &dyn StateMachine,
-        limits: &SessionLimits,
-    ) -> FrameOutcome {
-        let serial = frame.id.serial;
-        self.settle(frame.settled.min(serial));
-        if serial < self.settled {
-            return FrameOutcome::SessionEnded;
-        }
-        let found = self.find(serial);
-        planted!(AppliedTwice, found = Err(found.unwrap_or_else(|at| at)));
-        planted!(IdReused, hash = found.map_or(hash, |at| self.decided[at].hash));
-        let at = match found {
-            Ok(found) if self.decided[found].hash != hash => {
-                return FrameOutcome::Rejected(Rejection::IdReused);
-            }
-            Ok(_) => return FrameOutcome::Repeated,
-            Err(at) => at,
-        };
-        // Always admit the oldest open serial. The client needs its answer before it can settle
-        // anything, so refusing it would leave the session full forever.
-        let is_oldest = serial <= self.settled;
-        planted!(OldestRefused, is_oldest = false);
-        if self.decided.len() >= limits.unsettled_max && !is_oldest {
-            return FrameOutcome::NoRoom(Resource::Unsettled, limits.unsettled_max as u64);
-        }
-        planted!(ExpiredEarly, now = now.plus_ms(1000));
-        let rejection = if frame.valid_until.is_some_and(|until| until < now) {
-            Some(Rejection::Expired)
-        } else {
-            machine.validate(frame).err().map(refused)
-        };
-        let (outcome, frame_outcome) = match rejection {
-            Some(rejection) => {
-                (Outcome::Rejected(rejection.clone()), FrameOutcome::Rejected(rejection))
-            }
-            None => (Outcome::Accepted(Reply::Forgotten), FrameOutcome::Fresh),
-        };
-        let decided = Decided { serial, hash, place, outcome };
-        self.reply_bytes += decided.reply_bytes();
-        self.decided.insert(at, decided);
-        self.forget_replies(limits.reply_bytes_max);
-        frame_outcome
-    }
-
-    /// Returns whether [`evaluate`](Self::evaluate) would find room for the frame.
-    fn has_capacity(&self, frame: &Frame, limits: &SessionLimits) -> bool {
-        let serial = frame.id.serial;
-        let settled = self.settled.max(frame.settled.min(serial));
-        self.decided.len() < limits.unsettled_max
-            || serial <= settled
-            || self.find(serial).is_ok()
-            || self.decided.len() - self.decided.partition_point(|it| it.serial < settled)
-                < limits.unsettled_max
-    }
-
-    /// Forgets the serials below `settled`.
-    fn settle(&mut self, settled: u64) {
-        if settled <= self.settled {
-            return;
-        }
-        self.settled = settled;
-        while self.decided.front().is_some_and(|decided| decided.serial < settled) {
-            let gone = self.decided.pop_front().expect("the queue is not empty");
-            self.reply_bytes -= gone.reply_bytes();
-        }
-    }
-
-    fn reply(&mut self, serial: u64, reply: &Bytes, bytes_max: usize) {
-        let Ok(at) = self.find(serial) else { return };
-        if reply.len() > REPLY_KEPT_BYTES_MAX {
-            return;
-        }
-        // Copy shared bytes. A small slice of a frame or of the state would keep its whole
-        // allocation alive, possibly an entire batch.
-        let kept = match reply.is_unique() {
-            true => reply.clone(),
-            false => Bytes::copy_from_slice(reply),
-        };
-        self.decided[at].outcome = Outcome::Accepted(Reply::Known(kept));
-        self.reply_bytes += reply.len();
-        self.forget_replies(bytes_max);
-    }
-
-    /// Evicts replies until they fit in `bytes_max`, based only on replicated state. Long replies
-    /// go first, since there is room for all short ones, and older serials go before newer ones.
-    fn forget_replies(&mut self, bytes_max: usize) {
-        for kept in [SHORT_REPLY_BYTES, 0] {
-            for decided in &mut self.decided {
-                if self.reply_bytes <= bytes_max {
-                    return;
-                }
-                let bytes = decided.reply_bytes();
-                if bytes <= kept {
-                    continue;
-                }
-                self.reply_bytes -= bytes;
-                match &mut decided.outcome {
-                    Outcome::Accepted(reply) => *reply = Reply::Forgotten,
-                    Outcome::Rejected(Rejection::Refused { reason }) => *reason = FORGOTTEN.into(),
-                    Outcome::Rejected(_) => {}
-                }
-            }
-        }
-    }
-}
-
 /// Refusal reason for a signed open frame that could be replayed after its session is forgotten.
 /// This text is hashed into the history, so it must not change.
 const OPEN_FOR_LATER: &str = "it opens a session and is valid for longer than one lives without \
     use; make it with the group's log time, which the node that was asked may have told wrong";
-
-/// Maximum size of a short reply, which only reports the outcome. A session has room for one short
-/// reply per unsettled serial.
-const SHORT_REPLY_BYTES: usize = 60;
-
-/// Replaces an evicted refusal reason. This text is stored and compared, so it must not change.
-const FORGOTTEN: &str = "forgotten";
-
-/// Returns a rejection with `reason`, truncated to the retained length.
-fn refused(mut reason: String) -> Rejection {
-    reason.truncate(reason.floor_char_boundary(REFUSAL_BYTES_MAX));
-    reason.shrink_to_fit();
-    Rejection::Refused { reason }
-}
-
-impl Decided {
-    fn reply_bytes(&self) -> usize {
-        match &self.outcome {
-            Outcome::Accepted(Reply::Known(reply)) => reply.len(),
-            // The placeholder cannot be evicted, so it counts as zero bytes.
-            Outcome::Rejected(Rejection::Refused { reason }) if reason != FORGOTTEN => reason.len(),
-            Outcome::Accepted(Reply::Forgotten) | Outcome::Rejected(_) => 0,
-        }
-    }
-}
-
-/// Sessions that changed, as they were when a checkpoint began.
-#[derive(Debug)]
-pub(crate) struct SessionChanges(Vec<(SessionId, Written)>);
-
-#[derive(Debug)]
-enum Written {
-    Live(Arc<Session>),
-    /// The session ended at this log time.
-    Ended(LogTime),
-    Forgotten,
-}
-
-impl SessionChanges {
-    /// Returns the changes as checkpoint pairs, with `key` prefixed to each session id.
-    pub(crate) fn pairs(self, key: u8) -> impl Iterator<Item = Pair> + Send {
-        self.0.into_iter().map(move |(id, session)| {
-            let key: Vec<u8> = std::iter::once(key).chain(id.bytes()).collect();
-            match session {
-                Written::Live(session) => {
-                    Pair::put(key, msgpack::encode(&StoredSession::of(&session)))
-                }
-                Written::Ended(at) => Pair::put(key, msgpack::encode(&StoredSession::ended(at))),
-                Written::Forgotten => Pair::remove(key),
-            }
-        })
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-struct StoredSession<'a> {
-    opened: GroupPosition,
-    last_used: u64,
-    settled: u64,
-    #[serde(borrow)]
-    decided: Vec<StoredDecided<'a>>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct StoredDecided<'a> {
-    serial: u64,
-    #[serde(borrow, with = "serde_bytes")]
-    hash: &'a [u8],
-    place: GroupPosition,
-    rejected: Option<Rejection>,
-    #[serde(borrow, with = "serde_bytes")]
-    reply: Option<&'a [u8]>,
-}
-
-impl<'a> StoredSession<'a> {
-    fn of(session: &'a Session) -> Self {
-        let decided = session.decided.iter();
-        planted!(SerialsNotStored, decided = Default::default());
-        let decided = decided.map(|decided| {
-            let (rejected, reply) = match &decided.outcome {
-                Outcome::Accepted(Reply::Known(reply)) => (None, Some(&reply[..])),
-                Outcome::Accepted(Reply::Forgotten) => (None, None),
-                Outcome::Rejected(rejection) => (Some(rejection.clone()), None),
-            };
-            StoredDecided {
-                serial: decided.serial,
-                hash: decided.hash.as_bytes(),
-                place: decided.place,
-                rejected,
-                reply,
-            }
-        });
-        Self {
-            opened: session.opened,
-            last_used: session.last_used.as_ms(),
-            settled: session.settled,
-            decided: decided.collect(),
-        }
-    }
-
-    /// Returns the record of a session that ended at `at`.
-    const fn ended(at: LogTime) -> Self {
-        let last_used = at.as_ms();
-        Self { opened: GroupPosition(0, 0, 0), last_used, settled: EVERYTHING, decided: Vec::new() }
-    }
-
-    fn restore(self) -> Result<Session, String> {
-        let mut reply_bytes = 0;
-        let mut decided = VecDeque::with_capacity(self.decided.len());
-        for stored in self.decided {
-            if decided.back().is_some_and(|last: &Decided| last.serial >= stored.serial) {
-                return Err("its serials are not in order".into());
-            }
-            let hash = <[u8; 16]>::try_from(stored.hash).map_err(|_| "a hash is not 16 bytes")?;
-            let outcome = match (stored.rejected, stored.reply) {
-                (Some(rejection), _) => Outcome::Rejected(rejection),
-                (None, Some(reply)) => {
-                    Outcome::Accepted(Reply::Known(Bytes::copy_from_slice(reply)))
-                }
-                (None, None) => Outcome::Accepted(Reply::Forgotten),
-            };
-            let (serial, place) = (stored.serial, stored.place);
-            let hash = PayloadHash::from_bytes(hash);
-            let one = Decided { serial, hash, place, outcome };
-            reply_bytes += one.reply_bytes();
-            decided.push_back(one);
-        }
-        Ok(Session {
-            opened: self.opened,
-            last_used: LogTime::from_ms(self.last_used),
-            settled: self.settled,
-            decided,
-            reply_bytes,
-        })
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -15,10 +15,10 @@ use quorate_replicator::{
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
-use crate::core::catch_panic;
 use crate::frame_outcome::FrameOutcome;
+use crate::hashed_frame::HashedFrame;
 use crate::history::{History, PayloadHash};
-use crate::pool::HashedFrame;
+use crate::panics::catch_panic;
 use crate::sessions::{Lookup, SessionLimits, Sessions};
 
 /// Prefix of session keys in a checkpoint. It is stored, so it must not change.

@@ -15,8 +15,8 @@ use quorate_storage::{
     Summary, Tally, shell_word,
 };
 
-use crate::core::StoredCheckpoint;
 use crate::effects::CheckpointJob;
+use crate::start::StoredCheckpoint;
 
 /// How many pairs of a checkpoint are read at a time.
 const RESTORE_PAIRS: usize = 4096;

@@ -11,6 +11,8 @@ use quorate_replicator::planted;
 use quorate_replicator::{Accepted, GroupId, Position, Scope};
 use quorate_storage::Index;
 
+use crate::hashed_frame::cost;
+
 /// Identifies a subscription within one core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubscriptionId(pub u64);
@@ -141,7 +143,7 @@ impl Subscriptions {
 
     /// Caches an applied batch.
     pub(crate) fn applied(&mut self, index: Index, accepted: Vec<Accepted>) {
-        let frames = accepted.iter().map(|accepted| crate::pool::cost(&accepted.frame));
+        let frames = accepted.iter().map(|accepted| cost(&accepted.frame));
         let bytes = BATCH_BYTES + frames.sum::<usize>();
         self.recent_bytes += bytes;
         self.recent.push_back((index, Arc::new(accepted), bytes));

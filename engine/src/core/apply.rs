@@ -7,7 +7,7 @@ use quorate_storage::{Body, Entry};
 
 use super::{HostCore, before};
 use crate::effects::{Effects, Fetch, FetchFor};
-use crate::pool::HashedFrame;
+use crate::hashed_frame::HashedFrame;
 use crate::preview::Preview;
 use crate::reads::ReadKind;
 use crate::responders::{Answer, Responders};

@@ -17,9 +17,10 @@ use quorate_replicator::{GroupId, LogTime, NodeId, OpenError, Position};
 use quorate_storage::Record;
 use thiserror::Error;
 
-use super::{HostCore, catch_panic};
+use super::HostCore;
 use crate::effects::CheckpointJob;
 use crate::local_metadata::LocalMetadata;
+use crate::panics::catch_panic;
 use crate::responders::Responders;
 use crate::state::StateCheckpoint;
 

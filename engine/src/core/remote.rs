@@ -9,7 +9,7 @@ use super::{HostCore, INTERNAL_TICKET, LEADS_FULL_MAX, LEADS_FULL_MIN};
 use crate::admin::Route;
 use crate::effects::{Effects, Sent};
 use crate::forwarding::{self, Last};
-use crate::pool::HashedFrame;
+use crate::hashed_frame::HashedFrame;
 use crate::responders::Responders;
 use crate::wire::{Forward, Packet, Refusal, Refused};
 

@@ -6,11 +6,13 @@ use quorate_driver_api::{DecodedBatch, Input, Now};
 use quorate_replicator::{Accepted, Event, RestoreError};
 use quorate_storage::{Body, Entry, Index, Seq};
 
-use super::{HostCore, StoredCheckpoint, catch_panic};
+use super::HostCore;
 use crate::compaction::Running;
 use crate::effects::{Effects, FetchFor, Fetched};
 use crate::local_metadata::LocalMetadata;
+use crate::panics::catch_panic;
 use crate::responders::Responders;
+use crate::start::StoredCheckpoint;
 use crate::subscriptions::{SubscriptionEndReason, SubscriptionId};
 
 impl<C: Responders> HostCore<C> {

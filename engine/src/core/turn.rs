@@ -10,12 +10,12 @@ use quorate_storage::{Body, Record};
 
 use super::{
     APPLY_FRAMES_PER_TURN, COPIES_WAIT_AFTER, HostCore, STATUS_INTERVAL, WAITING_AFTER, before,
-    catch_panic,
 };
 use crate::compaction::Running;
 use crate::effects::{CheckpointJob, Effects, Fetch, FetchFor, Sent};
 use crate::local_metadata::LocalMetadata;
 use crate::log_clock::LogClock;
+use crate::panics::catch_panic;
 use crate::peer_set::MemberList;
 use crate::preview::Preview;
 use crate::reads::ReadKind;
