@@ -1,248 +1,215 @@
-//! Routing of admin requests to the engine that can execute them.
-//!
-//! The leader executes requests that concern the whole group. Other nodes forward such a request to
-//! the leader, and resend it when the leader changes or does not reply. The leader detects
-//! duplicates by sender and ticket. An approval speaks for one operator at one node, so it is never
-//! forwarded.
+//! Administration of a group: admin requests, the member list, and stepping down on a full disk.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+mod joining;
+mod requests;
+mod step_down;
 
-use quorate_driver_api::{Admin, Now};
+use quorate_driver_api::{Admin, Input, Now};
 use quorate_replicator::{AdminError, MemberChange, NodeId};
 
-use crate::responders::{Answer, Responders, sooner};
-
-/// Maximum number of pending local requests, and of pending forwarded ones. Admin requests are rare
-/// and come from people.
-const PENDING_MAX: usize = 64;
-
-/// How long to wait for a reply before resending a request.
-const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Retry delay when no leader is known or the contacted node is not the leader.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+use crate::completion::{Completion, ResponderId};
+use crate::effects::Sent;
+use crate::peer_set::MemberList;
+use crate::wire::Packet;
+use joining::with_joining;
+use requests::{AdminRequests, INTERNAL_TICKET, Route};
+use step_down::StepDown;
 
 #[derive(Debug)]
-pub(crate) struct AdminRequests<C: Responders> {
-    next_ticket: u64,
-    /// Requests from local callers.
-    local: BTreeMap<u64, LocalRequest<C>>,
-    /// Requests forwarded by other nodes, keyed by the ticket given to the local engine.
-    forwarded: BTreeMap<u64, ForwardedRequest>,
+pub(crate) struct Administration {
+    node: NodeId,
+    requests: AdminRequests,
+    /// The member list that the engine reported last.
+    members: MemberList,
+    step_down: StepDown,
 }
 
+/// An action that an admin request requires.
 #[derive(Debug)]
-struct LocalRequest<C: Responders> {
-    admin: Admin,
-    deadline: Now,
-    responder: C::Admin,
-    /// Where the request was sent. `Some(None)` means the local engine.
-    sent_to: Option<Option<NodeId>>,
-    /// Whether the request has been sent at least once.
-    was_sent: bool,
-    retry_at: Now,
-    /// Why the request is still pending, as reported by the local engine.
-    delay_reason: Option<String>,
+pub(crate) enum Command {
+    /// Make these nodes reachable.
+    Reach(MemberList),
+    /// Pass an input to the local engine.
+    Input(Input),
+    /// Send a packet to another node.
+    Send(Sent),
 }
 
-#[derive(Debug)]
-struct ForwardedRequest {
-    from: NodeId,
-    ticket: u64,
-    deadline: Now,
-}
-
-/// The next destination of an admin request.
-#[derive(Debug)]
-pub(crate) enum Route {
-    /// The local engine.
-    Local(u64, Admin),
-    /// Another node. Carries the remaining time, and whether this is a retry after a missing or
-    /// not-leader reply.
-    Remote(NodeId, u64, Duration, Admin, bool),
-}
-
-impl<C: Responders> AdminRequests<C> {
-    /// Creates an empty table. `seed` keeps its tickets distinct from those used before a restart,
-    /// which a leader may still remember.
-    pub(crate) const fn new(seed: u64) -> Self {
-        // Skip ticket 0, which the core reserves, and leave room to count up.
-        Self { next_ticket: seed / 2 + 1, local: BTreeMap::new(), forwarded: BTreeMap::new() }
+impl Administration {
+    pub(crate) fn new(node: NodeId, seed: u64) -> Self {
+        Self {
+            node,
+            requests: AdminRequests::new(seed),
+            members: MemberList::default(),
+            step_down: StepDown::default(),
+        }
     }
 
-    const fn ticket(&mut self) -> u64 {
-        let ticket = self.next_ticket;
-        self.next_ticket += 1;
-        ticket
-    }
-
-    /// Adds a local request. Returns the responder with an error if too many are pending.
+    /// Adds a request of a local caller. The next call of [`route`](Self::route) starts it.
     pub(crate) fn add(
         &mut self,
         admin: Admin,
         deadline: Now,
-        responder: C::Admin,
-    ) -> Result<(), (C::Admin, AdminError)> {
-        if self.local.len() >= PENDING_MAX {
-            let reason = format!(
-                "{PENDING_MAX} admin requests are already pending; wait for them to finish"
-            );
-            return Err((responder, AdminError::Refused { reason }));
+        responder: ResponderId,
+        completed: &mut Vec<Completion>,
+    ) {
+        if let Err(error) = self.requests.add(admin, deadline, responder) {
+            completed.push(Completion::Admin(responder, Err(error)));
         }
-        let ticket = self.ticket();
-        let local = LocalRequest {
-            admin,
-            deadline,
-            responder,
-            sent_to: None,
-            was_sent: false,
-            retry_at: Duration::ZERO,
-            delay_reason: None,
-        };
-        self.local.insert(ticket, local);
-        Ok(())
     }
 
-    /// Adds a forwarded request. Returns its local ticket, or `None` if it is a duplicate.
-    pub(crate) fn add_forwarded(
+    /// Sends the local requests that are due to the local engine or to the leader.
+    pub(crate) fn route(&mut self, now: Now, leader: Option<NodeId>) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for route in self.requests.route(now, self.node, leader) {
+            match route {
+                Route::Local(ticket, admin) => commands.extend(self.execute(ticket, admin)),
+                Route::Remote(to, ticket, within, admin, is_repeated) => {
+                    let packet = Packet::Admin { ticket, within, admin };
+                    commands.push(Command::Send(Sent::to_one(to, packet)));
+                    if is_repeated {
+                        // The leader may be down, or may have restarted with an empty directory. A
+                        // sleeping engine would not notice.
+                        commands.push(Command::Input(Input::Waiting));
+                    }
+                }
+            }
+        }
+        commands
+    }
+
+    /// Handles a request that node `from` forwarded under `ticket`.
+    pub(crate) fn receive(
         &mut self,
         from: NodeId,
         ticket: u64,
+        admin: Admin,
         deadline: Now,
-    ) -> Result<Option<u64>, AdminError> {
-        if self.forwarded.values().any(|it| (it.from, it.ticket) == (from, ticket)) {
-            return Ok(None);
-        }
-        if self.forwarded.len() >= PENDING_MAX {
-            let reason =
-                format!("the leader has {PENDING_MAX} pending admin requests; try again later");
-            return Err(AdminError::Refused { reason });
-        }
-        let local_ticket = self.ticket();
-        self.forwarded.insert(local_ticket, ForwardedRequest { from, ticket, deadline });
-        Ok(Some(local_ticket))
-    }
-
-    /// Returns the requests that are due to be sent or resent.
-    pub(crate) fn route(&mut self, now: Now, node: NodeId, leader: Option<NodeId>) -> Vec<Route> {
-        let mut routes = Vec::new();
-        for (ticket, local) in &mut self.local {
-            let to = match &local.admin {
-                Admin::StepDown | Admin::Campaign | Admin::Change(MemberChange::Approve { .. }) => {
-                    Some(None)
-                }
-                Admin::Transfer(_) | Admin::Change(_) => {
-                    leader.map(|leader| Some(leader).filter(|leader| *leader != node))
-                }
-            };
-            let Some(to) = to else {
-                local.retry_at = now + RETRY_AFTER;
-                continue;
-            };
-            // The local engine answers every ticket, but a request to another node can be lost.
-            let is_due = if local.sent_to == Some(to) {
-                to.is_some() && now >= local.retry_at
-            } else {
-                local.sent_to.is_some() || now >= local.retry_at
-            };
-            if !is_due {
-                continue;
+        leader: Option<NodeId>,
+    ) -> Vec<Command> {
+        let added = if matches!(admin, Admin::Change(MemberChange::Approve { .. })) {
+            // An operator can approve a change only on behalf of their own node.
+            let reason = "approvals cannot be forwarded; approve the change on each node".into();
+            Err(AdminError::Refused { reason })
+        } else if leader == Some(self.node) {
+            self.requests.add_forwarded(from, ticket, deadline)
+        } else {
+            Err(AdminError::NotLeader { leader })
+        };
+        match added {
+            Ok(Some(local_ticket)) => self.execute(local_ticket, admin).collect(),
+            Ok(None) => Vec::new(),
+            Err(error) => {
+                let packet = Packet::AdminAnswer { ticket, answer: Err(error) };
+                vec![Command::Send(Sent::to_one(from, packet))]
             }
-            let is_repeated = std::mem::replace(&mut local.was_sent, true);
-            local.sent_to = Some(to);
-            local.retry_at = now + RESEND_TIMEOUT;
-            let admin = local.admin.clone();
-            routes.push(match to {
-                None => Route::Local(*ticket, admin),
-                Some(to) => {
-                    let within = local.deadline.saturating_sub(now);
-                    Route::Remote(to, *ticket, within, admin, is_repeated)
-                }
-            });
         }
-        routes
     }
 
-    /// Handles a reply from the local engine. For a forwarded request, returns the originating
-    /// node, its ticket and the reply to send.
-    pub(crate) fn answered_locally(
+    fn execute(&self, ticket: u64, admin: Admin) -> impl Iterator<Item = Command> {
+        let reach = with_joining(&self.members, &admin).map(Command::Reach);
+        reach.into_iter().chain([Command::Input(Input::Admin { ticket, admin })])
+    }
+
+    /// Handles a reply of the local engine. Returns the packet to send if the request came from
+    /// another node.
+    pub(crate) fn engine_answered(
         &mut self,
         now: Now,
         ticket: u64,
         answer: Result<(), AdminError>,
-        answers: &mut Vec<Answer<C>>,
-    ) -> Option<(NodeId, u64, Result<(), AdminError>)> {
-        if let Some(ForwardedRequest { from, ticket, .. }) = self.forwarded.remove(&ticket) {
-            return Some((from, ticket, answer));
-        }
-        self.answered(now, ticket, None, answer, answers);
-        None
+        completed: &mut Vec<Completion>,
+    ) -> Option<Sent> {
+        let (to, ticket, answer) =
+            self.requests.answered_locally(now, ticket, answer, completed)?;
+        Some(Sent::to_one(to, Packet::AdminAnswer { ticket, answer }))
+    }
+
+    /// Handles the reply of node `from` to a request that this node forwarded.
+    pub(crate) fn peer_answered(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        ticket: u64,
+        answer: Result<(), AdminError>,
+        completed: &mut Vec<Completion>,
+    ) {
+        self.requests.answered(now, ticket, Some(from), answer, completed);
     }
 
     /// Records why the local engine is delaying a request.
     pub(crate) fn delayed(&mut self, ticket: u64, reason: String) {
-        if let Some(local) = self.local.get_mut(&ticket) {
-            local.delay_reason = Some(reason);
-        }
+        self.requests.delayed(ticket, reason);
     }
 
-    /// Handles the reply to a local request. `from` is `None` if the local engine replied.
-    pub(crate) fn answered(
-        &mut self,
-        now: Now,
-        ticket: u64,
-        from: Option<NodeId>,
-        answer: Result<(), AdminError>,
-        answers: &mut Vec<Answer<C>>,
-    ) {
-        let Some(local) = self.local.get_mut(&ticket).filter(|local| local.sent_to == Some(from))
-        else {
-            return;
-        };
-        if matches!(answer, Err(AdminError::NotLeader { .. })) {
-            // Retry once a leader is known.
-            local.sent_to = None;
-            local.retry_at = now + RETRY_AFTER;
-            return;
-        }
-        let local = self.local.remove(&ticket).expect("the request was just found");
-        answers.push(Answer::Admin(local.responder, answer));
+    pub(crate) fn set_members(&mut self, members: MemberList) {
+        self.members = members;
     }
 
-    /// Removes requests whose deadline has passed, and fails the local ones.
-    pub(crate) fn expire(&mut self, now: Now, answers: &mut Vec<Answer<C>>) {
-        self.forwarded.retain(|_, forwarded| forwarded.deadline > now);
-        for (_, local) in self.local.extract_if(.., |_, local| local.deadline <= now) {
-            let error = match local.sent_to {
-                None => AdminError::NotLeader { leader: None },
-                Some(to) => AdminError::Unfinished {
-                    reason: match to {
-                        None => local
-                            .delay_reason
-                            .unwrap_or_else(|| "this node is still executing the request".into()),
-                        Some(to) => format!("the leader {to} has not answered"),
-                    },
-                },
-            };
-            answers.push(Answer::Admin(local.responder, Err(error)));
-        }
+    /// Returns the request to step down, if it is due. Call this after each turn in which this node
+    /// leads other voters with a full disk. `is_new` means that it was just elected.
+    pub(crate) fn step_down(&mut self, now: Now, is_new: bool) -> Option<Input> {
+        let is_due = self.step_down.is_due(now, is_new);
+        is_due.then_some(Input::Admin { ticket: INTERNAL_TICKET, admin: Admin::StepDown })
     }
 
-    /// Fails all local requests with `error` and drops the forwarded ones.
-    pub(crate) fn end(&mut self, error: &AdminError, answers: &mut Vec<Answer<C>>) {
-        self.forwarded.clear();
-        for (_, local) in std::mem::take(&mut self.local) {
-            answers.push(Answer::Admin(local.responder, Err(error.clone())));
-        }
+    /// Forgets earlier elections, because the disk has become full or has space again.
+    pub(crate) fn reset_step_down(&mut self) {
+        self.step_down = StepDown::default();
+    }
+
+    /// Fails the requests whose deadline has passed.
+    pub(crate) fn expire(&mut self, now: Now, completed: &mut Vec<Completion>) {
+        self.requests.expire(now, completed);
+    }
+
+    /// Fails all requests.
+    pub(crate) fn end(&mut self, error: &AdminError, completed: &mut Vec<Completion>) {
+        self.requests.end(error, completed);
     }
 
     /// Returns the time of the next retry or deadline.
     pub(crate) fn wake_at(&self) -> Option<Now> {
-        let local = self.local.values().map(|local| {
-            let sent_locally = local.sent_to == Some(None);
-            if sent_locally { local.deadline } else { local.retry_at.min(local.deadline) }
-        });
-        sooner(local.min(), self.forwarded.values().map(|forwarded| forwarded.deadline).min())
+        self.requests.wake_at()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use quorate_replicator::MemberRole;
+
+    use super::*;
+    use crate::testing::{LATER, node};
+
+    fn add_node() -> Admin {
+        let (address, role) = ("host-4".into(), MemberRole::Voter);
+        Admin::Change(MemberChange::Add { node: node(4), address, role })
+    }
+
+    #[test]
+    fn leader_reaches_a_joining_node_first_and_executes_a_repeated_request_once() {
+        let mut admin = Administration::new(node(1), 0);
+        let mut receive = || admin.receive(node(2), 7, add_node(), LATER, Some(node(1)));
+        let [Command::Reach(list), Command::Input(Input::Admin { ticket, .. })] = &receive()[..]
+        else {
+            panic!("the request is not executed");
+        };
+        assert_eq!(list.members[0].node, node(4));
+        assert!(receive().is_empty());
+        let reply = admin.engine_answered(Now::ZERO, *ticket, Ok(()), &mut Vec::new());
+        let packet = Packet::AdminAnswer { ticket: 7, answer: Ok(()) };
+        assert_eq!(reply, Some(Sent::to_one(node(2), packet)));
+    }
+
+    #[test]
+    fn follower_wakes_its_engine_when_it_resends_a_request() {
+        let mut admin = Administration::new(node(1), 0);
+        admin.add(add_node(), LATER, ResponderId(0), &mut Vec::new());
+        let mut route = |ms| admin.route(Duration::from_millis(ms), Some(node(2)));
+        assert!(matches!(route(0)[..], [Command::Send(_)]));
+        assert!(route(999).is_empty());
+        assert!(matches!(route(1000)[..], [Command::Send(_), Command::Input(Input::Waiting)]));
     }
 }

@@ -15,311 +15,409 @@
 //! 2. Batches are applied in index order, without gaps.
 //! 3. After a fault, the core writes, sends, applies and accepts nothing, and fails all pending
 //!    calls.
+//!
+//! This file runs a turn and passes data between the parts, which hold the state and the rules. The
+//! input methods are in the child modules.
 
-mod apply;
 mod inheritance;
-mod reclaim;
-mod remote;
+mod open;
+mod queries;
 mod reports;
 mod requests;
-mod shutdown;
-mod turn;
-
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_driver_api::{
-    BatchEncoder, Checkpointed, Delivery, Engine, EngineDriver, EngineStatus, Input, Inspector,
-    Now, Opening, Outgoing, Output, TimerId,
-};
-use quorate_replicator::{AdminError, GroupStatus, LogTime, NodeId, OpenError, Position};
-use quorate_storage::{Entry, Index, Seq};
+use quorate_driver_api::{Deliver, Input, Now, Placed};
+use quorate_replicator::Event;
+use quorate_storage::{Entry, Seq};
 
-use crate::admin::AdminRequests;
-use crate::compaction::{Compaction, Piece};
-use crate::config::CoreConfig;
-use crate::forwarding::{self, Incoming};
-use crate::local_metadata::LocalMetadata;
-use crate::log_clock::LogClock;
+use crate::admin::{Administration, Command};
+use crate::admission::Admission;
+use crate::apply::apply;
+use crate::batcher::Batcher;
+use crate::candidate;
+use crate::checkpoints::Checkpoints;
+use crate::deadline::sooner;
+use crate::effects::{Effects, Fetch, FetchFor};
+use crate::engine_loop::EngineLoop;
+use crate::forwarding::Forwarder;
+use crate::group_clock::GroupClock;
+use crate::log_progress::LogProgress;
+use crate::panics::catch_panic;
 use crate::peer_set::MemberList;
 use crate::pool::Pool;
-use crate::proved::ProofCache;
 use crate::reads::Reads;
-use crate::responders::Responders;
-use crate::start::{Start, StoredCheckpoint};
+use crate::responders::{ResponderTable, Responders};
 use crate::state::GroupState;
-use crate::subscriptions::Subscriptions;
+use crate::status::Status;
+use crate::stopped::Stopped;
+use crate::subscriptions::{SubscriptionEndReason, Subscriptions};
 
 pub use inheritance::{HandOver, HandOverError, Inheritance};
 
 /// Maximum number of frames applied in one turn, before the shell handles messages again.
 const APPLY_FRAMES_PER_TURN: usize = 8192;
 
-/// The ticket of admin requests that the core issues itself. Their replies are ignored.
-const INTERNAL_TICKET: u64 = 0;
-
-/// How often the core refreshes the status of a busy engine.
-const STATUS_INTERVAL: Duration = Duration::from_millis(50);
-
-/// How long frames may stay unplaced before the core notifies the engine.
-const WAITING_AFTER: Duration = Duration::from_millis(100);
-
-/// How long a copy of another node's frame may stay undecided before the core notifies the engine.
-/// This gives the proposer time to get the frame decided.
-const COPIES_WAIT_AFTER: Duration = Duration::from_secs(1);
-
-/// How long a node with a full disk stays leader when it is elected again. The time doubles with
-/// each election, up to `LEADS_FULL_MAX`.
-const LEADS_FULL_MIN: Duration = Duration::from_secs(1);
-const LEADS_FULL_MAX: Duration = Duration::from_secs(5 * 60);
-
-/// The epoch of a group that was never switched or restored.
-const FIRST_EPOCH: u32 = 1;
-
-/// Returns `log_time` minus `by`, saturating at zero.
-fn before(log_time: LogTime, by: Duration) -> LogTime {
-    let by = u64::try_from(by.as_millis()).unwrap_or(u64::MAX);
-    LogTime::from_ms(log_time.as_ms().saturating_sub(by))
-}
-
 /// The replica of one group on one node.
 #[derive(Debug)]
 pub struct HostCore<C: Responders> {
-    config: CoreConfig,
-    driver: &'static str,
-    engine: Box<dyn Engine>,
-    out: Output,
+    /// Decides which calls to accept.
+    admission: Admission,
+    /// Holds the responders of accepted calls.
+    responders: ResponderTable<C>,
+    /// Holds frames until they are decided.
+    pool: Pool,
+    /// Takes frames from the pool to the proposer, if that is another node.
+    forwarder: Forwarder,
+    /// Takes frames from the pool to the local engine.
+    batcher: Batcher,
+    /// Drives the consensus protocol.
+    engine: EngineLoop,
+    /// Knows which writes are durable, and where the log begins.
+    log: LogProgress,
+    /// The state machine and the sessions.
     state: GroupState,
-    pool: Pool<C>,
-    /// The outgoing and incoming streams of forwarded frames.
-    forwarding: forwarding::Outgoing,
-    forwarded: Incoming,
-    admin_requests: AdminRequests<C>,
-    reads: Reads<C>,
+    /// Estimates log time.
+    clock: GroupClock,
+    /// Delays reads until the state is fresh enough.
+    reads: Reads,
+    /// Passes accepted frames to subscribers.
     subscriptions: Subscriptions,
-    compaction: Compaction,
-    proved: ProofCache,
-    clock: LogClock,
-    /// How far the timestamp of a decided batch may run ahead of correct clocks.
-    clock_uncertainty: Duration,
-    /// Whether the engine receives clock readings.
-    reports_clock: bool,
-    encoder: BatchEncoder,
-    /// Every write up to here is on stable storage.
-    durable: Seq,
-    /// The last flushed write that the engine issued when it opened. Until that write is durable,
-    /// the log may lack a decided entry or hold a losing candidate in its place.
-    restored: Seq,
-    sends: VecDeque<Outgoing>,
-    deliveries: VecDeque<Delivery>,
-    /// The mark that was delivered with the last applied index.
-    mark: Bytes,
-    /// The snapshot that is being installed. Deliveries pause meanwhile.
-    installing: Option<(Index, Bytes)>,
-    /// The index of a snapshot that was reported to the engine as staged since the last turn.
-    staged: Option<Index>,
-    /// The index of a snapshot that the log was reset to, but that is not installed yet. The group
-    /// cannot be reopened without this snapshot.
-    reset_to: Option<Index>,
-    timers: BTreeMap<TimerId, Now>,
-    /// Engine inputs queued since the last turn. The core steps the engine only during a turn,
-    /// where panics are caught.
-    inputs: VecDeque<Input>,
-    /// Candidates whose predecessors are not all applied.
-    checks: Vec<(u64, Entry)>,
-    /// The first index of the log.
-    log_first: Index,
-    /// Trim writes that are not yet durable, each with its index. A restart may still find the
-    /// trimmed entries.
-    trims: VecDeque<(Seq, Index)>,
-    /// Since when frames have been waiting unplaced.
-    waiting_since: Option<Now>,
-    /// The proposer at the end of the last turn.
-    proposer: Option<NodeId>,
-    /// The cached engine status, when it was read, and whether it may be stale.
-    engine_status: EngineStatus,
-    status_read_at: Now,
-    status_is_stale: bool,
-    members: MemberList,
-    ready: bool,
-    storage_full: bool,
-    /// Until when this node stays leader despite a full disk, and how long it will stay next time.
-    leads_until: Now,
-    leads_for: Duration,
-    stopped: Option<Stopped>,
-    /// Nodes whose replica of this group has stopped, although their process is still running.
-    stopped_at: BTreeSet<NodeId>,
-    counters: Counters,
-}
-
-#[derive(Debug, Default)]
-struct Counters {
-    accepted: u64,
-    rejected: u64,
-    timeouts: u64,
-}
-
-/// Why a core has stopped.
-#[derive(Clone, Debug)]
-enum Stopped {
-    Closed,
-    Faulted(String),
-}
-
-impl Stopped {
-    fn as_admin_error(&self) -> AdminError {
-        match self {
-            Self::Closed => AdminError::Closed,
-            Self::Faulted(cause) => AdminError::Faulted { cause: cause.clone() },
-        }
-    }
+    /// Takes checkpoints, and decides how much log they free.
+    checkpoints: Checkpoints,
+    /// Routes admin requests, and knows the members.
+    admin: Administration,
+    /// Knows the proposer, and whether the replica is ready or has stopped.
+    status: Status,
 }
 
 impl<C: Responders> HostCore<C> {
-    /// Opens a group on stored data. The first turn delivers the batches decided after the
-    /// checkpoint.
-    ///
-    /// # Errors
-    ///
-    /// The state machine or the engine cannot start from the stored data.
-    pub fn open<D: EngineDriver>(
-        config: CoreConfig,
-        driver: &D,
-        driver_config: &D::Config,
-        start: Start<'_>,
-        now: Now,
-    ) -> Result<Self, OpenError> {
-        let Start { members, incarnation, seed, machine, checkpoint, log } = start;
-        let mut state = GroupState::new(config.group, FIRST_EPOCH, machine, config.sessions);
-        let (mut known, mut pieces) = (None, Vec::new());
-        if let Some(stored) = checkpoint {
-            let StoredCheckpoint { index, mark, state: history, words, own, machine, host } =
-                stored;
-            let own = LocalMetadata::decode(&own)?;
-            state.restore(index, history, (&words, &own.state), config.sessions, machine, host)?;
-            pieces = own.log;
-            known = Some(Checkpointed { index, mark, state: history });
+    /// Performs the pending work. Returns `true` if another turn should follow immediately.
+    pub fn turn(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
+        if self.status.is_stopped() {
+            return false;
         }
-        let log_first = log.first.max(1);
-        if pieces.is_empty() {
-            pieces.push(Piece::unknown(log_first, state.log_time()));
+        // A panic in the state machine or the engine stops only this group, and fails its callers.
+        let again = catch_panic(|| self.run(now, effects)).unwrap_or_else(|message| {
+            // The simulator matches "panic", so that text must not change.
+            let cause = format!(
+                "a panic at index {}: {message}; this is a bug in the state machine or in quorate, \
+                 and a restart replays it",
+                self.state.applied() + 1
+            );
+            self.fail(cause, effects);
+            false
+        });
+        self.responders.flush(&mut effects.answers);
+        again
+    }
+
+    /// The order of a turn.
+    fn run(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
+        self.expire_calls(now);
+        self.engine.run_timers(now);
+        self.route_admin_requests(now, effects);
+        let mut frames_left = APPLY_FRAMES_PER_TURN;
+        loop {
+            self.feed_engine(now);
+            self.settle(now, effects);
+            self.forward(now, effects);
+            let offered = self.offer(now, effects);
+            let applied = self.deliver(now, &mut frames_left, effects);
+            self.reads.serve(&self.state, &mut self.responders.completed);
+            let checked = self.check_candidates(now);
+            if self.status.is_stopped() {
+                return false;
+            }
+            // Reads that arrived during a read index request start the next one without delay.
+            if frames_left == 0 || !(offered || applied || checked || self.reads.are_due(now)) {
+                break;
+            }
         }
-        let mark = known.as_ref().map_or_else(Bytes::new, |known| known.mark.clone());
-        let mut out = Output::default();
-        let opening = Opening {
-            group: config.group,
-            node: config.node,
-            members,
-            incarnation,
-            seed,
-            checkpoint: known,
-            log,
-        };
-        let engine = driver
-            .open(driver_config, opening, &mut out)
-            .map_err(|problem| OpenError::Driver { driver: D::NAME.into(), problem })?;
-        let restored = out.writes.iter().rfind(|write| write.flush).map_or(0, |write| write.seq);
-        let mut config = config;
-        let drift = engine.log_time_drift_max();
-        config.log_time_drift_max = drift.unwrap_or(config.log_time_drift_max);
-        let clock_uncertainty =
-            if engine.doubts_log_time() { config.log_time_drift_max } else { Now::ZERO };
-        let clock = LogClock::new(before(state.log_time(), clock_uncertainty), now);
-        // The clock reading must be the engine's first input.
-        let inputs = drift.map(|_| Input::Clock(clock.estimate(now))).into_iter().collect();
-        let applied = state.applied();
-        let engine_status = engine.status();
-        Ok(Self {
-            driver: D::NAME,
-            engine,
-            out,
-            pool: Pool::new(),
-            forwarding: forwarding::Outgoing::new(seed),
-            forwarded: Incoming::default(),
-            admin_requests: AdminRequests::new(seed),
-            reads: Reads::new(),
-            subscriptions: Subscriptions::new(config.group),
-            compaction: Compaction::new(config.checkpoint, config.retain, applied, pieces, now),
-            proved: ProofCache::default(),
-            clock,
-            clock_uncertainty,
-            reports_clock: drift.is_some(),
-            encoder: BatchEncoder::default(),
-            durable: 0,
-            restored,
-            sends: VecDeque::new(),
-            deliveries: VecDeque::new(),
-            mark,
-            installing: None,
-            staged: None,
-            reset_to: None,
-            timers: BTreeMap::new(),
-            inputs,
-            checks: Vec::new(),
-            log_first,
-            trims: VecDeque::new(),
-            waiting_since: None,
-            proposer: None,
-            engine_status,
-            status_read_at: now,
-            status_is_stale: false,
-            members: MemberList::default(),
-            ready: false,
-            storage_full: false,
-            leads_until: Now::ZERO,
-            leads_for: Duration::ZERO,
-            stopped: None,
-            stopped_at: BTreeSet::new(),
-            counters: Counters::default(),
-            state,
-            config,
+        if self.log.is_readable() {
+            self.subscriptions.serve(
+                self.state.position(),
+                &mut effects.chunks,
+                &mut effects.fetches,
+            );
+        }
+        effects.discard = self.log.take_discarded().or(effects.discard);
+        self.checkpoint(now, effects);
+        self.seal(effects);
+        self.report(now, effects);
+        frames_left == 0 || self.engine.has_inputs()
+    }
+
+    fn expire_calls(&mut self, now: Now) {
+        let completed = &mut self.responders.completed;
+        self.status.count_timeouts(self.pool.expire(now, completed));
+        self.admin.expire(now, completed);
+        self.reads.expire(now, completed);
+    }
+
+    fn route_admin_requests(&mut self, now: Now, effects: &mut Effects<C>) {
+        for command in self.admin.route(now, self.status.proposer()) {
+            match command {
+                Command::Reach(members) => effects.members = Some(members),
+                Command::Input(input) => self.engine.step(now, input),
+                Command::Send(sent) => effects.sends.push(sent),
+            }
+        }
+    }
+
+    /// Passes the queued inputs to the engine, and then the core's own requests.
+    fn feed_engine(&mut self, now: Now) {
+        self.engine.run_inputs(now);
+        // This must follow the queued inputs, so that the engine knows the stored checkpoint.
+        if let Some(below) = self.checkpoints.schedule.advance_reclaim()
+            && below > self.log.first()
+        {
+            self.engine.trim_log(below);
+        }
+        let Self { batcher, engine, pool, state, clock, .. } = self;
+        batcher.notify_if_stalled(now, engine, pool, state, clock);
+        if let Some(read) = self.reads.next_request(now) {
+            self.engine.step(now, Input::Read(read));
+        }
+    }
+
+    /// Collects the engine's output. Volatile writes are reported as durable at once.
+    fn settle(&mut self, now: Now, effects: &mut Effects<C>) {
+        self.collect_output(now, effects);
+        let issued = self.engine.last_seq();
+        if self.log.is_volatile() && self.log.durable() < issued {
+            self.made_durable(issued);
+            self.engine.step(now, Input::Durable(issued));
+            self.collect_output(now, effects);
+        }
+    }
+
+    /// Settles the engine, and hands each kind of output to its part or to the shell.
+    fn collect_output(&mut self, now: Now, effects: &mut Effects<C>) {
+        let out = self.engine.settle(now, self.log.durable(), &mut effects.sends);
+        out.writes.iter().for_each(|write| self.log.issued(write));
+        effects.writes.append(&mut out.writes);
+        if let Some(log_time) = out.clock.take() {
+            self.clock.correct(log_time, now);
+        }
+        for (ticket, range, bytes_max) in out.fetches.drain(..) {
+            effects.fetches.push(Fetch { reader: FetchFor::Engine(ticket), range, bytes_max });
+        }
+        for (id, answer) in out.reads.drain(..) {
+            self.reads.answered(now, id, answer);
+        }
+        effects.snapshots.append(&mut out.snapshots);
+        if let Some(index) = out.seal.take() {
+            self.checkpoints.schedule.want(index);
+        }
+        // Iterate backwards, because each batch is pushed to the front of the queue.
+        for placed in out.released.drain(..).rev() {
+            self.pool.release(placed);
+            self.reads.markers.release(|marker| *marker == placed);
+        }
+        for (ticket, reason) in out.delays.drain(..) {
+            self.admin.delayed(ticket, reason);
+        }
+        for (ticket, answer) in out.admin.drain(..) {
+            let completed = &mut self.responders.completed;
+            effects.sends.extend(self.admin.engine_answered(now, ticket, answer, completed));
+        }
+        for (since, members) in out.members.drain(..) {
+            let list = MemberList { since, members: members.clone() };
+            self.admin.set_members(list.clone());
+            effects.members = Some(list);
+            effects.events.push(Event::Members { group: self.status.group, members });
+        }
+        effects.evidence.append(&mut out.evidence);
+        if let Some(cause) = out.fault.take() {
+            self.fail(cause, effects);
+        }
+    }
+
+    fn made_durable(&mut self, seq: Seq) {
+        if let Some(below) = self.log.made_durable(seq) {
+            self.state.trim(below);
+        }
+    }
+
+    fn forward(&mut self, now: Now, effects: &mut Effects<C>) {
+        if self.status.is_stopped() || !Forwarder::has_work(&self.pool) {
+            return;
+        }
+        let (demand, completed) = (self.engine.get().demand(), &mut self.responders.completed);
+        if self.forwarder.send(now, demand, &mut self.pool, &mut effects.sends, completed) {
+            // The proposer's replica may have stopped while its process keeps running. A sleeping
+            // engine would not notice.
+            self.engine.step(now, Input::Waiting);
+            self.settle(now, effects);
+        }
+    }
+
+    /// Offers batches to the engine. Returns whether it accepted any.
+    fn offer(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
+        if !self.can_advance() {
+            return false;
+        }
+        let Self { batcher, engine, pool, reads, state, clock, .. } = self;
+        let offered = batcher.offer(now, engine, pool, &mut reads.markers, state, clock);
+        if offered {
+            self.settle(now, effects);
+        }
+        offered
+    }
+
+    /// Applies decided, durable batches until `frames_left` is used up. Returns whether any batch
+    /// was applied.
+    fn deliver(&mut self, now: Now, frames_left: &mut usize, effects: &mut Effects<C>) -> bool {
+        let mut applied = false;
+        while *frames_left > 0
+            && self.can_advance()
+            && let Some(next) = self.engine.next_delivery(self.log.durable())
+        {
+            match next {
+                Deliver::Batch { entry, mark, proof } => match self.apply(now, &entry, mark) {
+                    Ok(frames) => {
+                        self.checkpoint(now, effects);
+                        self.log.applied(entry, proof);
+                        *frames_left = frames_left.saturating_sub(frames);
+                        applied = true;
+                    }
+                    Err(cause) => self.fail(cause, effects),
+                },
+                Deliver::Install { index, mark } => {
+                    self.log.begin_install(index, mark);
+                    effects.install = Some(index);
+                }
+            }
+        }
+        applied
+    }
+
+    /// Applies a batch, notifies the parts that follow the state, and returns its number of frames.
+    fn apply(&mut self, now: Now, entry: &Entry, mark: Bytes) -> Result<usize, String> {
+        let (index, before) = (entry.index, self.state.extent());
+        let batch = apply(entry, &mut self.state, &mut self.pool, &mut self.responders.completed)?;
+        self.status.count_decided(batch.accepted.len() as u64, batch.rejected);
+        self.subscriptions.applied(self.state.position(), batch.accepted);
+        self.observe_log_time(now, batch.is_remote);
+        self.checkpoints.applied(now, mark, before, &self.state);
+        self.reads.applied(Placed { index, tag: entry.tag });
+        self.engine.step(now, Input::Applied { index, state: self.state.history_hash().history });
+        Ok(batch.frames)
+    }
+
+    fn observe_log_time(&mut self, now: Now, is_remote: bool) {
+        if let Some(reading) = self.clock.observe(self.state.log_time(), is_remote, now) {
+            self.engine.queue(reading);
+        }
+    }
+
+    /// Returns whether batches may be offered and applied.
+    const fn can_advance(&self) -> bool {
+        !self.status.is_stopped() && !self.log.is_installing()
+    }
+
+    /// Checks the candidates that are ready for it. Returns whether there were any.
+    fn check_candidates(&mut self, now: Now) -> bool {
+        self.engine.run_checks(now, self.state.applied(), |entry| {
+            candidate::verdict(now, entry, &self.state, &self.admission, &self.clock)
         })
     }
 
-    /// Returns the name of the driver.
-    pub fn driver(&self) -> &'static str {
-        self.driver
+    fn checkpoint(&mut self, now: Now, effects: &mut Effects<C>) {
+        if !self.log.is_installing()
+            && let Some(finished) =
+                self.checkpoints.begin_if_due(now, &mut self.state, &mut effects.checkpoint)
+        {
+            self.engine.queue(finished);
+        }
     }
 
-    /// Returns whether the group has replayed its log and found a proposer.
-    pub const fn is_ready(&self) -> bool {
-        self.ready && self.stopped.is_none()
+    /// Requests the seal that the engine wants to compare with those of other nodes.
+    fn seal(&mut self, effects: &mut Effects<C>) {
+        match self.checkpoints.schedule.take_wanted() {
+            Some((index, true)) => effects.seal = Some(index),
+            Some((index, false)) => self.engine.queue(Input::Sealed { index, seal: None }),
+            None => {}
+        }
     }
 
-    /// Returns the position that follows every frame of the last applied batch.
-    pub fn position(&self) -> Position {
-        self.state.position()
+    /// Refreshes the status, and reacts to the changes of this turn.
+    fn report(&mut self, now: Now, effects: &mut Effects<C>) {
+        let is_new = self.status.refresh(now, self.engine.get(), &mut effects.events);
+        self.clock.set_has_proposer(self.status.proposer().is_some(), now);
+        if self.admission.is_storage_full()
+            && self.status.leads_others()
+            && let Some(step_down) = self.admin.step_down(now, is_new)
+        {
+            self.engine.queue(step_down);
+        }
+        if !self.engine.has_deliveries() && !self.log.is_installing() {
+            self.status.check_ready(self.state.applied(), &mut effects.events);
+        }
     }
 
-    /// Returns the engine's inspector, which checks messages before they reach the core.
-    pub fn inspector(&self) -> Option<Arc<dyn Inspector>> {
-        self.engine.inspector()
+    /// Returns when the next turn is due if no input arrives earlier.
+    pub fn wake_at(&self, now: Now) -> Option<Now> {
+        if self.status.is_stopped() {
+            return None;
+        }
+        let demand = self.engine.get().demand();
+        let checkpoint = self.checkpoints.schedule.wake_at(self.state.applied());
+        let times = [
+            self.engine.wake_at(),
+            self.pool.wake_at(),
+            self.forwarder.wake_at(now, &demand, &self.pool),
+            self.batcher.wake_at(now, &demand, &self.pool, &self.state, &self.clock),
+            self.reads.wake_at(),
+            checkpoint.filter(|_| !self.log.is_installing()),
+            self.admin.wake_at(),
+            self.status.wake_at(),
+        ];
+        times.into_iter().fold(None, sooner)
     }
 
-    /// Returns this node's view of the group.
-    pub fn status(&self) -> GroupStatus {
-        let engine = self.engine_status.clone();
-        let mut status = GroupStatus::new(self.config.group, engine.role);
-        status.term = engine.term;
-        status.leader = self.proposer;
-        // The cached engine status may be stale, but every applied index was decided.
-        status.committed = engine.decided.max(self.state.applied());
-        status.applied = self.state.applied();
-        status.log_first = self.log_first;
-        status.checkpoint = if self.compaction.stores() { self.compaction.stored() } else { 0 };
-        status.log_time = self.state.log_time();
-        status.history = self.state.history_hash().history;
-        status.members = engine.members;
-        status.learners = engine.learners;
-        status.peers = engine.peers;
-        status.reason = engine.reason;
-        status.accepted = self.counters.accepted;
-        status.rejected = self.counters.rejected;
-        status.timeouts = self.counters.timeouts;
-        status.in_flight = self.pool.frames() as u64;
-        status.sessions = self.state.sessions() as u64;
-        status
+    /// Releases the spare memory of an idle group. A node may have thousands of idle groups.
+    pub fn rest(&mut self) {
+        self.responders.shrink();
+        self.pool.shrink();
+        self.forwarder.shrink();
+        self.batcher.shrink();
+        self.engine.shrink();
+        self.log.shrink();
+    }
+
+    /// Stops the group permanently after a failure, such as a failed write, sync or thread.
+    pub fn fail(&mut self, cause: impl Into<String>, effects: &mut Effects<C>) {
+        self.stop(Stopped::Faulted(cause.into()), effects);
+    }
+
+    /// Stops the group gracefully and fails all pending calls. Durable state is always consistent,
+    /// so nothing needs to be written.
+    pub fn close(&mut self, effects: &mut Effects<C>) {
+        self.stop(Stopped::Closed, effects);
+    }
+
+    fn stop(&mut self, stopped: Stopped, effects: &mut Effects<C>) {
+        if self.status.is_stopped() {
+            return;
+        }
+        // Cancel the engine's output of this turn.
+        effects.writes.clear();
+        effects.sends.clear();
+        effects.checkpoint = None;
+        effects.install = None;
+        self.engine.cancel();
+        let completed = &mut self.responders.completed;
+        self.pool.end(|submitted| stopped.propose_error(submitted), completed);
+        self.reads.end(&stopped.read_error(), completed);
+        self.admin.end(&stopped.admin_error(), completed);
+        self.responders.flush(&mut effects.answers);
+        let subscriptions = self.subscriptions.end();
+        if let Stopped::Faulted(cause) = &stopped {
+            effects.events.push(Event::Faulted { group: self.status.group, cause: cause.clone() });
+            let reason = SubscriptionEndReason::Faulted { cause: cause.clone() };
+            effects.over.extend(subscriptions.into_iter().map(|id| (id, reason.clone())));
+        }
+        self.status.stop(stopped);
     }
 }

@@ -81,6 +81,13 @@ pub struct Sent {
     pub packet: Packet,
 }
 
+impl Sent {
+    /// Addresses a packet that is not urgent to one node.
+    pub(crate) fn to_one(to: NodeId, packet: Packet) -> Self {
+        Self { to: vec![to], urgent: false, packet }
+    }
+}
+
 /// A request to read the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetch {

@@ -20,17 +20,25 @@
 //! 4. A Byzantine node can fill only its own share of another node's memory, and only for a limited
 //!    time.
 
-use std::collections::{HashMap, VecDeque};
+mod incoming;
+mod outgoing;
+
 use std::time::Duration;
 
-use quorate_driver_api::Now;
-use quorate_replicator::planted;
-use quorate_replicator::{NodeId, SessionId};
+use quorate_driver_api::{BatchEncoder, BatchHead, DecodedBatch, Demand, HistoryHash, Now};
+use quorate_replicator::{Frame, LogTime, NodeId, ProposeError};
 
-use crate::responders::{CallId, sooner};
+use crate::completion::Completion;
+use crate::config::CoreConfig;
+use crate::effects::Sent;
+use crate::hashed_frame::HashedFrame;
+use crate::pool::{Load, Pending, Pool};
+use crate::wire::{Forward, Packet, Refusal, Refused};
+use incoming::{Incoming, Last};
+use outgoing::Outgoing;
 
 /// Maximum bytes forwarded but not yet decided; enough for several full batches.
-pub(crate) const WINDOW_BYTES: usize = 4 << 20;
+const WINDOW_BYTES: usize = 4 << 20;
 
 /// Maximum bytes of pending frames per forwarding node.
 ///
@@ -41,220 +49,301 @@ pub(crate) const HELD_BYTES_MAX: usize = 2 * WINDOW_BYTES;
 
 /// Maximum time to hold another node's frames, regardless of the timeout it requests. The sender
 /// retransmits stalled frames much earlier.
-pub(crate) const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
+const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// How long the stream may stall before all outstanding frames are retransmitted.
-const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// The head of a forwarded batch. The proposer ignores it and encodes the frames again.
+const BLANK_HEAD: BatchHead =
+    BatchHead { log_time: LogTime::ZERO, witness: HistoryHash { index: 0, history: [0; 32] } };
 
-/// Pause after a refusal, cut short if the proposer changes. Doubles with each further refusal for
-/// lack of capacity.
-const REFUSED_PAUSE: Duration = Duration::from_millis(20);
-
-/// Maximum number of times the pause doubles, which caps it at 640 ms.
-const DOUBLED_MAX: u32 = 5;
-
-/// This node's outgoing stream of forwards.
+/// Sends this node's frames to the proposer, and receives the frames of other nodes.
 #[derive(Debug)]
-pub(crate) struct Outgoing {
-    /// The recipients. The first is the expected proposer.
-    to: Vec<NodeId>,
-    stream: u64,
-    /// Stream position of the first element of `sent`.
-    first: u64,
-    /// Outstanding forwards: the pool's number for each, and whether a refusal may be reported to
-    /// its callers.
-    sent: VecDeque<(u64, bool)>,
-    /// When the stream last made progress, if forwards are outstanding. Caller timeouts do not
-    /// reset this, because the proposer may be down.
-    stuck_since: Option<Now>,
-    /// How long to wait for a decision before sending copies to other potential proposers, if any.
-    witness_after: Option<Duration>,
-    /// Start of the current wait for a decision. Refusals do not reset this. Otherwise a proposer
-    /// that refuses everything could keep the frames from the other nodes.
-    held_since: Now,
-    /// When copies were last sent during the current wait.
-    copies_sent_at: Option<Now>,
-    /// Number of consecutive refusals by the current recipient.
-    refusals: u32,
-    /// Nothing is forwarded before this.
-    pause_until: Now,
+pub(crate) struct Forwarder {
+    node: NodeId,
+    /// See [`CoreConfig::forward`].
+    is_enabled: bool,
+    /// See [`CoreConfig::witness_after`].
+    copies_after: Duration,
+    outgoing: Outgoing,
+    incoming: Incoming,
+    encoder: BatchEncoder,
 }
 
-impl Outgoing {
-    /// Creates the state with no open stream. `seed` keeps stream ids distinct from those used
-    /// before a restart.
-    pub(crate) fn new(seed: u64) -> Self {
-        let (to, stream) = (Vec::new(), seed);
-        let (sent, pause_until) = (VecDeque::new(), Duration::ZERO);
-        let (witness_after, held_since, copies_sent_at) = (None, Duration::ZERO, None);
+impl Forwarder {
+    pub(crate) fn new(config: &CoreConfig, seed: u64) -> Self {
         Self {
-            to,
-            stream,
-            first: 0,
-            sent,
-            stuck_since: None,
-            witness_after,
-            held_since,
-            copies_sent_at,
-            refusals: 0,
-            pause_until,
+            node: config.node,
+            is_enabled: config.forward,
+            copies_after: config.witness_after,
+            outgoing: Outgoing::new(seed),
+            incoming: Incoming::default(),
+            encoder: BatchEncoder::default(),
         }
     }
 
-    /// Starts a new stream. If `witness_after` is set, other nodes get copies of the outstanding
-    /// frames after that long without a decision.
-    pub(crate) fn restart(&mut self, to: Vec<NodeId>, witness_after: Option<Duration>, now: Now) {
-        if to != self.to {
-            (self.refusals, self.pause_until) = (0, now);
-        }
-        (self.witness_after, self.held_since, self.copies_sent_at) = (witness_after, now, None);
-        self.to = to;
-        self.stream = self.stream.wrapping_add(1);
-        self.first = 0;
-        self.sent.clear();
-        self.stuck_since = None;
+    /// Returns whether [`send`](Self::send) has frames to look after.
+    pub(crate) fn has_work(pool: &Pool) -> bool {
+        pool.has_idle() || pool.oldest_forward().is_some()
     }
 
-    /// Returns the recipients.
-    pub(crate) fn to(&self) -> &[NodeId] {
-        &self.to
-    }
-
-    /// Records the forward with pool number `number`, and returns its stream id and position.
-    ///
-    /// If `fresh`, a refusal may be reported to the callers, unless there are other potential
-    /// proposers. Those receive copies, and the refusing node may have proposed the frames anyway.
-    pub(crate) fn next(&mut self, number: u64, fresh: bool) -> (u64, u64) {
-        self.sent.push_back((number, fresh && self.witness_after.is_none()));
-        (self.stream, self.first + self.sent.len() as u64 - 1)
-    }
-
-    /// Returns whether `stream` is the open stream.
-    pub(crate) fn is_open(&self, stream: u64) -> bool {
-        self.stream == stream && !self.to.is_empty()
-    }
-
-    /// Returns the pool's number for the forward at stream position `position`, if a refusal may be
-    /// reported to its callers.
-    pub(crate) fn fresh(&self, position: u64) -> Option<u64> {
-        let position = usize::try_from(position.checked_sub(self.first)?).ok()?;
-        planted!(RefusedUnknown, return self.sent.get(position).map(|(number, _)| *number));
-        self.sent.get(position).filter(|(_, fresh)| *fresh).map(|(number, _)| *number)
-    }
-
-    /// Returns whether a forward may be sent now.
-    ///
-    /// After a refusal, only one forward may be outstanding until one is decided, because the
-    /// receiver discards all forwards that follow a refused one.
-    pub(crate) fn may_send(&self, now: Now) -> bool {
-        now >= self.pause_until && (self.refusals == 0 || self.sent.is_empty())
-    }
-
-    /// Handles a refusal by starting a new stream after a pause. The pause grows exponentially if
-    /// `is_overloaded`.
-    pub(crate) fn refused(&mut self, is_overloaded: bool, now: Now) {
-        let doubled = if is_overloaded { self.refusals.min(DOUBLED_MAX) } else { 0 };
-        self.refusals = self.refusals.saturating_add(1);
-        let held = (self.held_since, self.copies_sent_at);
-        self.restart(self.to.clone(), self.witness_after, now);
-        (self.held_since, self.copies_sent_at) = held;
-        self.pause_until = now + REFUSED_PAUSE * (1 << doubled);
-    }
-
-    /// Records the oldest outstanding forward, and whether its predecessor was decided. Returns
-    /// `true` if the stream has stalled long enough to retransmit.
-    ///
-    /// Decisions on later forwards do not count as progress, because the proposer may be
-    /// withholding the oldest one.
-    pub(crate) fn is_stuck(&mut self, oldest: Option<u64>, has_moved: bool, now: Now) -> bool {
-        while self.sent.front().is_some_and(|(number, _)| oldest.is_none_or(|it| *number < it)) {
-            self.sent.pop_front();
-            self.first += 1;
-        }
-        if has_moved {
-            (self.refusals, self.stuck_since) = (0, None);
-        }
-        if self.stuck_since.is_none() && oldest.is_some() {
-            self.stuck_since = Some(now);
-            if self.refusals == 0 {
-                (self.held_since, self.copies_sent_at) = (now, None);
+    /// Forwards waiting frames to the proposer, if that is another node. Returns `true` if the
+    /// proposer makes no progress with them.
+    pub(crate) fn send(
+        &mut self,
+        now: Now,
+        demand: Demand,
+        pool: &mut Pool,
+        sends: &mut Vec<Sent>,
+        completed: &mut Vec<Completion>,
+    ) -> bool {
+        let to = match demand {
+            // Locally placed frames may be offered again, and later frames must not overtake them.
+            Demand::At(_) if pool.placed() > 0 => return false,
+            Demand::At(to) if !to.is_empty() => to,
+            // This node now proposes the frames that it forwarded earlier.
+            Demand::Here { .. } => {
+                pool.take_back();
+                return false;
             }
+            Demand::At(_) | Demand::Nowhere => return false,
+        };
+        // A potential proposer holds the copies that it received, and does not forward them.
+        if to.contains(&self.node) {
+            pool.set_copies_aside(now);
         }
-        self.stuck_since.is_some_and(|since| now >= since + RESEND_TIMEOUT)
-    }
-
-    /// Returns the next wake-up time while there is a recipient. `has_idle` means that frames are
-    /// waiting to be sent, and `is_open` that forwards are outstanding.
-    pub(crate) fn wake_at(&self, has_idle: bool, is_open: bool, now: Now) -> Option<Now> {
-        if has_idle && now < self.pause_until {
-            return Some(self.pause_until);
+        if !self.is_enabled {
+            pool.refuse_idle(&ProposeError::NotLeader { leader: to.first().copied() }, completed);
+            return false;
         }
-        let again_at = self.stuck_since.map(|since| since + RESEND_TIMEOUT);
-        if is_open { sooner(again_at, self.copies_due_at()) } else { None }
+        let has_moved = pool.take_moved();
+        let is_stuck = self.outgoing.is_stuck(pool.oldest_forward(), has_moved, now);
+        if is_stuck || self.outgoing.to().first() != to.first() {
+            pool.take_back();
+            // Send to the first node only. The others get copies if the stream stalls.
+            let copies_after = (to.len() > 1).then_some(self.copies_after);
+            self.outgoing.restart(to[..1].to_vec(), copies_after, now);
+        }
+        self.fill_window(now, pool, sends);
+        // Start the timeout of the forwards that were just sent.
+        self.outgoing.is_stuck(pool.oldest_forward(), false, now);
+        let copy_stream = self.outgoing.copy_stream(now);
+        if let Some(stream) = copy_stream {
+            self.send_copies(now, stream, &to[1..], pool, sends);
+        }
+        is_stuck || copy_stream.is_some()
     }
 
-    /// Returns when copies are next due for the other potential proposers, if any.
-    fn copies_due_at(&self) -> Option<Now> {
-        let after = self.witness_after?;
-        Some(self.copies_sent_at.map_or(self.held_since + after, |at| at + RESEND_TIMEOUT))
+    fn fill_window(&mut self, now: Now, pool: &mut Pool, sends: &mut Vec<Sent>) {
+        while pool.has_idle()
+            && self.outgoing.may_send(now)
+            && pool.forwarded_bytes() < WINDOW_BYTES
+        {
+            let frames = pool.take_batch(|_, _| false);
+            let Some(deadline) = pool.deadline(&frames) else { continue };
+            let batch = self.encoder.encode(&BLANK_HEAD, frames.iter().map(Pending::frame));
+            let is_fresh = pool.is_fresh_and_single(&frames);
+            let (stream, number) = self.outgoing.next(pool.forward(frames), is_fresh);
+            let within = deadline.saturating_sub(now);
+            let packet = Packet::Forward(Forward { stream, number, within, batch });
+            sends.push(Sent { to: self.outgoing.to().to_vec(), urgent: false, packet });
+        }
     }
 
-    /// Returns the stream id for copies to the other potential proposers, if copies are due. They
-    /// are due after a period without decisions, and then periodically.
-    pub(crate) fn copy_stream(&mut self, now: Now) -> Option<u64> {
-        if self.sent.is_empty() || self.copies_due_at().is_none_or(|at| now < at) {
+    /// Sends copies of all outstanding frames to the other potential proposers, so that no single
+    /// proposer can withhold them.
+    fn send_copies(
+        &mut self,
+        now: Now,
+        stream: u64,
+        to: &[NodeId],
+        pool: &Pool,
+        sends: &mut Vec<Sent>,
+    ) {
+        let to: Vec<_> = to.iter().copied().filter(|it| *it != self.node).collect();
+        let mut number = 0;
+        for frames in pool.open_forwards() {
+            let Some(deadline) = pool.deadline(frames.iter().copied()) else { continue };
+            let batch = self.encoder.encode(&BLANK_HEAD, frames.into_iter().map(Pending::frame));
+            let within = deadline.saturating_sub(now);
+            let packet = Packet::Forward(Forward { stream, number, within, batch });
+            sends.push(Sent { to: to.clone(), urgent: false, packet });
+            number += 1;
+        }
+    }
+
+    /// Handles another node's refusal of a forward.
+    pub(crate) fn refused(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        refused: Refused,
+        pool: &mut Pool,
+        completed: &mut Vec<Completion>,
+    ) {
+        if !self.outgoing.is_open(refused.stream) || !self.outgoing.to().contains(&from) {
+            return;
+        }
+        // Callers do not learn of a full disk, because a leader whose disk is full steps down.
+        if let Refusal::Overloaded(resource, limit) = refused.why
+            && let Some(number) = self.outgoing.fresh(refused.number)
+        {
+            pool.refuse(number, &ProposeError::Overloaded { resource, limit }, completed);
+        }
+        pool.take_back();
+        let is_overloaded = matches!(refused.why, Refusal::Overloaded(..) | Refusal::StorageFull);
+        self.outgoing.refused(is_overloaded, now);
+    }
+
+    /// Returns what this node does with the frames of other nodes.
+    pub(crate) fn intake(&self, demand: &Demand, proposer: Option<NodeId>) -> Intake {
+        match demand {
+            Demand::Here { .. } => Intake::Propose,
+            Demand::At(nodes) if nodes.contains(&self.node) => Intake::Hold,
+            Demand::Nowhere if proposer == Some(self.node) => Intake::Propose,
+            Demand::At(_) | Demand::Nowhere => Intake::Refuse { proposer },
+        }
+    }
+
+    /// Adds the frames of a forward to the pool, or returns the refusal to send.
+    ///
+    /// `admit` gets the frames and their sender's load, and returns the frames to keep. They get no
+    /// answer, because the sender learns their outcome by applying them.
+    pub(crate) fn receive(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        forward: &Forward,
+        intake: Intake,
+        pool: &mut Pool,
+        admit: impl FnOnce(Vec<Frame>, Load) -> Result<Vec<HashedFrame>, Refusal>,
+    ) -> Option<Sent> {
+        let Forward { stream, number, within, .. } = *forward;
+        let frames = self.unpack(from, forward, intake);
+        let frames = match frames.and_then(|frames| admit(frames, pool.load(Some(from)))) {
+            Ok(frames) => frames,
+            Err(why) => {
+                self.incoming.refused(from);
+                return Some(Sent::to_one(from, Packet::Refused(Refused { stream, number, why })));
+            }
+        };
+        let (Some(first), Some(last)) = (frames.first(), frames.last()) else {
+            self.incoming.taken(from, stream, number, None);
             return None;
+        };
+        let previous = self.incoming.before(from, number, first.frame.id.session);
+        let session = last.frame.id.session;
+        let call = pool.add_copies(frames, from, previous, now + within.min(HOLD_TIME_MAX), now);
+        if intake == Intake::Propose {
+            pool.adopt_copies();
         }
-        self.copies_sent_at = Some(now);
-        // Regular stream ids count up from a seed, so they never collide with this one.
-        Some(self.stream ^ 1 << 63)
+        self.incoming.taken(from, stream, number, Some(Last { session, call }));
+        None
+    }
+
+    fn unpack(
+        &self,
+        from: NodeId,
+        forward: &Forward,
+        intake: Intake,
+    ) -> Result<Vec<Frame>, Refusal> {
+        if let Intake::Refuse { proposer } = intake {
+            return Err(Refusal::NotLeader(proposer));
+        }
+        if !self.incoming.is_next(from, forward.stream, forward.number) {
+            return Err(Refusal::Gap);
+        }
+        // Only a faulty node sends a malformed batch. Refuse it and the rest of its stream.
+        DecodedBatch::decode(&forward.batch).map(|batch| batch.frames).map_err(|_| Refusal::Gap)
+    }
+
+    /// Returns when [`send`](Self::send) has to retransmit or resume.
+    pub(crate) fn wake_at(&self, now: Now, demand: &Demand, pool: &Pool) -> Option<Now> {
+        // Waking to retransmit is useless while no proposer is known.
+        let can_forward = matches!(demand, Demand::At(to) if !to.is_empty());
+        let is_open = pool.oldest_forward().is_some();
+        self.outgoing.wake_at(pool.has_idle(), is_open, now).filter(|_| can_forward)
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        self.encoder = BatchEncoder::default();
     }
 }
 
-/// Incoming streams of forwards from other nodes.
-#[derive(Debug, Default)]
-pub(crate) struct Incoming {
-    /// The open stream of each node, bounded by the cluster size.
-    streams: HashMap<NodeId, Open>,
+/// What a node does with the frames that other nodes forward to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Intake {
+    /// Propose them.
+    Propose,
+    /// Hold them as copies, because this node may have to propose them later.
+    Hold,
+    /// Refuse them, and name the proposer.
+    Refuse { proposer: Option<NodeId> },
 }
 
-#[derive(Clone, Copy, Debug)]
-struct Open {
-    stream: u64,
-    /// The next expected position.
-    next: u64,
-    last: Option<Last>,
-}
+#[cfg(test)]
+mod tests {
+    use quorate_replicator::Resource;
 
-/// The last frame received on a stream.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Last {
-    pub(crate) session: SessionId,
-    /// The local call that holds the frame.
-    pub(crate) call: CallId,
-}
+    use super::*;
+    use crate::completion::ResponderId;
+    use crate::testing::{config, node, pool_with};
 
-impl Incoming {
-    /// Returns whether forward `number` is the next in its stream. Number 0 starts a new stream.
-    pub(crate) fn is_next(&self, from: NodeId, stream: u64, number: u64) -> bool {
-        let is_open = |open: &Open| (open.stream, open.next) == (stream, number);
-        number == 0 || self.streams.get(&from).is_some_and(is_open)
+    /// Returns the forwards that are sent at `ms`, and whether they stall.
+    fn send(
+        forwarder: &mut Forwarder,
+        pool: &mut Pool,
+        ms: u64,
+        proposers: &[u64],
+    ) -> (Vec<(NodeId, Forward)>, bool) {
+        let (now, mut sends) = (Duration::from_millis(ms), Vec::new());
+        let demand = Demand::At(proposers.iter().copied().map(node).collect());
+        let is_stalled = forwarder.send(now, demand, pool, &mut sends, &mut Vec::new());
+        let forwards = sends.into_iter().map(|sent| match sent.packet {
+            Packet::Forward(forward) => (sent.to[0], forward),
+            other => panic!("{other:?}"),
+        });
+        (forwards.collect(), is_stalled)
     }
 
-    /// Returns the call that holds the immediately preceding frame of the stream, if that frame
-    /// belongs to session `first`.
-    pub(crate) fn before(&self, from: NodeId, number: u64, first: SessionId) -> Option<CallId> {
-        let last = self.streams.get(&from).filter(|_| number > 0)?.last?;
-        (last.session == first).then_some(last.call)
+    #[test]
+    fn stalled_frames_go_to_the_other_proposers_and_are_then_retransmitted() {
+        let (mut forwarder, mut pool) = (Forwarder::new(&config(), 0), pool_with(1..=2));
+        let mut recipients = |ms| {
+            let (forwards, is_stalled) = send(&mut forwarder, &mut pool, ms, &[2, 3]);
+            (forwards.iter().map(|(to, _)| to.number()).collect::<Vec<_>>(), is_stalled)
+        };
+        assert_eq!(recipients(0), (vec![2], false));
+        assert_eq!(recipients(99), (vec![], false));
+        assert_eq!(recipients(100), (vec![3], true));
+        assert_eq!(recipients(1000), (vec![2], true));
     }
 
-    /// Records that a forward was accepted.
-    pub(crate) fn taken(&mut self, from: NodeId, stream: u64, number: u64, last: Option<Last>) {
-        self.streams.insert(from, Open { stream, next: number.saturating_add(1), last });
+    #[test]
+    fn overload_fails_a_frame_only_if_no_other_node_can_have_it() {
+        let (resource, limit) = (Resource::Frames, 1);
+        let failed =
+            Completion::Propose(ResponderId(1), Err(ProposeError::Overloaded { resource, limit }));
+        for (proposers, expected) in [(&[2][..], vec![failed]), (&[2, 3], vec![])] {
+            let (mut forwarder, mut pool) = (Forwarder::new(&config(), 0), pool_with(1..=1));
+            let Forward { stream, number, .. } =
+                send(&mut forwarder, &mut pool, 0, proposers).0[0].1;
+            let refused = Refused { stream, number, why: Refusal::Overloaded(resource, limit) };
+            let mut completed = Vec::new();
+            forwarder.refused(Now::ZERO, node(2), refused, &mut pool, &mut completed);
+            assert_eq!(completed, expected);
+        }
     }
 
-    /// Closes the stream after a refusal, so that its later forwards are refused too.
-    pub(crate) fn refused(&mut self, from: NodeId) {
-        self.streams.remove(&from);
+    #[test]
+    fn refusal_closes_the_stream_until_it_starts_over() {
+        let (mut sent, _) = send(&mut Forwarder::new(&config(), 0), &mut pool_with(1..=1), 0, &[2]);
+        let (_, forward) = sent.remove(0);
+        let (mut receiver, mut pool) = (Forwarder::new(&config(), 0), Pool::default());
+        let is_accepted = |number| {
+            let forward = Forward { number, ..forward.clone() };
+            let admit = |frames: Vec<Frame>, _| Ok(frames.into_iter().map(Into::into).collect());
+            receiver.receive(Now::ZERO, node(3), &forward, Intake::Hold, &mut pool, admit).is_none()
+        };
+        assert_eq!([0, 1, 3, 2, 0].map(is_accepted), [true, true, false, false, true]);
+        assert!(pool.oldest_copy_at().is_some() && !pool.has_idle());
     }
 }

@@ -18,19 +18,29 @@ pub mod engine {
 }
 
 mod admin;
+mod admission;
+mod apply;
 mod backlog;
+mod batcher;
+mod candidate;
+mod checkpoints;
 mod compaction;
+mod completion;
 mod config;
 mod core;
+mod deadline;
 mod deprecated;
 mod effects;
+mod engine_loop;
 mod forwarding;
 mod frame_outcome;
+mod group_clock;
 mod hashed_frame;
 mod history;
 mod liveness;
 mod local_metadata;
 mod log_clock;
+mod log_progress;
 mod panics;
 mod peer_set;
 mod pool;
@@ -42,8 +52,12 @@ mod sessions;
 mod snapshot;
 mod start;
 mod state;
+mod status;
+mod stopped;
 mod stores;
 mod subscriptions;
+#[cfg(test)]
+mod testing;
 mod wire;
 
 pub use backlog::Backlog;

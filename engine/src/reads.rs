@@ -4,15 +4,24 @@
 //! the next, because an answer is valid only for reads that began before the request. The core
 //! issues another request if one stays unanswered, but still accepts a late answer.
 
+mod markers;
+mod waiting;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_driver_api::{Now, Placed, ReadAnswer, ReadId};
+use quorate_replicator::ReadError;
 use quorate_replicator::planted;
-use quorate_replicator::{FrameId, ReadError};
 use quorate_storage::Index;
 
-use crate::responders::{Responders, sooner};
+use crate::completion::Completion;
+use crate::deadline::sooner;
+use crate::state::GroupState;
+use waiting::ReadGroup;
+
+pub(crate) use markers::Markers;
+pub(crate) use waiting::{ReadKind, Waiting};
 
 /// Delay before a new request after the engine has answered `Retry`.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -23,43 +32,18 @@ const REQUEST_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum number of outstanding requests. Answers to older ones are ignored.
 const IN_FLIGHT_MAX: usize = 32;
 
-/// A read that waits for its barrier.
-#[derive(Debug)]
-pub(crate) struct Waiting<C: Responders> {
-    pub(crate) deadline: Now,
-    pub(crate) what: ReadKind<C>,
-    /// The maximum staleness of a bounded read, for its error.
-    pub(crate) bound: Option<Duration>,
-}
-
-#[derive(Debug)]
-pub(crate) enum ReadKind<C: Responders> {
-    Barrier(C::Read),
-    Decision(FrameId, C::Decision),
-}
-
-impl<C: Responders> Waiting<C> {
-    /// Returns the error for a read that was not confirmed in time.
-    pub(crate) fn timeout_error(&self) -> ReadError {
-        self.bound.map_or(ReadError::Timeout, |bound| ReadError::TooStale { bound })
-    }
-}
-
-#[derive(Debug)]
-pub(crate) struct Reads<C: Responders> {
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
     /// Reads not yet covered by a request.
-    waiting: Vec<Waiting<C>>,
+    waiting: Vec<Waiting>,
     /// Outstanding requests, oldest first, each with the reads that it was the first to cover.
-    in_flight: VecDeque<InFlightRead<C>>,
+    in_flight: VecDeque<InFlightRead>,
     /// Reads to serve once their index is applied.
-    confirmed: Vec<(Index, Now, Vec<Waiting<C>>)>,
-    /// Reads that need a marker batch in the log.
-    through_log: Vec<(Now, Vec<Waiting<C>>)>,
-    /// Reads whose marker batch the engine is driving.
-    marked: Vec<(Placed, Now, Vec<Waiting<C>>)>,
+    confirmed: Vec<(Index, ReadGroup)>,
+    pub(crate) markers: Markers,
     /// The earliest time of the next request.
     retry_at: Option<Now>,
-    next_id: u64,
+    last_id: u64,
     /// When the newest served request was issued.
     fresh_at: Option<Now>,
     count: usize,
@@ -68,34 +52,19 @@ pub(crate) struct Reads<C: Responders> {
 }
 
 #[derive(Debug)]
-struct InFlightRead<C: Responders> {
+struct InFlightRead {
     id: ReadId,
     at: Now,
-    waiting: Vec<Waiting<C>>,
+    waiting: Vec<Waiting>,
 }
 
-impl<C: Responders> Reads<C> {
-    pub(crate) const fn new() -> Self {
-        Self {
-            waiting: Vec::new(),
-            in_flight: VecDeque::new(),
-            confirmed: Vec::new(),
-            through_log: Vec::new(),
-            marked: Vec::new(),
-            retry_at: None,
-            next_id: 1,
-            fresh_at: None,
-            count: 0,
-            earliest: None,
-        }
-    }
-
+impl Reads {
     /// Returns the number of pending reads.
     pub(crate) const fn count(&self) -> usize {
         self.count
     }
 
-    pub(crate) fn add(&mut self, waiting: Waiting<C>) {
+    pub(crate) fn add(&mut self, waiting: Waiting) {
         self.count += 1;
         self.earliest = sooner(self.earliest, Some(waiting.deadline));
         self.waiting.push(waiting);
@@ -120,8 +89,8 @@ impl<C: Responders> Reads<C> {
         }
         self.retry_at = None;
         // Each request gets a fresh id, because an old answer must never serve a newer read.
-        let id = ReadId(self.next_id);
-        self.next_id += 1;
+        self.last_id += 1;
+        let id = ReadId(self.last_id);
         self.in_flight.push_back(InFlightRead {
             id,
             at: now,
@@ -149,14 +118,14 @@ impl<C: Responders> Reads<C> {
         let Some(position) = self.in_flight.iter().position(|in_flight| in_flight.id == id) else {
             return;
         };
-        let at = self.in_flight[position].at;
+        let asked_at = self.in_flight[position].at;
         // The answer also covers the reads of all earlier requests.
         let waiting =
             self.in_flight.drain(..=position).flat_map(|in_flight| in_flight.waiting).collect();
         match answer {
-            ReadAnswer::At(index) => self.confirmed.push((index, at, waiting)),
+            ReadAnswer::At(index) => self.confirmed.push((index, ReadGroup { asked_at, waiting })),
             #[expect(deprecated, reason = "engines may still give this answer")]
-            ReadAnswer::ThroughLog => self.through_log.push((at, waiting)),
+            ReadAnswer::ThroughLog => self.markers.add(ReadGroup { asked_at, waiting }),
             ReadAnswer::Retry => {
                 self.waiting.extend(waiting);
                 self.retry_at = Some(now + RETRY_AFTER);
@@ -166,68 +135,46 @@ impl<C: Responders> Reads<C> {
         self.drop_empty();
     }
 
-    /// Returns whether any read needs a marker batch.
-    pub(crate) fn wants_marker(&self) -> bool {
-        !self.through_log.is_empty()
-    }
-
-    /// Uses a newly placed batch as the marker of all reads that need one.
-    pub(crate) fn mark(&mut self, placed: Placed) {
-        for (at, waiting) in self.through_log.drain(..) {
-            self.marked.push((placed, at, waiting));
-        }
-    }
-
-    /// Requeues the reads whose marker matches `dead`, so that they get a new marker.
-    pub(crate) fn release(&mut self, dead: impl Fn(&Placed) -> bool) {
-        for (_, at, waiting) in self.marked.extract_if(.., |(placed, ..)| dead(placed)) {
-            self.through_log.push((at, waiting));
-        }
-    }
-
     /// Confirms the reads whose marker is the applied batch.
     pub(crate) fn applied(&mut self, applied: Placed) {
-        let confirmed = &mut self.confirmed;
-        for (placed, at, waiting) in self.marked.extract_if(.., |(placed, ..)| *placed == applied) {
-            confirmed.push((placed.index, at, waiting));
-        }
-        self.release(|placed| placed.index == applied.index);
+        self.markers.applied(applied, &mut self.confirmed);
     }
 
-    /// Takes the reads that can be served now that everything up to `applied` is applied.
-    pub(crate) fn served(&mut self, applied: Index) -> Vec<Waiting<C>> {
+    /// Answers the reads whose index is applied.
+    pub(crate) fn serve(&mut self, state: &GroupState, completed: &mut Vec<Completion>) {
+        if self.count == 0 {
+            return;
+        }
+        let applied = state.applied();
         planted!(ReadAtApplied, applied = Index::MAX);
-        let mut served = Vec::new();
-        for (_, at, waiting) in self.confirmed.extract_if(.., |(index, ..)| *index <= applied) {
-            self.fresh_at = self.fresh_at.max(Some(at));
-            served.extend(waiting);
+        for (_, reads) in self.confirmed.extract_if(.., |(index, _)| *index <= applied) {
+            self.fresh_at = self.fresh_at.max(Some(reads.asked_at));
+            self.count -= reads.waiting.len();
+            completed.extend(reads.waiting.into_iter().map(|read| read.serve(state)));
         }
-        self.count -= served.len();
-        served
     }
 
-    /// Takes the reads whose deadline has passed.
-    pub(crate) fn expire(&mut self, now: Now) -> Vec<Waiting<C>> {
+    /// Fails the reads whose deadline has passed.
+    pub(crate) fn expire(&mut self, now: Now, completed: &mut Vec<Completion>) {
         if self.earliest.is_none_or(|at| at > now) {
-            return Vec::new();
+            return;
         }
-        let mut late = Vec::new();
+        let before = completed.len();
         for list in self.lists() {
-            late.extend(list.extract_if(.., |waiting| waiting.deadline <= now));
+            completed
+                .extend(list.extract_if(.., |read| read.deadline <= now).map(Waiting::time_out));
         }
-        self.earliest =
-            self.lists().flat_map(|list| list.iter().map(|waiting| waiting.deadline)).min();
+        self.count -= completed.len() - before;
+        self.earliest = self.lists().flat_map(|list| list.iter().map(|read| read.deadline)).min();
         self.drop_empty();
-        self.count -= late.len();
-        late
     }
 
-    /// Takes all reads.
-    pub(crate) fn end(&mut self) -> Vec<Waiting<C>> {
-        let all: Vec<_> = self.lists().flat_map(std::mem::take).collect();
+    /// Fails all reads.
+    pub(crate) fn end(&mut self, error: &ReadError, completed: &mut Vec<Completion>) {
+        let all = self.lists().flat_map(std::mem::take);
+        completed.extend(all.map(|read| read.fail(error.clone())));
         self.drop_empty();
         self.count = 0;
-        all
     }
 
     /// Returns the time of the next request or deadline.
@@ -238,24 +185,63 @@ impl<C: Responders> Reads<C> {
         sooner(self.earliest, self.next_request_at())
     }
 
-    fn lists(&mut self) -> impl Iterator<Item = &mut Vec<Waiting<C>>> {
+    fn lists(&mut self) -> impl Iterator<Item = &mut Vec<Waiting>> {
         let in_flight = self.in_flight.iter_mut().map(|in_flight| &mut in_flight.waiting);
-        let confirmed = self.confirmed.iter_mut().map(|(.., waiting)| waiting);
-        let through_log = self.through_log.iter_mut().map(|(_, waiting)| waiting);
-        let marked = self.marked.iter_mut().map(|(.., waiting)| waiting);
+        let confirmed = self.confirmed.iter_mut().map(|(_, reads)| &mut reads.waiting);
         std::iter::once(&mut self.waiting)
             .chain(in_flight)
             .chain(confirmed)
-            .chain(through_log)
-            .chain(marked)
+            .chain(self.markers.lists())
     }
 
     fn drop_empty(&mut self) {
         if self.in_flight.iter().all(|in_flight| in_flight.waiting.is_empty()) {
             self.in_flight.clear();
         }
-        self.confirmed.retain(|(.., waiting)| !waiting.is_empty());
-        self.through_log.retain(|(_, waiting)| !waiting.is_empty());
-        self.marked.retain(|(.., waiting)| !waiting.is_empty());
+        self.confirmed.retain(|(_, reads)| !reads.waiting.is_empty());
+        self.markers.drop_empty();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::completion::ResponderId;
+    use crate::testing::{LATER, placed, state_at};
+
+    fn add_and_request(reads: &mut Reads, responder: u32, now: Now) -> ReadId {
+        let kind = ReadKind::Barrier { bound: None };
+        reads.add(Waiting { responder: ResponderId(responder), deadline: LATER, kind });
+        reads.next_request(now).unwrap()
+    }
+
+    fn served(reads: &mut Reads, applied: Index) -> Vec<u32> {
+        let mut completed = Vec::new();
+        reads.serve(&state_at(applied), &mut completed);
+        completed.iter().map(|completion| completion.responder().0).collect()
+    }
+
+    #[test]
+    fn answer_serves_only_earlier_reads_once_its_index_is_applied() {
+        let mut reads = Reads::default();
+        let first = add_and_request(&mut reads, 1, Now::ZERO);
+        add_and_request(&mut reads, 2, REQUEST_TIMEOUT);
+        reads.answered(REQUEST_TIMEOUT, first, ReadAnswer::At(3));
+        assert_eq!(served(&mut reads, 2), [0; 0]);
+        assert_eq!((served(&mut reads, 3), reads.count()), (vec![1], 1));
+    }
+
+    #[test]
+    #[expect(deprecated, reason = "the answer must keep working")]
+    fn read_gets_a_new_marker_when_another_batch_takes_its_index() {
+        let mut reads = Reads::default();
+        let id = add_and_request(&mut reads, 1, Now::ZERO);
+        reads.answered(Now::ZERO, id, ReadAnswer::ThroughLog);
+        reads.markers.mark(placed(1, 1));
+        reads.applied(placed(1, 2));
+        assert!(served(&mut reads, 1).is_empty() && reads.markers.are_wanted());
+        reads.markers.mark(placed(2, 1));
+        reads.applied(placed(2, 1));
+        assert_eq!(served(&mut reads, 2), [1]);
     }
 }

@@ -89,6 +89,10 @@ impl Sessions {
         }
     }
 
+    pub(crate) const fn limits(&self) -> SessionLimits {
+        self.limits
+    }
+
     /// Returns the number of live sessions.
     pub(crate) fn len(&self) -> usize {
         self.table.len()
@@ -306,25 +310,10 @@ const OPEN_FOR_LATER: &str = "it opens a session and is valid for longer than on
 
 #[cfg(test)]
 mod tests {
-    use quorate_replicator::{Batch, CheckpointPairs, CheckpointReader, Outcomes, ShardKey};
+    use quorate_replicator::ShardKey;
 
     use super::*;
-
-    /// Allows everything, and does nothing.
-    #[derive(Debug)]
-    struct Nothing;
-
-    impl StateMachine for Nothing {
-        fn apply(&mut self, _: &Batch<'_>, _: &mut Outcomes) {}
-
-        fn begin_checkpoint(&mut self) -> CheckpointPairs {
-            Box::new(std::iter::empty())
-        }
-
-        fn restore(&mut self, _: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
-            Ok(())
-        }
-    }
+    use crate::testing::Nothing;
 
     /// A client that missed the reply to a write needs its outcome. Long replies to other frames
     /// must not evict that reply.

@@ -173,7 +173,6 @@ impl GroupState {
         index: Index,
         history: StateHash,
         (metadata, own): (&[u8], &[u8]),
-        limits: SessionLimits,
         machine: &mut dyn CheckpointReader,
         host: &mut dyn CheckpointReader,
     ) -> Result<(), RestoreError> {
@@ -184,7 +183,7 @@ impl GroupState {
             own => msgpack::decode_all(own).map_err(RestoreError::new)?,
         };
         self.machine.restore(machine)?;
-        let mut sessions = Sessions::new(limits);
+        let mut sessions = Sessions::new(self.sessions.limits());
         while let Some((key, value)) = host.next()? {
             match key.split_first() {
                 Some((&SESSION_KEY, id)) => sessions.restore(id, &value)?,

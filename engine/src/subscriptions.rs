@@ -4,46 +4,21 @@
 //! keeps only a cursor for a stalled subscriber. When it resumes, it is served from the recent
 //! batches in memory or from the log.
 
+mod output;
+mod retained;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use quorate_replicator::planted;
-use quorate_replicator::{Accepted, GroupId, Position, Scope};
-use quorate_storage::Index;
+use quorate_replicator::{Accepted, BatchFrame, Cursor, GroupId, Position, Scope, SubscribeError};
+use quorate_storage::{Entry, Index};
 
+use crate::effects::{Fetch, FetchFor, Fetched};
 use crate::hashed_frame::cost;
 
-/// Identifies a subscription within one core.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct SubscriptionId(pub u64);
-
-/// Frames for one subscriber, to be handled in one call.
-#[derive(Debug)]
-pub struct Chunk {
-    /// The receiving subscription.
-    pub subscription: SubscriptionId,
-    /// Accepted frames in its scope, in order; empty if there were none up to `reached`.
-    pub frames: Vec<Accepted>,
-    /// The position that the subscriber has reached once it has handled `frames`.
-    pub reached: Position,
-}
-
-/// Why the core ended a subscription.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SubscriptionEndReason {
-    /// The next frames have been trimmed from the log.
-    Compacted {
-        /// The oldest frame that can still be read.
-        oldest: Position,
-        /// The newest checkpoint.
-        snapshot: Option<Position>,
-    },
-    /// A fault stopped the group permanently.
-    Faulted {
-        /// The cause, and how to fix it.
-        cause: String,
-    },
-}
+pub use output::{Chunk, SubscriptionEndReason, SubscriptionId};
+pub(crate) use retained::Retained;
 
 /// Maximum number of frames per chunk.
 const CHUNK_FRAMES_MAX: usize = 4096;
@@ -55,7 +30,7 @@ const RECENT_BYTES_MAX: usize = 8 << 20;
 const BATCH_BYTES: usize = 128;
 
 /// Maximum bytes per log read of a subscription.
-pub(crate) const FETCH_BYTES: usize = 1 << 20;
+const FETCH_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
 struct Subscriber {
@@ -88,15 +63,6 @@ pub(crate) struct Subscriptions {
     recent_bytes: usize,
 }
 
-/// The next action for a ready subscription.
-#[derive(Debug)]
-pub(crate) enum Next {
-    /// Deliver this chunk.
-    Chunk(Chunk),
-    /// Read this half-open range of the log.
-    Fetch(SubscriptionId, Index, Index),
-}
-
 impl Subscriptions {
     pub(crate) const fn new(group: GroupId) -> Self {
         Self {
@@ -112,17 +78,18 @@ impl Subscriptions {
         self.subscribers.len()
     }
 
-    /// Returns whether there are no subscriptions.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.subscribers.is_empty()
-    }
-
-    /// Adds a subscription that starts after the given index and slot.
-    pub(crate) fn add(&mut self, scope: Scope, cursor: (Index, u32)) -> SubscriptionId {
+    /// Adds a subscription, unless the frames after `from` are unavailable.
+    pub(crate) fn add(
+        &mut self,
+        scope: Scope,
+        from: &Cursor,
+        retained: &Retained<'_>,
+    ) -> Result<SubscriptionId, SubscribeError> {
+        let cursor = retained.start(from)?;
         let id = SubscriptionId(self.next);
         self.next += 1;
         self.subscribers.insert(id, Subscriber { scope, cursor, state: State::Ready });
-        id
+        Ok(id)
     }
 
     pub(crate) fn remove(&mut self, id: SubscriptionId) {
@@ -141,8 +108,19 @@ impl Subscriptions {
         }
     }
 
-    /// Caches an applied batch.
-    pub(crate) fn applied(&mut self, index: Index, accepted: Vec<Accepted>) {
+    /// Caches the frames accepted in the batch that ends at `end`, if there are subscribers.
+    pub(crate) fn applied(&mut self, end: Position, accepted: Vec<BatchFrame>) {
+        if self.subscribers.is_empty() {
+            return;
+        }
+        let accepted = accepted.into_iter().map(|BatchFrame { slot, frame }| Accepted {
+            position: Position { slot, ..end },
+            frame,
+        });
+        self.cache(end.index, accepted.collect());
+    }
+
+    fn cache(&mut self, index: Index, accepted: Vec<Accepted>) {
         let frames = accepted.iter().map(|accepted| cost(&accepted.frame));
         let bytes = BATCH_BYTES + frames.sum::<usize>();
         self.recent_bytes += bytes;
@@ -160,11 +138,28 @@ impl Subscriptions {
         self.recent_bytes = 0;
     }
 
-    /// Returns the next action for each ready subscription that is behind `applied`.
-    pub(crate) fn next(&mut self, epoch: u32, applied: Index) -> Vec<Next> {
+    /// Gives each ready subscriber its next chunk, or starts a log read for it. `applied` is the
+    /// position after the last applied batch.
+    pub(crate) fn serve(
+        &mut self,
+        applied: Position,
+        chunks: &mut Vec<Chunk>,
+        fetches: &mut Vec<Fetch>,
+    ) {
+        // A subscriber is ready again at once after a chunk without frames.
+        while !self.subscribers.is_empty() {
+            let before = (chunks.len(), fetches.len());
+            self.serve_once(applied, chunks, fetches);
+            if (chunks.len(), fetches.len()) == before {
+                break;
+            }
+        }
+    }
+
+    fn serve_once(&mut self, applied: Position, chunks: &mut Vec<Chunk>, fetches: &mut Vec<Fetch>) {
+        let Position { epoch, index: applied, .. } = applied;
         let first_recent = self.recent.front().map(|(index, ..)| *index);
         let (group, recent) = (self.group, &self.recent);
-        let mut next = Vec::new();
         for (id, subscriber) in &mut self.subscribers {
             if subscriber.state != State::Ready || subscriber.cursor >= (applied, u32::MAX) {
                 continue;
@@ -178,28 +173,54 @@ impl Subscriptions {
             let Some(first) = first_recent.filter(|first| *first <= from) else {
                 subscriber.state = State::Fetching;
                 let until = first_recent.map_or(applied + 1, |first| first.min(applied + 1));
-                next.push(Next::Fetch(*id, from, until));
+                let reader = FetchFor::Subscription(*id);
+                fetches.push(Fetch { reader, range: from..until, bytes_max: FETCH_BYTES });
                 continue;
             };
             let skip = usize::try_from(from - first).expect("recent batches are in memory");
             let batches = recent.iter().skip(skip).map(|(index, batch, _)| (*index, &batch[..]));
-            next.extend(subscriber.take(*id, group, epoch, batches).map(Next::Chunk));
+            chunks.extend(subscriber.take(*id, group, epoch, batches));
         }
-        next
     }
 
-    /// Returns a subscription's next chunk from batches that were read from the log.
+    /// Gives a subscriber its next chunk from a log read, or ends it if the log was trimmed.
+    ///
+    /// # Errors
+    ///
+    /// An entry cannot be decoded. The caller must stop the group.
     pub(crate) fn fetched(
         &mut self,
         id: SubscriptionId,
-        epoch: u32,
-        batches: &[(Index, Vec<Accepted>)],
-    ) -> Option<Chunk> {
-        let subscriber = self.subscribers.get_mut(&id)?;
-        assert_eq!(subscriber.state, State::Fetching, "a fetch is in progress");
-        subscriber.state = State::Ready;
-        let batches = batches.iter().map(|(index, batch)| (*index, &batch[..]));
-        subscriber.take(id, self.group, epoch, batches)
+        fetched: Fetched,
+        retained: &Retained<'_>,
+        chunks: &mut Vec<Chunk>,
+        ended: &mut Vec<(SubscriptionId, SubscriptionEndReason)>,
+    ) -> Result<(), String> {
+        // The skipped slots of an entry are forgotten once the entry is trimmed.
+        let is_retained = |(entry, _): &(Entry, _)| entry.index >= retained.log.first();
+        let batches = match fetched {
+            Fetched::Entries(entries) if entries.first().is_none_or(is_retained) => {
+                retained.batches(entries)?
+            }
+            Fetched::Entries(_) | Fetched::Trimmed(_) => {
+                self.remove(id);
+                let (oldest, snapshot) = retained.oldest();
+                ended.push((id, SubscriptionEndReason::Compacted { oldest, snapshot }));
+                return Ok(());
+            }
+        };
+        if let Some(subscriber) = self.subscribers.get_mut(&id) {
+            assert_eq!(subscriber.state, State::Fetching, "a fetch is in progress");
+            subscriber.state = State::Ready;
+            let batches = batches.iter().map(|(index, batch)| (*index, &batch[..]));
+            chunks.extend(subscriber.take(
+                id,
+                self.group,
+                retained.state.position().epoch,
+                batches,
+            ));
+        }
+        Ok(())
     }
 
     /// Removes all subscriptions and returns their ids.
@@ -253,7 +274,7 @@ mod tests {
     fn cache_of_empty_batches_is_bounded() {
         let mut subscriptions = Subscriptions::new(GroupId::new(0));
         for index in 1..=1_000_000 {
-            subscriptions.applied(index, Vec::new());
+            subscriptions.cache(index, Vec::new());
         }
         let kept = subscriptions.recent.len();
         assert!((1000..100_000).contains(&kept), "{kept}");

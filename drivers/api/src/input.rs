@@ -56,7 +56,8 @@ pub enum Input {
         /// Entries in order with their proofs; empty if they are trimmed away.
         entries: Vec<(Entry, Bytes)>,
     },
-    /// Requests an index for a linearizable read. The engine replies in [`Output::reads`](crate::Output::reads).
+    /// Requests an index for a linearizable read. The engine replies in
+    /// [`Output::reads`](crate::Output::reads).
     Read(ReadId),
     /// A checkpoint is durable.
     Checkpointed {
@@ -96,7 +97,8 @@ pub enum Input {
         /// Whether the receiver has the complete snapshot.
         arrived: bool,
     },
-    /// An admin request. The engine replies exactly once in [`Output::admin`](crate::Output::admin).
+    /// An admin request. The engine replies exactly once in
+    /// [`Output::admin`](crate::Output::admin).
     Admin {
         /// Identifies the request.
         ticket: u64,

@@ -93,9 +93,9 @@ impl<C: Responders> HostCore<C> {
         if let Some(cause) = self.faulted() {
             return Err(HandOverError::Faulted { cause: cause.to_owned() });
         }
-        assert!(self.config.volatile, "a hand-over requires volatile writes");
-        assert!(self.deliveries.is_empty(), "all decided batches are applied");
-        let missing = self.engine.knows_all().err();
+        assert!(self.log.is_volatile(), "a hand-over requires volatile writes");
+        assert!(!self.engine.has_deliveries(), "all decided batches are applied");
+        let missing = self.engine.get().knows_all().err();
         if let Some(missing) = &missing
             && !anyway
         {
@@ -109,11 +109,11 @@ impl<C: Responders> HostCore<C> {
         let state = self.inheritance();
         let StateCheckpoint { words, own, machine, host } = self.state.begin_checkpoint();
         planted!(ChangesLeftBehind, machine = Box::new(std::iter::empty()));
-        let status = self.engine.status();
-        let node = self.config.node;
+        let status = self.engine.get().status();
+        let node = self.status.node;
         let members = status.members.into_iter().chain(status.learners);
         Ok(HandOver {
-            group: self.config.group,
+            group: self.status.group,
             node,
             job: CheckpointJob {
                 index: state.position.index,

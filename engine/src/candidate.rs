@@ -1,0 +1,48 @@
+//! Checks a batch that another node proposes, before the engine votes for it.
+
+use quorate_driver_api::{DecodedBatch, Now, Verdict};
+use quorate_storage::{Body, Entry};
+
+use crate::admission::Admission;
+use crate::group_clock::GroupClock;
+use crate::preview::Preview;
+use crate::state::GroupState;
+
+/// Returns whether `entry` is valid as the batch that follows `state`.
+pub(crate) fn verdict(
+    now: Now,
+    entry: &Entry,
+    state: &GroupState,
+    admission: &Admission,
+    clock: &GroupClock,
+) -> Verdict {
+    let Body::Frames(bytes) = &entry.body else { return Verdict::Valid };
+    let Ok(DecodedBatch { head, frames }) = DecodedBatch::decode(bytes) else {
+        return Verdict::Invalid;
+    };
+    let mut preview = Preview::new(state);
+    let is_next = head.log_time >= state.log_time()
+        // The proposer of a candidate has applied all decided batches. Not every node can check an
+        // older hash, and a node that found a mismatch would stop at this batch.
+        && head.witness == state.history_hash()
+        && frames.iter().all(|frame| admission.allows(frame) && !preview.is_harmful(frame));
+    if is_next { clock.verdict(head.log_time, now) } else { Verdict::Invalid }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::CoreConfig;
+    use crate::testing::{batch, clock, config, entry, state_at};
+
+    #[test]
+    fn candidate_must_follow_the_applied_history_and_respect_the_frame_size() {
+        let check = |proposer_applied, frame_bytes_max| {
+            let candidate = entry(3, batch(state_at(proposer_applied).history_hash()));
+            let admission = Admission::new(CoreConfig { frame_bytes_max, ..config() });
+            verdict(Now::ZERO, &candidate, &state_at(2), &admission, &clock())
+        };
+        assert_eq!(check(2, 100), Verdict::Valid);
+        assert_eq!([check(1, 100), check(2, 0)], [Verdict::Invalid; 2]);
+    }
+}

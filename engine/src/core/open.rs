@@ -1,0 +1,94 @@
+//! Builds the parts of a core from stored data.
+
+use bytes::Bytes;
+use quorate_driver_api::{Checkpointed, EngineDriver, Now, Opening, Output};
+use quorate_replicator::OpenError;
+
+use super::HostCore;
+use crate::admin::Administration;
+use crate::admission::Admission;
+use crate::batcher::Batcher;
+use crate::checkpoints::Checkpoints;
+use crate::compaction::{Compaction, Piece};
+use crate::config::CoreConfig;
+use crate::engine_loop::EngineLoop;
+use crate::forwarding::Forwarder;
+use crate::group_clock::GroupClock;
+use crate::local_metadata::LocalMetadata;
+use crate::log_progress::LogProgress;
+use crate::pool::Pool;
+use crate::reads::Reads;
+use crate::responders::{ResponderTable, Responders};
+use crate::start::{Start, StoredCheckpoint};
+use crate::state::GroupState;
+use crate::status::Status;
+use crate::subscriptions::Subscriptions;
+
+/// The epoch of a group that was never switched or restored.
+const FIRST_EPOCH: u32 = 1;
+
+impl<C: Responders> HostCore<C> {
+    /// Opens a group on stored data. The first turn delivers the batches decided after the
+    /// checkpoint.
+    ///
+    /// # Errors
+    ///
+    /// The state machine or the engine cannot start from the stored data.
+    pub fn open<D: EngineDriver>(
+        config: CoreConfig,
+        driver: &D,
+        driver_config: &D::Config,
+        start: Start<'_>,
+        now: Now,
+    ) -> Result<Self, OpenError> {
+        let Start { members, incarnation, seed, machine, checkpoint, log } = start;
+        let CoreConfig { group, node, .. } = config;
+        let mut state = GroupState::new(group, FIRST_EPOCH, machine, config.sessions);
+        let (mut known, mut pieces) = (None, Vec::new());
+        if let Some(stored) = checkpoint {
+            let StoredCheckpoint { index, mark, state: history, words, own, machine, host } =
+                stored;
+            let own = LocalMetadata::decode(&own)?;
+            state.restore(index, history, (&words, &own.state), machine, host)?;
+            pieces = own.log;
+            known = Some(Checkpointed { index, mark, state: history });
+        }
+        let log_first = log.first.max(1);
+        if pieces.is_empty() {
+            pieces.push(Piece::unknown(log_first, state.log_time()));
+        }
+        let mark = known.as_ref().map_or_else(Bytes::new, |known| known.mark.clone());
+        let schedule =
+            Compaction::new(config.checkpoint, config.retain, state.applied(), pieces, now);
+
+        let mut out = Output::default();
+        let opening = Opening { group, node, members, incarnation, seed, checkpoint: known, log };
+        let engine = driver
+            .open(driver_config, opening, &mut out)
+            .map_err(|problem| OpenError::Driver { driver: D::NAME.into(), problem })?;
+        let log = LogProgress::new(log_first, &out.writes, config.volatile);
+        let clock = GroupClock::new(&*engine, config.log_time_drift_max, state.log_time(), now);
+        let status = Status::new(group, node, D::NAME, engine.status(), now);
+        let mut engine = EngineLoop::new(engine, out);
+        // The clock reading must be the engine's first input.
+        if let Some(reading) = clock.reading(now) {
+            engine.queue(reading);
+        }
+        Ok(Self {
+            forwarder: Forwarder::new(&config, seed),
+            admission: Admission::new(config),
+            responders: ResponderTable::new(),
+            pool: Pool::default(),
+            batcher: Batcher::default(),
+            engine,
+            log,
+            state,
+            clock,
+            reads: Reads::default(),
+            subscriptions: Subscriptions::new(group),
+            checkpoints: Checkpoints::new(schedule, mark),
+            admin: Administration::new(node, seed),
+            status,
+        })
+    }
+}

@@ -1,0 +1,61 @@
+//! Queries of the shell: status, position and decided batches.
+
+use std::sync::Arc;
+
+use quorate_driver_api::Inspector;
+use quorate_replicator::{DecidedBatch, GroupStatus, Position};
+use quorate_storage::Index;
+
+use super::HostCore;
+use crate::proved::ProvedBatch;
+use crate::responders::Responders;
+use crate::stopped::Stopped;
+
+impl<C: Responders> HostCore<C> {
+    /// Returns the name of the driver.
+    pub fn driver(&self) -> &'static str {
+        self.status.driver
+    }
+
+    /// Returns whether the group has replayed its log and found a proposer.
+    pub const fn is_ready(&self) -> bool {
+        self.status.is_ready()
+    }
+
+    /// Returns the position that follows every frame of the last applied batch.
+    pub fn position(&self) -> Position {
+        self.state.position()
+    }
+
+    /// Returns the engine's inspector, which checks messages before they reach the core.
+    pub fn inspector(&self) -> Option<Arc<dyn Inspector>> {
+        self.engine.get().inspector()
+    }
+
+    /// Returns this node's view of the group.
+    pub fn status(&self) -> GroupStatus {
+        let mut status = self.status.view(&self.state);
+        status.log_first = self.log.first();
+        status.checkpoint = self.checkpoints.on_disk();
+        status.in_flight = self.pool.frames() as u64;
+        status
+    }
+
+    /// Returns the cause if a fault has stopped the group.
+    pub fn faulted(&self) -> Option<&str> {
+        match self.status.stopped() {
+            Some(Stopped::Faulted(cause)) => Some(cause),
+            Some(Stopped::Closed) | None => None,
+        }
+    }
+
+    /// Looks up the batch decided at `index`, with its proof.
+    pub fn decided(&self, index: Index) -> ProvedBatch {
+        self.log.decided(index, self.state.applied())
+    }
+
+    /// See [`Engine::member_batches`](quorate_driver_api::Engine::member_batches).
+    pub fn member_batches(&self, after: Index) -> Vec<DecidedBatch> {
+        self.engine.get().member_batches(after)
+    }
+}

@@ -1,0 +1,248 @@
+//! Drives the engine: queues its inputs, runs its timers, and holds back the output that must wait.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use quorate_driver_api::{
+    Deliver, Delivery, Engine, Input, Message, Now, Outgoing, Output, Placed, TimerId, Verdict,
+};
+use quorate_replicator::NodeId;
+use quorate_replicator::planted;
+use quorate_storage::{Body, Entry, Index, Seq};
+
+use crate::effects::Sent;
+use crate::wire::Packet;
+
+#[derive(Debug)]
+pub(crate) struct EngineLoop {
+    engine: Box<dyn Engine>,
+    out: Output,
+    /// Inputs queued since the last turn. The core steps the engine only during a turn, where
+    /// panics are caught.
+    inputs: VecDeque<Input>,
+    timers: BTreeMap<TimerId, Now>,
+    /// Sends and deliveries that wait for a write (R2).
+    sends: VecDeque<Outgoing>,
+    deliveries: VecDeque<Delivery>,
+    /// Candidates whose predecessors are not all applied (R10).
+    checks: Vec<(u64, Entry)>,
+    /// Nodes whose replica of this group has stopped, although their process is still running.
+    stopped_peers: BTreeSet<NodeId>,
+}
+
+impl EngineLoop {
+    /// Takes over an engine, with the output that it produced when it was opened.
+    pub(crate) const fn new(engine: Box<dyn Engine>, out: Output) -> Self {
+        Self {
+            engine,
+            out,
+            inputs: VecDeque::new(),
+            timers: BTreeMap::new(),
+            sends: VecDeque::new(),
+            deliveries: VecDeque::new(),
+            checks: Vec::new(),
+            stopped_peers: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the engine, for queries.
+    pub(crate) fn get(&self) -> &dyn Engine {
+        &*self.engine
+    }
+
+    /// Returns the sequence number of the engine's last write.
+    pub(crate) fn last_seq(&self) -> Seq {
+        self.out.last_seq()
+    }
+
+    /// Queues an input for [`run_inputs`](Self::run_inputs).
+    pub(crate) fn queue(&mut self, input: Input) {
+        self.inputs.push_back(input);
+    }
+
+    /// Queues a message. It also shows that its sender's replica is running.
+    pub(crate) fn queue_message(&mut self, from: NodeId, message: Message) {
+        if self.stopped_peers.remove(&from) {
+            self.queue(Input::Peer { node: from, alive: true });
+        }
+        self.queue(Input::Message { from, message });
+    }
+
+    /// Reports a peer as down until its next message. Repeated calls have no effect.
+    pub(crate) fn peer_stopped(&mut self, node: NodeId) {
+        if self.stopped_peers.insert(node) {
+            self.queue(Input::Peer { node, alive: false });
+        }
+    }
+
+    pub(crate) fn has_inputs(&self) -> bool {
+        !self.inputs.is_empty()
+    }
+
+    /// Passes an input to the engine, ahead of the queued ones. Call this only during a turn.
+    pub(crate) fn step(&mut self, now: Now, input: Input) {
+        self.engine.step(now, input, &mut self.out);
+    }
+
+    pub(crate) fn run_inputs(&mut self, now: Now) {
+        while let Some(input) = self.inputs.pop_front() {
+            self.step(now, input);
+        }
+    }
+
+    pub(crate) fn run_timers(&mut self, now: Now) {
+        let due: Vec<_> =
+            self.timers.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id).collect();
+        for id in due {
+            self.timers.remove(&id);
+            self.step(now, Input::Timer(id));
+        }
+    }
+
+    /// Returns when the next timer expires.
+    pub(crate) fn wake_at(&self) -> Option<Now> {
+        self.timers.values().min().copied()
+    }
+
+    /// See [`Engine::propose`].
+    pub(crate) fn propose(&mut self, now: Now, batch: Body) -> Option<Placed> {
+        self.engine.propose(now, batch, &mut self.out).ok()
+    }
+
+    /// See [`Engine::trim_log`].
+    pub(crate) fn trim_log(&mut self, below: Index) {
+        self.engine.trim_log(below, &mut self.out);
+    }
+
+    /// Settles the engine, and moves the messages whose write is `durable` to `sends`.
+    ///
+    /// Keeps the other messages, and the deliveries, timers and checks. Returns the remaining
+    /// output, which the caller must drain.
+    pub(crate) fn settle(&mut self, now: Now, durable: Seq, sends: &mut Vec<Sent>) -> &mut Output {
+        self.engine.settle(now, &mut self.out);
+        self.sends.extend(self.out.sends.drain(..));
+        planted!(HeldSendsGoEarly, durable = self.out.last_seq());
+        let mut held = VecDeque::new();
+        for send in self.sends.drain(..) {
+            if send.after <= durable {
+                let Outgoing { to, urgent, message, .. } = send;
+                sends.push(Sent { to, urgent, packet: Packet::Engine(message) });
+            } else {
+                held.push_back(send);
+            }
+        }
+        self.sends = held;
+        self.deliveries.extend(self.out.deliveries.drain(..));
+        for (id, after) in self.out.timers.drain(..) {
+            match after {
+                Some(after) => self.timers.insert(id, now + after),
+                None => self.timers.remove(&id),
+            };
+        }
+        self.checks.append(&mut self.out.checks);
+        &mut self.out
+    }
+
+    /// Takes the next delivery, if its write is `durable`.
+    pub(crate) fn next_delivery(&mut self, durable: Seq) -> Option<Deliver> {
+        planted!(DeliveredEarly, durable = self.out.last_seq());
+        self.deliveries.pop_front_if(|next| next.after <= durable).map(|next| next.what)
+    }
+
+    pub(crate) fn has_deliveries(&self) -> bool {
+        !self.deliveries.is_empty()
+    }
+
+    /// Answers the checks of candidates whose predecessors are all applied. `verdict` judges a
+    /// candidate for the index after `applied`. Returns whether there were any checks.
+    pub(crate) fn run_checks(
+        &mut self,
+        now: Now,
+        applied: Index,
+        verdict: impl Fn(&Entry) -> Verdict,
+    ) -> bool {
+        let ready = self.checks.extract_if(.., |(_, entry)| entry.index <= applied + 1);
+        let ready: Vec<_> = ready.collect();
+        for (ticket, entry) in &ready {
+            let verdict =
+                if entry.index == applied + 1 { verdict(entry) } else { Verdict::Invalid };
+            self.step(now, Input::Checked { ticket: *ticket, verdict });
+        }
+        !ready.is_empty()
+    }
+
+    /// Drops the pending inputs, timers, sends and deliveries.
+    pub(crate) fn cancel(&mut self) {
+        self.inputs.clear();
+        self.timers.clear();
+        self.sends.clear();
+        self.deliveries.clear();
+    }
+
+    /// Releases the spare capacity of the queues.
+    pub(crate) fn shrink(&mut self) {
+        self.out.shrink();
+        self.inputs.shrink_to_fit();
+        self.sends.shrink_to_fit();
+        self.deliveries.shrink_to_fit();
+        self.checks.shrink_to_fit();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::testing::{entry, node, recorded};
+
+    #[test]
+    fn sends_overtake_each_other_but_deliveries_stay_in_order() {
+        let mut out = Output::default();
+        for (number, after) in [(1, 2), (2, 1)] {
+            let (to, message) = (vec![node(number)], Message::default());
+            out.sends.push(Outgoing { to, after, urgent: false, message });
+            let what = Deliver::Install { index: number, mark: Bytes::new() };
+            out.deliveries.push(Delivery { after, what });
+        }
+        let ((mut engine, _), mut sends) = (recorded(out), Vec::new());
+        engine.settle(Now::ZERO, 1, &mut sends);
+        assert!(engine.next_delivery(1).is_none());
+        assert_eq!(sends.len(), 1);
+        engine.settle(Now::ZERO, 2, &mut sends);
+        assert!(matches!(engine.next_delivery(2), Some(Deliver::Install { index: 1, .. })));
+        assert_eq!(sends.iter().map(|sent| sent.to[0]).collect::<Vec<_>>(), [node(2), node(1)]);
+    }
+
+    #[test]
+    fn stopped_peer_is_down_until_its_next_message() {
+        let (mut engine, inputs) = recorded(Output::default());
+        engine.peer_stopped(node(2));
+        engine.peer_stopped(node(2));
+        engine.queue_message(node(2), Message::default());
+        engine.run_inputs(Now::ZERO);
+        assert!(matches!(
+            inputs.try_iter().collect::<Vec<_>>()[..],
+            [
+                Input::Peer { alive: false, .. },
+                Input::Peer { alive: true, .. },
+                Input::Message { .. }
+            ]
+        ));
+    }
+
+    #[test]
+    fn candidate_is_checked_only_as_the_next_batch() {
+        let mut out = Output::default();
+        out.checks.extend([4, 5, 6].map(|index| (index, entry(index, Body::Empty))));
+        let (mut engine, inputs) = recorded(out);
+        engine.settle(Now::ZERO, 0, &mut Vec::new());
+        assert!(engine.run_checks(Now::ZERO, 4, |_| Verdict::Valid));
+        assert!(matches!(
+            inputs.try_iter().collect::<Vec<_>>()[..],
+            [
+                Input::Checked { ticket: 4, verdict: Verdict::Invalid },
+                Input::Checked { ticket: 5, verdict: Verdict::Valid },
+            ]
+        ));
+    }
+}

@@ -1,0 +1,156 @@
+//! Keeps a node's estimate of log time in step with its group, and judges the times of others.
+
+use std::time::Duration;
+
+use quorate_driver_api::{Engine, Input, Now, Verdict};
+use quorate_replicator::LogTime;
+use quorate_replicator::planted;
+
+use crate::log_clock::LogClock;
+
+#[derive(Debug)]
+pub(crate) struct GroupClock {
+    clock: LogClock,
+    /// How far ahead of the estimate the log time of another proposer's batch may be.
+    drift_max: Duration,
+    /// How far the timestamp of a decided batch may run ahead of correct clocks.
+    uncertainty: Duration,
+    /// Whether the engine manages the clock: it receives readings, and corrects them.
+    is_managed: bool,
+}
+
+impl GroupClock {
+    /// Starts at the log time of the restored state. A drift limit of the engine overrides
+    /// `drift_max`.
+    pub(crate) fn new(
+        engine: &dyn Engine,
+        drift_max: Duration,
+        log_time: LogTime,
+        now: Now,
+    ) -> Self {
+        let agreed = engine.log_time_drift_max();
+        let drift_max = agreed.unwrap_or(drift_max);
+        let uncertainty = if engine.doubts_log_time() { drift_max } else { Duration::ZERO };
+        let clock = LogClock::new(before(log_time, uncertainty), now);
+        Self { clock, drift_max, uncertainty, is_managed: agreed.is_some() }
+    }
+
+    /// Returns the estimated log time at `now`.
+    pub(crate) fn estimate(&self, now: Now) -> LogTime {
+        self.clock.estimate(now)
+    }
+
+    /// Returns the time from `now` until the estimate reaches `log_time`.
+    pub(crate) fn until(&self, log_time: LogTime, now: Now) -> Duration {
+        self.clock.until(log_time, now)
+    }
+
+    /// Returns a reading for an engine that manages the clock.
+    pub(crate) fn reading(&self, now: Now) -> Option<Input> {
+        self.is_managed.then(|| Input::Clock(self.estimate(now)))
+    }
+
+    /// Applies the engine's correction.
+    pub(crate) const fn correct(&mut self, log_time: LogTime, now: Now) {
+        self.clock = LogClock::new(log_time, now);
+    }
+
+    /// Advances the clock to match an applied batch. Returns a reading if the engine needs one.
+    ///
+    /// Another node's batch also sets the clock back, unless the engine manages the clock.
+    /// Otherwise a fast clock would make log time jump when this node becomes the proposer.
+    pub(crate) fn observe(
+        &mut self,
+        log_time: LogTime,
+        is_remote: bool,
+        now: Now,
+    ) -> Option<Input> {
+        planted!(LogTimeBack, return None);
+        if is_remote && !self.is_managed {
+            self.clock.set(log_time, now);
+            return None;
+        }
+        let was_behind = self.clock.observe(before(log_time, self.uncertainty), now);
+        if was_behind { self.reading(now) } else { None }
+    }
+
+    /// Pauses the clock while the group has no proposer.
+    pub(crate) fn set_has_proposer(&mut self, has_proposer: bool, now: Now) {
+        // Members that compare clocks detect downtime themselves, so their clocks never pause.
+        self.clock.set_running(has_proposer || self.is_managed, now);
+    }
+
+    /// Returns the time until `deadline` is overdue on every correct clock, if the engine manages
+    /// the clock. Without an elected leader, nothing else would detect that the proposer missed it.
+    pub(crate) fn overdue_after(&self, deadline: Option<LogTime>, now: Now) -> Option<Duration> {
+        let deadline = deadline.filter(|_| self.is_managed)?;
+        Some(Duration::from_millis(
+            deadline.as_ms().saturating_sub(self.oldest_correct(now).as_ms()),
+        ))
+    }
+
+    /// Judges the timestamp of an otherwise valid candidate.
+    pub(crate) fn verdict(&self, stamp: LogTime, now: Now) -> Verdict {
+        let early = self.until(before(stamp, self.drift_max), now);
+        if !early.is_zero() {
+            Verdict::Ahead(early)
+        } else if stamp < self.oldest_correct(now) {
+            Verdict::Behind
+        } else {
+            Verdict::Valid
+        }
+    }
+
+    /// Returns the earliest time that another correct clock can show.
+    fn oldest_correct(&self, now: Now) -> LogTime {
+        before(self.estimate(now), 2 * self.drift_max)
+    }
+}
+
+/// Returns `log_time` minus `by`, saturating at zero.
+fn before(log_time: LogTime, by: Duration) -> LogTime {
+    let by = u64::try_from(by.as_millis()).unwrap_or(u64::MAX);
+    LogTime::from_ms(log_time.as_ms().saturating_sub(by))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Now = Now::ZERO;
+
+    /// Returns a clock at 1000 ms that allows a drift of 100 ms.
+    fn clock(is_managed: bool) -> GroupClock {
+        let drift_max = Duration::from_millis(100);
+        let uncertainty = if is_managed { drift_max } else { Duration::ZERO };
+        GroupClock {
+            clock: LogClock::new(LogTime::from_ms(1000), NOW),
+            drift_max,
+            uncertainty,
+            is_managed,
+        }
+    }
+
+    #[test]
+    fn stamp_may_be_one_drift_ahead_or_two_behind() {
+        let verdicts =
+            [799, 800, 1100, 1101].map(|ms| clock(true).verdict(LogTime::from_ms(ms), NOW));
+        let ahead = Verdict::Ahead(Duration::from_millis(1));
+        assert_eq!(verdicts, [Verdict::Behind, Verdict::Valid, Verdict::Valid, ahead]);
+    }
+
+    #[test]
+    fn remote_batch_sets_back_only_a_clock_that_the_engine_does_not_manage() {
+        for (is_managed, expected) in [(false, 500), (true, 1000)] {
+            let mut clock = clock(is_managed);
+            assert!(clock.observe(LogTime::from_ms(500), true, NOW).is_none());
+            assert_eq!(clock.estimate(NOW).as_ms(), expected);
+        }
+    }
+
+    #[test]
+    fn doubted_batch_advances_the_clock_to_its_time_minus_the_drift() {
+        let reading = clock(true).observe(LogTime::from_ms(2000), true, NOW);
+        assert!(matches!(reading, Some(Input::Clock(time)) if time.as_ms() == 1900));
+    }
+}

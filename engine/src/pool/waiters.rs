@@ -1,0 +1,188 @@
+//! Tracks which calls wait for each frame, and so whether the frame is still wanted.
+//!
+//! A frame is *released* once another node may get it decided: it was forwarded, it is a copy, or
+//! the engine gave up its batch. It may then arrive in any batch, so it is recognized by its id.
+
+use std::collections::{HashMap, VecDeque};
+
+use quorate_driver_api::Now;
+use quorate_replicator::{Decision, FrameId, NodeId, ProposeError};
+
+use super::calls::{CallId, Calls};
+use super::load::Loads;
+use super::pending::{Pending, Waiter};
+use crate::completion::Completion;
+use crate::hashed_frame::HashedFrame;
+use crate::history::PayloadHash;
+
+/// A waiter for a frame that another node may get decided.
+#[derive(Debug)]
+struct Released {
+    hash: PayloadHash,
+    call: CallId,
+    slot: u32,
+    /// The number of the frame's latest forward.
+    forwarded: Option<u64>,
+    /// Whether a snapshot was installed after the frame was released. The skipped batches may have
+    /// decided the frame.
+    is_skipped: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    pub(super) calls: Calls,
+    pub(super) loads: Loads,
+    /// Undelivered frames that are released, with all their waiters.
+    released: HashMap<FrameId, Vec<Released>>,
+}
+
+impl Waiters {
+    /// Counts a frame against its sender, and makes `slot` of `call` its waiter.
+    pub(super) fn track(
+        &mut self,
+        hashed: HashedFrame,
+        from: Option<NodeId>,
+        call: CallId,
+        slot: u32,
+    ) -> Pending {
+        self.loads.add(&hashed.frame, from);
+        Pending { hashed, waiter: Waiter { call, slot, released: None }, from }
+    }
+
+    /// Subtracts a frame that leaves the pool from its sender's load.
+    pub(super) fn forget(&mut self, pending: &Pending) {
+        self.loads.remove(pending.frame(), pending.from);
+    }
+
+    /// Returns the runs in `queue` that contain a wanted frame, and drops the others.
+    pub(super) fn keep_wanted<T>(
+        &mut self,
+        mut queue: VecDeque<T>,
+        pending: impl Fn(&T) -> &Pending,
+    ) -> VecDeque<T> {
+        let mut wanted = VecDeque::with_capacity(queue.len());
+        while let Some(next) = queue.front() {
+            let length = pending(next).frame().run().min(queue.len());
+            let is_wanted = queue.iter().take(length).any(|it| self.is_wanted(pending(it)));
+            for next in queue.drain(..length) {
+                match is_wanted {
+                    true => wanted.push_back(next),
+                    false => self.forget(pending(&next)),
+                }
+            }
+        }
+        wanted
+    }
+
+    /// Returns whether a call still waits for the frame and the frame has not been delivered.
+    pub(super) fn is_wanted(&self, pending: &Pending) -> bool {
+        let waiter = &pending.waiter;
+        waiter.released.is_none_or(|(id, _)| self.released.contains_key(&id))
+            && self.calls.waits(waiter.call)
+    }
+
+    /// Returns whether any frame is released.
+    pub(super) fn has_released(&self) -> bool {
+        !self.released.is_empty()
+    }
+
+    /// Returns whether a frame is released and has not been delivered.
+    pub(super) fn is_released(&self, id: FrameId) -> bool {
+        self.released.contains_key(&id)
+    }
+
+    /// Releases a frame, unless it was released before.
+    pub(super) fn release(&mut self, pending: &mut Pending) {
+        if pending.waiter.released.is_none() {
+            let (id, hash) = (pending.hashed.frame.id, pending.hashed.hash);
+            let Waiter { call, slot, .. } = pending.waiter;
+            pending.waiter.released = Some((id, hash));
+            let released = Released { hash, call, slot, forwarded: None, is_skipped: false };
+            self.released.entry(id).or_default().push(released);
+        }
+    }
+
+    /// Releases a frame as part of forward `number`. Returns `false` if the frame has been answered
+    /// and is sent only as part of its run.
+    pub(super) fn forward(&mut self, pending: &mut Pending, number: u64) -> bool {
+        let Pending { hashed, waiter, .. } = pending;
+        let (id, hash, Waiter { call, slot, .. }) = (hashed.frame.id, hashed.hash, *waiter);
+        if waiter.released.is_some() && !self.released.contains_key(&id) {
+            return false;
+        }
+        let waiting = self.released.entry(id).or_default();
+        let known = waiting.iter_mut().find(|known| (known.call, known.slot) == (call, slot));
+        match known {
+            Some(known) => known.forwarded = Some(number),
+            None => {
+                let forwarded = Some(number);
+                waiting.push(Released { hash, call, slot, forwarded, is_skipped: false });
+                waiter.released = Some((id, hash));
+            }
+        }
+        true
+    }
+
+    /// Returns the call that holds a frame, if the frame is already in the pool.
+    ///
+    /// Extends that call's deadline to `until`, because a frame must not expire before the frames
+    /// that follow it.
+    pub(super) fn prolong_existing(&mut self, hashed: &HashedFrame, until: Now) -> Option<CallId> {
+        let waiting = self.released.get(&hashed.frame.id)?;
+        let calls = &mut self.calls;
+        let mut waiting = waiting.iter().filter(|known| known.hash == hashed.hash);
+        waiting.find(|known| calls.prolong(known.call, until)).map(|known| known.call)
+    }
+
+    /// Records that a snapshot replaced batches that may have decided the released frames.
+    pub(super) fn mark_skipped(&mut self) {
+        self.released.values_mut().flatten().for_each(|released| released.is_skipped = true);
+    }
+
+    /// Answers and removes the waiters of a released frame: all of them, or only those of forward
+    /// `only`. Passes the forward of each to `on_answered`. Returns whether the frame was released.
+    pub(super) fn answer_released(
+        &mut self,
+        (id, hash): (FrameId, PayloadHash),
+        only: Option<u64>,
+        answer: &Result<Decision, ProposeError>,
+        completed: &mut Vec<Completion>,
+        mut on_answered: impl FnMut(u64),
+    ) -> bool {
+        let Some(waiting) = self.released.get_mut(&id) else { return false };
+        let ends = |it: &mut Released| it.hash == hash && (only.is_none() || it.forwarded == only);
+        for released in waiting.extract_if(.., ends) {
+            // An ended session no longer records whether a skipped batch decided the frame.
+            let is_unknown =
+                released.is_skipped && matches!(answer, Err(ProposeError::SessionEnded));
+            let answer = if is_unknown { Ok(Decision::Timeout) } else { answer.clone() };
+            self.calls.answer(released.call, released.slot, answer, completed);
+            if let Some(number) = released.forwarded {
+                on_answered(number);
+            }
+        }
+        if waiting.is_empty() {
+            self.released.remove(&id);
+        }
+        true
+    }
+
+    /// Forgets the released frames whose calls have all ended.
+    pub(super) fn drop_abandoned(&mut self) {
+        self.released.retain(|_, waiting| {
+            waiting.retain(|released| self.calls.waits(released.call));
+            !waiting.is_empty()
+        });
+    }
+
+    /// Fails all calls and forgets all frames.
+    pub(super) fn end(&mut self, error: &ProposeError, completed: &mut Vec<Completion>) {
+        self.calls.end(error, completed);
+        self.released.clear();
+        self.loads = Loads::default();
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.released.shrink_to_fit();
+    }
+}

@@ -1,0 +1,41 @@
+//! Why a core has stopped, and the error that each kind of call gets for it.
+
+use quorate_replicator::{AdminError, ProposeError, ReadError, SubscribeError};
+
+/// Why a core has stopped.
+#[derive(Clone, Debug)]
+pub(crate) enum Stopped {
+    Closed,
+    Faulted(String),
+}
+
+impl Stopped {
+    /// Returns the error of a proposal. `submitted` is whether the frame may have been handed out.
+    pub(crate) fn propose_error(&self, submitted: bool) -> ProposeError {
+        match self {
+            Self::Closed => ProposeError::Closed { submitted },
+            Self::Faulted(cause) => ProposeError::Faulted { cause: cause.clone(), submitted },
+        }
+    }
+
+    pub(crate) fn read_error(&self) -> ReadError {
+        match self {
+            Self::Closed => ReadError::Closed,
+            Self::Faulted(cause) => ReadError::Faulted { cause: cause.clone() },
+        }
+    }
+
+    pub(crate) fn subscribe_error(&self) -> SubscribeError {
+        match self {
+            Self::Closed => SubscribeError::Closed,
+            Self::Faulted(cause) => SubscribeError::Faulted { cause: cause.clone() },
+        }
+    }
+
+    pub(crate) fn admin_error(&self) -> AdminError {
+        match self {
+            Self::Closed => AdminError::Closed,
+            Self::Faulted(cause) => AdminError::Faulted { cause: cause.clone() },
+        }
+    }
+}
