@@ -184,7 +184,7 @@ impl<C: Responders> HostCore<C> {
     fn settle(&mut self, now: Now, effects: &mut Effects<C>) {
         self.collect_output(now, effects);
         let issued = self.engine.last_seq();
-        if self.log.is_volatile() && self.log.durable() < issued {
+        if self.log.is_volatile() && self.log.durable() < issued && !self.status.is_stopped() {
             self.made_durable(issued);
             self.engine.step(now, Input::Durable(issued));
             self.collect_output(now, effects);

@@ -59,6 +59,8 @@ pub(crate) struct Script {
     pub(crate) accepts_snapshots: bool,
     /// Whether the engine panics at the next timer.
     panics: bool,
+    /// Whether the engine writes and reports a fault at every settle.
+    faults: bool,
     /// Written when the engine is opened.
     first_write: Option<Record>,
 }
@@ -140,6 +142,10 @@ impl Engine for ScriptedEngine {
         script.settled_since = true;
         out.checks.extend(script.candidate.take().map(|entry| (1, entry)));
         out.clock = script.clock.take();
+        if script.faults {
+            out.write(true, Record::State(Bytes::new()));
+            out.fault = Some("the script says so".into());
+        }
         out.released.append(&mut script.release);
         out.reads.append(&mut script.late_answers);
         out.admin.append(&mut script.admin_replies);
@@ -526,4 +532,16 @@ fn a_node_that_may_not_propose_sleeps_although_something_is_due() {
     );
     script.with(|script| script.wants = true);
     assert_eq!(harness.core.wake_at(harness.now), Some(harness.now));
+}
+
+/// With volatile writes, the core settles the engine a second time to report them as durable.
+#[test]
+fn output_after_an_engine_fault_is_ignored_with_volatile_writes() {
+    let mut config = config();
+    config.volatile = true;
+    let (script, mut harness) = open_with(config);
+    script.with(|script| script.faults = true);
+    harness.core.turn(harness.now, &mut harness.effects);
+    assert_eq!(harness.core.faulted(), Some("the script says so"));
+    assert!(harness.effects.writes.is_empty(), "{:?}", harness.effects.writes);
 }
