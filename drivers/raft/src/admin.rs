@@ -15,9 +15,9 @@ use quorate_replicator::{AdminError, MemberChange, MemberRole, NodeId};
 
 use crate::core::Core;
 use crate::engine::{Participation, RaftEngine};
-use crate::founding::names;
 use crate::hello::{Hello, ReceiverView};
-use crate::members::{ADDRESS_BYTES_MAX, Change, Intent, MEMBERS_MAX, MemberEntry};
+use crate::identity::founding::format_nodes;
+use crate::membership::{ADDRESS_BYTES_MAX, Change, MEMBERS_MAX, MemberEntry, TargetRole};
 
 /// Maximum number of pending admin requests.
 const REQUESTS_MAX: usize = 64;
@@ -59,7 +59,7 @@ struct Probe {
     node: NodeId,
     address: String,
     goal: Goal,
-    intent: Intent,
+    target: TargetRole,
     ticks: usize,
 }
 
@@ -77,7 +77,7 @@ fn unfinished(reason: impl Into<String>) -> AdminError {
 enum AdminStart {
     Answered(Answer),
     Waits(Goal),
-    Probes(NodeId, String, Goal, Intent),
+    Probes(NodeId, String, Goal, TargetRole),
 }
 
 impl AdminRequests {
@@ -103,9 +103,9 @@ impl RaftEngine {
         match start {
             AdminStart::Answered(answer) => out.admin.push((ticket, answer)),
             AdminStart::Waits(goal) => self.requests.waiting.push((ticket, goal)),
-            AdminStart::Probes(node, address, goal, intent) => {
+            AdminStart::Probes(node, address, goal, target) => {
                 self.hello(node, true, out);
-                self.requests.probe = Some(Probe { ticket, node, address, goal, intent, ticks: 0 });
+                self.requests.probe = Some(Probe { ticket, node, address, goal, target, ticks: 0 });
             }
         }
     }
@@ -123,7 +123,7 @@ impl RaftEngine {
             Admin::Transfer(to) if core.leads() && to == node => AdminStart::Answered(Ok(())),
             Admin::Campaign if core.leads() => AdminStart::Answered(Ok(())),
             Admin::Campaign => {
-                let voter = core.members().by_raft(core.id()).is_some_and(|member| member.votes);
+                let voter = core.members().by_raft_id(core.id()).is_some_and(|member| member.votes);
                 if !voter {
                     let reason = "this node is not a voter and cannot lead; promote it first";
                     return AdminStart::Answered(Err(refused(reason)));
@@ -143,7 +143,8 @@ impl RaftEngine {
             }
             Admin::Transfer(to) => {
                 let member = core.members().by_node(to);
-                let Some(raft) = member.filter(|member| member.votes).map(|member| member.raft)
+                let Some(raft_id) =
+                    member.filter(|member| member.votes).map(|member| member.raft_id)
                 else {
                     return AdminStart::Answered(Err(refused(format!(
                         "{to} is not a voter; the voters are {}",
@@ -151,7 +152,7 @@ impl RaftEngine {
                     ))));
                 };
                 let term = core.term();
-                core.transfer(raft);
+                core.transfer(raft_id);
                 AdminStart::Waits(Goal::Leader { node: to, term, ticks: 0 })
             }
             Admin::Change(change) if probing => AdminStart::Answered(Err(refused(format!(
@@ -176,32 +177,32 @@ impl RaftEngine {
         let (now, timeout) = (self.now, self.config.election_timeout);
         let last_contact =
             self.last_contact.iter().filter(|(_, at)| now.saturating_sub(**at) <= timeout);
-        last_contact.map(|(raft, _)| *raft).chain(self.core().map(Core::id)).collect()
+        last_contact.map(|(raft_id, _)| *raft_id).chain(self.core().map(Core::id)).collect()
     }
 
     /// Proposes to add the sender of `hello`, if it is the node being probed.
     pub(crate) fn probed(&mut self, from: NodeId, hello: &Hello, out: &mut Output) {
         let Some(probe) = self.requests.probe.take_if(|probe| probe.node == from) else { return };
-        let Probe { ticket, node, address, goal, intent, .. } = probe;
+        let Probe { ticket, node, address, goal, target, .. } = probe;
         let Participation::Member(core) = &mut self.part else { return };
-        if hello.raft != 0 || !hello.stored.is_empty() {
+        if hello.raft_id != 0 || !hello.stored.is_empty() {
             let reason = format!(
                 "the data directory of {node} already belongs to a group member{}; start {node} \
                  with an empty one",
-                if hello.raft == 0 {
+                if hello.raft_id == 0 {
                     String::new()
                 } else {
-                    format!(", with the raft id {}", hello.raft)
+                    format!(", with the raft id {}", hello.raft_id)
                 }
             );
             return out.admin.push((ticket, Err(refused(reason))));
         }
         let change = Change::AddLearner {
-            raft: core.members().next(),
+            raft_id: core.members().next_raft_id(),
             node,
             incarnation: hello.incarnation,
             address,
-            intent,
+            target,
         };
         if core.propose_change(change) {
             self.requests.waiting.push((ticket, goal));
@@ -255,12 +256,13 @@ impl RaftEngine {
         let Participation::Member(core) = &self.part else { return };
         let members = core.members();
         let voter = members.by_node(from).filter(|member| {
-            (member.raft, member.incarnation) == (hello.raft, hello.incarnation) && member.votes
+            (member.raft_id, member.incarnation) == (hello.raft_id, hello.incarnation)
+                && member.votes
         });
         if let (Some(voter), ReceiverView::Removed(at)) = (voter, hello.receiver_view)
             && at >= members.changed_at()
         {
-            self.requests.settled.insert(voter.raft);
+            self.requests.settled.insert(voter.raft_id);
         }
     }
 
@@ -277,7 +279,7 @@ impl RaftEngine {
         {
             out.admin.push((probe.ticket, Err(AdminError::NotLeader { leader })));
         }
-        let settled = core.change_is_settled(|raft| self.requests.settled.contains(&raft));
+        let settled = core.change_is_settled(|raft_id| self.requests.settled.contains(&raft_id));
         let awaits_confirmation = self.removed_at.is_some() && self.requests.asked <= timeout_ticks;
         let stage = match settled {
             true => Stage::Settled,
@@ -317,7 +319,7 @@ fn outcome(
     let members = core.members();
     let votes = |node: NodeId| members.by_node(node).is_some_and(|member| member.votes);
     let fulfilled = match goal {
-        Goal::Voter(node) => votes(*node) && !members.joint(),
+        Goal::Voter(node) => votes(*node) && !members.is_joint(),
         Goal::Learner(node) => {
             members.by_node(*node).is_some_and(|member| !members.is_voter(member))
         }
@@ -358,7 +360,7 @@ fn outcome(
         return Some(Err(unfinished(format!("this node is no longer the leader; {successor}"))));
     }
     // No pending change can still reach the goal: the removed node was added again.
-    let decided = !members.joint() && !core.change_is_pending();
+    let decided = !members.is_joint() && !core.change_is_pending();
     let was_out = match goal {
         Goal::Gone(_) => decided,
         Goal::Replaced { old, new } => decided && votes(*new) && members.by_node(*old).is_some(),
@@ -374,7 +376,7 @@ fn outcome(
 }
 
 fn voters(core: &Core) -> String {
-    names(&core.members().voters().map(|member| member.node).collect::<Vec<_>>())
+    format_nodes(&core.members().voters().map(|member| member.node).collect::<Vec<_>>())
 }
 
 fn begin_change(core: &mut Core, change: &MemberChange, recent: &[u64]) -> AdminStart {
@@ -402,23 +404,23 @@ fn begin_change(core: &mut Core, change: &MemberChange, recent: &[u64]) -> Admin
                 AdminStart::Waits(Goal::Learner(*node))
             }
             (Some(member), MemberRole::Voter) => {
-                intend(core, member.raft, Intent::Vote, Goal::Voter(*node))
+                intend(core, member.raft_id, TargetRole::Voter, Goal::Voter(*node))
             }
             (Some(_), MemberRole::Learner) => refuse(format!(
                 "{node} is already a voter and cannot become a learner; remove it and add it with \
                  an empty directory"
             )),
             (None, role) => {
-                let (goal, intent) = match role {
-                    MemberRole::Voter => (Goal::Voter(*node), Intent::Vote),
-                    MemberRole::Learner => (Goal::Learner(*node), Intent::Stay),
+                let (goal, target) = match role {
+                    MemberRole::Voter => (Goal::Voter(*node), TargetRole::Voter),
+                    MemberRole::Learner => (Goal::Learner(*node), TargetRole::Learner),
                 };
-                probe(&members, *node, address, goal, intent)
+                probe(&members, *node, address, goal, target)
             }
         },
         MemberChange::Promote { node } => match member(node) {
             Some(member) if votes(member) => AdminStart::Waits(Goal::Voter(*node)),
-            Some(member) => intend(core, member.raft, Intent::Vote, Goal::Voter(*node)),
+            Some(member) => intend(core, member.raft_id, TargetRole::Voter, Goal::Voter(*node)),
             None => refuse(format!("{node} is not a member; add it first")),
         },
         MemberChange::Remove { node: gone } => {
@@ -428,7 +430,7 @@ fn begin_change(core: &mut Core, change: &MemberChange, recent: &[u64]) -> Admin
             {
                 return refuse(reason);
             }
-            propose(core, Change::Remove { raft: member.raft }, Goal::Gone(*gone))
+            propose(core, Change::Remove { raft_id: member.raft_id }, Goal::Gone(*gone))
         }
         MemberChange::Replace { old, new, address } => match (member(old), member(new)) {
             (None, Some(member)) if votes(member) => {
@@ -443,10 +445,10 @@ fn begin_change(core: &mut Core, change: &MemberChange, recent: &[u64]) -> Admin
             }
             (Some(was), now) => {
                 let goal = Goal::Replaced { old: *old, new: *new };
-                let intent = Intent::Replace(was.raft);
+                let target = TargetRole::Replace(was.raft_id);
                 match now {
-                    Some(member) => intend(core, member.raft, intent, goal),
-                    None => probe(&members, *new, address, goal, intent),
+                    Some(member) => intend(core, member.raft_id, target, goal),
+                    None => probe(&members, *new, address, goal, target),
                 }
             }
         },
@@ -459,7 +461,7 @@ fn begin_change(core: &mut Core, change: &MemberChange, recent: &[u64]) -> Admin
 /// A learner that is catching up does not block a repeated request for it, or its removal.
 fn blocking_change(core: &Core, change: &MemberChange) -> Option<String> {
     let members = core.members();
-    if members.joint() || core.change_is_pending() {
+    if members.is_joint() || core.change_is_pending() {
         return Some(format!("another membership change is in progress; retry later: {change}"));
     }
     let busy = members.pending_learner()?;
@@ -479,11 +481,11 @@ fn blocking_change(core: &Core, change: &MemberChange) -> Option<String> {
 }
 
 fn probe(
-    members: &crate::members::Members,
+    members: &crate::membership::Members,
     node: NodeId,
     address: &str,
     goal: Goal,
-    intent: Intent,
+    target: TargetRole,
 ) -> AdminStart {
     if address.len() > ADDRESS_BYTES_MAX {
         return AdminStart::Answered(Err(refused(format!(
@@ -495,14 +497,14 @@ fn probe(
             "cannot add {node}: a group has at most {MEMBERS_MAX} members"
         ))));
     }
-    AdminStart::Probes(node, address.to_owned(), goal, intent)
+    AdminStart::Probes(node, address.to_owned(), goal, target)
 }
 
-fn intend(core: &mut Core, raft: u64, intent: Intent, goal: Goal) -> AdminStart {
-    if core.members().by_raft(raft).is_some_and(|member| member.intent == intent) {
+fn intend(core: &mut Core, raft_id: u64, target: TargetRole, goal: Goal) -> AdminStart {
+    if core.members().by_raft_id(raft_id).is_some_and(|member| member.target == target) {
         return AdminStart::Waits(goal);
     }
-    if core.propose_change(Change::Intend { raft, intent }) {
+    if core.propose_change(Change::SetTarget { raft_id, target }) {
         return AdminStart::Waits(goal);
     }
     AdminStart::Answered(Err(refused("a leader change is in progress; retry later")))
@@ -517,9 +519,9 @@ fn propose(core: &mut Core, change: Change, goal: Goal) -> AdminStart {
 
 /// Returns a refusal reason if removing this voter would leave no reachable majority.
 fn loses_quorum(core: &Core, leaving: &MemberEntry, recent: &[u64]) -> Option<String> {
-    let stay = core.members().voters().filter(|member| member.raft != leaving.raft);
+    let stay = core.members().voters().filter(|member| member.raft_id != leaving.raft_id);
     let (up, down): (Vec<&MemberEntry>, Vec<&MemberEntry>) =
-        stay.partition(|member| recent.contains(&member.raft));
+        stay.partition(|member| recent.contains(&member.raft_id));
     let (left, needed) = (up.len() + down.len(), (up.len() + down.len()) / 2 + 1);
     if left == 0 {
         return Some(format!("{} is the only voter", leaving.node));
@@ -531,7 +533,7 @@ fn loses_quorum(core: &Core, leaving: &MemberEntry, recent: &[u64]) -> Option<St
              be reached: bring back {} first, or replace one that is lost",
             leaving.node,
             up.len(),
-            names(&down)
+            format_nodes(&down)
         )
     })
 }

@@ -36,14 +36,14 @@ use raft::storage::GetEntriesContext;
 use raft::{Config, ProgressState, RawNode, StateRole};
 
 use self::changes::conf_state;
-use self::entries::{core_entries, decided_on_disk, is_change};
-pub(crate) use self::messages::{Kind, describe, read_message, write_message};
+use self::entries::{committed_on_disk, core_entries, is_change};
+pub(crate) use self::messages::{Summary, read_message, summarize, write_message};
 #[cfg(test)]
 pub(crate) use self::messages::{format_change, format_message};
 use self::store::Store;
 use crate::config::{RaftConfig, Timing};
-use crate::members::{Change, Mark, MemberEntry, Members};
-use crate::stored::Stored;
+use crate::membership::{Change, Mark, MemberEntry, Members};
+use crate::state_record::StateRecord;
 
 /// Maximum bytes of entries in one append. A single entry may exceed it.
 const APPEND_BYTES_MAX: u64 = 1 << 20;
@@ -82,7 +82,7 @@ pub(crate) struct Core {
     undecided_changes: VecDeque<Index>,
     /// The last write that requested a flush.
     flush_seq: Seq,
-    stored: Stored,
+    stored: StateRecord,
     /// Proposals of this turn.
     pending: Vec<CoreEntry>,
     /// Local proposals that are in the log but not committed, with their sizes.
@@ -147,7 +147,7 @@ pub(crate) struct Turn {
 /// The initial state of a core.
 #[derive(Debug)]
 pub(crate) struct CoreInit {
-    pub(crate) stored: Stored,
+    pub(crate) stored: StateRecord,
     /// The index of the checkpoint, or 0 if there is none.
     pub(crate) base: Index,
     pub(crate) mark: Mark,
@@ -206,7 +206,7 @@ impl Core {
     ) -> Result<Self, String> {
         let CoreInit { mut stored, base, mark, first, entries, seed } = init;
         let Mark { term: base_term, members } = mark;
-        let id = stored.identity.as_ref().map_or(0, |identity| identity.raft);
+        let id = stored.identity.as_ref().map_or(0, |identity| identity.raft_id);
         let entries = core_entries(base, base_term, entries)?;
         let last = base + entries.len() as u64;
         if stored.commit > last {
@@ -217,7 +217,7 @@ impl Core {
                 stored.commit
             ));
         }
-        stored.commit = decided_on_disk(id, &stored, base, &members, &entries);
+        stored.commit = committed_on_disk(id, &stored, base, &members, &entries);
         let undecided = entries.iter().filter(|entry| entry.index > stored.commit);
         let undecided_changes = undecided.filter(|entry| is_change(entry)).map(|entry| entry.index);
         let undecided_changes = undecided_changes.collect();
@@ -330,7 +330,7 @@ impl Core {
         &self.members
     }
 
-    pub(crate) const fn stored(&self) -> &Stored {
+    pub(crate) const fn stored(&self) -> &StateRecord {
         &self.stored
     }
 
@@ -371,34 +371,34 @@ impl Core {
     pub(crate) fn change_is_settled(&self, confirmed: impl Fn(u64) -> bool) -> bool {
         let changed_at = self.members.changed_at();
         let here = self.state_seq <= self.durable;
-        let knows = |raft: u64| {
+        let knows = |raft_id: u64| {
             // A follower persists the commit of a change before it reports that commit index.
-            let progress = self.raw.raft.prs().get(raft).filter(|_| self.leads());
-            raft == self.id()
-                || confirmed(raft)
+            let progress = self.raw.raft.prs().get(raft_id).filter(|_| self.leads());
+            raft_id == self.id()
+                || confirmed(raft_id)
                 || progress.is_some_and(|p| p.committed_index >= changed_at)
         };
         let voters = self.members.voters();
-        here && !self.members.joint()
-            && voters.filter(|member| knows(member.raft)).count() * 2
+        here && !self.members.is_joint()
+            && voters.filter(|member| knows(member.raft_id)).count() * 2
                 > self.members.voters().count()
     }
 
     /// Returns a member's progress, or `None` unless this node is the leader.
-    pub(crate) fn progress(&self, raft: u64) -> Option<Progress> {
-        let raft = self.raw.raft.prs().get(raft).filter(|_| self.leads())?;
-        let state = match raft.state {
+    pub(crate) fn progress(&self, raft_id: u64) -> Option<Progress> {
+        let raft_id = self.raw.raft.prs().get(raft_id).filter(|_| self.leads())?;
+        let state = match raft_id.state {
             ProgressState::Probe => ReplicationState::Probing,
-            ProgressState::Replicate if raft.ins.full() => ReplicationState::Full,
+            ProgressState::Replicate if raft_id.ins.full() => ReplicationState::Full,
             ProgressState::Replicate => ReplicationState::Replicating,
-            ProgressState::Snapshot => ReplicationState::Snapshot(raft.pending_snapshot),
+            ProgressState::Snapshot => ReplicationState::Snapshot(raft_id.pending_snapshot),
         };
-        Some(Progress { matched: raft.matched, state, active: raft.recent_active })
+        Some(Progress { matched: raft_id.matched, state, active: raft_id.recent_active })
     }
 
     /// Returns whether a learner's lag is small enough for it to vote without delaying commits.
-    pub(crate) fn has_caught_up(&self, raft: u64) -> bool {
-        self.progress(raft).is_some_and(|progress| {
+    pub(crate) fn has_caught_up(&self, raft_id: u64) -> bool {
+        self.progress(raft_id).is_some_and(|progress| {
             progress.active
                 && matches!(progress.state, ReplicationState::Replicating | ReplicationState::Full)
                 && self.last() - progress.matched <= CAUGHT_UP_ENTRIES
@@ -415,15 +415,15 @@ impl Core {
             && self.fetches.is_empty()
             && (self.committed(), self.applied) == (last, last);
         let settled = |member: &MemberEntry| {
-            let progress = self.raw.raft.prs().get(member.raft);
+            let progress = self.raw.raft.prs().get(member.raft_id);
             progress.is_some_and(|progress| {
                 progress.state == ProgressState::Replicate
                     && progress.recent_active
                     && (progress.matched, progress.committed_index) == (last, last)
             })
         };
-        let others = || self.members.list().iter().filter(|member| member.raft != self.id());
-        here && !self.members.joint()
+        let others = || self.members.list().iter().filter(|member| member.raft_id != self.id());
+        here && !self.members.is_joint()
             && self.members.pending_learner().is_none()
             && self.is_majority(&counts)
             && (!self.leads() || others().filter(|member| counts(member)).all(settled))
@@ -432,7 +432,7 @@ impl Core {
     /// Returns whether this node and the members selected by `counts` are a majority of the voters.
     pub(crate) fn is_majority(&self, counts: impl Fn(&MemberEntry) -> bool) -> bool {
         let voters =
-            self.members.voters().filter(|member| member.raft == self.id() || counts(member));
+            self.members.voters().filter(|member| member.raft_id == self.id() || counts(member));
         voters.count() * 2 > self.members.voters().count()
     }
 

@@ -1,7 +1,7 @@
 //! The engine, which combines founding, the core, reads and admin requests.
 
 mod identity;
-mod inheriting;
+mod switch;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,11 +18,11 @@ use self::turns::succeed_removed_leader;
 use crate::admin::AdminRequests;
 use crate::config::{RaftConfig, Timing};
 use crate::core::{Core, CoreInit};
-use crate::founding::NonMember;
-use crate::members::{Incarnation, MEMBERS_MAX, Mark, Members};
+use crate::identity::founding::NonMember;
+use crate::membership::{Incarnation, MEMBERS_MAX, Mark, Members};
 use crate::reads::Reads;
 use crate::sleep::Sleep;
-use crate::stored::Stored;
+use crate::state_record::StateRecord;
 
 /// The engine's only timer.
 pub(crate) const TICK: TimerId = TimerId(1);
@@ -60,12 +60,12 @@ impl EngineDriver for RaftDriver {
     }
 
     fn take_for_decided(&self, _node: NodeId, log: &mut Recovered) -> Result<(), String> {
-        inheriting::take_for_decided(log)
+        switch::take_for_decided(log)
     }
 
     fn inherit(&self, config: &RaftConfig, inherited: &Inherited) -> Result<Founding, String> {
         config.check()?;
-        Ok(inheriting::found(inherited))
+        Ok(switch::found(inherited))
     }
 }
 
@@ -124,8 +124,10 @@ impl RaftEngine {
             ));
         }
         let stored = match &log.state {
-            Some(state) => Stored::decode(state).map_err(|_| unreadable("state in the log"))?,
-            None => Stored::default(),
+            Some(state) => {
+                StateRecord::decode(state).map_err(|_| unreadable("state in the log"))?
+            }
+            None => StateRecord::default(),
         };
         let base = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
         if log.first > base + 1 {
@@ -186,7 +188,7 @@ impl RaftEngine {
         }
         if let Participation::Member(core) = &engine.part {
             // Members added after the configuration was written appear only in the checkpoint.
-            out.members.push((base, core.members().public()));
+            out.members.push((base, core.members().to_public()));
         }
         engine.turn(out);
         engine.lead_alone();
@@ -246,9 +248,9 @@ impl Engine for RaftEngine {
             }
             Input::SnapshotSent { to, arrived } => {
                 if let Participation::Member(core) = &mut self.part
-                    && let Some(raft) = core.members().by_node(to).map(|member| member.raft)
+                    && let Some(raft_id) = core.members().by_node(to).map(|member| member.raft_id)
                 {
-                    core.snapshot_sent(raft, arrived);
+                    core.snapshot_sent(raft_id, arrived);
                 }
             }
             Input::Admin { ticket, admin } => {
@@ -304,7 +306,7 @@ impl Engine for RaftEngine {
     fn proposer(&self) -> Option<NodeId> {
         let core = self.core()?;
         let leader = core.leader()?;
-        let member = core.members().by_raft(leader).map(|member| member.node);
+        let member = core.members().by_raft_id(leader).map(|member| member.node);
         member.or_else(|| self.unknown_senders.get(&leader).map(|(node, _)| *node))
     }
 
@@ -313,7 +315,7 @@ impl Engine for RaftEngine {
     }
 
     fn knows_all(&self) -> Result<(), String> {
-        inheriting::knows_all(self)
+        switch::knows_all(self)
     }
 }
 

@@ -5,8 +5,8 @@ use quorate_driver_api::codec::{Malformed, Writer};
 
 use crate::core::{read_message, wire, write_message};
 use crate::hello::{Envelope, Head};
-use crate::members::{ChangeEntry, Mark};
-use crate::stored::Stored;
+use crate::membership::{ChangeEntry, Mark};
+use crate::state_record::StateRecord;
 
 /// Round-trips the head of a message. Surplus bodies are ignored.
 pub fn head(bytes: &[u8], bodies: &[Bytes]) -> Option<Bytes> {
@@ -25,11 +25,11 @@ fn read_head(bytes: &[u8], bodies: &[Bytes]) -> Result<Bytes, Malformed> {
             Ok(writer.finish())
         }
         Head::Raft(envelope, count, mut reader) => {
-            let Envelope { from_raft, to_raft, .. } = envelope;
+            let Envelope { from_id, to_id, .. } = envelope;
             let mut bodies = bodies.iter().cloned();
             let mut writer: Writer = envelope.begin(count);
             for _ in 0..count {
-                let message = read_message(&mut reader, &mut bodies, from_raft, to_raft)?;
+                let message = read_message(&mut reader, &mut bodies, from_id, to_id)?;
                 assert!(write_message(&message, &mut writer, &mut Vec::new()), "{message:?}");
             }
             reader.finish()?;
@@ -50,5 +50,5 @@ pub fn change(bytes: &[u8]) -> Option<Bytes> {
 
 /// Round-trips the state record: term, vote and identity.
 pub fn stored(bytes: &[u8]) -> Option<Bytes> {
-    Stored::decode(bytes).ok().map(|stored| stored.encode())
+    StateRecord::decode(bytes).ok().map(|stored| stored.encode())
 }

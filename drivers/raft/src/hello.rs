@@ -5,8 +5,8 @@ use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::NodeId;
 use quorate_storage::Index;
 
-use crate::members::{Incarnation, MEMBERS_MAX, NUMBER_MAX};
-use crate::stored::{read_founding, write_founding};
+use crate::membership::{Incarnation, MEMBERS_MAX, NUMBER_MAX};
+use crate::state_record::{read_founding, write_founding};
 
 /// The sender's durable identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,9 +20,9 @@ pub(crate) struct Hello {
     /// Whether all founders are known to have stored the same.
     pub(crate) active: bool,
     /// The sender's raft id, or 0 if it has none.
-    pub(crate) raft: u64,
+    pub(crate) raft_id: u64,
     /// Whether the sender requests a reply.
-    pub(crate) asks: bool,
+    pub(crate) wants_reply: bool,
     pub(crate) receiver_view: ReceiverView,
 }
 
@@ -46,7 +46,7 @@ impl Hello {
             writer.node(*node);
         }
         write_founding(writer, &self.stored);
-        writer.bool(self.active).u64(self.raft).bool(self.asks);
+        writer.bool(self.active).u64(self.raft_id).bool(self.wants_reply);
         match self.receiver_view {
             ReceiverView::Unknown => writer.u8(0),
             ReceiverView::Member(incarnation) => writer.u8(1).raw(&incarnation),
@@ -69,8 +69,8 @@ impl Hello {
             founders,
             stored: read_founding(reader)?,
             active: reader.bool()?,
-            raft: reader.u64_up_to(NUMBER_MAX)?,
-            asks: reader.bool()?,
+            raft_id: reader.u64_up_to(NUMBER_MAX)?,
+            wants_reply: reader.bool()?,
             receiver_view: match reader.u8()? {
                 0 => ReceiverView::Unknown,
                 1 => ReceiverView::Member(reader.array()?),
@@ -93,9 +93,9 @@ const SLEEP: u8 = 4;
 /// The raft ids and directories of a message's sender and receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Envelope {
-    pub(crate) from_raft: u64,
+    pub(crate) from_id: u64,
     pub(crate) from: Incarnation,
-    pub(crate) to_raft: u64,
+    pub(crate) to_id: u64,
     pub(crate) to: Incarnation,
 }
 
@@ -116,17 +116,17 @@ pub(crate) const MESSAGES_MAX: usize = 1024;
 
 impl Envelope {
     fn write(&self, writer: &mut Writer) {
-        writer.u64(self.from_raft).raw(&self.from);
-        writer.u64(self.to_raft).raw(&self.to);
+        writer.u64(self.from_id).raw(&self.from);
+        writer.u64(self.to_id).raw(&self.to);
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        let (from_raft, from) = (reader.u64_up_to(NUMBER_MAX)?, reader.array()?);
-        let (to_raft, to) = (reader.u64_up_to(NUMBER_MAX)?, reader.array()?);
-        if from_raft == 0 || to_raft == 0 || from_raft == to_raft {
+        let (from_id, from) = (reader.u64_up_to(NUMBER_MAX)?, reader.array()?);
+        let (to_id, to) = (reader.u64_up_to(NUMBER_MAX)?, reader.array()?);
+        if from_id == 0 || to_id == 0 || from_id == to_id {
             return Err(Malformed("invalid sender or receiver id"));
         }
-        Ok(Self { from_raft, from, to_raft, to })
+        Ok(Self { from_id, from, to_id, to })
     }
 
     /// Starts a head. The caller appends `count` core messages.

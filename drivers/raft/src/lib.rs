@@ -18,18 +18,18 @@ mod admin;
 mod config;
 mod core;
 mod engine;
-mod founding;
 #[doc(hidden)]
 pub mod fuzzing;
 mod hello;
+mod identity;
 #[cfg(test)]
 mod malformed;
-mod members;
+mod membership;
 mod packing;
 mod reads;
 mod sleep;
+mod state_record;
 mod status;
-mod stored;
 #[cfg(test)]
 mod transcripts;
 

@@ -9,8 +9,8 @@ use quorate_replicator::NodeId;
 
 use crate::core::{CoreMessage, read_message, write_message};
 use crate::hello::{Envelope, Head, Hello, ReceiverView};
-use crate::members::{Change, ChangeEntry, Intent, Mark, Members};
-use crate::stored::{Identity, Stored};
+use crate::membership::{Change, ChangeEntry, Mark, Members, TargetRole};
+use crate::state_record::{Identity, StateRecord};
 use crate::transcripts::Group;
 
 /// Checks that `written` round-trips, that truncated or extended input is rejected, and that input
@@ -40,12 +40,12 @@ fn members() -> Members {
     let founders: Vec<_> = (1..=3).map(|node| (NodeId::new(node), [node as u8; 16])).collect();
     let mut members = Members::founding(&founders);
     let address = "there".to_owned();
-    let (raft, node, incarnation, intent) = (4, NodeId::new(9), [9; 16], Intent::Replace(2));
+    let (raft_id, node, incarnation, target) = (4, NodeId::new(9), [9; 16], TargetRole::Replace(2));
     let changes = [
-        Change::AddLearner { raft, node, incarnation, address, intent },
-        Change::Swap { new: 4, old: 2 },
-        Change::Leave,
-        Change::Remove { raft: 3 },
+        Change::AddLearner { raft_id, node, incarnation, address, target },
+        Change::EnterJoint { new: 4, old: 2 },
+        Change::LeaveJoint,
+        Change::Remove { raft_id: 3 },
     ];
     for (index, change) in (1..).zip(changes) {
         let entry = ChangeEntry { after: index - 1, change };
@@ -65,10 +65,10 @@ fn marks_and_changes_round_trip() {
 #[test]
 fn states_round_trip() {
     let founding = vec![(NodeId::new(1), [1; 16]), (NodeId::new(5), [5; 16])];
-    let identity = Some(Identity { raft: 2, active: true, founding });
+    let identity = Some(Identity { raft_id: 2, active: true, founding });
     for identity in [None, identity] {
-        let stored = Stored { term: 3, vote: 1, commit: 9, identity };
-        check_codec(&stored.encode(), Stored::decode, |stored| stored.encode().to_vec());
+        let stored = StateRecord { term: 3, vote: 1, commit: 9, identity };
+        check_codec(&stored.encode(), StateRecord::decode, |stored| stored.encode().to_vec());
     }
 }
 
@@ -85,8 +85,8 @@ fn hellos_round_trip() {
             founders: vec![NodeId::new(1), NodeId::new(2)],
             stored: vec![(NodeId::new(1), [1; 16])],
             active: true,
-            raft: 1,
-            asks: false,
+            raft_id: 1,
+            wants_reply: false,
             receiver_view,
         };
         let read = |bytes: &[u8]| match Head::read(bytes)? {
@@ -170,10 +170,10 @@ fn unexpected_messages_do_not_panic() {
                 3 => group.command(&format!("tick n{to} {}", random.u64(1..30))),
                 4 => group.command(&format!("durable n{to}")),
                 _ if from != to => {
-                    let (from_raft, to_raft) = (from, to);
+                    let (from_id, to_id) = (from, to);
                     let incarnation = |node: u64| [node as u8; 16];
                     let (from_dir, to_dir) = (incarnation(from), incarnation(to));
-                    let envelope = Envelope { from_raft, from: from_dir, to_raft, to: to_dir };
+                    let envelope = Envelope { from_id, from: from_dir, to_id, to: to_dir };
                     let mut writer = envelope.begin(1);
                     any_message(&mut random, &mut writer);
                     let bodies = vec![Bytes::from_static(b"a"), Bytes::from_static(b"b")];

@@ -7,7 +7,7 @@ use quorate_driver_api::{Message, Outgoing};
 use quorate_replicator::NodeId;
 use quorate_storage::Seq;
 
-use crate::core::{CoreMessage, Kind, describe, write_message};
+use crate::core::{CoreMessage, Summary, summarize, write_message};
 use crate::hello::{Envelope, MESSAGES_MAX};
 
 /// Maximum bytes of bodies in one message, which keeps it below the transport's limit. A single
@@ -23,10 +23,10 @@ pub(crate) fn pack(
     address: impl Fn(u64) -> Option<(NodeId, Envelope)>,
     sends: &mut Vec<Outgoing>,
 ) {
-    let mut packs: BTreeMap<PackKey, Vec<(CoreMessage, Kind)>> = BTreeMap::new();
+    let mut packs: BTreeMap<PackKey, Vec<(CoreMessage, Summary)>> = BTreeMap::new();
     for (message, after) in messages {
-        let kind = describe(&message);
-        let urgent = !matches!(kind, Kind::Append { .. });
+        let kind = summarize(&message);
+        let urgent = !matches!(kind, Summary::Append { .. });
         let packed = packs.entry((message.to, after, urgent)).or_default();
         if let Some((_, before)) = packed.last()
             && is_superseded(*before, kind)
@@ -55,20 +55,20 @@ pub(crate) fn pack(
 }
 
 /// An acknowledgement supersedes an earlier one, and an append supersedes an earlier empty append.
-fn is_superseded(before: Kind, next: Kind) -> bool {
+fn is_superseded(before: Summary, next: Summary) -> bool {
     match (before, next) {
-        (Kind::Ack { term, index }, Kind::Ack { term: now, index: up_to }) => {
+        (Summary::Ack { term, index }, Summary::Ack { term: now, index: up_to }) => {
             term == now && index <= up_to
         }
-        (Kind::Append { entries: 0, .. }, Kind::Append { .. }) => true,
+        (Summary::Append { entries: 0, .. }, Summary::Append { .. }) => true,
         _ => false,
     }
 }
 
-fn how_many_fit(messages: &[(CoreMessage, Kind)]) -> usize {
+fn how_many_fit(messages: &[(CoreMessage, Summary)]) -> usize {
     let mut bytes = 0;
     let fits = messages.iter().take(MESSAGES_MAX).take_while(|(_, kind)| {
-        if let Kind::Append { bytes: more, .. } = kind {
+        if let Summary::Append { bytes: more, .. } = kind {
             bytes += more;
         }
         bytes <= BODY_BYTES_MAX

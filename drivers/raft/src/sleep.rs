@@ -17,7 +17,7 @@ use quorate_replicator::NodeId;
 use quorate_replicator::planted;
 use quorate_storage::Index;
 
-use crate::core::{CoreMessage, Kind, describe};
+use crate::core::{CoreMessage, Summary, summarize};
 use crate::engine::{Participation, RaftEngine, TICK};
 
 #[derive(Debug, Default)]
@@ -48,9 +48,9 @@ impl RaftEngine {
         }
         let (own, term, last) = (core.id(), core.term(), core.last());
         let after = core.identity_seq();
-        let others: Vec<u64> = core.members().list().iter().map(|member| member.raft).collect();
-        for raft in others.into_iter().filter(|raft| *raft != own) {
-            let Some((node, envelope)) = self.address(raft) else { continue };
+        let others: Vec<u64> = core.members().list().iter().map(|member| member.raft_id).collect();
+        for raft_id in others.into_iter().filter(|raft_id| *raft_id != own) {
+            let Some((node, envelope)) = self.address(raft_id) else { continue };
             let message = Message { head: envelope.sleep(term, last), bodies: Vec::new() };
             // Urgent, so that it stays in order with the earlier heartbeats.
             out.sends.push(Outgoing { to: vec![node], after, urgent: true, message });
@@ -99,9 +99,11 @@ impl RaftEngine {
             return;
         }
         let Participation::Member(core) = &self.part else { return };
-        let late = match describe(message) {
-            Kind::Alive { term } | Kind::Ack { term, .. } => term == core.term() && core.leads(),
-            Kind::Append { .. } | Kind::Other => false,
+        let late = match summarize(message) {
+            Summary::HeartbeatResponse { term } | Summary::Ack { term, .. } => {
+                term == core.term() && core.leads()
+            }
+            Summary::Append { .. } | Summary::Other => false,
         };
         if !late {
             self.wake(out);
@@ -111,7 +113,9 @@ impl RaftEngine {
     /// Handles the host's report that a node is unreachable, or reachable again.
     pub(crate) fn peer(&mut self, node: NodeId, alive: bool, out: &mut Output) {
         let Participation::Member(core) = &self.part else { return };
-        let Some(raft) = core.members().by_node(node).map(|member| member.raft) else { return };
+        let Some(raft_id) = core.members().by_node(node).map(|member| member.raft_id) else {
+            return;
+        };
         let (leads, leader) = (core.leads(), core.leader());
         if alive {
             self.sleep.lost.remove(&node);
@@ -123,12 +127,12 @@ impl RaftEngine {
             let lost = &self.sleep.lost;
             // A leader that lost its majority must wake in order to step down.
             let alone = leads && !core.is_majority(|member| !lost.contains(&member.node));
-            if leader == Some(raft) || alone {
+            if leader == Some(raft_id) || alone {
                 self.wake(out);
             }
-            self.last_contact.remove(&raft);
+            self.last_contact.remove(&raft_id);
             if let Participation::Member(core) = &mut self.part {
-                core.lost(raft);
+                core.lost(raft_id);
             }
         }
     }

@@ -5,8 +5,8 @@ use quorate_replicator::{NodeId, PeerStatus, Role};
 
 use crate::core::{Core, CoreRole, ReplicationState};
 use crate::engine::{Participation, RaftEngine};
-use crate::founding::names;
-use crate::members::MemberEntry;
+use crate::identity::founding::format_nodes;
+use crate::membership::MemberEntry;
 
 impl RaftEngine {
     pub(crate) fn explain(&self) -> EngineStatus {
@@ -18,7 +18,7 @@ impl RaftEngine {
             }
         };
         let members = core.members();
-        let own = members.by_raft(core.id());
+        let own = members.by_raft_id(core.id());
         let votes = own.is_some_and(|member| members.is_voter(member));
         let role = match core.role() {
             CoreRole::Leader => Role::Leader,
@@ -27,7 +27,7 @@ impl RaftEngine {
             CoreRole::Follower => Role::Learner,
         };
         let learners = members.list().iter().filter(|member| !members.is_voter(member));
-        let others = members.list().iter().filter(|member| member.raft != core.id());
+        let others = members.list().iter().filter(|member| member.raft_id != core.id());
         EngineStatus {
             term: core.term(),
             proposer: self.proposer(),
@@ -43,8 +43,8 @@ impl RaftEngine {
     fn peer_status(&self, core: &Core, member: &MemberEntry) -> PeerStatus {
         let mut status = PeerStatus::new(member.node);
         status.last_contact =
-            self.last_contact.get(&member.raft).map(|at| self.now.saturating_sub(*at));
-        let Some(progress) = core.progress(member.raft) else { return status };
+            self.last_contact.get(&member.raft_id).map(|at| self.now.saturating_sub(*at));
+        let Some(progress) = core.progress(member.raft_id) else { return status };
         status.matched = Some(progress.matched);
         status.lag = Some(core.last().saturating_sub(progress.matched));
         let is_silent = status.last_contact.is_none_or(|ago| ago > self.config.election_timeout);
@@ -91,9 +91,9 @@ impl RaftEngine {
             );
         }
         let quiet = |member: &&MemberEntry| {
-            let at = self.last_contact.get(&member.raft);
+            let at = self.last_contact.get(&member.raft_id);
             let lately = |at: &_| self.now.saturating_sub(*at) <= 2 * self.config.election_timeout;
-            member.raft != core.id() && !at.is_some_and(lately)
+            member.raft_id != core.id() && !at.is_some_and(lately)
         };
         let down: Vec<NodeId> = members.voters().filter(quiet).map(|member| member.node).collect();
         let all = members.voters().count();
@@ -102,7 +102,7 @@ impl RaftEngine {
         Some(if up < needed {
             format!(
                 "no leader is known: {needed} of {all} voters are needed; no contact with {}",
-                names(&down)
+                format_nodes(&down)
             )
         } else {
             format!(

@@ -20,18 +20,19 @@ fn transcripts_match() {
     paths.sort();
     assert!(!paths.is_empty(), "no transcripts in {}", files.display());
     for path in paths {
-        let told = fs::read_to_string(&path).unwrap();
-        let now = run(&told);
+        let expected = fs::read_to_string(&path).unwrap();
+        let now = run(&expected);
         if rewrite {
             fs::write(&path, now).unwrap();
-        } else if now != told {
-            let line = told.lines().zip(now.lines()).position(|(told, now)| told != now);
-            let line = line.unwrap_or_else(|| told.lines().count().min(now.lines().count()));
+        } else if now != expected {
+            let line =
+                expected.lines().zip(now.lines()).position(|(expected, now)| expected != now);
+            let line = line.unwrap_or_else(|| expected.lines().count().min(now.lines().count()));
             panic!(
                 "{}:{}: expected {:?}, got {:?}",
                 path.display(),
                 line + 1,
-                told.lines().nth(line),
+                expected.lines().nth(line),
                 now.lines().nth(line)
             );
         }
@@ -41,27 +42,27 @@ fn transcripts_match() {
 /// Runs the commands, and returns the file with their actual output.
 fn run(file: &str) -> String {
     let mut group = Group::default();
-    let mut told = String::new();
+    let mut expected = String::new();
     let mut lines = file.lines().peekable();
     while let Some(line) = lines.next() {
         if line.is_empty() || line.starts_with('#') {
-            told.push_str(line);
-            told.push('\n');
+            expected.push_str(line);
+            expected.push('\n');
             continue;
         }
         let mut commands = vec![line];
         commands.extend(lines.by_ref().take_while(|line| *line != "----"));
         while lines.next_if(|line| !line.is_empty()).is_some() {}
         for command in commands {
-            told.push_str(command);
-            told.push('\n');
+            expected.push_str(command);
+            expected.push('\n');
             group.command(command);
         }
-        told.push_str("----\n");
+        expected.push_str("----\n");
         for event in group.take_events() {
-            told.push_str(&event);
-            told.push('\n');
+            expected.push_str(&event);
+            expected.push('\n');
         }
     }
-    told
+    expected
 }

@@ -4,18 +4,18 @@ use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState,
 };
 
-use crate::members::{Change, Members};
+use crate::membership::{Change, Members};
 
 pub(super) fn conf_state(members: &Members) -> ConfState {
     let mut state = ConfState::default();
     for member in members.list() {
         if member.votes {
-            state.voters.push(member.raft);
+            state.voters.push(member.raft_id);
         } else if !members.is_voter(member) {
-            state.learners.push(member.raft);
+            state.learners.push(member.raft_id);
         }
-        if members.joint() && member.voted {
-            state.voters_outgoing.push(member.raft);
+        if members.is_joint() && member.votes_outgoing {
+            state.voters_outgoing.push(member.raft_id);
         }
     }
     state
@@ -23,21 +23,23 @@ pub(super) fn conf_state(members: &Members) -> ConfState {
 
 pub(super) fn conf_change(change: &Change) -> Option<ConfChangeV2> {
     let mut all = ConfChangeV2::default();
-    let single = |raft: u64, kind: ConfChangeType| ConfChangeSingle {
-        node_id: raft,
+    let single = |raft_id: u64, kind: ConfChangeType| ConfChangeSingle {
+        node_id: raft_id,
         change_type: kind,
         ..ConfChangeSingle::default()
     };
     let changes = match change {
-        Change::AddLearner { raft, .. } => vec![single(*raft, ConfChangeType::AddLearnerNode)],
-        Change::Intend { .. } => return None,
-        Change::Promote { raft } => vec![single(*raft, ConfChangeType::AddNode)],
-        Change::Remove { raft } => vec![single(*raft, ConfChangeType::RemoveNode)],
-        Change::Swap { new, old } => {
+        Change::AddLearner { raft_id, .. } => {
+            vec![single(*raft_id, ConfChangeType::AddLearnerNode)]
+        }
+        Change::SetTarget { .. } => return None,
+        Change::Promote { raft_id } => vec![single(*raft_id, ConfChangeType::AddNode)],
+        Change::Remove { raft_id } => vec![single(*raft_id, ConfChangeType::RemoveNode)],
+        Change::EnterJoint { new, old } => {
             all.set_transition(ConfChangeTransition::Explicit);
             vec![single(*new, ConfChangeType::AddNode), single(*old, ConfChangeType::RemoveNode)]
         }
-        Change::Leave => Vec::new(),
+        Change::LeaveJoint => Vec::new(),
     };
     all.set_changes(changes.into());
     Some(all)

@@ -5,8 +5,8 @@ use quorate_storage::{Entry, Index, Tag};
 use raft::eraftpb::{Entry as CoreEntry, EntryType};
 
 use super::wire;
-use crate::members::{ChangeEntry, Members};
-use crate::stored::Stored;
+use crate::membership::{ChangeEntry, Members};
+use crate::state_record::StateRecord;
 
 /// Returns the tag for the entries of a term.
 pub(crate) fn tag(term: u64) -> Tag {
@@ -61,9 +61,9 @@ pub(super) fn is_change(entry: &CoreEntry) -> bool {
 }
 
 /// Returns the highest index that the local disk alone proves to be committed.
-pub(super) fn decided_on_disk(
+pub(super) fn committed_on_disk(
     id: u64,
-    stored: &Stored,
+    stored: &StateRecord,
     base: Index,
     members: &Members,
     entries: &[CoreEntry],
@@ -83,7 +83,7 @@ pub(super) fn decided_on_disk(
     let mut members = members.clone();
     for entry in entries {
         // A sole voter that led in its latest term has committed every entry that it wrote.
-        let alone = stored.vote == id && id != 0 && members.decides_alone(id);
+        let alone = stored.vote == id && id != 0 && members.is_sole_voter(id);
         if entry.index > decided && !alone {
             break;
         }

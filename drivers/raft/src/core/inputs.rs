@@ -12,7 +12,7 @@ use super::{
     APPEND_BYTES_MAX, APPENDS_IN_FLIGHT, BACKLOG_BYTES_MAX, CAUGHT_UP_BYTES, Core, CoreRole,
     InFlightFetch, ReplicationState, wire,
 };
-use crate::members::{Change, ChangeEntry, Mark};
+use crate::membership::{Change, ChangeEntry, Mark};
 
 impl Core {
     /// Advances time by one tick.
@@ -175,8 +175,8 @@ impl Core {
         mark: Mark,
     ) {
         let mut members = conf_state(&mark.members);
-        let listed = mark.members.by_raft(self.id()).is_some();
-        if !listed && mark.members.next() <= self.id() {
+        let listed = mark.members.by_raft_id(self.id()).is_some();
+        if !listed && mark.members.next_raft_id() <= self.id() {
             // The snapshot predates this member. A later log entry adds it.
             members.learners.push(self.id());
         }
@@ -277,10 +277,10 @@ impl Core {
 
     /// Stops retaining log for an unreachable member that received a snapshot. A transfer that is
     /// still running reports its own end.
-    pub(crate) fn lost(&mut self, raft: u64) {
-        let progress = self.progress(raft);
+    pub(crate) fn lost(&mut self, raft_id: u64) {
+        let progress = self.progress(raft_id);
         if progress.is_none_or(|it| !matches!(it.state, ReplicationState::Snapshot(_))) {
-            self.restoring.remove(&raft);
+            self.restoring.remove(&raft_id);
         }
     }
 
@@ -291,15 +291,15 @@ impl Core {
     fn wanted_by_restoring(&mut self) -> Option<Index> {
         let written = self.store().bytes_up_to(self.last());
         let mut restoring = std::mem::take(&mut self.restoring);
-        restoring.retain(|raft, (_, before)| {
+        restoring.retain(|raft_id, (_, before)| {
             let is_done = written > *before + BACKLOG_BYTES_MAX + CAUGHT_UP_BYTES;
-            self.progress(*raft).is_some() && !(is_done && self.has_caught_up(*raft))
+            self.progress(*raft_id).is_some() && !(is_done && self.has_caught_up(*raft_id))
         });
         self.restoring = restoring;
         let wanted = self
             .restoring
             .iter()
-            .filter_map(|(raft, (at, _))| Some(self.progress(*raft)?.matched.max(*at) + 1));
+            .filter_map(|(raft_id, (at, _))| Some(self.progress(*raft_id)?.matched.max(*at) + 1));
         wanted.min()
     }
 
@@ -343,7 +343,7 @@ impl Core {
 
     /// Returns whether this node is the leader, is still a member, and is not handing over.
     pub(crate) fn may_propose(&self) -> bool {
-        self.leads() && self.transferee().is_none() && self.members.by_raft(self.id()).is_some()
+        self.leads() && self.transferee().is_none() && self.members.by_raft_id(self.id()).is_some()
     }
 
     /// Appends a batch to the log. Requires [`may_propose`](Self::may_propose).
@@ -385,7 +385,7 @@ impl Core {
         if self.pending.is_empty() {
             return;
         }
-        for peer in self.members.list().iter().map(|member| member.raft).collect::<Vec<_>>() {
+        for peer in self.members.list().iter().map(|member| member.raft_id).collect::<Vec<_>>() {
             self.limit_inflight(peer);
         }
         let mut message = Message::default();

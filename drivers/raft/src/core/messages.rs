@@ -8,7 +8,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::wire;
 #[cfg(test)]
-use crate::members::{Change, ChangeEntry};
+use crate::membership::{Change, ChangeEntry};
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
 
 /// Decodes a message, and sets its sender and receiver.
@@ -29,23 +29,25 @@ pub(crate) fn write_message(m: &Message, writer: &mut Writer, bodies: &mut Vec<B
 }
 
 /// Returns the properties of a message that matter for packing.
-pub(crate) fn describe(m: &Message) -> Kind {
+pub(crate) fn summarize(m: &Message) -> Summary {
     match m.get_msg_type() {
-        MessageType::MsgAppend => Kind::Append {
+        MessageType::MsgAppend => Summary::Append {
             entries: m.entries.len(),
             bytes: m.entries.iter().map(|e| e.data.len()).sum(),
         },
-        MessageType::MsgAppendResponse if !m.reject => Kind::Ack { term: m.term, index: m.index },
-        MessageType::MsgHeartbeatResponse => Kind::Alive { term: m.term },
-        _ => Kind::Other,
+        MessageType::MsgAppendResponse if !m.reject => {
+            Summary::Ack { term: m.term, index: m.index }
+        }
+        MessageType::MsgHeartbeatResponse => Summary::HeartbeatResponse { term: m.term },
+        _ => Summary::Other,
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum Summary {
     Append { entries: usize, bytes: usize },
     Ack { term: u64, index: Index },
-    Alive { term: u64 },
+    HeartbeatResponse { term: u64 },
     Other,
 }
 
@@ -89,8 +91,8 @@ pub(crate) fn format_message(m: &Message) -> String {
 #[cfg(test)]
 pub(crate) fn format_change(bytes: &[u8]) -> String {
     match ChangeEntry::decode(bytes).expect("this driver encoded the change").change {
-        Change::AddLearner { raft, node, intent, .. } => {
-            format!("add {node} as {raft}, to {intent:?}").to_lowercase()
+        Change::AddLearner { raft_id, node, target, .. } => {
+            format!("add {node} as {raft_id}, to {target:?}").to_lowercase()
         }
         change => format!("{change:?}").to_lowercase(),
     }

@@ -9,7 +9,7 @@ use raft::eraftpb::{Entry as CoreEntry, Message, MessageType};
 use super::changes::conf_change;
 use super::entries::{is_change, public_entry, tag};
 use super::{APPEND_BYTES_MAX, Core, FETCH_SHARED_BY, InFlightFetch, Persisting, Turn, wire};
-use crate::members::{ChangeEntry, Mark};
+use crate::membership::{ChangeEntry, Mark};
 
 impl Core {
     /// Processes all ready states.
@@ -161,7 +161,7 @@ impl Core {
         self.mark = (term, members.changed_at(), mark.clone());
         self.installing = Some((index, Mark { term, members: members.clone() }));
         self.members = members;
-        out.members.push((index, self.members.public()));
+        out.members.push((index, self.members.to_public()));
         Deliver::Install { index, mark }
     }
 
@@ -199,8 +199,9 @@ impl Core {
             let now = self.raw.apply_conf_change(&change).expect("the change was validated");
             let voters = |before: bool| {
                 let list = self.members.list().iter();
-                let list = list.filter(|member| if before { member.voted } else { member.votes });
-                list.map(|member| member.raft).collect::<Vec<_>>()
+                let list =
+                    list.filter(|member| if before { member.votes_outgoing } else { member.votes });
+                list.map(|member| member.raft_id).collect::<Vec<_>>()
             };
             let sorted = |mut ids: Vec<u64>| {
                 ids.sort_unstable();
@@ -209,7 +210,7 @@ impl Core {
             assert_eq!(sorted(now.voters), voters(false), "core and members agree on who votes");
             assert_eq!(sorted(now.voters_outgoing), voters(true), "outgoing voters agree too");
         }
-        out.members.push((index, self.members.public()));
+        out.members.push((index, self.members.to_public()));
         turn.changes.push((index, entry.change));
     }
 

@@ -7,7 +7,7 @@ use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_storage::Index;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 
-use crate::members::{Mark, NUMBER_MAX};
+use crate::membership::{Mark, NUMBER_MAX};
 
 /// Maximum number of entries in one append.
 const ENTRIES_MAX: usize = 16_384;

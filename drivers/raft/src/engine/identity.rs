@@ -6,17 +6,17 @@ use quorate_storage::{Index, Record};
 
 use super::{Participation, RaftEngine, UNKNOWN_SENDERS_MAX};
 use crate::core::{Core, CoreInit, read_message, wire};
-use crate::founding::Step;
 use crate::hello::{Envelope, Head, Hello, ReceiverView};
-use crate::members::{Mark, Members};
-use crate::stored::{Identity, Stored};
+use crate::identity::founding::Step;
+use crate::membership::{Mark, Members};
+use crate::state_record::{Identity, StateRecord};
 
 impl RaftEngine {
     pub(super) fn found(&mut self, step: Step, out: &mut Output) {
         match step {
             Step::Nothing => {}
             Step::Store(identity) => {
-                let stored = Stored { identity: Some(identity), ..Stored::default() };
+                let stored = StateRecord { identity: Some(identity), ..StateRecord::default() };
                 let seq = out.write(true, Record::State(stored.encode()));
                 if let Participation::NonMember(_, send_after) = &mut self.part {
                     *send_after = seq;
@@ -34,13 +34,13 @@ impl RaftEngine {
     /// Makes this node a member.
     pub(super) fn join(&mut self, identity: Identity, out: &mut Output) {
         let mark = Mark { term: 0, members: Members::founding(&identity.founding) };
-        let stored = Stored { identity: Some(identity), ..Stored::default() };
+        let stored = StateRecord { identity: Some(identity), ..StateRecord::default() };
         let begin =
             CoreInit { stored, base: 0, mark, first: 1, entries: Vec::new(), seed: self.seed };
         match Core::open(&self.config, self.timing, begin) {
             Ok(mut core) => {
                 core.write_identity(out);
-                out.members.push((0, core.members().public()));
+                out.members.push((0, core.members().to_public()));
                 self.part = Participation::Member(Box::new(core));
                 // Other founders may be waiting for this node to store the founding.
                 self.greet_founders(out);
@@ -52,7 +52,7 @@ impl RaftEngine {
     /// Starts an election immediately if this node is the only voter.
     pub(super) fn lead_alone(&mut self) {
         if let Participation::Member(core) = &mut self.part
-            && core.members().decides_alone(core.id())
+            && core.members().is_sole_voter(core.id())
         {
             core.campaign(false);
         }
@@ -66,7 +66,7 @@ impl RaftEngine {
             // sleeping group that did not notice its restart.
             Participation::Member(core) if core.leader().is_none() && self.removed_at.is_none() => {
                 let members = core.members();
-                if members.voters().any(|member| member.raft == core.id()) {
+                if members.voters().any(|member| member.raft_id == core.id()) {
                     return;
                 }
                 members.list().iter().map(|member| member.node).collect()
@@ -87,8 +87,8 @@ impl RaftEngine {
     }
 
     /// Sends this node's identity, and its view of the receiver.
-    pub(crate) fn hello(&self, to: NodeId, asks: bool, out: &mut Output) {
-        let (stored, raft, active, receiver_view, after) = match &self.part {
+    pub(crate) fn hello(&self, to: NodeId, wants_reply: bool, out: &mut Output) {
+        let (stored, raft_id, active, receiver_view, after) = match &self.part {
             Participation::NonMember(non_member, seq) => {
                 (non_member.stored().to_vec(), 0, false, ReceiverView::Unknown, *seq)
             }
@@ -98,11 +98,18 @@ impl RaftEngine {
                     Some(member) => ReceiverView::Member(member.incarnation),
                     None => ReceiverView::NotMember,
                 };
-                (identity.founding.clone(), identity.raft, true, receiver_view, core.identity_seq())
+                (
+                    identity.founding.clone(),
+                    identity.raft_id,
+                    true,
+                    receiver_view,
+                    core.identity_seq(),
+                )
             }
         };
         let (incarnation, founders) = (self.incarnation, self.founders.clone());
-        let hello = Hello { incarnation, founders, stored, active, raft, asks, receiver_view };
+        let hello =
+            Hello { incarnation, founders, stored, active, raft_id, wants_reply, receiver_view };
         let message = Message { head: hello.encode(), bodies: Vec::new() };
         out.sends.push(Outgoing { to: vec![to], after, urgent: true, message });
     }
@@ -131,11 +138,11 @@ impl RaftEngine {
                 self.record_confirmation(from, hello);
             }
         }
-        if hello.asks && self.is_removed(hello.raft) {
-            self.send_removed(from, hello.raft, out);
-        } else if hello.asks {
+        if hello.wants_reply && self.is_removed(hello.raft_id) {
+            self.send_removed(from, hello.raft_id, out);
+        } else if hello.wants_reply {
             self.hello(from, false, out);
-            let member = self.core().and_then(|core| core.members().by_raft(hello.raft));
+            let member = self.core().and_then(|core| core.members().by_raft_id(hello.raft_id));
             if member.is_some_and(|member| member.incarnation == hello.incarnation) {
                 self.wake(out);
             }
@@ -148,7 +155,7 @@ impl RaftEngine {
                 self.receive_hello(from, &hello, out);
             }
             Ok(Head::Sleep(envelope, term, last)) if self.check_envelope(from, &envelope, out) => {
-                self.receive_sleep(envelope.from_raft, term, last, out);
+                self.receive_sleep(envelope.from_id, term, last, out);
             }
             Ok(Head::Raft(envelope, count, mut reader)) => {
                 if !self.check_envelope(from, &envelope, out) {
@@ -156,7 +163,7 @@ impl RaftEngine {
                 }
                 let mut bodies = message.bodies.into_iter();
                 for _ in 0..count {
-                    let (sender, receiver) = (envelope.from_raft, envelope.to_raft);
+                    let (sender, receiver) = (envelope.from_id, envelope.to_id);
                     let read = read_message(&mut reader, &mut bodies, sender, receiver);
                     let Ok(message) = read else { return };
                     self.woken_by(&message, out);
@@ -190,54 +197,54 @@ impl RaftEngine {
             self.join(identity, out);
         }
         let Participation::Member(core) = &self.part else { return false };
-        let Envelope { from_raft, from: directory, to_raft, to } = *envelope;
-        if to != self.incarnation || to_raft != core.id() {
+        let Envelope { from_id, from: directory, to_id, to } = *envelope;
+        if to != self.incarnation || to_id != core.id() {
             return false;
         }
         let members = core.members();
-        match members.by_raft(from_raft) {
+        match members.by_raft_id(from_id) {
             Some(member) if member.node == from && member.incarnation == directory => {}
             Some(_) => return false,
-            None if from_raft < members.next() => {
-                self.notify_removed(from, from_raft, out);
+            None if from_id < members.next_raft_id() => {
+                self.notify_removed(from, from_id, out);
                 return false;
             }
             // The sender was added by an entry that this node has not applied. It may be the
             // leader.
             None => {
                 let full = self.unknown_senders.len() >= UNKNOWN_SENDERS_MAX;
-                if full && !self.unknown_senders.contains_key(&from_raft) {
+                if full && !self.unknown_senders.contains_key(&from_id) {
                     self.unknown_senders.pop_first();
                 }
-                self.unknown_senders.insert(from_raft, (from, directory));
+                self.unknown_senders.insert(from_id, (from, directory));
             }
         }
-        self.last_contact.insert(from_raft, self.now);
+        self.last_contact.insert(from_id, self.now);
         true
     }
 
     /// Returns whether this raft id belongs to a removed member.
-    fn is_removed(&self, raft: u64) -> bool {
-        self.core().is_some_and(|core| core.members().removed(raft).is_some())
+    fn is_removed(&self, raft_id: u64) -> bool {
+        self.core().is_some_and(|core| core.members().removed(raft_id).is_some())
     }
 
-    pub(super) fn notify_removed(&mut self, node: NodeId, raft: u64, out: &mut Output) {
+    pub(super) fn notify_removed(&mut self, node: NodeId, raft_id: u64, out: &mut Output) {
         if self.notified.insert(node) {
-            self.send_removed(node, raft, out);
+            self.send_removed(node, raft_id, out);
         }
     }
 
-    fn send_removed(&self, node: NodeId, raft: u64, out: &mut Output) {
+    fn send_removed(&self, node: NodeId, raft_id: u64, out: &mut Output) {
         let Participation::Member(core) = &self.part else { return };
         let Some(identity) = &core.stored().identity else { return };
-        let at = core.members().removed(raft).map_or(0, |removed| removed.at);
+        let at = core.members().removed(raft_id).map_or(0, |removed| removed.at);
         let hello = Hello {
             incarnation: self.incarnation,
             founders: self.founders.clone(),
             stored: identity.founding.clone(),
             active: true,
-            raft: identity.raft,
-            asks: false,
+            raft_id: identity.raft_id,
+            wants_reply: false,
             receiver_view: ReceiverView::Removed(at),
         };
         let message = Message { head: hello.encode(), bodies: Vec::new() };
@@ -263,7 +270,7 @@ impl RaftEngine {
         }
         self.wake(out);
         if let Participation::Member(core) = &mut self.part {
-            core.receive_snapshot(envelope.from_raft, head, index, mark, decoded);
+            core.receive_snapshot(envelope.from_id, head, index, mark, decoded);
         }
     }
 }

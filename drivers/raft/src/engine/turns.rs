@@ -7,7 +7,7 @@ use quorate_storage::{Index, Seq};
 use super::{HELLO_TICKS, Participation, RaftEngine, TICK, TURNS_MAX};
 use crate::core::{Core, CoreMessage, Turn, wire};
 use crate::hello::Envelope;
-use crate::members::{Change, Intent};
+use crate::membership::{Change, TargetRole};
 use crate::packing::pack;
 use crate::reads::ReadTimeouts;
 
@@ -74,7 +74,7 @@ impl RaftEngine {
         out: &mut Output,
     ) {
         if !messages.is_empty() {
-            pack(messages, |raft| self.address(raft), &mut out.sends);
+            pack(messages, |raft_id| self.address(raft_id), &mut out.sends);
         }
         for (to, index, head) in snapshots {
             let Some((node, envelope)) = self.address(to) else { continue };
@@ -84,12 +84,13 @@ impl RaftEngine {
         }
     }
 
-    pub(crate) fn address(&self, raft: u64) -> Option<(NodeId, Envelope)> {
+    pub(crate) fn address(&self, raft_id: u64) -> Option<(NodeId, Envelope)> {
         let Participation::Member(core) = &self.part else { return None };
-        let known = core.members().by_raft(raft).map(|member| (member.node, member.incarnation));
-        let (node, to) = known.or_else(|| self.unknown_senders.get(&raft).copied())?;
+        let known =
+            core.members().by_raft_id(raft_id).map(|member| (member.node, member.incarnation));
+        let (node, to) = known.or_else(|| self.unknown_senders.get(&raft_id).copied())?;
         let from = self.incarnation;
-        Some((node, Envelope { from_raft: core.id(), from, to_raft: raft, to }))
+        Some((node, Envelope { from_id: core.id(), from, to_id: raft_id, to }))
     }
 
     /// Handles a delivered membership change.
@@ -97,17 +98,18 @@ impl RaftEngine {
         let Participation::Member(core) = &mut self.part else { return };
         let members = core.members();
         self.wrong_directory.retain(|node| members.by_node(*node).is_some());
-        self.unknown_senders.retain(|raft, _| *raft >= members.next());
-        self.last_contact
-            .retain(|raft, _| *raft >= members.next() || members.by_raft(*raft).is_some());
-        if members.by_raft(core.id()).is_none() && core.id() < members.next() {
+        self.unknown_senders.retain(|raft_id, _| *raft_id >= members.next_raft_id());
+        self.last_contact.retain(|raft_id, _| {
+            *raft_id >= members.next_raft_id() || members.by_raft_id(*raft_id).is_some()
+        });
+        if members.by_raft_id(core.id()).is_none() && core.id() < members.next_raft_id() {
             self.removed_at = Some(at);
             core.leave();
-        } else if matches!(change, Change::Remove { .. } | Change::Leave) && core.leads() {
+        } else if matches!(change, Change::Remove { .. } | Change::LeaveJoint) && core.leads() {
             // Best effort: a removed node that misses this is notified when it requests votes.
             let out_now = members.removed_at(at);
             for removed in out_now {
-                self.notify_removed(removed.node, removed.raft, out);
+                self.notify_removed(removed.node, removed.raft_id, out);
             }
         }
     }
@@ -129,23 +131,23 @@ impl RaftEngine {
 /// If the leader was removed, makes the first voter campaign without waiting for a timeout.
 pub(super) fn succeed_removed_leader(core: &mut Core) {
     let members = core.members();
-    let gone = core
-        .leader()
-        .is_some_and(|leader| leader < members.next() && members.by_raft(leader).is_none());
-    if gone && members.voters().next().is_some_and(|first| first.raft == core.id()) {
+    let gone = core.leader().is_some_and(|leader| {
+        leader < members.next_raft_id() && members.by_raft_id(leader).is_none()
+    });
+    if gone && members.voters().next().is_some_and(|first| first.raft_id == core.id()) {
         core.campaign(true);
     }
 }
 
 fn next_change(core: &Core) -> Option<Change> {
-    if core.members().joint() {
-        return Some(Change::Leave);
+    if core.members().is_joint() {
+        return Some(Change::LeaveJoint);
     }
     let member = core.members().pending_learner()?;
-    let ready = core.has_caught_up(member.raft);
-    match member.intent {
-        Intent::Vote if ready => Some(Change::Promote { raft: member.raft }),
-        Intent::Replace(old) if ready => Some(Change::Swap { new: member.raft, old }),
+    let ready = core.has_caught_up(member.raft_id);
+    match member.target {
+        TargetRole::Voter if ready => Some(Change::Promote { raft_id: member.raft_id }),
+        TargetRole::Replace(old) if ready => Some(Change::EnterJoint { new: member.raft_id, old }),
         _ => None,
     }
 }

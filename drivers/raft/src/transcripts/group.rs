@@ -492,7 +492,7 @@ fn format_record(record: &Record) -> String {
         Record::Put(entry) => format!("put {}", format_entry(entry)),
         Record::Cut { from } => format!("cut from {from}"),
         Record::State(state) => {
-            let state = crate::stored::Stored::decode(state).unwrap();
+            let state = crate::state_record::StateRecord::decode(state).unwrap();
             format!("state term={} vote={} decided={}", state.term, state.vote, state.commit)
         }
         Record::Reset { index } => format!("reset after {index}"),
@@ -504,19 +504,19 @@ fn format_record(record: &Record) -> String {
 fn format_packed(message: &Message) -> Vec<String> {
     match Head::read(&message.head).unwrap() {
         Head::Hello(hello) => {
-            let asks = if hello.asks { ", and who are you?" } else { "" };
+            let wants_reply = if hello.wants_reply { ", and who are you?" } else { "" };
             let receiver_view = match hello.receiver_view {
                 ReceiverView::Removed(at) => format!(", and you were removed at {at}"),
                 _ => String::new(),
             };
-            vec![format!("hello{receiver_view}{asks}")]
+            vec![format!("hello{receiver_view}{wants_reply}")]
         }
         Head::Sleep(_, term, last) => vec![format!("sleep term={term} last={last}")],
         Head::Snapshot(..) => unreachable!("snapshots are sent as streams"),
         Head::Raft(envelope, count, mut reader) => {
             let mut bodies = message.bodies.iter().cloned();
             let mut read = |reader: &mut Reader<'_>| {
-                read_message(reader, &mut bodies, envelope.from_raft, envelope.to_raft).unwrap()
+                read_message(reader, &mut bodies, envelope.from_id, envelope.to_id).unwrap()
             };
             (0..count).map(|_| format_message(&read(&mut reader))).collect()
         }

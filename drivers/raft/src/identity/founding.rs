@@ -20,8 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_replicator::NodeId;
 
 use crate::hello::{Envelope, Hello, ReceiverView};
-use crate::members::Incarnation;
-use crate::stored::Identity;
+use crate::membership::Incarnation;
+use crate::state_record::Identity;
 
 /// A node that is not yet a member.
 #[derive(Debug)]
@@ -80,7 +80,7 @@ impl NonMember {
         match (&self.stored, &self.founders[..]) {
             (None, [alone]) if *alone == self.node => {
                 let founding = vec![(self.node, self.incarnation)];
-                Step::Join(Identity { raft: 1, active: true, founding })
+                Step::Join(Identity { raft_id: 1, active: true, founding })
             }
             _ => Step::Nothing,
         }
@@ -124,8 +124,8 @@ impl NonMember {
                 self.problem = Some(format!(
                     "{from} is configured with the founding members {}, and this node with {}: \
                      give all of them the same `node.founders`",
-                    names(&hello.founders),
-                    names(&self.founders)
+                    format_nodes(&hello.founders),
+                    format_nodes(&self.founders)
                 ));
             }
             return Step::Nothing;
@@ -145,8 +145,12 @@ impl NonMember {
                 self.receive_waiting(hello)
             }
             (_, Some(founded)) if founded == self.incarnation => {
-                let raft = here.map_or(0, |position| position as u64 + 1);
-                self.store(Identity { raft, active: hello.active, founding: hello.stored.clone() })
+                let raft_id = here.map_or(0, |position| position as u64 + 1);
+                self.store(Identity {
+                    raft_id,
+                    active: hello.active,
+                    founding: hello.stored.clone(),
+                })
             }
             // Not fatal: the sender may lag, and not know yet that this node was removed.
             _ => {
@@ -170,8 +174,8 @@ impl NonMember {
             return Step::Nothing;
         };
         let position = founding.iter().position(|(node, _)| *node == self.node);
-        let raft = position.map_or(0, |position| position as u64 + 1);
-        self.store(Identity { raft, active: false, founding })
+        let raft_id = position.map_or(0, |position| position as u64 + 1);
+        self.store(Identity { raft_id, active: false, founding })
     }
 
     fn store(&mut self, identity: Identity) -> Step {
@@ -187,7 +191,7 @@ impl NonMember {
                     "{from} restarted with another directory while the group was being founded. \
                      Nothing is decided yet: stop all of {}, empty their directories and start \
                      them again",
-                    names(&self.founders)
+                    format_nodes(&self.founders)
                 ));
             }
             return Step::Nothing;
@@ -214,7 +218,7 @@ impl NonMember {
     pub(crate) fn adopt(&mut self, envelope: &Envelope) -> Option<Identity> {
         let ours = self.waits && envelope.to == self.incarnation;
         let founding = self.known.clone().filter(|_| ours)?;
-        Some(Identity { raft: envelope.to_raft, active: true, founding })
+        Some(Identity { raft_id: envelope.to_id, active: true, founding })
     }
 
     /// Returns why this node is not yet a member.
@@ -231,7 +235,7 @@ impl NonMember {
         }
         let missing = |known: &dyn Fn(&NodeId) -> bool| {
             let others = self.others();
-            names(&others.into_iter().filter(|node| !known(node)).collect::<Vec<_>>())
+            format_nodes(&others.into_iter().filter(|node| !known(node)).collect::<Vec<_>>())
         };
         if self.stored.is_some() {
             let missing = missing(&|node| self.confirmed.contains(node));
@@ -247,7 +251,7 @@ impl NonMember {
 }
 
 /// Formats a list of nodes, such as "n1, n2 and n3".
-pub(crate) fn names(nodes: &[NodeId]) -> String {
+pub(crate) fn format_nodes(nodes: &[NodeId]) -> String {
     match nodes {
         [] => "no node".into(),
         [one] => one.to_string(),

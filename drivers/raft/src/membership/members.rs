@@ -47,22 +47,22 @@ pub(crate) struct Members {
 /// One member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberEntry {
-    pub(crate) raft: u64,
+    pub(crate) raft_id: u64,
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) address: String,
     /// Whether the member votes in the current (incoming) configuration.
     pub(crate) votes: bool,
     /// Whether the member votes in the outgoing half of a joint configuration.
-    pub(crate) voted: bool,
-    pub(crate) intent: Intent,
+    pub(crate) votes_outgoing: bool,
+    pub(crate) target: TargetRole,
 }
 
 /// The role that a learner takes once it has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Intent {
-    Stay,
-    Vote,
+pub(crate) enum TargetRole {
+    Learner,
+    Voter,
     /// Replaces the voter with this raft id.
     Replace(u64),
 }
@@ -70,7 +70,7 @@ pub(crate) enum Intent {
 /// A former member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Removed {
-    pub(crate) raft: u64,
+    pub(crate) raft_id: u64,
     pub(crate) node: NodeId,
     pub(crate) at: Index,
 }
@@ -79,29 +79,29 @@ pub(crate) struct Removed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
     AddLearner {
-        raft: u64,
+        raft_id: u64,
         node: NodeId,
         incarnation: Incarnation,
         address: String,
-        intent: Intent,
+        target: TargetRole,
     },
-    Intend {
-        raft: u64,
-        intent: Intent,
+    SetTarget {
+        raft_id: u64,
+        target: TargetRole,
     },
     Promote {
-        raft: u64,
+        raft_id: u64,
     },
     Remove {
-        raft: u64,
+        raft_id: u64,
     },
     /// Enters the joint configuration.
-    Swap {
+    EnterJoint {
         new: u64,
         old: u64,
     },
     /// Leaves the joint configuration.
-    Leave,
+    LeaveJoint,
 }
 
 /// A change, with the index of the previous one. The proposer had applied that one, which proves it
@@ -115,14 +115,14 @@ pub(crate) struct ChangeEntry {
 impl Members {
     /// Returns the founding members, with raft ids from 1 in node id order.
     pub(crate) fn founding(founders: &[(NodeId, Incarnation)]) -> Self {
-        let member = |(raft, (node, incarnation)): (u64, &(NodeId, Incarnation))| MemberEntry {
-            raft,
+        let member = |(raft_id, (node, incarnation)): (u64, &(NodeId, Incarnation))| MemberEntry {
+            raft_id,
             node: *node,
             incarnation: *incarnation,
             address: String::new(),
             votes: true,
-            voted: false,
-            intent: Intent::Stay,
+            votes_outgoing: false,
+            target: TargetRole::Learner,
         };
         let list: Vec<_> = (1..).zip(founders).map(member).collect();
         let next = list.len() as u64 + 1;
@@ -133,7 +133,7 @@ impl Members {
         &self.list
     }
 
-    pub(crate) const fn joint(&self) -> bool {
+    pub(crate) const fn is_joint(&self) -> bool {
         self.joint
     }
 
@@ -142,12 +142,12 @@ impl Members {
     }
 
     /// Returns the raft id of the next new member. All ids assigned so far are smaller.
-    pub(crate) const fn next(&self) -> u64 {
+    pub(crate) const fn next_raft_id(&self) -> u64 {
         self.next
     }
 
-    pub(crate) fn by_raft(&self, raft: u64) -> Option<&MemberEntry> {
-        self.list.iter().find(|member| member.raft == raft)
+    pub(crate) fn by_raft_id(&self, raft_id: u64) -> Option<&MemberEntry> {
+        self.list.iter().find(|member| member.raft_id == raft_id)
     }
 
     pub(crate) fn by_node(&self, node: NodeId) -> Option<&MemberEntry> {
@@ -155,8 +155,8 @@ impl Members {
     }
 
     /// Returns the removed member that had this raft id.
-    pub(crate) fn removed(&self, raft: u64) -> Option<Removed> {
-        let known = self.removed.iter().rev().find(|removed| removed.raft == raft);
+    pub(crate) fn removed(&self, raft_id: u64) -> Option<Removed> {
+        let known = self.removed.iter().rev().find(|removed| removed.raft_id == raft_id);
         known.copied()
     }
 
@@ -166,8 +166,10 @@ impl Members {
     }
 
     /// Returns whether this member is the only voter.
-    pub(crate) fn decides_alone(&self, raft: u64) -> bool {
-        !self.joint && self.voters().all(|member| member.raft == raft) && self.voters().count() == 1
+    pub(crate) fn is_sole_voter(&self, raft_id: u64) -> bool {
+        !self.joint
+            && self.voters().all(|member| member.raft_id == raft_id)
+            && self.voters().count() == 1
     }
 
     /// Returns the voters, including outgoing ones.
@@ -176,16 +178,18 @@ impl Members {
     }
 
     pub(crate) fn is_voter(&self, member: &MemberEntry) -> bool {
-        member.votes || self.joint && member.voted
+        member.votes || self.joint && member.votes_outgoing
     }
 
     /// Returns the learner that awaits promotion, if any.
     pub(crate) fn pending_learner(&self) -> Option<&MemberEntry> {
-        self.list.iter().find(|member| !self.is_voter(member) && member.intent != Intent::Stay)
+        self.list
+            .iter()
+            .find(|member| !self.is_voter(member) && member.target != TargetRole::Learner)
     }
 
     /// Converts the members to the public type.
-    pub(crate) fn public(&self) -> Vec<Member> {
+    pub(crate) fn to_public(&self) -> Vec<Member> {
         let member = |member: &MemberEntry| Member {
             node: member.node,
             role: if self.is_voter(member) { MemberRole::Voter } else { MemberRole::Learner },
@@ -204,82 +208,82 @@ impl Members {
     }
 
     fn try_apply(&mut self, index: Index, change: &Change) -> Option<()> {
-        if self.joint != matches!(change, Change::Leave) {
+        if self.joint != matches!(change, Change::LeaveJoint) {
             return None;
         }
         match change {
-            Change::AddLearner { raft, node, incarnation, address, intent } => {
-                let taken = self.by_node(*node).is_some() || *raft != self.next;
+            Change::AddLearner { raft_id, node, incarnation, address, target } => {
+                let taken = self.by_node(*node).is_some() || *raft_id != self.next;
                 if taken || self.list.len() >= MEMBERS_MAX {
                     return None;
                 }
                 self.next += 1;
                 self.list.push(MemberEntry {
-                    raft: *raft,
+                    raft_id: *raft_id,
                     node: *node,
                     incarnation: *incarnation,
                     address: address.clone(),
                     votes: false,
-                    voted: false,
-                    intent: *intent,
+                    votes_outgoing: false,
+                    target: *target,
                 });
             }
-            Change::Intend { raft, intent } => self.learner(*raft)?.intent = *intent,
-            Change::Promote { raft } => {
-                let member = self.learner(*raft)?;
+            Change::SetTarget { raft_id, target } => self.learner(*raft_id)?.target = *target,
+            Change::Promote { raft_id } => {
+                let member = self.learner(*raft_id)?;
                 member.votes = true;
-                member.intent = Intent::Stay;
+                member.target = TargetRole::Learner;
             }
-            Change::Remove { raft } => {
+            Change::Remove { raft_id } => {
                 let voters = self.voters().count();
-                if voters == usize::from(self.by_raft(*raft)?.votes) {
+                if voters == usize::from(self.by_raft_id(*raft_id)?.votes) {
                     return None;
                 }
-                self.remove(index, |member| member.raft == *raft);
+                self.remove(index, |member| member.raft_id == *raft_id);
             }
-            Change::Swap { new, old } => {
-                if !self.by_raft(*old)?.votes {
+            Change::EnterJoint { new, old } => {
+                if !self.by_raft_id(*old)?.votes {
                     return None;
                 }
                 self.learner(*new)?;
                 self.joint = true;
                 for member in &mut self.list {
-                    member.voted = member.votes;
-                    if member.raft == *new {
+                    member.votes_outgoing = member.votes;
+                    if member.raft_id == *new {
                         member.votes = true;
-                        member.intent = Intent::Stay;
-                    } else if member.raft == *old {
+                        member.target = TargetRole::Learner;
+                    } else if member.raft_id == *old {
                         member.votes = false;
                     }
                 }
             }
-            Change::Leave => {
+            Change::LeaveJoint => {
                 self.joint = false;
-                self.remove(index, |member| member.voted && !member.votes);
-                self.list.iter_mut().for_each(|member| member.voted = false);
+                self.remove(index, |member| member.votes_outgoing && !member.votes);
+                self.list.iter_mut().for_each(|member| member.votes_outgoing = false);
             }
         }
         Some(())
     }
 
-    fn learner(&mut self, raft: u64) -> Option<&mut MemberEntry> {
-        self.list.iter_mut().find(|member| member.raft == raft && !member.votes)
+    fn learner(&mut self, raft_id: u64) -> Option<&mut MemberEntry> {
+        self.list.iter_mut().find(|member| member.raft_id == raft_id && !member.votes)
     }
 
     fn remove(&mut self, at: Index, leaves: impl Fn(&MemberEntry) -> bool) {
         let gone = self.list.extract_if(.., |member| leaves(member));
         self.removed.extend(gone.map(|member| Removed {
-            raft: member.raft,
+            raft_id: member.raft_id,
             node: member.node,
             at,
         }));
         let over = self.removed.len().saturating_sub(REMOVED_KEPT);
         self.removed.drain(..over);
         // A learner that was to replace a removed member is simply promoted.
-        let known: Vec<u64> = self.list.iter().map(|member| member.raft).collect();
+        let known: Vec<u64> = self.list.iter().map(|member| member.raft_id).collect();
         for member in &mut self.list {
-            if matches!(member.intent, Intent::Replace(old) if !known.contains(&old)) {
-                member.intent = Intent::Vote;
+            if matches!(member.target, TargetRole::Replace(old) if !known.contains(&old)) {
+                member.target = TargetRole::Voter;
             }
         }
     }
@@ -287,13 +291,16 @@ impl Members {
     fn write(&self, writer: &mut Writer) {
         writer.bool(self.joint).u64(self.next).u64(self.changed_at).count(self.list.len());
         for member in &self.list {
-            writer.u64(member.raft).node(member.node).raw(&member.incarnation);
-            writer.short_bytes(member.address.as_bytes()).bool(member.votes).bool(member.voted);
-            member.intent.write(writer);
+            writer.u64(member.raft_id).node(member.node).raw(&member.incarnation);
+            writer
+                .short_bytes(member.address.as_bytes())
+                .bool(member.votes)
+                .bool(member.votes_outgoing);
+            member.target.write(writer);
         }
         writer.count(self.removed.len());
         for removed in &self.removed {
-            writer.u64(removed.raft).node(removed.node).u64(removed.at);
+            writer.u64(removed.raft_id).node(removed.node).u64(removed.at);
         }
     }
 
@@ -303,51 +310,52 @@ impl Members {
         let mut list: Vec<MemberEntry> = Vec::new();
         for _ in 0..reader.count(MEMBERS_MAX, 37)? {
             let member = MemberEntry {
-                raft: reader.u64_up_to(NUMBER_MAX)?,
+                raft_id: reader.u64_up_to(NUMBER_MAX)?,
                 node: reader.node()?,
                 incarnation: reader.array()?,
                 address: reader.text(ADDRESS_BYTES_MAX)?,
                 votes: reader.bool()?,
-                voted: reader.bool()?,
-                intent: Intent::read(reader)?,
+                votes_outgoing: reader.bool()?,
+                target: TargetRole::read(reader)?,
             };
-            let before = list.last().map_or(0, |before| before.raft);
-            if member.raft <= before || member.raft >= next {
+            let before = list.last().map_or(0, |before| before.raft_id);
+            if member.raft_id <= before || member.raft_id >= next {
                 return Err(Malformed("members are out of order"));
             }
-            if list.iter().any(|other| other.node == member.node) || member.voted && !joint {
+            if list.iter().any(|other| other.node == member.node) || member.votes_outgoing && !joint
+            {
                 return Err(Malformed("inconsistent member list"));
             }
             list.push(member);
         }
         let voters = |before: bool| {
-            list.iter().any(|member| if before { member.voted } else { member.votes })
+            list.iter().any(|member| if before { member.votes_outgoing } else { member.votes })
         };
         if !voters(false) || joint && !voters(true) {
             return Err(Malformed("there are no voters"));
         }
         let mut removed = Vec::new();
         for _ in 0..reader.count(REMOVED_KEPT, 24)? {
-            let (raft, node) = (reader.u64_up_to(NUMBER_MAX)?, reader.node()?);
-            removed.push(Removed { raft, node, at: reader.u64_up_to(NUMBER_MAX)? });
+            let (raft_id, node) = (reader.u64_up_to(NUMBER_MAX)?, reader.node()?);
+            removed.push(Removed { raft_id, node, at: reader.u64_up_to(NUMBER_MAX)? });
         }
         Ok(Self { list, joint, next, changed_at, removed })
     }
 }
 
-impl Intent {
+impl TargetRole {
     fn write(self, writer: &mut Writer) {
         match self {
-            Self::Stay => writer.u64(0),
-            Self::Vote => writer.u64(u64::MAX),
+            Self::Learner => writer.u64(0),
+            Self::Voter => writer.u64(u64::MAX),
             Self::Replace(old) => writer.u64(old),
         };
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         match reader.u64()? {
-            0 => Ok(Self::Stay),
-            u64::MAX => Ok(Self::Vote),
+            0 => Ok(Self::Learner),
+            u64::MAX => Ok(Self::Voter),
             old if old < NUMBER_MAX => Ok(Self::Replace(old)),
             _ => Err(Malformed("a raft id is too large")),
         }
@@ -389,25 +397,25 @@ impl ChangeEntry {
         let mut writer = Writer::default();
         writer.u8(CHANGE_VERSION).u64(self.after);
         match &self.change {
-            Change::AddLearner { raft, node, incarnation, address, intent } => {
-                writer.u8(1).u64(*raft).node(*node).raw(incarnation);
+            Change::AddLearner { raft_id, node, incarnation, address, target } => {
+                writer.u8(1).u64(*raft_id).node(*node).raw(incarnation);
                 writer.short_bytes(address.as_bytes());
-                intent.write(&mut writer);
+                target.write(&mut writer);
             }
-            Change::Intend { raft, intent } => {
-                writer.u8(2).u64(*raft);
-                intent.write(&mut writer);
+            Change::SetTarget { raft_id, target } => {
+                writer.u8(2).u64(*raft_id);
+                target.write(&mut writer);
             }
-            Change::Promote { raft } => {
-                writer.u8(3).u64(*raft);
+            Change::Promote { raft_id } => {
+                writer.u8(3).u64(*raft_id);
             }
-            Change::Remove { raft } => {
-                writer.u8(4).u64(*raft);
+            Change::Remove { raft_id } => {
+                writer.u8(4).u64(*raft_id);
             }
-            Change::Swap { new, old } => {
+            Change::EnterJoint { new, old } => {
                 writer.u8(5).u64(*new).u64(*old);
             }
-            Change::Leave => {
+            Change::LeaveJoint => {
                 writer.u8(6);
             }
         }
@@ -421,20 +429,20 @@ impl ChangeEntry {
         }
         let after = reader.u64_up_to(NUMBER_MAX)?;
         let kind = reader.u8()?;
-        let mut raft = || reader.u64_up_to(NUMBER_MAX);
+        let mut raft_id = || reader.u64_up_to(NUMBER_MAX);
         let change = match kind {
             1 => Change::AddLearner {
-                raft: raft()?,
+                raft_id: raft_id()?,
                 node: reader.node()?,
                 incarnation: reader.array()?,
                 address: reader.text(ADDRESS_BYTES_MAX)?,
-                intent: Intent::read(&mut reader)?,
+                target: TargetRole::read(&mut reader)?,
             },
-            2 => Change::Intend { raft: raft()?, intent: Intent::read(&mut reader)? },
-            3 => Change::Promote { raft: raft()? },
-            4 => Change::Remove { raft: raft()? },
-            5 => Change::Swap { new: raft()?, old: raft()? },
-            6 => Change::Leave,
+            2 => Change::SetTarget { raft_id: raft_id()?, target: TargetRole::read(&mut reader)? },
+            3 => Change::Promote { raft_id: raft_id()? },
+            4 => Change::Remove { raft_id: raft_id()? },
+            5 => Change::EnterJoint { new: raft_id()?, old: raft_id()? },
+            6 => Change::LeaveJoint,
             _ => return Err(Malformed("unknown membership change kind")),
         };
         reader.finish()?;

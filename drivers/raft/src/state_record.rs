@@ -5,13 +5,13 @@ use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::NodeId;
 use quorate_storage::Index;
 
-use crate::members::{Incarnation, MEMBERS_MAX, NUMBER_MAX};
+use crate::membership::{Incarnation, MEMBERS_MAX, NUMBER_MAX};
 
 const VERSION: u8 = 1;
 
 /// The durable state. The latest record wins.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub(crate) struct Stored {
+pub(crate) struct StateRecord {
     /// The newest term this node has seen.
     pub(crate) term: u64,
     /// The raft id that this node voted for in that term, or 0.
@@ -25,20 +25,20 @@ pub(crate) struct Stored {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
     /// The member's raft id.
-    pub(crate) raft: u64,
+    pub(crate) raft_id: u64,
     /// Whether all founders are known to have stored the same founding, so that this node may vote.
     pub(crate) active: bool,
     /// The founding members with their directories, in the order of the node ids.
     pub(crate) founding: Vec<(NodeId, Incarnation)>,
 }
 
-impl Stored {
+impl StateRecord {
     pub(crate) fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
         writer.u8(VERSION).u64(self.term).u64(self.vote).u64(self.commit);
         writer.bool(self.identity.is_some());
-        if let Some(Identity { raft, active, founding }) = &self.identity {
-            writer.u64(*raft).bool(*active);
+        if let Some(Identity { raft_id, active, founding }) = &self.identity {
+            writer.u64(*raft_id).bool(*active);
             write_founding(&mut writer, founding);
         }
         writer.finish()
@@ -54,7 +54,7 @@ impl Stored {
         let identity = match reader.bool()? {
             false => None,
             true => Some(Identity {
-                raft: reader.u64_up_to(NUMBER_MAX)?,
+                raft_id: reader.u64_up_to(NUMBER_MAX)?,
                 active: reader.bool()?,
                 founding: read_founding(&mut reader)?,
             }),

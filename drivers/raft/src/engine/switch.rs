@@ -5,9 +5,9 @@ use quorate_replicator::NodeId;
 use quorate_storage::Recovered;
 
 use super::{RaftEngine, unreadable};
-use crate::founding::names;
-use crate::members::{Mark, Members};
-use crate::stored::{Identity, Stored};
+use crate::identity::founding::format_nodes;
+use crate::membership::{Mark, Members};
+use crate::state_record::{Identity, StateRecord};
 
 /// The term of the inherited state. The group's own terms are higher.
 const INHERITED_TERM: u64 = 1;
@@ -22,11 +22,11 @@ const ALONE: u64 = 1;
 pub(super) fn found(inherited: &Inherited) -> Founding {
     let founding = vec![(inherited.node, inherited.incarnation)];
     let mark = Mark { term: INHERITED_TERM, members: Members::founding(&founding) };
-    let stored = Stored {
+    let stored = StateRecord {
         term: INHERITED_TERM,
         vote: ALONE,
         commit: inherited.index,
-        identity: Some(Identity { raft: ALONE, active: true, founding }),
+        identity: Some(Identity { raft_id: ALONE, active: true, founding }),
     };
     Founding { mark: mark.encode(), state: Some(stored.encode()) }
 }
@@ -35,7 +35,7 @@ pub(super) fn found(inherited: &Inherited) -> Founding {
 /// may lie beyond it.
 pub(super) fn take_for_decided(log: &mut Recovered) -> Result<(), String> {
     let Some(state) = &log.state else { return Ok(()) };
-    let mut stored = Stored::decode(state).map_err(|_| unreadable("state in the log"))?;
+    let mut stored = StateRecord::decode(state).map_err(|_| unreadable("state in the log"))?;
     let last = log.entries.last().map_or(0, |entry| entry.index);
     stored.commit = stored.commit.max(last);
     log.state = Some(stored.encode());
@@ -51,12 +51,12 @@ pub(super) fn knows_all(engine: &RaftEngine) -> Result<(), String> {
         ));
     };
     let members = core.members();
-    if members.decides_alone(core.id()) && core.committed() == core.last() {
+    if members.is_sole_voter(core.id()) && core.committed() == core.last() {
         return Ok(());
     }
     let voters: Vec<NodeId> = members.voters().map(|member| member.node).collect();
-    let all = names(&voters);
-    let own = members.by_raft(core.id());
+    let all = format_nodes(&voters);
+    let own = members.by_raft_id(core.id());
     if !own.is_some_and(|member| members.is_voter(member)) {
         let what = if own.is_some() { "does not vote in the group" } else { "was removed" };
         return Err(format!(

@@ -1,0 +1,3 @@
+//! How a data directory becomes a member.
+
+pub(crate) mod founding;

@@ -1,0 +1,5 @@
+//! Members and membership changes.
+
+mod members;
+
+pub(crate) use self::members::*;
