@@ -1,539 +1,335 @@
-//! Admin requests: leadership and membership changes.
+//! Admin requests: starts leadership and membership changes, and answers them when they end.
 //!
-//! One change runs at a time, and it starts only if the resulting group can make progress. A
-//! request is answered when it is complete, when it is refused, or when the leader changes. A new
-//! leader continues the change, because the log records each learner's intended role.
+//! A request is answered when it is complete, when it is refused, or when the leader changes. A new
+//! leader continues a membership change, because the log records each learner's target role.
 //!
-//! A change is complete when the removed members are no longer needed: a majority of the voters has
-//! persisted that it is committed. A leader that removed itself steps down, and polls the voters to
-//! learn this.
+//! A membership change is complete when the removed members are no longer needed: a majority of the
+//! voters has persisted that it is committed. A leader that removed itself steps down, and polls
+//! the voters to learn this.
 
-use std::collections::BTreeSet;
+mod leadership;
+mod probe;
+mod removal;
 
-use quorate_driver_api::{Admin, Engine, Output};
-use quorate_replicator::{AdminError, MemberChange, MemberRole, NodeId};
+use quorate_driver_api::{Admin, Now, Output};
+use quorate_replicator::{AdminError, MemberChange, NodeId, planted};
 
+use self::leadership::LeaderGoal;
+use self::probe::Probe;
+use self::removal::OwnRemoval;
 use crate::core::Core;
-use crate::engine::{Participation, RaftEngine};
-use crate::hello::{Hello, ReceiverView};
-use crate::identity::founding::format_nodes;
-use crate::membership::{ADDRESS_BYTES_MAX, Change, MEMBERS_MAX, MemberEntry, TargetRole};
+use crate::errors::{refused, unfinished};
+use crate::hello::Hello;
+use crate::membership::{Action, MemberGoal, Plan, Planner};
+use crate::peers::Peers;
+use crate::timing::Timing;
 
 /// Maximum number of pending admin requests.
 const REQUESTS_MAX: usize = 64;
 
-/// The pending admin requests.
+/// The pending admin requests of a member.
 #[derive(Debug, Default)]
 pub(crate) struct AdminRequests {
+    /// Requests that have started, oldest first, each with the host's ticket.
     waiting: Vec<(u64, Goal)>,
+    /// A request to add a node, which cannot start until that node has sent a hello.
     probe: Option<Probe>,
-    /// Voters that confirmed they have persisted the removal of this node, their former leader.
-    settled: BTreeSet<u64>,
-    /// Ticks spent waiting for voters to confirm this node's removal.
-    asked: usize,
+    own_removal: OwnRemoval,
 }
 
 /// The condition that completes a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Goal {
-    /// The given node is a voter.
-    Voter(NodeId),
-    Learner(NodeId),
-    Gone(NodeId),
-    Replaced {
-        old: NodeId,
-        new: NodeId,
-    },
-    /// `node` is the leader. The request fails if another node leads in a term after `term`.
-    Leader {
-        node: NodeId,
-        term: u64,
-        ticks: usize,
-    },
-}
-
-/// A pending query for the identity of a joining node.
 #[derive(Debug)]
-struct Probe {
-    ticket: u64,
-    node: NodeId,
-    address: String,
-    goal: Goal,
-    target: TargetRole,
-    ticks: usize,
+enum Goal {
+    Leader(LeaderGoal),
+    Members(MemberGoal),
 }
 
-type Answer = Result<(), AdminError>;
-
-fn refused(reason: impl Into<String>) -> AdminError {
-    AdminError::Refused { reason: reason.into() }
+/// The state of a request that was not refused.
+enum Started {
+    Done,
+    Waiting(Goal),
+    Probing(Probe),
 }
 
-fn unfinished(reason: impl Into<String>) -> AdminError {
-    AdminError::Unfinished { reason: reason.into() }
-}
-
-/// The immediate result of starting a request.
-enum AdminStart {
-    Answered(Answer),
-    Waits(Goal),
-    Probes(NodeId, String, Goal, TargetRole),
+/// Whether a majority of the voters has persisted that the last membership change is committed.
+#[derive(Clone, Copy, Debug)]
+enum Confirmation {
+    Received,
+    Expected,
+    /// This node is no longer the leader, and will not find out.
+    Unavailable,
 }
 
 impl AdminRequests {
     pub(crate) fn is_idle(&self) -> bool {
         self.waiting.is_empty() && self.probe.is_none()
     }
-}
 
-impl RaftEngine {
-    pub(crate) fn request(&mut self, ticket: u64, request: Admin, out: &mut Output) {
-        // The oldest caller has probably retried or timed out. Requests for a learner that never
-        // catches up must not block a request to remove it.
-        if self.requests.waiting.len() >= REQUESTS_MAX {
-            let (oldest, _) = self.requests.waiting.remove(0);
+    /// Starts a request, or answers it immediately. Returns a node to request a hello from.
+    pub(crate) fn start(
+        &mut self,
+        core: &mut Core,
+        peers: &Peers,
+        now: Now,
+        ticket: u64,
+        request: Admin,
+        out: &mut Output,
+    ) -> Option<NodeId> {
+        // Evict the oldest request, whose caller has probably timed out. Requests that wait for a
+        // stuck learner would otherwise block the request to remove it.
+        if self.waiting.len() >= REQUESTS_MAX {
+            let (oldest, _) = self.waiting.remove(0);
             out.admin.push((oldest, Err(unfinished("too many newer admin requests are pending"))));
         }
-        let start = match &mut self.part {
-            Participation::NonMember(non_member, _) => {
-                AdminStart::Answered(Err(refused(non_member.reason())))
-            }
-            Participation::Member(_) => self.begin(request),
-        };
-        match start {
-            AdminStart::Answered(answer) => out.admin.push((ticket, answer)),
-            AdminStart::Waits(goal) => self.requests.waiting.push((ticket, goal)),
-            AdminStart::Probes(node, address, goal, target) => {
-                self.hello(node, true, out);
-                self.requests.probe = Some(Probe { ticket, node, address, goal, target, ticks: 0 });
-            }
+        match self.try_start(core, peers, now, ticket, request) {
+            Err(error) => out.admin.push((ticket, Err(error))),
+            Ok(Started::Done) => out.admin.push((ticket, Ok(()))),
+            Ok(Started::Waiting(goal)) => self.waiting.push((ticket, goal)),
+            Ok(Started::Probing(probe)) => return Some(self.probe.insert(probe).node()),
         }
+        None
     }
 
-    fn begin(&mut self, request: Admin) -> AdminStart {
-        let (node, leader) = (self.node, self.proposer());
-        let probing = self.requests.probe.is_some();
-        let recent = self.recent_contacts();
-        let wrong_directory = self.wrong_directory.clone();
-        let Participation::Member(core) = &mut self.part else {
-            unreachable!("only a member starts requests")
+    fn try_start(
+        &self,
+        core: &mut Core,
+        peers: &Peers,
+        now: Now,
+        ticket: u64,
+        request: Admin,
+    ) -> Result<Started, AdminError> {
+        let wait_for = |goal: Option<LeaderGoal>| match goal {
+            Some(goal) => Started::Waiting(Goal::Leader(goal)),
+            None => Started::Done,
         };
-        let not_leader = AdminStart::Answered(Err(AdminError::NotLeader { leader }));
         match request {
-            Admin::Transfer(to) if core.leads() && to == node => AdminStart::Answered(Ok(())),
-            Admin::Campaign if core.leads() => AdminStart::Answered(Ok(())),
-            Admin::Campaign => {
-                let voter = core.members().by_raft_id(core.id()).is_some_and(|member| member.votes);
-                if !voter {
-                    let reason = "this node is not a voter and cannot lead; promote it first";
-                    return AdminStart::Answered(Err(refused(reason)));
-                }
-                let term = core.term();
-                core.campaign(true);
-                AdminStart::Waits(Goal::Leader { node, term: term + 1, ticks: 0 })
-            }
-            Admin::Change(MemberChange::Approve { .. }) => AdminStart::Answered(Err(refused(
+            Admin::Campaign => leadership::campaign(core).map(wait_for),
+            Admin::Change(MemberChange::Approve { .. }) => Err(refused(
                 "the raft driver does not use approvals; use `quorate member add`, `remove` or \
                  `replace`",
-            ))),
-            _ if !core.leads() => not_leader,
+            )),
+            _ if !core.is_leader() => Err(AdminError::NotLeader { leader: peers.leader(core) }),
+            Admin::Transfer(to) => leadership::transfer(core, to).map(wait_for),
             Admin::StepDown => {
                 core.step_down();
-                AdminStart::Answered(Ok(()))
+                Ok(Started::Done)
             }
-            Admin::Transfer(to) => {
-                let member = core.members().by_node(to);
-                let Some(raft_id) =
-                    member.filter(|member| member.votes).map(|member| member.raft_id)
-                else {
-                    return AdminStart::Answered(Err(refused(format!(
-                        "{to} is not a voter; the voters are {}",
-                        voters(core)
-                    ))));
-                };
-                let term = core.term();
-                core.transfer(raft_id);
-                AdminStart::Waits(Goal::Leader { node: to, term, ticks: 0 })
-            }
-            Admin::Change(change) if probing => AdminStart::Answered(Err(refused(format!(
+            Admin::Change(change) if self.probe.is_some() => Err(refused(format!(
                 "the leader is contacting another joining node; retry later: {change}"
-            )))),
+            ))),
             // A new leader must first commit an entry of its term. The caller retries.
             Admin::Change(_) if !core.has_committed_in_term() => {
-                AdminStart::Answered(Err(AdminError::NotLeader { leader: None }))
+                Err(AdminError::NotLeader { leader: None })
             }
-            Admin::Change(MemberChange::Add { node, .. }) if wrong_directory.contains(&node) => {
-                AdminStart::Answered(Err(refused(format!(
-                    "{node} is already a member with a different data directory; remove {node} \
-                     first"
-                ))))
-            }
-            Admin::Change(change) => begin_change(core, &change, &recent),
+            Admin::Change(change) => start_member_change(core, peers, now, ticket, &change),
         }
     }
 
-    /// Returns the local raft id, and those of peers in contact within an election timeout.
-    fn recent_contacts(&self) -> Vec<u64> {
-        let (now, timeout) = (self.now, self.config.election_timeout);
-        let last_contact =
-            self.last_contact.iter().filter(|(_, at)| now.saturating_sub(**at) <= timeout);
-        last_contact.map(|(raft_id, _)| *raft_id).chain(self.core().map(Core::id)).collect()
-    }
-
-    /// Proposes to add the sender of `hello`, if it is the node being probed.
-    pub(crate) fn probed(&mut self, from: NodeId, hello: &Hello, out: &mut Output) {
-        let Some(probe) = self.requests.probe.take_if(|probe| probe.node == from) else { return };
-        let Probe { ticket, node, address, goal, target, .. } = probe;
-        let Participation::Member(core) = &mut self.part else { return };
-        if hello.raft_id != 0 || !hello.stored.is_empty() {
-            let reason = format!(
-                "the data directory of {node} already belongs to a group member{}; start {node} \
-                 with an empty one",
-                if hello.raft_id == 0 {
-                    String::new()
-                } else {
-                    format!(", with the raft id {}", hello.raft_id)
-                }
-            );
-            return out.admin.push((ticket, Err(refused(reason))));
-        }
-        let change = Change::AddLearner {
-            raft_id: core.members().next_raft_id(),
-            node,
-            incarnation: hello.incarnation,
-            address,
-            target,
-        };
-        if core.propose_change(change) {
-            self.requests.waiting.push((ticket, goal));
-        } else {
-            let leader = self.proposer();
-            out.admin.push((ticket, Err(AdminError::NotLeader { leader })));
-        }
-    }
-
-    pub(crate) fn tick_requests(&mut self, out: &mut Output) {
-        let timeout_ticks = 2 * self.timing.election;
-        let timed_out = |probe: &mut Probe| {
-            probe.ticks += 1;
-            probe.ticks > timeout_ticks
-        };
-        if let Some(probe) = self.requests.probe.take_if(timed_out) {
-            let reason = format!(
-                "{} did not answer at {:?}; start it with an empty directory and the group's \
-                 founding members in its configuration, then retry",
-                probe.node, probe.address
-            );
-            out.admin.push((probe.ticket, Err(refused(reason))));
-        } else if let Some(probe) = &self.requests.probe
-            && probe.ticks.is_multiple_of(4)
-        {
-            self.hello(probe.node, true, out);
-        }
-        for (_, goal) in &mut self.requests.waiting {
-            if let Goal::Leader { ticks, .. } = goal {
-                *ticks += 1;
+    /// Handles a hello, which may answer the probe or confirm this node's removal.
+    pub(crate) fn receive_hello(
+        &mut self,
+        core: &mut Core,
+        peers: &Peers,
+        from: NodeId,
+        hello: &Hello,
+        out: &mut Output,
+    ) {
+        if let Some(probe) = self.probe.take_if(|probe| probe.node() == from) {
+            let ticket = probe.ticket();
+            match probe.finish(core.members(), hello) {
+                Ok((change, goal)) => match core.propose_change(change) {
+                    true => self.waiting.push((ticket, Goal::Members(goal))),
+                    false => {
+                        let leader = peers.leader(core);
+                        out.admin.push((ticket, Err(AdminError::NotLeader { leader })));
+                    }
+                },
+                Err(error) => out.admin.push((ticket, Err(error))),
             }
         }
+        self.own_removal.receive_hello(core.members(), from, hello);
     }
 
-    /// On a removed leader, asks the voters whether they have persisted the removal.
-    pub(crate) fn ask_whether_settled(&mut self, out: &mut Output) {
-        let Participation::Member(core) = &self.part else { return };
-        if self.removed_at.is_none() || self.requests.waiting.is_empty() {
-            return;
+    /// On a removed leader with unanswered requests, returns the voters to request a hello from.
+    pub(crate) fn tick_removal(&mut self, core: &Core) -> Vec<NodeId> {
+        if core.removed_at().is_some() && !self.waiting.is_empty() && self.own_removal.tick() {
+            return core.members().voter_nodes().collect();
         }
-        let voters: Vec<NodeId> = core.members().voters().map(|member| member.node).collect();
-        let due = self.requests.asked.is_multiple_of(4);
-        self.requests.asked += 1;
-        for node in voters.into_iter().filter(|_| due) {
-            self.hello(node, true, out);
-        }
+        Vec::new()
     }
 
-    /// Records a voter's confirmation that it has persisted this node's removal.
-    pub(crate) fn record_confirmation(&mut self, from: NodeId, hello: &Hello) {
-        let Participation::Member(core) = &self.part else { return };
-        let members = core.members();
-        let voter = members.by_node(from).filter(|member| {
-            (member.raft_id, member.incarnation) == (hello.raft_id, hello.incarnation)
-                && member.votes
-        });
-        if let (Some(voter), ReceiverView::Removed(at)) = (voter, hello.receiver_view)
-            && at >= members.changed_at()
-        {
-            self.requests.settled.insert(voter.raft_id);
+    /// Advances the timeouts by one tick. Returns a node to request a hello from.
+    pub(crate) fn tick(&mut self, timing: Timing, out: &mut Output) -> Option<NodeId> {
+        for (_, goal) in &mut self.waiting {
+            if let Goal::Leader(goal) = goal {
+                goal.tick();
+            }
         }
+        let probe = self.probe.as_mut()?;
+        probe.tick(timeout_ticks(timing)).unwrap_or_else(|error| {
+            out.admin.extend(self.probe.take().map(|probe| (probe.ticket(), Err(error))));
+            None
+        })
     }
 
     /// Answers the requests whose outcome is known.
-    pub(crate) fn settle_requests(&mut self, out: &mut Output) {
-        if self.requests.waiting.is_empty() && self.requests.probe.is_none() {
+    pub(crate) fn settle(&mut self, core: &Core, peers: &Peers, out: &mut Output) {
+        if self.is_idle() {
             return;
         }
-        let leader = self.proposer();
-        let timeout_ticks = 2 * self.timing.election;
-        let Participation::Member(core) = &self.part else { return };
-        if !core.leads()
-            && let Some(probe) = self.requests.probe.take()
-        {
-            out.admin.push((probe.ticket, Err(AdminError::NotLeader { leader })));
+        let leader = peers.leader(core);
+        if let Some(probe) = self.probe.take_if(|_| !core.is_leader()) {
+            out.admin.push((probe.ticket(), Err(AdminError::NotLeader { leader })));
         }
-        let settled = core.change_is_settled(|raft_id| self.requests.settled.contains(&raft_id));
-        let awaits_confirmation = self.removed_at.is_some() && self.requests.asked <= timeout_ticks;
-        let stage = match settled {
-            true => Stage::Settled,
-            false if core.leads() || awaits_confirmation => Stage::Waits,
-            false => Stage::Unknown,
+        let timeout_ticks = timeout_ticks(core.timing());
+        let is_polling = core.removed_at().is_some() && self.own_removal.ticks() <= timeout_ticks;
+        let confirmation = match core.is_change_durable(|id| self.own_removal.is_confirmed_by(id)) {
+            true => Confirmation::Received,
+            false if core.is_leader() || is_polling => Confirmation::Expected,
+            false => Confirmation::Unavailable,
         };
-        self.requests.waiting.retain(|(ticket, goal)| {
-            match outcome(core, goal, stage, leader, timeout_ticks) {
-                Some(answer) => {
-                    out.admin.push((*ticket, answer));
-                    false
-                }
-                None => true,
-            }
+        self.waiting.retain(|(ticket, goal)| {
+            let outcome = match goal {
+                Goal::Leader(goal) => goal.outcome(leader, core.term(), timeout_ticks),
+                Goal::Members(goal) => member_change_outcome(core, *goal, confirmation, leader),
+            };
+            let is_pending = outcome.is_none();
+            out.admin.extend(outcome.map(|outcome| (*ticket, outcome)));
+            is_pending
         });
     }
 }
 
-/// Whether the group can make progress without the removed members.
-#[derive(Clone, Copy, Debug)]
-enum Stage {
-    Settled,
-    /// Confirmations are still expected.
-    Waits,
-    /// This node expects no further confirmations.
-    Unknown,
+/// Returns how long a request waits for other nodes: two election timeouts.
+const fn timeout_ticks(timing: Timing) -> usize {
+    2 * timing.election_ticks
 }
 
-/// Returns the outcome of a request, or `None` while it is pending.
-fn outcome(
-    core: &Core,
-    goal: &Goal,
-    stage: Stage,
-    leader: Option<NodeId>,
-    timeout_ticks: usize,
-) -> Option<Answer> {
-    let members = core.members();
-    let votes = |node: NodeId| members.by_node(node).is_some_and(|member| member.votes);
-    let fulfilled = match goal {
-        Goal::Voter(node) => votes(*node) && !members.is_joint(),
-        Goal::Learner(node) => {
-            members.by_node(*node).is_some_and(|member| !members.is_voter(member))
-        }
-        Goal::Gone(node) => members.by_node(*node).is_none(),
-        Goal::Replaced { old, new } => votes(*new) && members.by_node(*old).is_none(),
-        Goal::Leader { node, term, ticks } => {
-            if leader == Some(*node) && core.term() >= *term {
-                return Some(Ok(()));
-            }
-            let other = leader.filter(|_| core.term() > *term);
-            if let Some(other) = other {
-                return Some(Err(refused(format!("{other} has become the leader instead"))));
-            }
-            return (*ticks > timeout_ticks).then(|| {
-                Err(unfinished(format!(
-                    "{node} has not become the leader within two election timeouts"
-                )))
-            });
-        }
+fn start_member_change(
+    core: &mut Core,
+    peers: &Peers,
+    now: Now,
+    ticket: u64,
+    change: &MemberChange,
+) -> Result<Started, AdminError> {
+    let timeout = core.timing().election_timeout;
+    let planner = Planner {
+        members: core.members(),
+        change_is_pending: core.change_is_pending(),
+        is_reachable: &|id| id == core.id() || peers.had_contact_within(id, timeout, now),
+        has_wrong_directory: &|node| peers.has_wrong_directory(node),
     };
-    if fulfilled {
-        return match stage {
-            Stage::Settled => Some(Ok(())),
-            #[cfg(quorate_planted)]
-            Stage::Waits if quorate_planted::Bug::ChangeToldEarly.is_planted() => Some(Ok(())),
-            Stage::Waits => None,
-            Stage::Unknown => Some(Err(unfinished(
+    let Plan { goal, action } = planner.plan(change)?;
+    match action {
+        Action::Wait => {}
+        Action::Propose(change) => {
+            if !core.propose_change(change) {
+                return Err(refused("a leader change is in progress; retry later"));
+            }
+        }
+        Action::Add(learner) => return Ok(Started::Probing(Probe::new(ticket, learner, goal))),
+    }
+    Ok(Started::Waiting(Goal::Members(goal)))
+}
+
+/// Returns the outcome of a membership request, or `None` while it is pending.
+fn member_change_outcome(
+    core: &Core,
+    goal: MemberGoal,
+    confirmation: Confirmation,
+    leader: Option<NodeId>,
+) -> Option<Result<(), AdminError>> {
+    if goal.is_reached(core.members()) {
+        return match confirmation {
+            Confirmation::Received => Some(Ok(())),
+            Confirmation::Expected => {
+                planted!(ChangeToldEarly, return Some(Ok(())));
+                None
+            }
+            Confirmation::Unavailable => Some(Err(unfinished(
                 "the change is committed, but a majority of the voters has not confirmed that it \
                  knows this: keep any removed node running, and retry at the leader",
             ))),
         };
     }
-    if !core.leads() {
+    if !core.is_leader() {
         let successor = leader.map_or_else(
             || "no new leader is known yet".into(),
             |leader| format!("the new leader is {leader}"),
         );
         return Some(Err(unfinished(format!("this node is no longer the leader; {successor}"))));
     }
-    // No pending change can still reach the goal: the removed node was added again.
-    let decided = !members.is_joint() && !core.change_is_pending();
-    let was_out = match goal {
-        Goal::Gone(_) => decided,
-        Goal::Replaced { old, new } => decided && votes(*new) && members.by_node(*old).is_some(),
-        _ => false,
-    };
-    if was_out {
-        return Some(Err(unfinished("the removed node was added again in the meantime")));
+    if core.change_is_pending() {
+        return None;
     }
-    // The learner may have been removed before its promotion.
-    let (Goal::Voter(node) | Goal::Replaced { new: node, .. }) = goal else { return None };
-    let gone = members.by_node(*node).is_none() && !core.change_is_pending();
-    gone.then(|| Err(refused(format!("{node} was removed meanwhile"))))
+    goal.failure(core.members()).map(Err)
 }
 
-fn voters(core: &Core) -> String {
-    format_nodes(&core.members().voters().map(|member| member.node).collect::<Vec<_>>())
-}
+#[cfg(test)]
+mod tests {
+    use quorate_replicator::MemberRole;
 
-fn begin_change(core: &mut Core, change: &MemberChange, recent: &[u64]) -> AdminStart {
-    let refuse = |reason: String| AdminStart::Answered(Err(refused(reason)));
-    let members = core.members().clone();
-    let member = |node: &NodeId| members.by_node(*node);
-    let votes = |member: &MemberEntry| members.is_voter(member);
-    if let Some(busy) = blocking_change(core, change) {
-        return refuse(busy);
+    use super::*;
+    use crate::core::fixture::{Cluster, envelope, hello, incarnation, node};
+
+    /// The admin requests of node 1, which leads a group of three.
+    struct Harness {
+        cluster: Cluster,
+        peers: Peers,
+        admin: AdminRequests,
+        out: Output,
     }
-    match change {
-        MemberChange::Add { node, address, role } => match (member(node), role) {
-            (Some(MemberEntry { address: known, .. }), _)
-                if ![known, address].contains(&&String::new()) && known != address =>
-            {
-                refuse(format!(
-                    "{node} is a member already, at {known}; to move it to {address}, remove it \
-                     and add it with an empty directory"
-                ))
-            }
-            (Some(member), MemberRole::Voter) if votes(member) => {
-                AdminStart::Waits(Goal::Voter(*node))
-            }
-            (Some(member), MemberRole::Learner) if !votes(member) => {
-                AdminStart::Waits(Goal::Learner(*node))
-            }
-            (Some(member), MemberRole::Voter) => {
-                intend(core, member.raft_id, TargetRole::Voter, Goal::Voter(*node))
-            }
-            (Some(_), MemberRole::Learner) => refuse(format!(
-                "{node} is already a voter and cannot become a learner; remove it and add it with \
-                 an empty directory"
-            )),
-            (None, role) => {
-                let (goal, target) = match role {
-                    MemberRole::Voter => (Goal::Voter(*node), TargetRole::Voter),
-                    MemberRole::Learner => (Goal::Learner(*node), TargetRole::Learner),
-                };
-                probe(&members, *node, address, goal, target)
-            }
-        },
-        MemberChange::Promote { node } => match member(node) {
-            Some(member) if votes(member) => AdminStart::Waits(Goal::Voter(*node)),
-            Some(member) => intend(core, member.raft_id, TargetRole::Voter, Goal::Voter(*node)),
-            None => refuse(format!("{node} is not a member; add it first")),
-        },
-        MemberChange::Remove { node: gone } => {
-            let Some(member) = member(gone) else { return AdminStart::Waits(Goal::Gone(*gone)) };
-            if votes(member)
-                && let Some(reason) = loses_quorum(core, member, recent)
-            {
-                return refuse(reason);
-            }
-            propose(core, Change::Remove { raft_id: member.raft_id }, Goal::Gone(*gone))
+
+    impl Harness {
+        fn new() -> Self {
+            let (mut cluster, mut peers) = (Cluster::elected(3), Peers::new(incarnation(1)));
+            peers.check_sender(cluster.core(1), node(2), &envelope(2, 1), Now::ZERO);
+            Self { cluster, peers, admin: AdminRequests::default(), out: Output::default() }
         }
-        MemberChange::Replace { old, new, address } => match (member(old), member(new)) {
-            (None, Some(member)) if votes(member) => {
-                AdminStart::Waits(Goal::Replaced { old: *old, new: *new })
-            }
-            (None, _) => refuse(format!("{old} is not a member; add {new} instead")),
-            (Some(member), _) if !votes(member) => {
-                refuse(format!("{old} is a learner; remove it and add {new}"))
-            }
-            (Some(_), Some(member)) if votes(member) => {
-                refuse(format!("{new} is already a voter; remove {old} if it is no longer needed"))
-            }
-            (Some(was), now) => {
-                let goal = Goal::Replaced { old: *old, new: *new };
-                let target = TargetRole::Replace(was.raft_id);
-                match now {
-                    Some(member) => intend(core, member.raft_id, target, goal),
-                    None => probe(&members, *new, address, goal, target),
-                }
-            }
-        },
-        _ => AdminStart::Answered(Err(AdminError::Unsupported { driver: "raft".into() })),
-    }
-}
 
-/// Describes the change that must finish before `change` can start, if any.
-///
-/// A learner that is catching up does not block a repeated request for it, or its removal.
-fn blocking_change(core: &Core, change: &MemberChange) -> Option<String> {
-    let members = core.members();
-    if members.is_joint() || core.change_is_pending() {
-        return Some(format!("another membership change is in progress; retry later: {change}"));
-    }
-    let busy = members.pending_learner()?;
-    let same = match change {
-        MemberChange::Add { node, .. } | MemberChange::Promote { node } => *node == busy.node,
-        MemberChange::Remove { node } => *node == busy.node,
-        MemberChange::Replace { new, .. } => *new == busy.node,
-        _ => false,
-    };
-    (!same).then(|| {
-        format!(
-            "{} has been added and is catching up; wait until it votes or remove it, then retry: \
-             {change}",
-            busy.node
-        )
-    })
-}
+        fn start(&mut self, ticket: u64, request: Admin) -> Option<NodeId> {
+            let core = self.cluster.core(1);
+            self.admin.start(core, &self.peers, Now::ZERO, ticket, request, &mut self.out)
+        }
 
-fn probe(
-    members: &crate::membership::Members,
-    node: NodeId,
-    address: &str,
-    goal: Goal,
-    target: TargetRole,
-) -> AdminStart {
-    if address.len() > ADDRESS_BYTES_MAX {
-        return AdminStart::Answered(Err(refused(format!(
-            "the address of {node} is too long; the limit is {ADDRESS_BYTES_MAX} bytes"
-        ))));
+        fn settle(&mut self) -> Vec<(u64, Result<(), AdminError>)> {
+            self.admin.settle(self.cluster.core(1), &self.peers, &mut self.out);
+            std::mem::take(&mut self.out.admin)
+        }
     }
-    if members.list().len() >= MEMBERS_MAX {
-        return AdminStart::Answered(Err(refused(format!(
-            "cannot add {node}: a group has at most {MEMBERS_MAX} members"
-        ))));
-    }
-    AdminStart::Probes(node, address.to_owned(), goal, target)
-}
 
-fn intend(core: &mut Core, raft_id: u64, target: TargetRole, goal: Goal) -> AdminStart {
-    if core.members().by_raft_id(raft_id).is_some_and(|member| member.target == target) {
-        return AdminStart::Waits(goal);
+    fn add_learner(id: u64) -> Admin {
+        let (address, role) = (String::new(), MemberRole::Learner);
+        Admin::Change(MemberChange::Add { node: node(id), address, role })
     }
-    if core.propose_change(Change::SetTarget { raft_id, target }) {
-        return AdminStart::Waits(goal);
-    }
-    AdminStart::Answered(Err(refused("a leader change is in progress; retry later")))
-}
 
-fn propose(core: &mut Core, change: Change, goal: Goal) -> AdminStart {
-    if core.propose_change(change) {
-        return AdminStart::Waits(goal);
+    #[test]
+    fn removal_is_answered_once_the_voters_have_persisted_it() {
+        let mut harness = Harness::new();
+        harness.start(7, Admin::Change(MemberChange::Remove { node: node(3) }));
+        assert_eq!(harness.settle(), []);
+        harness.cluster.stabilize();
+        assert_eq!(harness.settle(), [(7, Ok(()))]);
+        assert!(harness.admin.is_idle());
     }
-    AdminStart::Answered(Err(refused("a leader change is in progress; retry later")))
-}
 
-/// Returns a refusal reason if removing this voter would leave no reachable majority.
-fn loses_quorum(core: &Core, leaving: &MemberEntry, recent: &[u64]) -> Option<String> {
-    let stay = core.members().voters().filter(|member| member.raft_id != leaving.raft_id);
-    let (up, down): (Vec<&MemberEntry>, Vec<&MemberEntry>) =
-        stay.partition(|member| recent.contains(&member.raft_id));
-    let (left, needed) = (up.len() + down.len(), (up.len() + down.len()) / 2 + 1);
-    if left == 0 {
-        return Some(format!("{} is the only voter", leaving.node));
+    #[test]
+    fn node_is_added_only_after_its_hello() {
+        let mut harness = Harness::new();
+        assert_eq!(harness.start(7, add_learner(4)), Some(node(4)));
+        assert!(!harness.cluster.core(1).change_is_pending());
+        let Harness { cluster, peers, admin, out } = &mut harness;
+        admin.receive_hello(cluster.core(1), peers, node(4), &hello(4), out);
+        cluster.stabilize();
+        assert_eq!(harness.settle(), [(7, Ok(()))]);
     }
-    let down: Vec<NodeId> = down.iter().map(|member| member.node).collect();
-    (up.len() < needed).then(|| {
-        format!(
-            "without {} there are {left} voters, of which {needed} are needed, and {} of them can \
-             be reached: bring back {} first, or replace one that is lost",
-            leaving.node,
-            up.len(),
-            format_nodes(&down)
-        )
-    })
+
+    #[test]
+    fn probe_fails_when_the_leader_steps_down() {
+        let mut harness = Harness::new();
+        harness.start(7, add_learner(4));
+        harness.start(8, Admin::StepDown);
+        let not_leader = Err(AdminError::NotLeader { leader: None });
+        assert_eq!(harness.settle(), [(8, Ok(())), (7, not_leader)]);
+    }
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::timing::Timing;
+
 /// Settings of the Raft driver: `[driver.raft]`. All nodes should use the same values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -88,25 +90,8 @@ impl RaftConfig {
                 1 << 20
             ));
         }
-        let tick = *election_timeout / ELECTION_TICKS;
-        let heartbeat = heartbeat_interval.as_nanos().div_ceil(tick.as_nanos());
-        let heartbeat = usize::try_from(heartbeat).expect("at most a third of the ticks");
-        Ok(Timing { tick, election: ELECTION_TICKS as usize, heartbeat })
+        Ok(Timing::new(*election_timeout, *heartbeat_interval))
     }
-}
-
-/// Ticks per election timeout.
-///
-/// A follower draws one of half as many timeouts. Two nodes that draw the same one still differ,
-/// because each starts ticking at a random offset.
-const ELECTION_TICKS: u32 = 20;
-
-/// Timeouts in ticks, the core's unit of time.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Timing {
-    pub(crate) tick: Duration,
-    pub(crate) election: usize,
-    pub(crate) heartbeat: usize,
 }
 
 #[cfg(test)]

@@ -1,208 +1,318 @@
-//! The engine, which combines founding, the core, reads and admin requests.
+//! The engine, which routes each input to the parts that it concerns.
+//!
+//! Each part owns its state, and borrows only from the parts to its right:
+//!
+//! ```text
+//!   engine --> identity, admin, sleep, reads --> peers --> core --> membership, snapshots
+//! ```
 
-mod identity;
-mod switch;
-mod turns;
-
-use std::collections::{BTreeMap, BTreeSet};
-
+use bytes::Bytes;
+use quorate_driver_api::codec::Reader;
 use quorate_driver_api::{
-    Demand, Engine, EngineDriver, EngineStatus, Founding, Inherited, Input, Now, Opening, Output,
-    Placed, TimerId,
+    Admin, Demand, Engine, EngineStatus, Input, Message, Now, Opening, Output, Placed,
 };
-use quorate_replicator::NodeId;
-use quorate_replicator::planted;
-use quorate_storage::{Body, Index, Recovered, Seq};
+use quorate_replicator::{NodeId, planted};
+use quorate_storage::{Body, Index};
 
-use self::turns::succeed_removed_leader;
 use crate::admin::AdminRequests;
-use crate::config::{RaftConfig, Timing};
-use crate::core::{Core, CoreInit};
-use crate::identity::founding::NonMember;
-use crate::membership::{Incarnation, MEMBERS_MAX, Mark, Members};
+use crate::config::RaftConfig;
+use crate::core::{Turn, read_message};
+use crate::errors::refused;
+use crate::head::{Envelope, Head};
+use crate::hello::Hello;
+use crate::identity::{HelloSender, LocalNode, Participation, State};
+use crate::peers::{Peers, Sender};
 use crate::reads::Reads;
 use crate::sleep::Sleep;
-use crate::state_record::StateRecord;
+use crate::snapshots::StagedSnapshot;
+use crate::timing::{TICK, Timing};
+use crate::{packing, status, switch};
 
-/// The engine's only timer.
-pub(crate) const TICK: TimerId = TimerId(1);
-
-/// Ticks between the hellos of a node that is not yet a member.
-const HELLO_TICKS: u64 = 4;
-
-/// Maximum number of unknown senders that this node remembers in order to reply to them.
-const UNKNOWN_SENDERS_MAX: usize = 32;
-
-/// Maximum core turns per engine turn. Only a membership change that triggers another one repeats.
-const TURNS_MAX: usize = 8;
-
-/// The Raft driver.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RaftDriver;
-
-impl EngineDriver for RaftDriver {
-    // Stored in the MANIFEST; must not change.
-    const NAME: &'static str = "raft";
-    type Config = RaftConfig;
-
-    fn check(&self, config: &RaftConfig) -> Result<(), String> {
-        config.check().map(drop)
-    }
-
-    fn open(
-        &self,
-        config: &RaftConfig,
-        opening: Opening,
-        out: &mut Output,
-    ) -> Result<Box<dyn Engine>, String> {
-        let timing = config.check()?;
-        Ok(Box::new(RaftEngine::open(config.clone(), timing, opening, out)?))
-    }
-
-    fn take_for_decided(&self, _node: NodeId, log: &mut Recovered) -> Result<(), String> {
-        switch::take_for_decided(log)
-    }
-
-    fn inherit(&self, config: &RaftConfig, inherited: &Inherited) -> Result<Founding, String> {
-        config.check()?;
-        Ok(switch::found(inherited))
-    }
-}
+/// Maximum passes over the core in one turn. A pass is repeated only if it delivered or proposed a
+/// membership change.
+const PASSES_MAX: usize = 8;
 
 /// One node's engine for one group.
 #[derive(Debug)]
 pub struct RaftEngine {
-    pub(crate) node: NodeId,
-    pub(crate) incarnation: Incarnation,
-    pub(crate) config: RaftConfig,
-    pub(crate) timing: Timing,
-    /// The founding members in the configuration, in order.
-    founders: Vec<NodeId>,
-    seed: u64,
-    pub(crate) now: Now,
-    pub(crate) part: Participation,
-    pub(crate) reads: Reads,
-    pub(crate) requests: AdminRequests,
-    /// Senders whose raft ids are newer than the local membership.
-    unknown_senders: BTreeMap<u64, (NodeId, Incarnation)>,
-    /// The time of the last contact with each member, by raft id.
-    pub(crate) last_contact: BTreeMap<u64, Now>,
-    /// Nodes that were sent a membership hello since the last tick.
-    notified: BTreeSet<NodeId>,
-    /// The index at which this node was removed, once known.
-    pub(crate) removed_at: Option<Index>,
-    /// Members whose node now runs with a different data directory.
-    pub(crate) wrong_directory: BTreeSet<NodeId>,
+    node: NodeId,
+    timing: Timing,
+    /// The time of the latest call.
+    now: Now,
+    /// Whether this node is a member yet. A member has a core.
+    participation: Participation,
+    hellos: HelloSender,
+    peers: Peers,
+    reads: Reads,
+    admin: AdminRequests,
+    sleep: Sleep,
+    /// A fatal error, held until the end of the turn.
     fault: Option<String>,
-    ticks: u64,
-    pub(crate) sleep: Sleep,
-}
-
-/// Whether this node is a member of the group yet.
-#[derive(Debug)]
-pub(crate) enum Participation {
-    NonMember(NonMember, Seq),
-    Member(Box<Core>),
 }
 
 impl RaftEngine {
-    fn open(
-        config: RaftConfig,
-        timing: Timing,
+    pub(crate) fn open(
+        config: &RaftConfig,
         opening: Opening,
         out: &mut Output,
     ) -> Result<Self, String> {
-        let Opening { node, members: mut founders, incarnation, seed, checkpoint, log, .. } =
-            opening;
+        let timing = config.check()?;
+        let mut random = fastrand::Rng::with_seed(opening.seed);
+        let Opening { node, incarnation, members, checkpoint, log, .. } = opening;
         planted!(WipedRejoins, incarnation = [node.number() as u8; 16]);
-        founders.sort_unstable();
-        founders.dedup();
-        if founders.len() > MEMBERS_MAX {
-            return Err(format!(
-                "{} founding members exceed the limit of {MEMBERS_MAX}",
-                founders.len()
-            ));
-        }
-        let stored = match &log.state {
-            Some(state) => {
-                StateRecord::decode(state).map_err(|_| unreadable("state in the log"))?
-            }
-            None => StateRecord::default(),
-        };
-        let base = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
-        if log.first > base + 1 {
-            return Err(format!(
-                "the log begins at index {}, but the newest checkpoint ends at {base}: the \
-                 entries in between are lost; run `quorate verify`",
-                log.first
-            ));
-        }
-        let mut random = fastrand::Rng::with_seed(seed);
+        let local = LocalNode::new(node, incarnation, members)?;
         let reads = Reads::new(random.u64(..));
-        let active = stored.identity.as_ref().is_some_and(|identity| identity.active);
-        let part = match &stored.identity {
-            Some(identity) if active => {
-                let mark = match checkpoint {
-                    Some(checkpoint) => {
-                        Mark::decode(&checkpoint.mark).map_err(|_| unreadable("checkpoint"))?
-                    }
-                    None => Mark { term: 0, members: Members::founding(&identity.founding) },
-                };
-                let (first, entries) = (log.first.max(1), log.entries);
-                let begin = CoreInit { stored, base, mark, first, entries, seed: random.u64(..) };
-                Participation::Member(Box::new(Core::open(&config, timing, begin)?))
-            }
-            _ if base > 0 || !log.entries.is_empty() => return Err(unreadable("log")),
-            identity => {
-                let non_member =
-                    NonMember::new(node, incarnation, founders.clone(), identity.clone());
-                Participation::NonMember(non_member, 0)
-            }
-        };
+        let checkpoint_index = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
+        let participation =
+            Participation::recover(config, timing, &local, checkpoint, log, &mut random)?;
         let mut engine = Self {
             node,
-            incarnation,
-            config,
             timing,
-            founders,
-            seed: random.u64(..),
             now: Now::ZERO,
-            part,
+            participation,
+            hellos: HelloSender::new(local),
+            peers: Peers::new(incarnation),
             reads,
-            requests: AdminRequests::default(),
-            unknown_senders: BTreeMap::new(),
-            last_contact: BTreeMap::new(),
-            notified: BTreeSet::new(),
-            removed_at: None,
-            wrong_directory: BTreeSet::new(),
-            fault: None,
-            ticks: 0,
+            admin: AdminRequests::default(),
             sleep: Sleep::default(),
+            fault: None,
         };
         // Offset the ticks, or nodes that start together would always campaign together.
         out.timers.push((TICK, Some(timing.tick.mul_f64(0.5 + random.f64() / 2.0))));
-        if let Participation::NonMember(non_member, _) = &mut engine.part {
-            let step = non_member.begin();
-            engine.found(step, out);
-            engine.send_hellos(out);
-        }
-        if let Participation::Member(core) = &engine.part {
+        engine.fault = engine.participation.start(&engine.hellos, out).err();
+        if let Some(core) = engine.participation.core() {
             // Members added after the configuration was written appear only in the checkpoint.
-            out.members.push((base, core.members().to_public()));
+            out.members.push((checkpoint_index, core.members().to_public()));
         }
-        engine.turn(out);
-        engine.lead_alone();
-        engine.turn(out);
-        match engine.fault.take() {
-            Some(fault) => Err(fault),
-            None => Ok(engine),
+        engine.end_turn(out);
+        if let Some(core) = engine.participation.core_mut() {
+            core.campaign_if_sole_voter();
+        }
+        engine.end_turn(out);
+        Ok(engine)
+    }
+
+    /// Routes one input. Returns an error only for a fatal fault.
+    fn handle(&mut self, input: Input, out: &mut Output) -> Result<(), String> {
+        if matches!(input, Input::Read(_) | Input::Admin { .. } | Input::Waiting) {
+            self.wake(out);
+        }
+        match (input, self.participation.core_mut()) {
+            (Input::Timer(TICK), _) => self.tick(out),
+            (Input::Message { from, message }, _) => self.receive(from, message, out)?,
+            (Input::SnapshotStaged { from, index, mark, head, .. }, _) => {
+                if let Some((envelope, snapshot)) = StagedSnapshot::decode(index, mark, &head) {
+                    self.receive_snapshot(from, &envelope, snapshot, out)?;
+                }
+            }
+            (Input::Read(read), _) => self.reads.request(read, out),
+            (Input::Admin { ticket, admin }, _) => self.request(ticket, admin, out),
+            (Input::Durable(seq), Some(core)) => core.on_durable(seq),
+            (Input::Applied { index, .. }, Some(core)) => {
+                core.on_applied(index);
+                core.campaign_if_leader_was_removed();
+            }
+            (Input::Fetched { ticket, entries }, Some(core)) => {
+                core.on_fetched(ticket, entries.into_iter().map(|(entry, _)| entry))?;
+            }
+            (Input::Checkpointed { index, mark, trim_below, .. }, Some(core)) => {
+                core.on_checkpoint(index, &mark, trim_below, out);
+            }
+            (Input::SnapshotSent { to, arrived }, Some(core)) => core.on_snapshot_sent(to, arrived),
+            (Input::Peer { node, alive }, Some(_)) => self.set_reachable(node, alive, out),
+            // The other inputs answer requests that this engine never makes, or need a core.
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self, out: &mut Output) {
+        if self.sleep.is_asleep() {
+            return;
+        }
+        out.timers.push((TICK, Some(self.timing.tick)));
+        self.reads.tick();
+        if self.hellos.tick() {
+            self.participation.announce(&self.hellos, out);
+        }
+        let Some(core) = self.participation.core_mut() else { return };
+        for voter in self.admin.tick_removal(core) {
+            self.hellos.query(core, voter, out);
+        }
+        core.tick(self.now, out);
+        if let Some(joining) = self.admin.tick(self.timing, out) {
+            self.hellos.query(core, joining, out);
+        }
+        let has_requests = !self.reads.is_idle() || !self.admin.is_idle();
+        if self.sleep.tick(core, has_requests) {
+            packing::send_sleep(core, &self.peers, out);
+            self.sleep.fall_asleep(self.now, core, out);
         }
     }
 
-    pub(crate) fn core(&self) -> Option<&Core> {
-        match &self.part {
-            Participation::Member(core) => Some(core),
-            Participation::NonMember(..) => None,
+    /// Produces the output for all inputs of this turn.
+    fn end_turn(&mut self, out: &mut Output) {
+        if let Some(fault) = self.fault.take() {
+            out.fault = Some(fault);
+        }
+        let Some(core) = self.participation.core_mut() else { return self.reads.fail_all(out) };
+        for _ in 0..PASSES_MAX {
+            self.reads.settle(core, out);
+            let Turn { messages, snapshots, reads, changes } = core.settle(self.now, out);
+            for (request_id, index) in reads {
+                self.reads.confirm(&request_id, index, out);
+            }
+            let address = |raft_id| self.peers.address(core, raft_id);
+            packing::send_messages(messages, address, out);
+            packing::send_snapshots(snapshots, address, out);
+            for &index in &changes {
+                self.peers.forget_removed(core.members());
+                // Best effort: a removed node that misses this is notified when it requests votes.
+                for removed in core.after_member_change(index) {
+                    self.hellos.notify_removed(core, removed.node, removed.raft_id, out);
+                }
+            }
+            let proposed = core.continue_member_change();
+            self.admin.settle(core, &self.peers, out);
+            if changes.is_empty() && !proposed {
+                break;
+            }
+        }
+    }
+
+    fn receive(&mut self, from: NodeId, message: Message, out: &mut Output) -> Result<(), String> {
+        match Head::read(&message.head) {
+            Ok(Head::Hello(hello)) if message.bodies.is_empty() => {
+                self.receive_hello(from, &hello, out)
+            }
+            Ok(Head::Sleep { envelope, term, last }) if self.admit(from, &envelope, out)? => {
+                let has_requests = !self.reads.is_idle() || !self.admin.is_idle();
+                if let Some(core) = self.participation.core_mut()
+                    && Sleep::may_follow(core, has_requests, envelope.from_id, term, last)
+                {
+                    self.sleep.fall_asleep(self.now, core, out);
+                }
+                Ok(())
+            }
+            Ok(Head::Raft { envelope, count, reader }) if self.admit(from, &envelope, out)? => {
+                self.receive_raft(&envelope, count, reader, message.bodies, out)
+            }
+            // Malformed and misaddressed messages are dropped.
+            _ => Ok(()),
+        }
+    }
+
+    fn receive_hello(
+        &mut self,
+        from: NodeId,
+        hello: &Hello,
+        out: &mut Output,
+    ) -> Result<(), String> {
+        let Some(core) = self.participation.core_mut() else {
+            return self.participation.receive_hello(from, hello, &self.hellos, out);
+        };
+        if let Some(index) = hello.receiver_removed_at() {
+            core.set_removed(index);
+        }
+        self.peers.check_directory(core.members(), from, hello.incarnation);
+        self.admin.receive_hello(core, &self.peers, from, hello, out);
+        if hello.wants_reply {
+            self.hellos.reply(core, from, hello, out);
+            // A member that asks knows no leader, so it needs a heartbeat.
+            let member = core.members().by_raft_id(hello.raft_id);
+            if member.is_some_and(|member| member.incarnation == hello.incarnation) {
+                self.wake(out);
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes `count` packed messages to the core, up to the first malformed one.
+    fn receive_raft(
+        &mut self,
+        envelope: &Envelope,
+        count: usize,
+        mut reader: Reader<'_>,
+        bodies: Vec<Bytes>,
+        out: &mut Output,
+    ) -> Result<(), String> {
+        let Some(core) = self.participation.core_mut() else { return Ok(()) };
+        let mut bodies = bodies.into_iter();
+        for _ in 0..count {
+            let message = read_message(&mut reader, &mut bodies, envelope.from_id, envelope.to_id);
+            let Ok(message) = message else { break };
+            if self.sleep.is_woken_by(core, &message) {
+                self.sleep.wake(self.now, core, &mut self.peers, out);
+            }
+            core.receive(message)?;
+        }
+        Ok(())
+    }
+
+    fn receive_snapshot(
+        &mut self,
+        from: NodeId,
+        envelope: &Envelope,
+        snapshot: StagedSnapshot,
+        out: &mut Output,
+    ) -> Result<(), String> {
+        if self.admit(from, envelope, out)?
+            && let Some(core) = self.participation.core_mut()
+        {
+            self.sleep.wake(self.now, core, &mut self.peers, out);
+            core.receive_snapshot(envelope.from_id, snapshot);
+        }
+        Ok(())
+    }
+
+    /// Returns whether a message with this envelope may reach the core. The first such message
+    /// makes a node that was added to the group a member.
+    fn admit(
+        &mut self,
+        from: NodeId,
+        envelope: &Envelope,
+        out: &mut Output,
+    ) -> Result<bool, String> {
+        self.participation.join_if_added(from, envelope, &mut self.hellos, out)?;
+        let Some(core) = self.participation.core() else { return Ok(false) };
+        let sender = self.peers.check_sender(core, from, envelope, self.now);
+        if sender == Sender::Removed {
+            self.hellos.notify_removed(core, from, envelope.from_id, out);
+        }
+        Ok(sender == Sender::Accepted)
+    }
+
+    fn request(&mut self, ticket: u64, request: Admin, out: &mut Output) {
+        match self.participation.state_mut() {
+            State::NonMember(non_member) => {
+                out.admin.push((ticket, Err(refused(non_member.reason()))))
+            }
+            State::Member(core) => {
+                let probe = self.admin.start(core, &self.peers, self.now, ticket, request, out);
+                if let Some(joining) = probe {
+                    self.hellos.query(core, joining, out);
+                }
+            }
+        }
+    }
+
+    /// Handles the host's report that a node is unreachable, or reachable again.
+    fn set_reachable(&mut self, node: NodeId, reachable: bool, out: &mut Output) {
+        let Some(core) = self.participation.core_mut() else { return };
+        let Some(member) = core.members().by_node(node) else { return };
+        let raft_id = member.raft_id;
+        if self.sleep.set_reachable(core, member, reachable) {
+            self.sleep.wake(self.now, core, &mut self.peers, out);
+        }
+        if !reachable {
+            self.peers.forget_contact(raft_id);
+            core.on_unreachable(raft_id);
+        }
+    }
+
+    fn wake(&mut self, out: &mut Output) {
+        if let Some(core) = self.participation.core_mut() {
+            self.sleep.wake(self.now, core, &mut self.peers, out);
         }
     }
 }
@@ -210,63 +320,15 @@ impl RaftEngine {
 impl Engine for RaftEngine {
     fn step(&mut self, now: Now, input: Input, out: &mut Output) {
         self.now = now;
-        match input {
-            Input::Message { from, message } => self.received(from, message, out),
-            Input::Durable(seq) => {
-                if let Participation::Member(core) = &mut self.part {
-                    core.persisted(seq);
-                }
-            }
-            Input::Timer(TICK) => self.tick(out),
-            Input::Applied { index, .. } => {
-                if let Participation::Member(core) = &mut self.part {
-                    core.applied(index);
-                    succeed_removed_leader(core);
-                }
-            }
-            Input::Fetched { ticket, entries } => {
-                if let Participation::Member(core) = &mut self.part {
-                    let entries = entries.into_iter().map(|(entry, _)| entry).collect();
-                    if let Err(reason) = core.fetched(ticket, entries) {
-                        self.fault = Some(reason);
-                    }
-                }
-            }
-            Input::Read(read) => {
-                self.wake(out);
-                self.reads.ask(read, out);
-            }
-            Input::Checkpointed { index, mark, trim_below, .. } => {
-                if let (Participation::Member(core), Ok(mark)) =
-                    (&mut self.part, Mark::decode(&mark))
-                {
-                    core.checkpointed(index, &mark, trim_below, out);
-                }
-            }
-            Input::SnapshotStaged { from, index, mark, head, .. } => {
-                self.staged(from, index, mark, &head, out);
-            }
-            Input::SnapshotSent { to, arrived } => {
-                if let Participation::Member(core) = &mut self.part
-                    && let Some(raft_id) = core.members().by_node(to).map(|member| member.raft_id)
-                {
-                    core.snapshot_sent(raft_id, arrived);
-                }
-            }
-            Input::Admin { ticket, admin } => {
-                self.wake(out);
-                self.request(ticket, admin, out);
-            }
-            Input::Waiting => self.wake(out),
-            Input::Peer { node, alive } => self.peer(node, alive, out),
-            Input::Timer(_) | Input::Clock(_) | Input::Checked { .. } | Input::Sealed { .. } => {}
+        if let Err(fault) = self.handle(input, out) {
+            self.fault = Some(fault);
         }
     }
 
     fn propose(&mut self, now: Now, batch: Body, out: &mut Output) -> Result<Placed, Body> {
         self.now = now;
         self.wake(out);
-        let Participation::Member(core) = &mut self.part else { return Err(batch) };
+        let Some(core) = self.participation.core_mut() else { return Err(batch) };
         // Only admin requests change members, because those entries use this driver's encoding.
         if matches!(batch, Body::Members(_)) || !core.may_propose() {
             return Err(batch);
@@ -276,56 +338,41 @@ impl Engine for RaftEngine {
 
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.now = now;
-        self.turn(out);
+        self.end_turn(out);
     }
 
     fn trim_log(&mut self, below: Index, out: &mut Output) {
-        if let Participation::Member(core) = &mut self.part {
+        if let Some(core) = self.participation.core_mut() {
             core.trim(below, out);
         }
     }
 
     fn demand(&self) -> Demand {
-        let Some(core) = self.core() else { return Demand::Nowhere };
+        let Some(core) = self.participation.core() else { return Demand::Nowhere };
         if core.may_propose() {
-            let (batches, bytes) = core.undecided();
-            let window = self.config.batches_in_flight as usize;
-            let free = u32::try_from(window.saturating_sub(batches)).unwrap_or(u32::MAX);
-            // Until it has taken over, a leader does not know its predecessor's log time.
-            if free == 0 || bytes >= UNDECIDED_BYTES_MAX || !core.has_taken_over() {
-                return Demand::Nowhere;
-            }
-            return Demand::here(free);
+            return match core.batches_wanted() {
+                0 => Demand::Nowhere,
+                batches => Demand::here(batches),
+            };
         }
-        match self.proposer() {
+        match self.peers.leader(core) {
             Some(leader) if leader != self.node => Demand::At(vec![leader]),
             _ => Demand::Nowhere,
         }
     }
 
     fn proposer(&self) -> Option<NodeId> {
-        let core = self.core()?;
-        let leader = core.leader()?;
-        let member = core.members().by_raft_id(leader).map(|member| member.node);
-        member.or_else(|| self.unknown_senders.get(&leader).map(|(node, _)| *node))
+        self.peers.leader(self.participation.core()?)
     }
 
     fn status(&self) -> EngineStatus {
-        self.explain()
+        match self.participation.state() {
+            State::NonMember(non_member) => status::of_non_member(non_member.reason()),
+            State::Member(core) => status::of_member(core, &self.peers, self.now),
+        }
     }
 
     fn knows_all(&self) -> Result<(), String> {
-        switch::knows_all(self)
+        switch::check_has_all_commits(self.node, self.participation.core())
     }
 }
-
-/// Returns the error message for stored data that this driver did not write.
-fn unreadable(what: &str) -> String {
-    format!(
-        "the {what} was not written by the raft driver; if another driver was used before, \
-         convert the data with `quorate driver switch`"
-    )
-}
-
-/// Maximum bytes of a leader's uncommitted batches.
-const UNDECIDED_BYTES_MAX: usize = 64 << 20;

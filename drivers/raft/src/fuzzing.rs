@@ -1,10 +1,10 @@
 //! Entry points for `fuzz/`. Each decodes its input and, if valid, encodes it again.
 
 use bytes::Bytes;
-use quorate_driver_api::codec::{Malformed, Writer};
+use quorate_driver_api::codec::Malformed;
 
-use crate::core::{read_message, wire, write_message};
-use crate::hello::{Envelope, Head};
+use crate::core::{read_message, write_message};
+use crate::head::{Envelope, Head, encode_hello};
 use crate::membership::{ChangeEntry, Mark};
 use crate::state_record::StateRecord;
 
@@ -15,19 +15,13 @@ pub fn head(bytes: &[u8], bodies: &[Bytes]) -> Option<Bytes> {
 
 fn read_head(bytes: &[u8], bodies: &[Bytes]) -> Result<Bytes, Malformed> {
     match Head::read(bytes)? {
-        Head::Hello(hello) => Ok(hello.encode()),
-        Head::Sleep(envelope, term, last) => Ok(envelope.sleep(term, last)),
-        Head::Snapshot(envelope, mut reader) => {
-            let head = wire::SnapshotHead::read(&mut reader)?;
-            reader.finish()?;
-            let mut writer = envelope.begin_snapshot();
-            head.write(&mut writer);
-            Ok(writer.finish())
-        }
-        Head::Raft(envelope, count, mut reader) => {
+        Head::Hello(hello) => Ok(encode_hello(&hello)),
+        Head::Sleep { envelope, term, last } => Ok(envelope.encode_sleep(term, last)),
+        Head::Snapshot { envelope, header } => Ok(envelope.encode_snapshot(header)),
+        Head::Raft { envelope, count, mut reader } => {
             let Envelope { from_id, to_id, .. } = envelope;
             let mut bodies = bodies.iter().cloned();
-            let mut writer: Writer = envelope.begin(count);
+            let mut writer = envelope.begin_raft(count);
             for _ in 0..count {
                 let message = read_message(&mut reader, &mut bodies, from_id, to_id)?;
                 assert!(write_message(&message, &mut writer, &mut Vec::new()), "{message:?}");
@@ -50,5 +44,5 @@ pub fn change(bytes: &[u8]) -> Option<Bytes> {
 
 /// Round-trips the state record: term, vote and identity.
 pub fn stored(bytes: &[u8]) -> Option<Bytes> {
-    StateRecord::decode(bytes).ok().map(|stored| stored.encode())
+    StateRecord::decode(bytes).ok().map(|record| record.encode())
 }

@@ -7,8 +7,10 @@ use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_driver_api::{Input, Message};
 use quorate_replicator::NodeId;
 
+use crate::core::fixture::envelope;
 use crate::core::{CoreMessage, read_message, write_message};
-use crate::hello::{Envelope, Head, Hello, ReceiverView};
+use crate::head::{Head, encode_hello};
+use crate::hello::{Hello, ReceiverView};
 use crate::membership::{Change, ChangeEntry, Mark, Members, TargetRole};
 use crate::state_record::{Identity, StateRecord};
 use crate::transcripts::Group;
@@ -48,10 +50,10 @@ fn members() -> Members {
         Change::Remove { raft_id: 3 },
     ];
     for (index, change) in (1..).zip(changes) {
-        let entry = ChangeEntry { after: index - 1, change };
+        let entry = ChangeEntry { previous: index - 1, change };
         let written = entry.encode();
         check_codec(&written, ChangeEntry::decode, |entry| entry.encode().to_vec());
-        assert!(members.apply(index, &entry));
+        assert!(members.apply(index, &entry.change));
     }
     members
 }
@@ -64,8 +66,8 @@ fn marks_and_changes_round_trip() {
 
 #[test]
 fn states_round_trip() {
-    let founding = vec![(NodeId::new(1), [1; 16]), (NodeId::new(5), [5; 16])];
-    let identity = Some(Identity { raft_id: 2, active: true, founding });
+    let founders = vec![(NodeId::new(1), [1; 16]), (NodeId::new(5), [5; 16])];
+    let identity = Some(Identity { raft_id: 2, is_member: true, founders });
     for identity in [None, identity] {
         let stored = StateRecord { term: 3, vote: 1, commit: 9, identity };
         check_codec(&stored.encode(), StateRecord::decode, |stored| stored.encode().to_vec());
@@ -82,18 +84,18 @@ fn hellos_round_trip() {
     ] {
         let hello = Hello {
             incarnation: [1; 16],
-            founders: vec![NodeId::new(1), NodeId::new(2)],
-            stored: vec![(NodeId::new(1), [1; 16])],
-            active: true,
+            configured_founders: vec![NodeId::new(1), NodeId::new(2)],
+            stored_founders: vec![(NodeId::new(1), [1; 16])],
+            is_member: true,
             raft_id: 1,
             wants_reply: false,
             receiver_view,
         };
         let read = |bytes: &[u8]| match Head::read(bytes)? {
             Head::Hello(hello) => Ok(hello),
-            _ => Err(Malformed("something else")),
+            _ => Err(Malformed("not a hello")),
         };
-        check_codec(&hello.encode(), read, |hello| hello.encode().to_vec());
+        check_codec(&encode_hello(&hello), read, |hello| encode_hello(hello).to_vec());
     }
 }
 
@@ -170,11 +172,7 @@ fn unexpected_messages_do_not_panic() {
                 3 => group.command(&format!("tick n{to} {}", random.u64(1..30))),
                 4 => group.command(&format!("durable n{to}")),
                 _ if from != to => {
-                    let (from_id, to_id) = (from, to);
-                    let incarnation = |node: u64| [node as u8; 16];
-                    let (from_dir, to_dir) = (incarnation(from), incarnation(to));
-                    let envelope = Envelope { from_id, from: from_dir, to_id, to: to_dir };
-                    let mut writer = envelope.begin(1);
+                    let mut writer = envelope(from, to).begin_raft(1);
                     any_message(&mut random, &mut writer);
                     let bodies = vec![Bytes::from_static(b"a"), Bytes::from_static(b"b")];
                     let message = Message { head: writer.finish(), bodies };

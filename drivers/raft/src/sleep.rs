@@ -6,134 +6,166 @@
 //! ```
 //!
 //! Sleep only stops time, and safety does not depend on time. If the leader fails during sleep, a
-//! follower wakes when the host reports the loss, or when it has a batch or a read. Its election
-//! timeout then runs. A follower that missed the sleep message eventually requests votes, which
-//! wakes the others.
+//! follower wakes when the host reports the leader as unreachable, or when it has a batch or a
+//! read. Its election timeout then runs. A follower that missed the sleep message eventually
+//! requests votes, which wakes the others.
 
 use std::collections::BTreeSet;
 
-use quorate_driver_api::{Message, Now, Outgoing, Output};
-use quorate_replicator::NodeId;
-use quorate_replicator::planted;
+use quorate_driver_api::{Now, Output};
+use quorate_replicator::{NodeId, planted};
 use quorate_storage::Index;
 
-use crate::core::{CoreMessage, Summary, summarize};
-use crate::engine::{Participation, RaftEngine, TICK};
+use crate::core::{Core, CoreMessage, Summary, summarize};
+use crate::membership::{MemberEntry, RaftId};
+use crate::peers::Peers;
+use crate::timing::TICK;
 
 #[derive(Debug, Default)]
 pub(crate) struct Sleep {
-    /// When this node fell asleep.
-    pub(crate) since: Option<Now>,
-    /// Number of consecutive idle ticks.
-    quiet: usize,
-    /// Nodes that the host has reported as unreachable.
-    lost: BTreeSet<NodeId>,
+    /// When this node fell asleep, or `None` while it is awake.
+    since: Option<Now>,
+    /// Number of consecutive ticks in which this node was an idle leader.
+    idle_ticks: usize,
+    /// Nodes that the host has reported as unreachable. They do not keep the group awake.
+    unreachable: BTreeSet<NodeId>,
 }
 
-impl RaftEngine {
-    /// Puts the group to sleep once the leader has been idle for half an election timeout.
+impl Sleep {
+    pub(crate) const fn is_asleep(&self) -> bool {
+        self.since.is_some()
+    }
+
+    /// Advances time by one tick. Returns whether this node leads, and should put its group to
+    /// sleep. `has_requests` is whether a read or an admin request is pending.
     ///
-    /// In that time every peer has either responded, or been reported as unreachable by the host.
-    pub(crate) fn tick_sleep(&mut self, out: &mut Output) {
-        let Participation::Member(core) = &mut self.part else { return };
-        let lost = &self.sleep.lost;
-        let quiet = core.leads()
+    /// The leader waits for half an election timeout. In that time every peer has either responded,
+    /// or been reported as unreachable by the host.
+    pub(crate) fn tick(&mut self, core: &Core, has_requests: bool) -> bool {
+        let is_idle = core.is_leader()
             && core.transferee().is_none()
-            && self.reads.is_idle()
-            && self.requests.is_idle()
-            && core.is_quiet(|member| !lost.contains(&member.node));
-        self.sleep.quiet = if quiet { self.sleep.quiet + 1 } else { 0 };
-        if self.sleep.quiet <= self.timing.election / 2 {
-            return;
-        }
-        let (own, term, last) = (core.id(), core.term(), core.last());
-        let after = core.identity_seq();
-        let others: Vec<u64> = core.members().list().iter().map(|member| member.raft_id).collect();
-        for raft_id in others.into_iter().filter(|raft_id| *raft_id != own) {
-            let Some((node, envelope)) = self.address(raft_id) else { continue };
-            let message = Message { head: envelope.sleep(term, last), bodies: Vec::new() };
-            // Urgent, so that it stays in order with the earlier heartbeats.
-            out.sends.push(Outgoing { to: vec![node], after, urgent: true, message });
-        }
-        self.fall_asleep(out);
+            && !has_requests
+            && core.is_idle(|member| self.is_reachable(member));
+        self.idle_ticks = if is_idle { self.idle_ticks + 1 } else { 0 };
+        self.idle_ticks > core.timing().election_ticks / 2
     }
 
-    /// Handles the leader's sleep message. A follower with pending work stays awake.
-    pub(crate) fn receive_sleep(&mut self, from: u64, term: u64, last: Index, out: &mut Output) {
-        let Participation::Member(core) = &self.part else { return };
-        let follows = core.leader() == Some(from) && core.term() == term && core.last() == last;
-        if follows && core.is_quiet(|_| true) && self.reads.is_idle() && self.requests.is_idle() {
-            self.fall_asleep(out);
-        }
+    /// Returns whether a follower may obey a sleep message. It must be idle, and agree with the
+    /// sender on the leader, the term and the last index.
+    pub(crate) fn may_follow(
+        core: &Core,
+        has_requests: bool,
+        from: RaftId,
+        term: u64,
+        last: Index,
+    ) -> bool {
+        (core.leader(), core.term(), core.last_index()) == (Some(from), term, last)
+            && !has_requests
+            && core.is_idle(|_| true)
     }
 
-    fn fall_asleep(&mut self, out: &mut Output) {
-        if self.sleep.since.is_some() {
+    /// Stops the ticks, and frees the core's caches.
+    pub(crate) fn fall_asleep(&mut self, now: Now, core: &mut Core, out: &mut Output) {
+        if self.is_asleep() {
             return;
         }
-        self.sleep.since = Some(self.now);
-        self.sleep.quiet = 0;
+        self.since = Some(now);
+        self.idle_ticks = 0;
         out.timers.push((TICK, None));
-        if let Participation::Member(core) = &mut self.part {
-            core.shrink();
-        }
+        core.shrink();
     }
 
-    pub(crate) fn wake(&mut self, out: &mut Output) {
-        self.sleep.quiet = 0;
+    /// Records activity. If this node is asleep, restarts its ticks and heartbeats.
+    pub(crate) fn wake(&mut self, now: Now, core: &mut Core, peers: &mut Peers, out: &mut Output) {
+        self.idle_ticks = 0;
         planted!(NeverWakes, return);
-        let Some(since) = self.sleep.since.take() else { return };
-        out.timers.push((TICK, Some(self.timing.tick)));
-        // Time asleep does not count as time without contact.
-        let slept = self.now.saturating_sub(since);
-        let now = self.now;
-        self.last_contact.values_mut().for_each(|at| *at = (*at + slept).min(now));
-        if let Participation::Member(core) = &mut self.part {
-            core.resume_heartbeats();
-        }
+        let Some(since) = self.since.take() else { return };
+        out.timers.push((TICK, Some(core.timing().tick)));
+        peers.discount_sleep(now.saturating_sub(since), now);
+        core.resume_heartbeats();
     }
 
-    /// Wakes on any message, except late responses to a leader that has just fallen asleep.
-    pub(crate) fn woken_by(&mut self, message: &CoreMessage, out: &mut Output) {
-        if self.sleep.since.is_none() {
-            return;
-        }
-        let Participation::Member(core) = &self.part else { return };
-        let late = match summarize(message) {
-            Summary::HeartbeatResponse { term } | Summary::Ack { term, .. } => {
-                term == core.term() && core.leads()
+    /// Returns whether the message should wake this node. Every message does, except responses that
+    /// were in flight when the leader fell asleep.
+    pub(crate) fn is_woken_by(&self, core: &Core, message: &CoreMessage) -> bool {
+        self.is_asleep()
+            && match summarize(message) {
+                Summary::HeartbeatResponse { term } | Summary::Ack { term, .. } => {
+                    !core.is_leader() || term != core.term()
+                }
+                Summary::Append { .. } | Summary::Other => true,
             }
-            Summary::Append { .. } | Summary::Other => false,
-        };
-        if !late {
-            self.wake(out);
-        }
     }
 
-    /// Handles the host's report that a node is unreachable, or reachable again.
-    pub(crate) fn peer(&mut self, node: NodeId, alive: bool, out: &mut Output) {
-        let Participation::Member(core) = &self.part else { return };
-        let Some(raft_id) = core.members().by_node(node).map(|member| member.raft_id) else {
-            return;
-        };
-        let (leads, leader) = (core.leads(), core.leader());
-        if alive {
-            self.sleep.lost.remove(&node);
-            if leads {
-                self.wake(out);
-            }
-        } else {
-            self.sleep.lost.insert(node);
-            let lost = &self.sleep.lost;
-            // A leader that lost its majority must wake in order to step down.
-            let alone = leads && !core.is_majority(|member| !lost.contains(&member.node));
-            if leader == Some(raft_id) || alone {
-                self.wake(out);
-            }
-            self.last_contact.remove(&raft_id);
-            if let Participation::Member(core) = &mut self.part {
-                core.lost(raft_id);
-            }
+    /// Records whether a member is reachable. Returns whether this node should wake.
+    pub(crate) fn set_reachable(
+        &mut self,
+        core: &Core,
+        member: &MemberEntry,
+        reachable: bool,
+    ) -> bool {
+        if reachable {
+            self.unreachable.remove(&member.node);
+            // The member may have missed entries.
+            return core.is_leader();
         }
+        self.unreachable.insert(member.node);
+        // A leader that lost its majority must wake in order to step down.
+        core.leader() == Some(member.raft_id)
+            || core.is_leader() && !core.is_majority(|member| self.is_reachable(member))
+    }
+
+    fn is_reachable(&self, member: &MemberEntry) -> bool {
+        !self.unreachable.contains(&member.node)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::core::fixture::{Cluster, envelope, incarnation, node};
+
+    #[test]
+    fn leader_sleeps_after_half_an_election_timeout_without_requests() {
+        let (mut cluster, mut sleep) = (Cluster::elected(3), Sleep::default());
+        let leader = cluster.core(1);
+        assert!((0..10).all(|_| !sleep.tick(leader, false)));
+        assert!(!sleep.tick(leader, true), "a request restarts the count");
+        assert_eq!((1..=20).find(|_| sleep.tick(leader, false)), Some(11));
+    }
+
+    #[test]
+    fn follower_obeys_only_a_leader_with_the_same_log() {
+        let mut cluster = Cluster::elected(3);
+        let follower = cluster.core(2);
+        let (term, last) = (follower.term(), follower.last_index());
+        assert!(Sleep::may_follow(follower, false, 1, term, last));
+        assert!(!Sleep::may_follow(follower, true, 1, term, last));
+        assert!(!Sleep::may_follow(follower, false, 3, term, last));
+        assert!(!Sleep::may_follow(follower, false, 1, term + 1, last));
+        assert!(!Sleep::may_follow(follower, false, 1, term, last + 1));
+    }
+
+    #[test]
+    fn leader_wakes_when_it_loses_its_majority() {
+        let (mut cluster, mut sleep) = (Cluster::elected(3), Sleep::default());
+        let leader = cluster.core(1);
+        let members = leader.members().list();
+        assert!(!sleep.set_reachable(leader, &members[1], false));
+        assert!(sleep.set_reachable(leader, &members[2], false));
+    }
+
+    #[test]
+    fn time_asleep_does_not_count_as_time_without_contact() {
+        let (mut cluster, mut sleep) = (Cluster::elected(3), Sleep::default());
+        let (mut peers, mut out) = (Peers::new(incarnation(1)), Output::default());
+        let (leader, seconds) = (cluster.core(1), Duration::from_secs);
+        peers.check_sender(leader, node(2), &envelope(2, 1), seconds(1));
+        sleep.fall_asleep(seconds(3), leader, &mut out);
+        sleep.wake(seconds(60), leader, &mut peers, &mut out);
+        assert_eq!(out.timers, [(TICK, None), (TICK, Some(leader.timing().tick))]);
+        assert_eq!(peers.since_contact(2, seconds(60)), Some(seconds(2)));
     }
 }

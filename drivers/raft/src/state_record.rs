@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
-use quorate_replicator::NodeId;
 use quorate_storage::Index;
 
-use crate::membership::{Incarnation, MEMBERS_MAX, NUMBER_MAX};
+use crate::membership::{Founder, MEMBERS_MAX, NUMBER_MAX, RaftId};
 
 const VERSION: u8 = 1;
 
@@ -15,7 +14,7 @@ pub(crate) struct StateRecord {
     /// The newest term this node has seen.
     pub(crate) term: u64,
     /// The raft id that this node voted for in that term, or 0.
-    pub(crate) vote: u64,
+    pub(crate) vote: RaftId,
     /// The commit index. It is always written after the entries that it covers.
     pub(crate) commit: Index,
     pub(crate) identity: Option<Identity>,
@@ -24,22 +23,27 @@ pub(crate) struct StateRecord {
 /// The member identity of this data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Identity {
-    /// The member's raft id.
-    pub(crate) raft_id: u64,
-    /// Whether all founders are known to have stored the same founding, so that this node may vote.
-    pub(crate) active: bool,
-    /// The founding members with their directories, in the order of the node ids.
-    pub(crate) founding: Vec<(NodeId, Incarnation)>,
+    pub(crate) raft_id: RaftId,
+    /// Whether the node has become a member. A founder does so once it knows that all founders
+    /// have stored the same founder list.
+    pub(crate) is_member: bool,
+    /// The founder list, sorted by node id.
+    pub(crate) founders: Vec<Founder>,
 }
 
 impl StateRecord {
+    /// Returns the first record of a data directory.
+    pub(crate) fn new(identity: Identity) -> Self {
+        Self { identity: Some(identity), ..Self::default() }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
         writer.u8(VERSION).u64(self.term).u64(self.vote).u64(self.commit);
         writer.bool(self.identity.is_some());
-        if let Some(Identity { raft_id, active, founding }) = &self.identity {
-            writer.u64(*raft_id).bool(*active);
-            write_founding(&mut writer, founding);
+        if let Some(Identity { raft_id, is_member, founders }) = &self.identity {
+            writer.u64(*raft_id).bool(*is_member);
+            write_founders(&mut writer, founders);
         }
         writer.finish()
     }
@@ -55,8 +59,8 @@ impl StateRecord {
             false => None,
             true => Some(Identity {
                 raft_id: reader.u64_up_to(NUMBER_MAX)?,
-                active: reader.bool()?,
-                founding: read_founding(&mut reader)?,
+                is_member: reader.bool()?,
+                founders: read_founders(&mut reader)?,
             }),
         };
         reader.finish()?;
@@ -64,23 +68,21 @@ impl StateRecord {
     }
 }
 
-pub(crate) fn write_founding(writer: &mut Writer, founding: &[(NodeId, Incarnation)]) {
-    writer.count(founding.len());
-    for (node, incarnation) in founding {
+pub(crate) fn write_founders(writer: &mut Writer, founders: &[Founder]) {
+    writer.count(founders.len());
+    for (node, incarnation) in founders {
         writer.node(*node).raw(incarnation);
     }
 }
 
-pub(crate) fn read_founding(
-    reader: &mut Reader<'_>,
-) -> Result<Vec<(NodeId, Incarnation)>, Malformed> {
-    let mut founding: Vec<(NodeId, Incarnation)> = Vec::new();
+pub(crate) fn read_founders(reader: &mut Reader<'_>) -> Result<Vec<Founder>, Malformed> {
+    let mut founders: Vec<Founder> = Vec::new();
     for _ in 0..reader.count(MEMBERS_MAX, 24)? {
         let founder = (reader.node()?, reader.array()?);
-        if founding.last().is_some_and(|before| before.0 >= founder.0) {
+        if founders.last().is_some_and(|previous| previous.0 >= founder.0) {
             return Err(Malformed("founding members are out of order"));
         }
-        founding.push(founder);
+        founders.push(founder);
     }
-    Ok(founding)
+    Ok(founders)
 }

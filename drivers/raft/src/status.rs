@@ -1,114 +1,102 @@
-//! Engine status: this node's role, its peers' progress, and the reason why it waits.
+//! Engine status: this node's role, its peers' progress, and the reason why it cannot serve.
 
-use quorate_driver_api::{Engine, EngineStatus};
-use quorate_replicator::{NodeId, PeerStatus, Role};
+use quorate_driver_api::{EngineStatus, Now};
+use quorate_replicator::{PeerStatus, Role};
 
 use crate::core::{Core, CoreRole, ReplicationState};
-use crate::engine::{Participation, RaftEngine};
-use crate::identity::founding::format_nodes;
+use crate::errors::format_nodes;
 use crate::membership::MemberEntry;
+use crate::peers::Peers;
 
-impl RaftEngine {
-    pub(crate) fn explain(&self) -> EngineStatus {
-        let core = match &self.part {
-            Participation::Member(core) => core,
-            Participation::NonMember(non_member, _) => {
-                let reason = Some(non_member.reason());
-                return EngineStatus { reason, ..EngineStatus::new(Role::Learner) };
-            }
-        };
-        let members = core.members();
-        let own = members.by_raft_id(core.id());
-        let votes = own.is_some_and(|member| members.is_voter(member));
-        let role = match core.role() {
-            CoreRole::Leader => Role::Leader,
-            CoreRole::Candidate => Role::Candidate,
-            CoreRole::Follower if votes => Role::Follower,
-            CoreRole::Follower => Role::Learner,
-        };
-        let learners = members.list().iter().filter(|member| !members.is_voter(member));
-        let others = members.list().iter().filter(|member| member.raft_id != core.id());
-        EngineStatus {
-            term: core.term(),
-            proposer: self.proposer(),
-            decided: core.committed(),
-            members: members.voters().map(|member| member.node).collect(),
-            learners: learners.map(|member| member.node).collect(),
-            peers: others.map(|member| self.peer_status(core, member)).collect(),
-            reason: self.reason(core, votes),
-            ..EngineStatus::new(role)
-        }
-    }
+pub(crate) fn of_non_member(reason: String) -> EngineStatus {
+    EngineStatus { reason: Some(reason), ..EngineStatus::new(Role::Learner) }
+}
 
-    fn peer_status(&self, core: &Core, member: &MemberEntry) -> PeerStatus {
-        let mut status = PeerStatus::new(member.node);
-        status.last_contact =
-            self.last_contact.get(&member.raft_id).map(|at| self.now.saturating_sub(*at));
-        let Some(progress) = core.progress(member.raft_id) else { return status };
-        status.matched = Some(progress.matched);
-        status.lag = Some(core.last().saturating_sub(progress.matched));
-        let is_silent = status.last_contact.is_none_or(|ago| ago > self.config.election_timeout);
-        status.note = match progress.state {
-            // This is the peer's problem, so it is a note and not this node's status reason.
-            _ if is_silent && self.wrong_directory.contains(&member.node) => format!(
-                "is not using its original data directory; if its disk was lost, remove \
-                 {node} and add it again",
-                node = member.node
-            ),
-            ReplicationState::Snapshot(at) => format!("is receiving the snapshot at index {at}"),
-            _ if is_silent => "has not responded for an election timeout".into(),
-            ReplicationState::Probing => "is being probed for its log position".into(),
-            ReplicationState::Full => "has reached the limit of appends in flight".into(),
-            ReplicationState::Replicating => String::new(),
-        };
-        status
+pub(crate) fn of_member(core: &Core, peers: &Peers, now: Now) -> EngineStatus {
+    let members = core.members();
+    let role = match core.role() {
+        CoreRole::Leader => Role::Leader,
+        CoreRole::Candidate => Role::Candidate,
+        CoreRole::Follower if core.is_voter() => Role::Follower,
+        CoreRole::Follower => Role::Learner,
+    };
+    let learners = members.list().iter().filter(|member| !members.is_voter(member));
+    EngineStatus {
+        term: core.term(),
+        proposer: peers.leader(core),
+        decided: core.committed(),
+        members: members.voter_nodes().collect(),
+        learners: learners.map(|member| member.node).collect(),
+        peers: core.other_members().map(|member| of_peer(core, peers, member, now)).collect(),
+        reason: reason(core, peers, now),
+        ..EngineStatus::new(role)
     }
+}
 
-    /// Returns why this node does not participate, or knows no leader.
-    fn reason(&self, core: &Core, votes: bool) -> Option<String> {
-        if let Some(at) = self.removed_at {
-            return Some(format!(
-                "this node was removed from the group at index {at}; it can be stopped once the \
-                 removal request has succeeded. To add it again, start it with an empty directory \
-                 first"
-            ));
-        }
-        if core.leader().is_some() {
-            return None;
-        }
-        if core.stepped_down_for_disk() {
-            return Some(format!(
-                "this node stopped leading because its disk has not answered for {:?}; it will \
-                 not campaign until the disk recovers",
-                self.config.election_timeout
-            ));
-        }
-        let members = core.members();
-        if members.list().is_empty() || !votes {
-            return Some(
-                "no leader is known; this node does not vote, and waits for a leader to contact it"
-                    .into(),
-            );
-        }
-        let quiet = |member: &&MemberEntry| {
-            let at = self.last_contact.get(&member.raft_id);
-            let lately = |at: &_| self.now.saturating_sub(*at) <= 2 * self.config.election_timeout;
-            member.raft_id != core.id() && !at.is_some_and(lately)
-        };
-        let down: Vec<NodeId> = members.voters().filter(quiet).map(|member| member.node).collect();
-        let all = members.voters().count();
-        let needed = all / 2 + 1;
-        let up = all - down.len();
-        Some(if up < needed {
-            format!(
-                "no leader is known: {needed} of {all} voters are needed; no contact with {}",
-                format_nodes(&down)
-            )
-        } else {
-            format!(
-                "no leader is known; {up} of {all} voters can be reached, and an election is \
-                 pending"
-            )
-        })
+fn of_peer(core: &Core, peers: &Peers, member: &MemberEntry, now: Now) -> PeerStatus {
+    let MemberEntry { node, raft_id, .. } = *member;
+    let mut status = PeerStatus::new(node);
+    status.last_contact = peers.since_contact(raft_id, now);
+    let Some(progress) = core.progress(raft_id) else { return status };
+    status.matched = Some(progress.matched);
+    status.lag = Some(core.last_index().saturating_sub(progress.matched));
+    let is_silent = !peers.had_contact_within(raft_id, core.timing().election_timeout, now);
+    status.note = match progress.state {
+        _ if is_silent && peers.has_wrong_directory(node) => format!(
+            "is not using its original data directory; if its disk was lost, remove {node} and \
+             add it again"
+        ),
+        ReplicationState::Snapshot(index) => format!("is receiving the snapshot at index {index}"),
+        _ if is_silent => "has not responded for an election timeout".into(),
+        ReplicationState::Probing => "is being probed for its log position".into(),
+        ReplicationState::WindowFull => "has reached the limit of appends in flight".into(),
+        ReplicationState::Replicating => String::new(),
+    };
+    status
+}
+
+/// Returns why this node does not participate, or knows no leader.
+fn reason(core: &Core, peers: &Peers, now: Now) -> Option<String> {
+    let election_timeout = core.timing().election_timeout;
+    if let Some(index) = core.removed_at() {
+        return Some(format!(
+            "this node was removed from the group at index {index}; it can be stopped once the \
+             removal request has succeeded. To add it again, start it with an empty directory \
+             first"
+        ));
     }
+    if core.leader().is_some() {
+        return None;
+    }
+    if core.stepped_down_for_disk() {
+        return Some(format!(
+            "this node stopped leading because its disk has not answered for \
+             {election_timeout:?}; it will not campaign until the disk recovers"
+        ));
+    }
+    if !core.is_voter() {
+        return Some(
+            "no leader is known; this node does not vote, and waits for a leader to contact it"
+                .into(),
+        );
+    }
+    let is_silent = |voter: &&MemberEntry| {
+        voter.raft_id != core.id()
+            && !peers.had_contact_within(voter.raft_id, 2 * election_timeout, now)
+    };
+    let silent: Vec<_> =
+        core.members().voters().filter(is_silent).map(|voter| voter.node).collect();
+    let voters = core.members().voters().count();
+    let (needed, reachable) = (voters / 2 + 1, voters - silent.len());
+    Some(if reachable < needed {
+        format!(
+            "no leader is known: {needed} of {voters} voters are needed; no contact with {}",
+            format_nodes(silent)
+        )
+    } else {
+        format!(
+            "no leader is known; {reachable} of {voters} voters can be reached, and an election is \
+             pending"
+        )
+    })
 }

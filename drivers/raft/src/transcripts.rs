@@ -21,19 +21,21 @@ fn transcripts_match() {
     assert!(!paths.is_empty(), "no transcripts in {}", files.display());
     for path in paths {
         let expected = fs::read_to_string(&path).unwrap();
-        let now = run(&expected);
+        let actual = run(&expected);
         if rewrite {
-            fs::write(&path, now).unwrap();
-        } else if now != expected {
-            let line =
-                expected.lines().zip(now.lines()).position(|(expected, now)| expected != now);
-            let line = line.unwrap_or_else(|| expected.lines().count().min(now.lines().count()));
+            fs::write(&path, actual).unwrap();
+        } else if actual != expected {
+            let line = expected
+                .lines()
+                .zip(actual.lines())
+                .position(|(expected, actual)| expected != actual);
+            let line = line.unwrap_or_else(|| expected.lines().count().min(actual.lines().count()));
             panic!(
                 "{}:{}: expected {:?}, got {:?}",
                 path.display(),
                 line + 1,
                 expected.lines().nth(line),
-                now.lines().nth(line)
+                actual.lines().nth(line)
             );
         }
     }
@@ -42,27 +44,27 @@ fn transcripts_match() {
 /// Runs the commands, and returns the file with their actual output.
 fn run(file: &str) -> String {
     let mut group = Group::default();
-    let mut expected = String::new();
+    let mut output = String::new();
     let mut lines = file.lines().peekable();
     while let Some(line) = lines.next() {
         if line.is_empty() || line.starts_with('#') {
-            expected.push_str(line);
-            expected.push('\n');
+            output.push_str(line);
+            output.push('\n');
             continue;
         }
         let mut commands = vec![line];
         commands.extend(lines.by_ref().take_while(|line| *line != "----"));
         while lines.next_if(|line| !line.is_empty()).is_some() {}
         for command in commands {
-            expected.push_str(command);
-            expected.push('\n');
+            output.push_str(command);
+            output.push('\n');
             group.command(command);
         }
-        expected.push_str("----\n");
+        output.push_str("----\n");
         for event in group.take_events() {
-            expected.push_str(&event);
-            expected.push('\n');
+            output.push_str(&event);
+            output.push('\n');
         }
     }
-    expected
+    output
 }

@@ -1,46 +1,77 @@
 //! Converts log entries to and from the types of `raft`, and recovers the commit index.
 
 use bytes::Bytes;
-use quorate_storage::{Entry, Index, Tag};
+use quorate_storage::{Body, Entry, Index, Tag};
 use raft::eraftpb::{Entry as CoreEntry, EntryType};
 
-use super::wire;
-use crate::membership::{ChangeEntry, Members};
+use crate::membership::{ChangeEntry, Members, RaftId};
 use crate::state_record::StateRecord;
 
-/// Returns the tag for the entries of a term.
-pub(crate) fn tag(term: u64) -> Tag {
+/// Marks an entry of frames, to distinguish an empty batch from an empty entry. Must not change.
+const FRAMES: &[u8] = b"f";
+
+/// Returns the tag for the entries of a term. The log has no field for the term itself.
+pub(super) fn tag(term: u64) -> Tag {
     let mut tag = Tag::ZERO;
     tag.0[..8].copy_from_slice(&term.to_be_bytes());
     tag
 }
 
-pub(super) fn term_of_tag(found: Tag) -> Option<u64> {
+fn term_of_tag(found: Tag) -> Option<u64> {
     let (term, _) = found.0.split_first_chunk().expect("a tag has 32 bytes");
     let term = u64::from_be_bytes(*term);
     (tag(term) == found && term > 0).then_some(term)
 }
 
+/// Creates an entry without index or term.
+pub(super) fn core_entry_with(body: Body) -> CoreEntry {
+    let mut entry = CoreEntry::default();
+    match body {
+        Body::Empty => {}
+        Body::Frames(frames) => {
+            entry.data = frames;
+            entry.context = Bytes::from_static(FRAMES);
+        }
+        Body::Members(members) => {
+            entry.data = members;
+            entry.set_entry_type(EntryType::EntryConfChangeV2);
+        }
+    }
+    entry
+}
+
+pub(super) fn body_of(entry: &CoreEntry) -> Body {
+    match entry.get_entry_type() {
+        EntryType::EntryNormal if entry.context.is_empty() => Body::Empty,
+        EntryType::EntryNormal => Body::Frames(entry.data.clone()),
+        EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
+            Body::Members(entry.data.clone())
+        }
+    }
+}
+
 pub(super) fn public_entry(entry: &CoreEntry) -> Entry {
-    Entry { index: entry.index, tag: tag(entry.term), head: Bytes::new(), body: wire::body(entry) }
+    Entry { index: entry.index, tag: tag(entry.term), head: Bytes::new(), body: body_of(entry) }
 }
 
 pub(super) fn core_entry(entry: Entry, term: u64) -> CoreEntry {
-    let mut core = wire::entry(entry.body);
+    let mut core = core_entry_with(entry.body);
     (core.index, core.term) = (entry.index, term);
     core
 }
 
+/// Converts the entries after `base`. Fails if they have a gap, or their tags are not valid terms.
 pub(super) fn core_entries(
     base: Index,
     base_term: u64,
-    found: Vec<Entry>,
+    stored: Vec<Entry>,
 ) -> Result<Vec<CoreEntry>, String> {
-    let mut entries: Vec<CoreEntry> = Vec::with_capacity(found.len());
-    for entry in found.into_iter().filter(|entry| entry.index > base) {
-        let before = entries.last().map_or(base_term, |before| before.term);
+    let mut entries: Vec<CoreEntry> = Vec::with_capacity(stored.len());
+    for entry in stored.into_iter().filter(|entry| entry.index > base) {
+        let previous_term = entries.last().map_or(base_term, |previous| previous.term);
         let next = base + entries.len() as u64 + 1;
-        let term = term_of_tag(entry.tag).filter(|term| *term >= before && entry.index == next);
+        let term =
+            term_of_tag(entry.tag).filter(|term| *term >= previous_term && entry.index == next);
         let Some(term) = term else {
             return Err(format!(
                 "unexpected log entry after index {}: index {} with {:?}; another driver wrote \
@@ -62,35 +93,35 @@ pub(super) fn is_change(entry: &CoreEntry) -> bool {
 
 /// Returns the highest index that the local disk alone proves to be committed.
 pub(super) fn committed_on_disk(
-    id: u64,
-    stored: &StateRecord,
+    id: RaftId,
+    record: &StateRecord,
     base: Index,
     members: &Members,
     entries: &[CoreEntry],
 ) -> Index {
-    let change = |entry: &CoreEntry| {
+    let decode_change = |entry: &CoreEntry| {
         if is_change(entry) { ChangeEntry::decode(&entry.data).ok() } else { None }
     };
-    let mut decided = stored.commit.max(base);
+    let mut committed = record.commit.max(base);
     for entry in entries {
         // A change is proposed only after the previous one is applied, and therefore committed.
-        if let Some(change) = change(entry)
-            && change.after < entry.index
+        if let Some(decoded) = decode_change(entry)
+            && decoded.previous < entry.index
         {
-            decided = decided.max(change.after);
+            committed = committed.max(decoded.previous);
         }
     }
     let mut members = members.clone();
     for entry in entries {
         // A sole voter that led in its latest term has committed every entry that it wrote.
-        let alone = stored.vote == id && id != 0 && members.is_sole_voter(id);
-        if entry.index > decided && !alone {
+        let is_sole_leader = record.vote == id && id != 0 && members.is_sole_voter(id);
+        if entry.index > committed && !is_sole_leader {
             break;
         }
-        decided = decided.max(entry.index);
-        if let Some(change) = change(entry) {
-            members.apply(entry.index, &change);
+        committed = committed.max(entry.index);
+        if let Some(decoded) = decode_change(entry) {
+            members.apply(entry.index, &decoded.change);
         }
     }
-    decided
+    committed
 }

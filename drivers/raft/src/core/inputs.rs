@@ -1,319 +1,151 @@
-//! Inputs of the core: ticks, messages, durable writes, applied entries and admin requests.
+//! Inputs of the core: messages, proposals, and the results of the host's work.
 
-use bytes::Bytes;
-use quorate_driver_api::{Now, Output, Placed};
-use quorate_storage::{Body, Entry, Index, Record, Seq};
-use raft::SnapshotStatus;
+use quorate_driver_api::{Output, Placed};
+use quorate_storage::{Body, Entry, Index, Seq};
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
-use super::changes::conf_state;
-use super::entries::{core_entry, tag};
-use super::{
-    APPEND_BYTES_MAX, APPENDS_IN_FLIGHT, BACKLOG_BYTES_MAX, CAUGHT_UP_BYTES, Core, CoreRole,
-    InFlightFetch, ReplicationState, wire,
-};
-use crate::membership::{Change, ChangeEntry, Mark};
+use super::conf::conf_state;
+use super::entries::{core_entry, core_entry_with, tag};
+use super::fetches::Fetch;
+use super::{APPEND_BYTES_MAX, APPENDS_IN_FLIGHT, BACKLOG_BYTES_MAX, Core};
+use crate::membership::{Change, ChangeEntry, RaftId, Removed, next_step};
+use crate::snapshots::StagedSnapshot;
 
 impl Core {
-    /// Advances time by one tick.
-    pub(crate) fn tick(&mut self, now: Now) {
-        // Override the only random choice of `raft`, to keep runs deterministic.
-        self.raw.raft.set_randomized_election_timeout(self.drawn);
-        if self.leads() {
-            if self.writes_stall(now) {
-                // Commits now depend on the followers alone. A node with a working disk should
-                // lead.
-                let term = self.term();
-                self.raw.raft.become_follower(term, 0);
-                self.stepped_down_for_disk = true;
-            } else {
-                self.raw.tick();
-            }
-        } else if self.may_campaign() {
-            self.raw.tick();
-        } else {
-            self.tick_silently();
-        }
-        self.observe_role();
-    }
-
-    /// Advances time by one tick without starting an election.
-    ///
-    /// The node still grants its vote after an election timeout without contact with a leader.
-    pub(crate) fn tick_silently(&mut self) {
-        self.raw.raft.election_elapsed += 1;
-    }
-
-    pub(super) fn writes_stall(&self, now: Now) -> bool {
-        let oldest = self.persisting.iter().find(|ready| ready.must);
-        oldest.is_some_and(|ready| now.saturating_sub(ready.since) > self.election_timeout)
-    }
-
-    /// Returns whether all writes that require a flush are durable.
-    pub(super) fn is_durable(&self) -> bool {
-        self.flush_seq <= self.durable && self.raw.raft.raft_log.unstable_entries().is_empty()
-    }
-
-    /// Returns whether this node may start an election.
-    ///
-    /// During a snapshot install, `raft` would scan below the snapshot for unapplied membership
-    /// changes.
-    pub(super) fn may_campaign(&self) -> bool {
-        self.is_durable() && self.installing.is_none()
-    }
-
-    /// Starts an election. `depose` skips the pre-vote, in order to replace a live leader.
-    pub(crate) fn campaign(&mut self, depose: bool) {
-        let durable = self.raw.raft.raft_log.persisted == self.last();
-        if self.leads() || !durable || self.installing.is_some() {
-            return;
-        }
-        if depose && self.role() == CoreRole::Follower {
-            let mut message = Message::default();
-            message.set_msg_type(MessageType::MsgTimeoutNow);
-            (message.from, message.to, message.term) = (self.id(), self.id(), self.term());
-            // `raft` ignores the message on a node that may not campaign.
-            let _ = self.raw.step(message);
-        } else {
-            let _ = self.raw.campaign();
-        }
-        self.observe_role();
-    }
-
-    pub(crate) fn step_down(&mut self) {
-        if self.leads() {
-            let term = self.term();
-            self.raw.raft.become_follower(term, 0);
-            self.observe_role();
-            // Let the other nodes time out first.
-            self.drawn = 2 * self.timing.election - 1;
-        }
-    }
-
-    /// Broadcasts the commit index and steps down, after this member was removed.
-    pub(crate) fn leave(&mut self) {
-        if self.leads() {
-            self.raw.raft.bcast_append();
-            self.step_down();
-        }
-    }
-
-    pub(crate) fn transfer(&mut self, to: u64) {
-        self.flush_proposals();
-        self.raw.transfer_leader(to);
-    }
-
-    /// Handles a message from a known sender, decoded by [`wire`](self::wire).
+    /// Handles a decoded message whose envelope has been checked.
     ///
     /// # Errors
     ///
     /// Fails if this node has lost entries that it acknowledged.
     pub(crate) fn receive(&mut self, mut message: Message) -> Result<(), String> {
-        let m = &message;
-        match m.get_msg_type() {
-            MessageType::MsgAppend => {
-                let backlog = self.store().bytes_after(self.applied);
-                if backlog > BACKLOG_BYTES_MAX && !m.entries.is_empty() && m.term == self.term() {
-                    return Ok(());
-                }
+        if self.should_drop(&message) {
+            return Ok(());
+        }
+        match message.get_msg_type() {
+            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse => {
+                self.limit_inflight(message.from);
             }
-            MessageType::MsgAppendResponse => {
-                let Some(progress) = self.raw.raft.prs().get(m.from) else { return Ok(()) };
-                let matched = progress.matched;
-                // A stale rejection would move the next index to or below the matched index
-                // (tikv/raft-rs 557).
-                let stale = m.reject && (m.index <= matched || m.reject_hint < matched);
-                if stale || !m.reject && m.index > self.last() {
-                    return Ok(());
-                }
-                self.limit_inflight(m.from);
-            }
-            MessageType::MsgHeartbeatResponse => self.limit_inflight(m.from),
-            MessageType::MsgHeartbeat if m.term >= self.term() && m.commit > self.last() => {
+            MessageType::MsgHeartbeat
+                if message.term >= self.term() && message.commit > self.last_index() =>
+            {
                 return Err(format!(
                     "this node acknowledged entries up to index {}, but its log ends at {}: \
                      acknowledged entries are lost. Remove this node and add it again with an \
                      empty directory",
-                    m.commit,
-                    self.last()
+                    message.commit,
+                    self.last_index()
                 ));
             }
-            // With writes in flight, a transfer target would count itself too early.
-            MessageType::MsgTimeoutNow if !self.may_campaign() => return Ok(()),
-            // A former leader does not forward read requests.
-            MessageType::MsgReadIndex if !self.leads() => return Ok(()),
+            MessageType::MsgReadIndex => self.make_request_id_unique(&mut message),
             _ => {}
-        }
-        if message.get_msg_type() == MessageType::MsgReadIndex {
-            self.make_name_unique(&mut message);
         }
         // The only possible error is a response from a node that is no longer a member.
         let _ = self.raw.step(message);
-        self.observe_role();
+        self.update_election_timer();
         Ok(())
     }
 
-    /// Makes the name of a follower's read request unique.
-    ///
-    /// A duplicate can arrive after the original was answered, while heartbeat responses for the
-    /// original are still in flight. These would confirm the duplicate, and with it all earlier
-    /// unconfirmed requests.
-    fn make_name_unique(&mut self, request: &mut Message) {
-        self.read_requests += 1;
-        for named in request.mut_entries().iter_mut() {
-            named.data = [&named.data[..], &self.read_requests.to_le_bytes()].concat().into();
+    /// Returns whether `raft` must not see this message.
+    fn should_drop(&self, message: &Message) -> bool {
+        match message.get_msg_type() {
+            MessageType::MsgAppend => {
+                self.store().bytes_after(self.applied) > BACKLOG_BYTES_MAX
+                    && !message.entries.is_empty()
+                    && message.term == self.term()
+            }
+            MessageType::MsgAppendResponse => match self.raw.raft.prs().get(message.from) {
+                // A stale rejection would move the next index to or below the matched index
+                // (tikv/raft-rs 557).
+                Some(progress) if message.reject => {
+                    message.index <= progress.matched || message.reject_hint < progress.matched
+                }
+                Some(_) => message.index > self.last_index(),
+                None => true,
+            },
+            // With writes in flight, a transfer target would count its own log too early.
+            MessageType::MsgTimeoutNow => !self.may_campaign(),
+            // A former leader does not forward read requests. The requester retries.
+            MessageType::MsgReadIndex => !self.is_leader(),
+            _ => false,
         }
     }
 
-    /// Offers a staged snapshot to the core, which accepts it if it is ahead of the log.
-    pub(crate) fn receive_snapshot(
-        &mut self,
-        from: u64,
-        head: wire::SnapshotHead,
-        index: Index,
-        mark_bytes: Bytes,
-        mark: Mark,
-    ) {
-        let mut members = conf_state(&mark.members);
-        let listed = mark.members.by_raft_id(self.id()).is_some();
-        if !listed && mark.members.next_raft_id() <= self.id() {
-            // The snapshot predates this member. A later log entry adds it.
-            members.learners.push(self.id());
+    /// Appends a counter to the id of a follower's read request.
+    ///
+    /// A duplicate can arrive after the original was answered, while heartbeat responses for the
+    /// original are still in flight. With the same id, these would confirm the duplicate, and with
+    /// it all earlier unconfirmed requests.
+    fn make_request_id_unique(&mut self, request: &mut Message) {
+        self.read_requests += 1;
+        for entry in request.mut_entries().iter_mut() {
+            entry.data = [&entry.data[..], &self.read_requests.to_le_bytes()].concat().into();
+        }
+    }
+
+    /// Offers a staged snapshot to `raft`, which accepts it if it is ahead of the log.
+    pub(crate) fn receive_snapshot(&mut self, from: RaftId, staged: StagedSnapshot) {
+        let mut conf = conf_state(&staged.mark.members);
+        if staged.mark.members.next_raft_id() <= self.id() {
+            // A later entry adds this node, but `raft` ignores a snapshot that does not list it.
+            conf.learners.push(self.id());
         }
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();
-        (metadata.index, metadata.term) = (index, head.snapshot_term);
-        metadata.set_conf_state(members);
+        (metadata.index, metadata.term) = (staged.index, staged.mark.term);
+        metadata.set_conf_state(conf);
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgSnapshot);
-        (message.from, message.to, message.term) = (from, self.id(), head.term);
+        (message.from, message.to, message.term) = (from, self.id(), staged.leader_term);
         message.set_snapshot(snapshot);
         let _ = self.raw.step(message);
-        if self.raw.snap().is_some_and(|taken| taken.get_metadata().index == index) {
-            self.staged = Some((index, mark_bytes, mark.members));
+        if self.raw.snap().is_some_and(|accepted| accepted.get_metadata().index == staged.index) {
+            self.incoming.accept(staged);
         }
-        self.observe_role();
+        self.update_election_timer();
     }
 
-    pub(crate) fn snapshot_sent(&mut self, to: u64, arrived: bool) {
-        if !arrived {
-            self.restoring.remove(&to);
-        }
-        let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
-        self.raw.report_snapshot(to, status);
+    /// Persists the identity of a node that has just become a member.
+    pub(crate) fn write_identity(&mut self, out: &mut Output) {
+        self.writes.write_identity(out);
     }
 
     /// Records that all writes up to `seq` are durable.
-    pub(crate) fn persisted(&mut self, seq: Seq) {
-        self.durable = self.durable.max(seq);
-        let mut number = None;
-        while let Some(ready) = self.persisting.front()
-            && ready.seq <= self.durable
-        {
-            number = Some(ready.number);
-            self.persisting.pop_front();
-        }
-        if let Some(number) = number {
-            self.raw.on_persist_ready(number);
+    pub(crate) fn on_durable(&mut self, seq: Seq) {
+        if let Some(ready) = self.writes.on_durable(seq) {
+            self.raw.on_persist_ready(ready);
         }
         if self.is_durable() {
             self.stepped_down_for_disk = false;
         }
-        self.observe_role();
+        self.update_election_timer();
     }
 
     /// Records that all entries up to `index` are applied.
-    pub(crate) fn applied(&mut self, index: Index) {
+    pub(crate) fn on_applied(&mut self, index: Index) {
         if index <= self.applied || index > self.delivered {
             return;
         }
         self.applied = index;
         self.raw.advance_apply_to(index);
-        if let Some((at, mark)) = self.installing.take_if(|(at, _)| *at <= index) {
-            let members = conf_state(&mark.members);
-            self.raw.mut_store().set_checkpoint(at, mark.term, members);
+        if let Some((installed, mark)) = self.incoming.finish_install(index) {
+            self.raw.mut_store().set_checkpoint(installed, mark.term, conf_state(&mark.members));
         }
         self.evict();
     }
 
-    pub(super) fn evict(&mut self) {
-        let settled = self.applied.min(self.raw.raft.raft_log.persisted);
-        let bytes = self.cache_bytes;
-        self.raw.mut_store().evict(bytes, settled);
-    }
-
-    /// Records a stored checkpoint, and trims the log below `trim_below`. A bounded part is
-    /// retained for lagging followers.
-    pub(crate) fn checkpointed(
-        &mut self,
-        index: Index,
-        mark: &Mark,
-        trim_below: Index,
-        out: &mut Output,
-    ) {
-        let members = conf_state(&mark.members);
-        if self.store().checkpoint().is_none_or(|known| known < index) {
-            self.raw.mut_store().set_checkpoint(index, mark.term, members);
-        }
-        let alone = self.members.list().len() < 2;
-        let mut below = trim_below.min(index + 1);
-        if !alone {
-            below = below.min(self.store().first_of_last(self.retention.idle));
-        }
-        self.trim(below, out);
-    }
-
-    /// Trims checkpointed entries, except those that follow a snapshot in transit.
-    pub(crate) fn trim(&mut self, mut below: Index, out: &mut Output) {
-        if let Some(wanted) = self.wanted_by_restoring() {
-            below = below.min(wanted.max(self.store().first_of_last(self.retention.streaming)));
-        }
-        if below > self.log_first && below <= self.applied + 1 {
-            self.log_first = below;
-            self.raw.mut_store().trim(below - 1);
-            out.write(false, Record::Trim { below });
-        }
-    }
-
-    /// Stops retaining log for an unreachable member that received a snapshot. A transfer that is
-    /// still running reports its own end.
-    pub(crate) fn lost(&mut self, raft_id: u64) {
-        let progress = self.progress(raft_id);
-        if progress.is_none_or(|it| !matches!(it.state, ReplicationState::Snapshot(_))) {
-            self.restoring.remove(&raft_id);
-        }
-    }
-
-    /// Returns the first index needed by a member that is receiving or installing a snapshot.
-    ///
-    /// A member accepts only a bounded backlog during an install. Catching up beyond that bound
-    /// therefore shows that the install has finished.
-    fn wanted_by_restoring(&mut self) -> Option<Index> {
-        let written = self.store().bytes_up_to(self.last());
-        let mut restoring = std::mem::take(&mut self.restoring);
-        restoring.retain(|raft_id, (_, before)| {
-            let is_done = written > *before + BACKLOG_BYTES_MAX + CAUGHT_UP_BYTES;
-            self.progress(*raft_id).is_some() && !(is_done && self.has_caught_up(*raft_id))
-        });
-        self.restoring = restoring;
-        let wanted = self
-            .restoring
-            .iter()
-            .filter_map(|(raft_id, (at, _))| Some(self.progress(*raft_id)?.matched.max(*at) + 1));
-        wanted.min()
-    }
-
-    /// Handles the result of a fetch.
+    /// Sends fetched entries to the followers that wait for them.
     ///
     /// # Errors
     ///
     /// Fails if the log returns entries that differ from those written.
-    pub(crate) fn fetched(&mut self, ticket: u64, entries: Vec<Entry>) -> Result<(), String> {
-        let Some(InFlightFetch { from, contexts }) = self.fetches.remove(&ticket) else {
-            return Ok(());
-        };
-        let mut window = Vec::with_capacity(entries.len());
-        for (entry, index) in entries.into_iter().zip(from..) {
+    pub(crate) fn on_fetched(
+        &mut self,
+        ticket: u64,
+        entries: impl ExactSizeIterator<Item = Entry>,
+    ) -> Result<(), String> {
+        let Some(Fetch { from, contexts }) = self.fetches.finish(ticket) else { return Ok(()) };
+        let mut fetched = Vec::with_capacity(entries.len());
+        for (entry, index) in entries.zip(from..) {
             let Some(term) = self.store().term_of(index) else { break };
             if entry.index != index || entry.tag != tag(term) {
                 return Err(format!(
@@ -324,98 +156,135 @@ impl Core {
                     tag(term)
                 ));
             }
-            window.push(core_entry(entry, term));
+            fetched.push(core_entry(entry, term));
         }
-        if window.is_empty() {
+        if fetched.is_empty() {
             // The entries were trimmed in the meantime, so the follower gets a snapshot.
-            let gone = from.min(self.applied);
-            if self.store().checkpoint().is_some_and(|checkpoint| checkpoint >= gone) {
-                self.raw.mut_store().trim(gone);
+            let trimmed = from.min(self.applied);
+            if self.store().checkpoint().is_some_and(|checkpoint| checkpoint >= trimmed) {
+                self.raw.mut_store().trim(trimmed);
             }
         }
-        self.raw.mut_store().set_window(window);
+        self.raw.mut_store().set_fetched(fetched);
         for context in contexts {
             self.raw.on_entries_fetched(context);
         }
-        self.raw.mut_store().set_window(Vec::new());
+        self.raw.mut_store().set_fetched(Vec::new());
         Ok(())
+    }
+
+    /// Requests a read index. The answer carries `id`; the request may be dropped silently.
+    pub(crate) fn request_read_index(&mut self, id: Vec<u8>) {
+        self.raw.read_index(id);
     }
 
     /// Returns whether this node is the leader, is still a member, and is not handing over.
     pub(crate) fn may_propose(&self) -> bool {
-        self.leads() && self.transferee().is_none() && self.members.by_raft_id(self.id()).is_some()
+        self.is_leader()
+            && self.transferee().is_none()
+            && self.members.by_raft_id(self.id()).is_some()
     }
 
-    /// Appends a batch to the log. Requires [`may_propose`](Self::may_propose).
+    /// Returns how many batches the leader accepts now.
+    pub(crate) fn batches_wanted(&self) -> u32 {
+        // A batch's timestamp must not precede that of any earlier one, so the host must first
+        // apply all entries of earlier terms.
+        if self.store().term_of(self.applied) != Some(self.term()) {
+            return 0;
+        }
+        self.proposals.capacity(self.config.batches_in_flight)
+    }
+
+    /// Queues a batch for the log. Requires [`may_propose`](Self::may_propose).
     pub(crate) fn propose(&mut self, batch: Body) -> Placed {
         assert!(self.may_propose(), "only an active leader proposes batches");
-        let index = self.last() + self.pending.len() as u64 + 1;
-        let placed = Placed { index, tag: tag(self.term()) };
-        let entry = wire::entry(batch);
-        self.proposed.push_back((placed, entry.data.len()));
-        self.proposed_bytes += entry.data.len();
-        self.pending.push(entry);
-        placed
+        self.proposals.push(core_entry_with(batch), self.last_index(), tag(self.term()))
     }
 
-    /// Appends a membership change, if this node may propose and no other change is pending.
-    pub(crate) fn propose_change(&mut self, change: Change) -> bool {
-        self.flush_proposals();
-        if !self.may_propose() || self.change_is_pending() {
-            return false;
-        }
-        let change = ChangeEntry { after: self.members.changed_at(), change };
-        let entry = wire::entry(Body::Members(change.encode()));
-        let placed = self.raw.raft.append_entry(&mut [entry]);
-        assert!(placed, "the Raft core refused a membership entry");
-        self.raw.raft.pending_conf_index = self.last();
-        self.raw.raft.bcast_append();
-        true
-    }
-
-    /// Requests a read index. The answer carries `name`; the request may be dropped silently.
-    pub(crate) fn read(&mut self, name: Vec<u8>) {
-        self.raw.read_index(name);
-    }
-
-    pub(super) fn flush_proposals(&mut self) {
-        if !self.leads() {
-            self.pending.clear();
-        }
-        if self.pending.is_empty() {
+    /// Appends the queued batches to the log, or drops them if this node no longer leads.
+    pub(super) fn append_proposals(&mut self) {
+        let entries = self.proposals.take_queue();
+        if entries.is_empty() || !self.is_leader() {
             return;
         }
-        for peer in self.members.list().iter().map(|member| member.raft_id).collect::<Vec<_>>() {
-            self.limit_inflight(peer);
+        for position in 0..self.members.list().len() {
+            self.limit_inflight(self.members.list()[position].raft_id);
         }
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.id();
-        message.set_entries(std::mem::take(&mut self.pending).into());
-        let placed = self.raw.step(message);
-        assert!(placed.is_ok(), "the Raft core refused the leader's proposal: {placed:?}");
+        message.set_entries(entries.into());
+        let result = self.raw.step(message);
+        assert!(result.is_ok(), "the Raft core refused the leader's proposal: {result:?}");
     }
 
-    /// Bounds the bytes in flight to a follower by adjusting its message limit.
+    /// Appends a membership change, if this node may propose and no other change is pending.
+    /// Returns whether it did.
+    pub(crate) fn propose_change(&mut self, change: Change) -> bool {
+        self.append_proposals();
+        if !self.may_propose() || self.change_is_pending() {
+            return false;
+        }
+        let entry = ChangeEntry { previous: self.members.changed_at(), change };
+        let entry = core_entry_with(Body::Members(entry.encode()));
+        // A regular proposal would make `raft` decode the entry as protobuf.
+        let appended = self.raw.raft.append_entry(&mut [entry]);
+        assert!(appended, "the Raft core refused a membership entry");
+        self.raw.raft.pending_conf_index = self.last_index();
+        self.raw.raft.bcast_append();
+        true
+    }
+
+    /// On a leader, proposes the next step of a running membership change if it is due. Returns
+    /// whether it did.
+    pub(crate) fn continue_member_change(&mut self) -> bool {
+        if !self.may_propose() || self.change_is_pending() {
+            return false;
+        }
+        let has_caught_up = |learner| {
+            self.progress(learner).is_some_and(|progress| progress.has_caught_up(&self.raw.raft))
+        };
+        next_step(&self.members, has_caught_up).is_some_and(|change| self.propose_change(change))
+    }
+
+    /// Reacts to the delivered membership change at `index`. Returns the removed members that this
+    /// node, as their leader, should notify.
+    pub(crate) fn after_member_change(&mut self, index: Index) -> Vec<Removed> {
+        if self.members.was_removed(self.id()) {
+            self.set_removed(index);
+            if self.is_leader() {
+                // The followers must learn that the removal is committed.
+                self.raw.raft.bcast_append();
+                self.step_down();
+            }
+        }
+        if self.is_leader() { self.members.removed_at(index) } else { Vec::new() }
+    }
+
+    /// Records that this node was removed from the group. It starts no more elections on its own.
+    pub(crate) const fn set_removed(&mut self, index: Index) {
+        self.removed_at = Some(index);
+    }
+
+    /// Bounds the bytes in flight to a follower, although `raft` can only limit messages.
     ///
-    /// At the byte limit no further message is sent. For a lagging follower, the message limit
-    /// assumes full appends.
-    pub(super) fn limit_inflight(&mut self, peer: u64) {
-        if !self.leads() || peer == self.id() {
+    /// At the byte limit no further message is sent. A lagging follower gets full appends, so its
+    /// message limit is the byte limit divided by their size.
+    fn limit_inflight(&mut self, follower: RaftId) {
+        if !self.is_leader() || follower == self.id() {
             return;
         }
         let store = self.store();
-        let Some(progress) = self.raw.raft.prs().get(peer) else { return };
+        let Some(progress) = self.raw.raft.prs().get(follower) else { return };
         let sent = store.bytes_up_to(progress.next_idx.saturating_sub(1));
-        let in_flight = sent - store.bytes_up_to(progress.matched).min(sent);
-        let full = usize::try_from(APPEND_BYTES_MAX).expect("1 MiB fits in usize");
-        let messages = if in_flight >= self.inflight_bytes as u64 {
+        let in_flight = sent.saturating_sub(store.bytes_up_to(progress.matched));
+        let messages = if in_flight >= self.config.inflight_bytes as u64 {
             1
-        } else if store.bytes_after(progress.matched) > APPEND_BYTES_MAX {
-            (self.inflight_bytes / full).clamp(1, APPENDS_IN_FLIGHT)
+        } else if store.bytes_after(progress.matched) > APPEND_BYTES_MAX as u64 {
+            (self.config.inflight_bytes / APPEND_BYTES_MAX).clamp(1, APPENDS_IN_FLIGHT)
         } else {
             APPENDS_IN_FLIGHT
         };
-        self.raw.raft.adjust_max_inflight_msgs(peer, messages);
+        self.raw.raft.adjust_max_inflight_msgs(follower, messages);
     }
 }

@@ -1,34 +1,15 @@
-//! Access to the core's messages for the rest of the driver.
+//! Describes the core's messages to modules that do not use `raft`.
 
-use bytes::Bytes;
 #[cfg(test)]
 use quorate_storage::Body;
 use quorate_storage::Index;
 use raft::eraftpb::{Message, MessageType};
 
-use super::wire;
+#[cfg(test)]
+use super::entries::body_of;
 #[cfg(test)]
 use crate::membership::{Change, ChangeEntry};
-use quorate_driver_api::codec::{Malformed, Reader, Writer};
 
-/// Decodes a message, and sets its sender and receiver.
-pub(crate) fn read_message(
-    reader: &mut Reader<'_>,
-    bodies: &mut impl Iterator<Item = Bytes>,
-    from: u64,
-    to: u64,
-) -> Result<Message, Malformed> {
-    let mut message = wire::read(reader, bodies)?;
-    (message.from, message.to) = (from, to);
-    Ok(message)
-}
-
-/// Encodes a message. Returns `false` for a kind that is never sent.
-pub(crate) fn write_message(m: &Message, writer: &mut Writer, bodies: &mut Vec<Bytes>) -> bool {
-    wire::write(m, writer, bodies)
-}
-
-/// Returns the properties of a message that matter for packing.
 pub(crate) fn summarize(m: &Message) -> Summary {
     match m.get_msg_type() {
         MessageType::MsgAppend => Summary::Append {
@@ -43,11 +24,21 @@ pub(crate) fn summarize(m: &Message) -> Summary {
     }
 }
 
+/// The properties of a message that matter for packing and for sleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Summary {
-    Append { entries: usize, bytes: usize },
-    Ack { term: u64, index: Index },
-    HeartbeatResponse { term: u64 },
+    Append {
+        entries: usize,
+        bytes: usize,
+    },
+    /// A successful append response.
+    Ack {
+        term: u64,
+        index: Index,
+    },
+    HeartbeatResponse {
+        term: u64,
+    },
     Other,
 }
 
@@ -65,7 +56,7 @@ pub(crate) fn format_message(m: &Message) -> String {
         MessageType::MsgAppend => {
             text += &format!(" after={}/{} decided={}", m.log_term, m.index, m.commit);
             for entry in m.entries.iter() {
-                let body = match wire::body(entry) {
+                let body = match body_of(entry) {
                     Body::Empty => "empty".to_owned(),
                     Body::Frames(frames) => String::from_utf8_lossy(&frames).into_owned(),
                     Body::Members(change) => format_change(&change),

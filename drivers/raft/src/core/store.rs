@@ -1,10 +1,10 @@
-//! The core's view of the log: recent entries and all terms in memory, older entries on demand.
+//! The log as `raft` sees it: recent entries and all terms in memory, older entries on demand.
 //!
 //! ```text
-//!    base        first                ring                    last
-//!      |  trimmed  |   fetched on demand  |  in memory          |
-//!      +-----------+----------------------+---------------------+
-//!                  '------------ terms are known ---------------'
+//!             base                                         last
+//!      trimmed   |   on disk, fetched on demand  |   cached   |
+//!   -------------+-------------------------------+------------+
+//!                '-------------- terms are known -------------'
 //! ```
 
 use std::cell::RefCell;
@@ -16,29 +16,29 @@ use raft::storage::GetEntriesContext;
 use raft::{Error, RaftState, Storage, StorageError};
 
 /// Memory overhead of an entry, in addition to its body.
-const ENTRY_BYTES: u64 = 96;
+const ENTRY_OVERHEAD_BYTES: u64 = 96;
 
-/// Granularity at which the size of the log is tracked.
-const PIECE_BYTES: u64 = 256 << 10;
+/// Distance between two samples of the cumulative log size.
+const SAMPLE_BYTES: u64 = 256 << 10;
 
 #[derive(Debug)]
 pub(super) struct Store {
     initial: RaftState,
-    /// The entry before the first one, and its term.
+    /// The index and term of the entry before the first one.
     base: (Index, u64),
-    /// The first index of each term after the base.
+    /// Each term after the base, as its first index and its number.
     terms: VecDeque<(Index, u64)>,
     last: Index,
-    /// The newest entries, contiguous up to `last`, each with the cumulative bytes including it.
-    ring: VecDeque<(Entry, u64)>,
-    /// The bytes of all entries before the ring.
-    before_ring: u64,
-    /// Cumulative bytes at sampled entries after the base, about one per piece.
-    pieces: VecDeque<(Index, u64)>,
+    /// The newest entries up to `last`, each with the cumulative bytes of the log up to its end.
+    cache: VecDeque<(Entry, u64)>,
+    /// The cumulative bytes of the log before the first cached entry.
+    bytes_before_cache: u64,
+    /// The cumulative bytes at some entries after the base, to estimate the size of uncached ones.
+    samples: VecDeque<(Index, u64)>,
     /// Entries fetched for a follower, held while they are sent.
-    window: Vec<Entry>,
-    /// Ranges that the core has asked to fetch.
-    wanted: RefCell<Vec<FetchRequest>>,
+    fetched: Vec<Entry>,
+    /// Ranges that `raft` has asked to fetch.
+    fetch_requests: RefCell<Vec<FetchRequest>>,
     /// The newest checkpoint: index, term, members.
     checkpoint: Option<(Index, u64, ConfState)>,
 }
@@ -59,16 +59,16 @@ impl Store {
             base,
             terms: VecDeque::new(),
             last: base.0,
-            ring: VecDeque::new(),
-            before_ring: 0,
-            pieces: VecDeque::new(),
-            window: Vec::new(),
-            wanted: RefCell::default(),
+            cache: VecDeque::new(),
+            bytes_before_cache: 0,
+            samples: VecDeque::new(),
+            fetched: Vec::new(),
+            fetch_requests: RefCell::default(),
             checkpoint,
         }
     }
 
-    pub(super) const fn first(&self) -> Index {
+    const fn first(&self) -> Index {
         self.base.0 + 1
     }
 
@@ -76,8 +76,8 @@ impl Store {
         self.last
     }
 
-    fn ring_first(&self) -> Index {
-        self.last + 1 - self.ring.len() as u64
+    fn cache_first(&self) -> Index {
+        self.last + 1 - self.cache.len() as u64
     }
 
     /// Returns the term at `index`, or `None` before the base or after the last entry.
@@ -103,42 +103,42 @@ impl Store {
             if self.terms.back().is_none_or(|(_, term)| *term != entry.term) {
                 self.terms.push_back((entry.index, entry.term));
             }
-            let bytes = self.bytes_total() + ENTRY_BYTES + entry.data.len() as u64;
+            let bytes = self.bytes_total() + ENTRY_OVERHEAD_BYTES + entry.data.len() as u64;
             self.last = entry.index;
-            if self.pieces.back().is_none_or(|(_, before)| bytes - before >= PIECE_BYTES) {
-                self.pieces.push_back((entry.index, bytes));
+            if self.samples.back().is_none_or(|(_, before)| bytes - before >= SAMPLE_BYTES) {
+                self.samples.push_back((entry.index, bytes));
             }
-            self.ring.push_back((entry, bytes));
+            self.cache.push_back((entry, bytes));
         }
     }
 
     fn cut(&mut self, from: Index) {
-        assert!(from >= self.ring_first(), "uncommitted entries are in memory");
-        let kept = usize::try_from(from - self.ring_first()).expect("the offset fits in usize");
-        self.ring.truncate(kept);
+        assert!(from >= self.cache_first(), "uncommitted entries are in memory");
+        let kept = usize::try_from(from - self.cache_first()).expect("the offset fits in usize");
+        self.cache.truncate(kept);
         self.last = from - 1;
         let kept = self.terms.partition_point(|(at, _)| *at < from);
         self.terms.truncate(kept);
-        let kept = self.pieces.partition_point(|(at, _)| *at < from);
-        self.pieces.truncate(kept);
+        let kept = self.samples.partition_point(|(at, _)| *at < from);
+        self.samples.truncate(kept);
     }
 
-    /// Returns the index at which the last `bytes` of the log begin, accurate to one piece. For 0,
-    /// returns the index after the last entry.
-    pub(super) fn first_of_last(&self, bytes: u64) -> Index {
+    /// Returns the index at which the last `bytes` of the log begin, rounded down to a sample. For
+    /// 0, returns the index after the last entry.
+    pub(super) fn start_of_tail(&self, bytes: u64) -> Index {
         if bytes == 0 {
             return self.last + 1;
         }
         let total = self.bytes_total();
-        let out = self.pieces.partition_point(|(_, up_to)| total - up_to > bytes);
-        match out.checked_sub(1) {
-            Some(position) => self.pieces[position].0 + 1,
+        let older = self.samples.partition_point(|(_, up_to)| total - up_to > bytes);
+        match older.checked_sub(1) {
+            Some(position) => self.samples[position].0 + 1,
             None => self.first(),
         }
     }
 
     fn bytes_total(&self) -> u64 {
-        self.ring.back().map_or(self.before_ring, |(_, bytes)| *bytes)
+        self.cache.back().map_or(self.bytes_before_cache, |(_, bytes)| *bytes)
     }
 
     /// Returns the bytes of the in-memory entries after `index`.
@@ -149,27 +149,29 @@ impl Store {
     /// Returns the cumulative bytes up to and including `index`, counted since the store was
     /// created. `index` is clamped to the entries in memory.
     pub(super) fn bytes_up_to(&self, index: Index) -> u64 {
-        let Some(position) = index.checked_sub(self.ring_first()) else { return self.before_ring };
+        let Some(position) = index.checked_sub(self.cache_first()) else {
+            return self.bytes_before_cache;
+        };
         let position = usize::try_from(position).unwrap_or(usize::MAX);
-        self.ring.get(position).map_or_else(|| self.bytes_total(), |(_, bytes)| *bytes)
+        self.cache.get(position).map_or_else(|| self.bytes_total(), |(_, bytes)| *bytes)
     }
 
-    /// Evicts the oldest entries until at most `bytes` remain, but none after `settled`.
-    pub(super) fn evict(&mut self, bytes: u64, settled: Index) {
-        while self.ring_first() <= settled
-            && self.bytes_total() - self.before_ring > bytes
-            && let Some((_, up_to)) = self.ring.pop_front()
+    /// Evicts the oldest entries until at most `bytes` remain, but none after `evictable`.
+    pub(super) fn evict(&mut self, bytes: u64, evictable: Index) {
+        while self.cache_first() <= evictable
+            && self.bytes_total() - self.bytes_before_cache > bytes
+            && let Some((_, up_to)) = self.cache.pop_front()
         {
-            self.before_ring = up_to;
+            self.bytes_before_cache = up_to;
         }
     }
 
-    /// Evicts all entries up to `settled`, and frees unused capacity.
-    pub(super) fn shrink(&mut self, settled: Index) {
-        self.evict(0, settled);
-        self.ring.shrink_to_fit();
+    /// Evicts all entries up to `evictable`, and frees unused capacity.
+    pub(super) fn shrink(&mut self, evictable: Index) {
+        self.evict(0, evictable);
+        self.cache.shrink_to_fit();
         self.terms.shrink_to_fit();
-        self.pieces.shrink_to_fit();
+        self.samples.shrink_to_fit();
     }
 
     /// Forgets everything up to and including `index`.
@@ -178,14 +180,14 @@ impl Store {
         if index <= self.base.0 {
             return;
         }
-        while self.ring_first() <= index
-            && let Some((_, up_to)) = self.ring.pop_front()
+        while self.cache_first() <= index
+            && let Some((_, up_to)) = self.cache.pop_front()
         {
-            self.before_ring = up_to;
+            self.bytes_before_cache = up_to;
         }
         self.base = (index, term);
-        let gone = self.pieces.partition_point(|(at, _)| *at <= index);
-        self.pieces.drain(..gone);
+        let trimmed = self.samples.partition_point(|(at, _)| *at <= index);
+        self.samples.drain(..trimmed);
         while self.terms.get(1).is_some_and(|(from, _)| *from <= index + 1) {
             self.terms.pop_front();
         }
@@ -193,10 +195,10 @@ impl Store {
 
     /// Resets the log to start after a snapshot.
     pub(super) fn reset(&mut self, index: Index, term: u64) {
-        self.before_ring = self.bytes_total();
-        self.ring.clear();
+        self.bytes_before_cache = self.bytes_total();
+        self.cache.clear();
         self.terms.clear();
-        self.pieces.clear();
+        self.samples.clear();
         self.base = (index, term);
         self.last = index;
     }
@@ -211,20 +213,21 @@ impl Store {
 
     /// Returns the fetch requests made since the last call.
     pub(super) fn take_fetch_requests(&mut self) -> Vec<FetchRequest> {
-        std::mem::take(self.wanted.get_mut())
+        std::mem::take(self.fetch_requests.get_mut())
     }
 
-    /// Makes fetched entries available while the core sends them.
-    pub(super) fn set_window(&mut self, entries: Vec<Entry>) {
-        self.window = entries;
+    /// Makes fetched entries available while `raft` sends them.
+    pub(super) fn set_fetched(&mut self, entries: Vec<Entry>) {
+        self.fetched = entries;
     }
 }
 
-fn limited<'e>(entries: impl Iterator<Item = &'e Entry>, max: Option<u64>) -> Vec<Entry> {
+/// Clones entries up to `max` bytes, but at least one.
+fn take_bytes<'e>(entries: impl Iterator<Item = &'e Entry>, max: Option<u64>) -> Vec<Entry> {
     let mut bytes = 0;
     let mut taken = Vec::new();
     for entry in entries {
-        bytes += ENTRY_BYTES + entry.data.len() as u64;
+        bytes += ENTRY_OVERHEAD_BYTES + entry.data.len() as u64;
         if !taken.is_empty() && max.is_some_and(|max| bytes > max) {
             break;
         }
@@ -249,19 +252,19 @@ impl Storage for Store {
         if low <= self.base.0 {
             return Err(Error::Store(StorageError::Compacted));
         }
-        if low >= self.ring_first() {
-            let from = usize::try_from(low - self.ring_first()).expect("the range fits in usize");
+        if low >= self.cache_first() {
+            let from = usize::try_from(low - self.cache_first()).expect("the range fits in usize");
             let count = usize::try_from(high - low).expect("the range fits in usize");
-            return Ok(limited(self.ring.iter().skip(from).take(count).map(|(e, _)| e), max));
+            return Ok(take_bytes(self.cache.iter().skip(from).take(count).map(|(e, _)| e), max));
         }
-        let high = high.min(self.ring_first());
-        let held = self.window.iter().filter(|entry| (low..high).contains(&entry.index));
-        let held = limited(held, max);
-        if held.first().is_some_and(|entry| entry.index == low) {
-            return Ok(held);
+        let high = high.min(self.cache_first());
+        let fetched = self.fetched.iter().filter(|entry| (low..high).contains(&entry.index));
+        let fetched = take_bytes(fetched, max);
+        if fetched.first().is_some_and(|entry| entry.index == low) {
+            return Ok(fetched);
         }
         assert!(context.can_async(), "unapplied entries are in memory");
-        self.wanted.borrow_mut().push(FetchRequest { from: low, to: high, context });
+        self.fetch_requests.borrow_mut().push(FetchRequest { from: low, to: high, context });
         Err(Error::Store(StorageError::LogTemporarilyUnavailable))
     }
 
@@ -280,10 +283,10 @@ impl Storage for Store {
     }
 
     fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
-        let temporarily = Error::Store(StorageError::SnapshotTemporarilyUnavailable);
-        let Some((index, term, members)) = &self.checkpoint else { return Err(temporarily) };
+        let unavailable = Error::Store(StorageError::SnapshotTemporarilyUnavailable);
+        let Some((index, term, members)) = &self.checkpoint else { return Err(unavailable) };
         if *index < request_index || *index < self.base.0 {
-            return Err(temporarily);
+            return Err(unavailable);
         }
         let mut snapshot = Snapshot::default();
         let metadata = snapshot.mut_metadata();

@@ -4,22 +4,21 @@
 
 use bytes::Bytes;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
-use quorate_storage::Index;
-use raft::eraftpb::{Entry, EntryType, Message, MessageType};
+use quorate_storage::{Body, Index};
+use raft::eraftpb::{Entry, Message, MessageType};
 
-use crate::membership::{Mark, NUMBER_MAX};
+use super::entries::{body_of, core_entry_with};
+use crate::head::read_term;
+use crate::membership::{NUMBER_MAX, RaftId};
 
 /// Maximum number of entries in one append.
 const ENTRIES_MAX: usize = 16_384;
 
-/// Maximum length of a read request's name, as the requester sends it.
-const NAME_BYTES_MAX: usize = 24;
+/// Maximum length of a read request's id, as the requester sends it.
+const REQUEST_ID_BYTES_MAX: usize = 24;
 
-/// Maximum length of that name with the leader's suffix.
-const CONTEXT_BYTES_MAX: usize = NAME_BYTES_MAX + 8;
-
-/// Marks an entry of frames, to distinguish an empty batch from an empty entry. Must not change.
-const FRAMES: &[u8] = b"f";
+/// Maximum length of that id with the leader's suffix.
+const CONTEXT_BYTES_MAX: usize = REQUEST_ID_BYTES_MAX + 8;
 
 /// Marks a vote request of a leadership transfer. `raft` matches it, so it must not change.
 const TRANSFER: &[u8] = b"CampaignTransfer";
@@ -36,47 +35,18 @@ const READ: u8 = 9;
 const READ_REPLY: u8 = 10;
 const TIMEOUT_NOW: u8 = 11;
 
-/// Creates an entry without index or term.
-pub(crate) fn entry(body: quorate_storage::Body) -> Entry {
-    let mut entry = Entry::default();
-    match body {
-        quorate_storage::Body::Empty => {}
-        quorate_storage::Body::Frames(frames) => {
-            entry.data = frames;
-            entry.context = Bytes::from_static(FRAMES);
-        }
-        quorate_storage::Body::Members(members) => {
-            entry.data = members;
-            entry.set_entry_type(EntryType::EntryConfChangeV2);
-        }
-    }
-    entry
-}
-
-/// Returns the body of an entry.
-pub(crate) fn body(entry: &Entry) -> quorate_storage::Body {
-    match entry.get_entry_type() {
-        EntryType::EntryNormal if entry.context.is_empty() => quorate_storage::Body::Empty,
-        EntryType::EntryNormal => quorate_storage::Body::Frames(entry.data.clone()),
-        EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
-            quorate_storage::Body::Members(entry.data.clone())
-        }
-    }
-}
-
 /// Appends a message to a head, and its bodies to `bodies`. Returns `false` for a kind that is
 /// never sent.
-pub(super) fn write(message: &Message, writer: &mut Writer, bodies: &mut Vec<Bytes>) -> bool {
-    let m = message;
+pub(crate) fn write_message(m: &Message, writer: &mut Writer, bodies: &mut Vec<Bytes>) -> bool {
     match m.get_msg_type() {
         MessageType::MsgAppend => {
             writer.u8(APPEND).u64(m.term).u64(m.log_term).u64(m.index).u64(m.commit);
             writer.count(m.entries.len());
             for entry in m.entries.iter() {
-                let kind = match body(entry) {
-                    quorate_storage::Body::Empty => 0,
-                    quorate_storage::Body::Frames(_) => 1,
-                    quorate_storage::Body::Members(_) => 2,
+                let kind = match body_of(entry) {
+                    Body::Empty => 0,
+                    Body::Frames(_) => 1,
+                    Body::Members(_) => 2,
                 };
                 writer.u64(entry.term).u8(kind);
                 if kind != 0 {
@@ -122,28 +92,30 @@ fn write_vote_reply(kind: u8, m: &Message, writer: &mut Writer) {
     writer.u8(kind).u64(m.term).bool(m.reject).u64(m.commit).u64(m.commit_term);
 }
 
-/// Decodes one message. The caller sets its sender and receiver.
-pub(super) fn read(
+/// Decodes one message. Its sender and receiver come from the envelope.
+pub(crate) fn read_message(
     reader: &mut Reader<'_>,
     bodies: &mut impl Iterator<Item = Bytes>,
+    from: RaftId,
+    to: RaftId,
 ) -> Result<Message, Malformed> {
-    let mut m = Message::default();
+    let mut m = Message { from, to, ..Message::default() };
     let kind = reader.u8()?;
     match kind {
         APPEND => {
             m.set_msg_type(MessageType::MsgAppend);
-            m.term = term(reader)?;
-            (m.log_term, m.index) = (number(reader)?, number(reader)?);
-            m.commit = number(reader)?;
-            check_last(m.index, m.log_term, m.term)?;
+            m.term = read_term(reader)?;
+            (m.log_term, m.index) = (read_number(reader)?, read_number(reader)?);
+            m.commit = read_number(reader)?;
+            check_position(m.index, m.log_term, m.term)?;
             m.set_entries(read_entries(reader, &m, bodies)?.into());
         }
         APPEND_REPLY => {
             m.set_msg_type(MessageType::MsgAppendResponse);
-            m.term = term(reader)?;
-            (m.index, m.commit) = (number(reader)?, number(reader)?);
+            m.term = read_term(reader)?;
+            (m.index, m.commit) = (read_number(reader)?, read_number(reader)?);
             m.reject = reader.bool()?;
-            (m.reject_hint, m.log_term) = (number(reader)?, number(reader)?);
+            (m.reject_hint, m.log_term) = (read_number(reader)?, read_number(reader)?);
             if m.reject && m.reject_hint > m.index || m.log_term > m.term {
                 return Err(Malformed("a rejection hint is out of range"));
             }
@@ -153,10 +125,10 @@ pub(super) fn read(
                 VOTE => MessageType::MsgRequestVote,
                 _ => MessageType::MsgRequestPreVote,
             });
-            m.term = term(reader)?;
-            (m.log_term, m.index) = (number(reader)?, number(reader)?);
-            (m.commit, m.commit_term) = (number(reader)?, number(reader)?);
-            check_last(m.index, m.log_term, m.term - 1)?;
+            m.term = read_term(reader)?;
+            (m.log_term, m.index) = (read_number(reader)?, read_number(reader)?);
+            (m.commit, m.commit_term) = (read_number(reader)?, read_number(reader)?);
+            check_position(m.index, m.log_term, m.term - 1)?;
             if m.commit > m.index || m.commit_term > m.log_term {
                 return Err(Malformed("a candidate's commit index is beyond its log"));
             }
@@ -169,33 +141,32 @@ pub(super) fn read(
                 VOTE_REPLY => MessageType::MsgRequestVoteResponse,
                 _ => MessageType::MsgRequestPreVoteResponse,
             });
-            (m.term, m.reject) = (term(reader)?, reader.bool()?);
-            (m.commit, m.commit_term) = (number(reader)?, number(reader)?);
+            (m.term, m.reject) = (read_term(reader)?, reader.bool()?);
+            (m.commit, m.commit_term) = (read_number(reader)?, read_number(reader)?);
         }
         HEARTBEAT | HEARTBEAT_REPLY => {
             m.set_msg_type(match kind {
                 HEARTBEAT => MessageType::MsgHeartbeat,
                 _ => MessageType::MsgHeartbeatResponse,
             });
-            (m.term, m.commit) = (term(reader)?, number(reader)?);
+            (m.term, m.commit) = (read_term(reader)?, read_number(reader)?);
             m.context = Bytes::copy_from_slice(reader.short_bytes(CONTEXT_BYTES_MAX)?);
         }
         READ | READ_REPLY => {
             let (kind, bytes_max) = match kind {
-                READ => (MessageType::MsgReadIndex, NAME_BYTES_MAX),
+                READ => (MessageType::MsgReadIndex, REQUEST_ID_BYTES_MAX),
                 _ => (MessageType::MsgReadIndexResp, CONTEXT_BYTES_MAX),
             };
             m.set_msg_type(kind);
             if kind == MessageType::MsgReadIndexResp {
-                (m.term, m.index) = (term(reader)?, number(reader)?);
+                (m.term, m.index) = (read_term(reader)?, read_number(reader)?);
             }
             let data = Bytes::copy_from_slice(reader.short_bytes(bytes_max)?);
-            let named = Entry { data, ..Entry::default() };
-            m.set_entries(vec![named].into());
+            m.set_entries(vec![Entry { data, ..Entry::default() }].into());
         }
         TIMEOUT_NOW => {
             m.set_msg_type(MessageType::MsgTimeoutNow);
-            m.term = term(reader)?;
+            m.term = read_term(reader)?;
         }
         _ => return Err(Malformed("unknown message kind")),
     }
@@ -209,18 +180,18 @@ fn read_entries(
 ) -> Result<Vec<Entry>, Malformed> {
     let count = reader.count(ENTRIES_MAX, 9)?;
     let mut entries = Vec::with_capacity(count);
-    let (mut index, mut before) = (m.index, m.log_term);
+    let (mut index, mut previous_term) = (m.index, m.log_term);
     for _ in 0..count {
-        let entry_term = term(reader)?;
-        if entry_term < before || entry_term > m.term {
+        let entry_term = read_term(reader)?;
+        if entry_term < previous_term || entry_term > m.term {
             return Err(Malformed("entry terms decrease, or exceed the leader's term"));
         }
-        (index, before) = (index + 1, entry_term);
+        (index, previous_term) = (index + 1, entry_term);
         let mut body = || bodies.next().ok_or(Malformed("a body is missing"));
-        let mut entry = entry(match reader.u8()? {
-            0 => quorate_storage::Body::Empty,
-            1 => quorate_storage::Body::Frames(body()?),
-            2 => quorate_storage::Body::Members(body()?),
+        let mut entry = core_entry_with(match reader.u8()? {
+            0 => Body::Empty,
+            1 => Body::Frames(body()?),
+            2 => Body::Members(body()?),
             _ => return Err(Malformed("unknown entry kind")),
         });
         (entry.index, entry.term) = (index, entry_term);
@@ -229,47 +200,14 @@ fn read_entries(
     Ok(entries)
 }
 
-fn number(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
+fn read_number(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
     reader.u64_up_to(NUMBER_MAX)
 }
 
-/// Reads the term of a leader or candidate, which is never 0.
-fn term(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
-    match number(reader)? {
-        0 => Err(Malformed("term 0 has no leader")),
-        term => Ok(term),
-    }
-}
-
 /// Checks that only index 0 has term 0, and that the term is at most `term_max`.
-fn check_last(index: Index, log_term: u64, term_max: u64) -> Result<(), Malformed> {
+fn check_position(index: Index, log_term: u64, term_max: u64) -> Result<(), Malformed> {
     if (index == 0) != (log_term == 0) || log_term > term_max {
         return Err(Malformed("an index and its term are inconsistent"));
     }
     Ok(())
-}
-
-/// The header of a snapshot: the sender's term, and the term of the snapshot's last entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SnapshotHead {
-    pub(crate) term: u64,
-    pub(crate) snapshot_term: u64,
-}
-
-impl SnapshotHead {
-    pub(crate) fn write(self, writer: &mut Writer) {
-        writer.u64(self.term).u64(self.snapshot_term);
-    }
-
-    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        Ok(Self { term: term(reader)?, snapshot_term: term(reader)? })
-    }
-
-    /// Returns whether the snapshot's index and mark are consistent with this header.
-    pub(crate) fn fits(self, index: Index, mark: &Mark) -> bool {
-        mark.term == self.snapshot_term
-            && self.snapshot_term <= self.term
-            && (1..=NUMBER_MAX).contains(&index)
-            && mark.members.changed_at() <= index
-    }
 }

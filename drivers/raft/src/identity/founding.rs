@@ -1,224 +1,229 @@
-//! How a data directory becomes a member: it either founds the group with the others, or is added
-//! later. This happens only once.
+//! Decides when a data directory becomes a member: it either founds the group with the others, or
+//! is added later. This happens only once.
+//!
+//! The *founder list* pairs each founder with the incarnation of its data directory. The founders
+//! agree on it by exchanging hellos.
 //!
 //! ```text
-//!                     all directories known            all have stored the same
-//!   fresh founder  ----------------------->  stored  -------------------------->  member
-//!        |
-//!        | the group goes on without it        an entry added it
-//!        '-------------------> waits  ---------------------------->  member
+//!            hellos from all founders                    all have stored the same list
+//!   empty  ---------------------------->  list stored  --------------------------------->  member
+//!     |
+//!     | the group exists without it                      a member addresses it by a raft id
+//!     '-------------------------------->  waits to be added  --------------------------->  member
 //! ```
 //!
-//! 1. A node votes only when it knows that every founder has persisted the same founding.
-//! 2. A data directory never changes the founding that it has stored.
+//! 1. A node votes only when it knows that every founder has persisted the same founder list.
+//! 2. A data directory never changes the founder list that it has stored.
 //!
-//! So after the first vote, a replacement directory can never vote as a founder: all other founders
-//! have stored the original one, and confirm no other. See `docs/decisions/0012`.
+//! So after the first vote, a founder that lost its disk can never vote again as that founder. The
+//! others have stored its old incarnation, and confirm no other. See `docs/decisions/0012`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_replicator::NodeId;
+use quorate_storage::Seq;
 
-use crate::hello::{Envelope, Hello, ReceiverView};
-use crate::membership::Incarnation;
+use super::local_node::LocalNode;
+use crate::errors::format_nodes;
+use crate::head::Envelope;
+use crate::hello::{Hello, ReceiverView};
+use crate::membership::{Founder, Incarnation, RaftId};
 use crate::state_record::Identity;
 
 /// A node that is not yet a member.
 #[derive(Debug)]
 pub(crate) struct NonMember {
-    node: NodeId,
-    incarnation: Incarnation,
-    /// The founding members in the configuration, in order.
-    founders: Vec<NodeId>,
+    local: LocalNode,
     /// The stored identity, while the node waits for the other founders to store theirs.
     stored: Option<Identity>,
-    /// The directory ids that the founders reported.
-    heard: BTreeMap<NodeId, Incarnation>,
-    /// The founders that have stored the same founding membership.
+    /// The write that stored the identity, or 0 if there was none since the start.
+    identity_seq: Seq,
+    /// The incarnations that the other founders have reported.
+    reported: BTreeMap<NodeId, Incarnation>,
+    /// The founders that have stored the same founder list.
     confirmed: BTreeSet<NodeId>,
-    /// Whether this node waits to be added, because it is not, or no longer, a founder.
-    waits: bool,
-    /// The founding of the group that this node waits to join.
-    known: Option<Vec<(NodeId, Incarnation)>>,
+    /// Whether this node is not, or no longer, a founder.
+    waits_to_be_added: bool,
+    /// The founder list of the group that this node waits to join.
+    group_founders: Option<Vec<Founder>>,
+    /// A problem that only the operator can solve.
     problem: Option<String>,
 }
 
 /// The action to take after a hello.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(super) enum Step {
     Nothing,
     /// Store this identity, and keep sending hellos.
     Store(Identity),
     /// Store this identity, and become a member.
     Join(Identity),
+    /// Stop the engine with this message.
     Fault(String),
 }
 
 impl NonMember {
-    pub(crate) fn new(
-        node: NodeId,
-        incarnation: Incarnation,
-        founders: Vec<NodeId>,
-        stored: Option<Identity>,
-    ) -> Self {
-        let waits = stored.is_none() && !founders.contains(&node);
+    pub(super) fn new(local: LocalNode, stored: Option<Identity>) -> Self {
         Self {
-            node,
-            incarnation,
-            founders,
+            waits_to_be_added: stored.is_none() && !local.founders.contains(&local.node),
+            local,
             stored,
-            heard: BTreeMap::new(),
+            identity_seq: 0,
+            reported: BTreeMap::new(),
             confirmed: BTreeSet::new(),
-            waits,
-            known: None,
+            group_founders: None,
             problem: None,
         }
     }
 
-    /// Returns the first step. A sole founder joins immediately.
-    pub(crate) fn begin(&mut self) -> Step {
-        match (&self.stored, &self.founders[..]) {
-            (None, [alone]) if *alone == self.node => {
-                let founding = vec![(self.node, self.incarnation)];
-                Step::Join(Identity { raft_id: 1, active: true, founding })
-            }
-            _ => Step::Nothing,
+    /// Returns the step to take at the start. A sole founder joins immediately.
+    pub(super) fn first_step(&self) -> Step {
+        if self.stored.is_some() || self.local.founders != [self.local.node] {
+            return Step::Nothing;
         }
+        let founders = vec![(self.local.node, self.local.incarnation)];
+        Step::Join(Identity { raft_id: 1, is_member: true, founders })
     }
 
-    /// Returns the other founders.
-    pub(crate) fn others(&self) -> Vec<NodeId> {
-        self.founders.iter().copied().filter(|node| *node != self.node).collect()
+    pub(super) fn stored_founders(&self) -> &[Founder] {
+        self.stored.as_ref().map_or(&[], |identity| &identity.founders)
     }
 
-    pub(crate) fn stored(&self) -> &[(NodeId, Incarnation)] {
-        self.stored.as_ref().map_or(&[], |identity| &identity.founding)
+    pub(super) const fn identity_seq(&self) -> Seq {
+        self.identity_seq
     }
 
-    pub(crate) fn receive(&mut self, from: NodeId, hello: &Hello) -> Step {
-        if self.waits {
-            return self.receive_waiting(hello);
-        }
+    /// Records the write that executed a [`Step::Store`].
+    pub(super) const fn set_identity_seq(&mut self, seq: Seq) {
+        self.identity_seq = seq;
+    }
+
+    pub(super) fn receive(&mut self, from: NodeId, hello: &Hello) -> Step {
         match self.stored.clone() {
-            Some(identity) => self.receive_stored(from, hello, identity),
-            None => self.receive_fresh(from, hello),
+            _ if self.waits_to_be_added => self.wait_to_be_added(hello),
+            Some(identity) => self.collect_confirmation(from, hello, identity),
+            None if hello.stored_founders.is_empty() => self.collect_incarnation(from, hello),
+            None => self.adopt_founder_list(hello),
         }
     }
 
-    fn receive_waiting(&mut self, hello: &Hello) -> Step {
-        if hello.active {
-            self.known = Some(hello.stored.clone());
+    fn wait_to_be_added(&mut self, hello: &Hello) -> Step {
+        self.waits_to_be_added = true;
+        if hello.is_member {
+            self.group_founders = Some(hello.stored_founders.clone());
             self.problem = None;
         }
         Step::Nothing
     }
 
-    fn receive_fresh(&mut self, from: NodeId, hello: &Hello) -> Step {
-        if hello.stored.is_empty() {
-            if hello.founders == self.founders {
-                self.heard.insert(from, hello.incarnation);
-                self.problem = None;
-                return self.found();
-            }
-            if !hello.founders.is_empty() && hello.founders.contains(&from) {
+    /// Handles a hello when neither this node nor the sender has stored a founder list.
+    fn collect_incarnation(&mut self, from: NodeId, hello: &Hello) -> Step {
+        if hello.configured_founders != self.local.founders {
+            if hello.configured_founders.contains(&from) {
                 self.problem = Some(format!(
                     "{from} is configured with the founding members {}, and this node with {}: \
                      give all of them the same `node.founders`",
-                    format_nodes(&hello.founders),
-                    format_nodes(&self.founders)
+                    format_nodes(hello.configured_founders.iter().copied()),
+                    format_nodes(self.local.founders.iter().copied())
                 ));
             }
             return Step::Nothing;
         }
-        let here = hello.stored.iter().position(|(node, _)| *node == self.node);
-        let founded = here.map(|position| hello.stored[position].1);
-        match (hello.receiver_view, founded) {
-            // Not a founder any more, or never one: this directory will be added, or has been.
+        self.reported.insert(from, hello.incarnation);
+        self.problem = None;
+        let with_incarnation = |node: &NodeId| match *node == self.local.node {
+            true => Some((*node, self.local.incarnation)),
+            false => self.reported.get(node).map(|incarnation| (*node, *incarnation)),
+        };
+        match self.local.founders.iter().map(with_incarnation).collect() {
+            Some(founders) => self.store_founders(founders, false),
+            None => Step::Nothing,
+        }
+    }
+
+    /// Handles a hello when the sender has stored a founder list, but this node has not.
+    fn adopt_founder_list(&mut self, hello: &Hello) -> Step {
+        let LocalNode { node, incarnation, .. } = self.local;
+        let listed = hello.stored_founders.iter().find(|(founder, _)| *founder == node);
+        match (hello.receiver_view, listed) {
+            // This node was removed, or never was a founder.
             (ReceiverView::NotMember | ReceiverView::Removed(_), _) | (_, None) => {
-                self.waits = true;
-                self.receive_waiting(hello)
+                self.wait_to_be_added(hello)
             }
-            (ReceiverView::Member(member), Some(founded))
-                if member == self.incarnation && founded != self.incarnation =>
-            {
-                self.waits = true;
-                self.receive_waiting(hello)
+            (_, Some((_, original))) if *original == incarnation => {
+                self.store_founders(hello.stored_founders.clone(), hello.is_member)
             }
-            (_, Some(founded)) if founded == self.incarnation => {
-                let raft_id = here.map_or(0, |position| position as u64 + 1);
-                self.store(Identity {
-                    raft_id,
-                    active: hello.active,
-                    founding: hello.stored.clone(),
-                })
+            // This node lost its original directory, and was added again with this one.
+            (ReceiverView::Member(member), _) if member == incarnation => {
+                self.wait_to_be_added(hello)
             }
             // Not fatal: the sender may lag, and not know yet that this node was removed.
             _ => {
                 self.problem = Some(format!(
                     "this directory is not the one that {node} was founded with, so this node \
                      cannot vote. If the disk of {node} was lost, remove {node} from the group and \
-                     add it again; otherwise start it with its original directory",
-                    node = self.node
+                     add it again; otherwise start it with its original directory"
                 ));
                 Step::Nothing
             }
         }
     }
 
-    fn found(&mut self) -> Step {
-        let known = |node: &NodeId| match *node == self.node {
-            true => Some((*node, self.incarnation)),
-            false => self.heard.get(node).map(|incarnation| (*node, *incarnation)),
-        };
-        let Some(founding) = self.founders.iter().map(known).collect::<Option<Vec<_>>>() else {
-            return Step::Nothing;
-        };
-        let position = founding.iter().position(|(node, _)| *node == self.node);
-        let raft_id = position.map_or(0, |position| position as u64 + 1);
-        self.store(Identity { raft_id, active: false, founding })
-    }
-
-    fn store(&mut self, identity: Identity) -> Step {
-        self.stored = Some(identity.clone());
-        if identity.active { Step::Join(identity) } else { Step::Store(identity) }
-    }
-
-    fn receive_stored(&mut self, from: NodeId, hello: &Hello, identity: Identity) -> Step {
-        let founder = identity.founding.iter().find(|(node, _)| *node == from);
-        if hello.stored.is_empty() {
-            if founder.is_some_and(|(_, incarnation)| *incarnation != hello.incarnation) {
+    /// Handles a hello when this node has stored a founder list.
+    fn collect_confirmation(&mut self, from: NodeId, hello: &Hello, identity: Identity) -> Step {
+        let listed = identity.founders.iter().find(|(node, _)| *node == from);
+        if hello.stored_founders.is_empty() {
+            if listed.is_some_and(|(_, incarnation)| *incarnation != hello.incarnation) {
                 self.problem = Some(format!(
                     "{from} restarted with another directory while the group was being founded. \
                      Nothing is decided yet: stop all of {}, empty their directories and start \
                      them again",
-                    format_nodes(&self.founders)
+                    format_nodes(self.local.founders.iter().copied())
                 ));
             }
             return Step::Nothing;
         }
-        if hello.stored != identity.founding {
+        if hello.stored_founders != identity.founders {
             return Step::Fault(format!(
                 "{from} and this node disagree on the founders' data directories: they belong to \
                  two groups, or a directory was lost during the founding. If the group of {from} \
                  is the right one, start this node with an empty directory and add it"
             ));
         }
-        if founder.is_some_and(|(_, incarnation)| *incarnation == hello.incarnation) {
+        if listed.is_some_and(|(_, incarnation)| *incarnation == hello.incarnation) {
             self.confirmed.insert(from);
         }
-        let others = identity.founding.iter().map(|(node, _)| *node);
-        let mut others = others.filter(|node| *node != self.node);
-        if hello.active || others.all(|node| self.confirmed.contains(&node)) {
-            return self.store(Identity { active: true, ..identity });
+        let has_confirmed =
+            |(node, _): &Founder| *node == self.local.node || self.confirmed.contains(node);
+        // A member has already seen the confirmations of all founders.
+        if hello.is_member || identity.founders.iter().all(has_confirmed) {
+            return self.store(Identity { is_member: true, ..identity });
         }
         Step::Nothing
     }
 
-    /// Adopts the raft id by which the group addresses this directory.
-    pub(crate) fn adopt(&mut self, envelope: &Envelope) -> Option<Identity> {
-        let ours = self.waits && envelope.to == self.incarnation;
-        let founding = self.known.clone().filter(|_| ours)?;
-        Some(Identity { raft_id: envelope.to_id, active: true, founding })
+    /// Stores a founder list. A founder's raft id is its position in the list, counted from 1.
+    fn store_founders(&mut self, founders: Vec<Founder>, is_member: bool) -> Step {
+        let position = founders.iter().position(|(node, _)| *node == self.local.node);
+        let raft_id = position.map_or(0, |position| position as u64 + 1);
+        self.store(Identity { raft_id, is_member, founders })
+    }
+
+    fn store(&mut self, identity: Identity) -> Step {
+        self.stored = Some(identity.clone());
+        if identity.is_member { Step::Join(identity) } else { Step::Store(identity) }
+    }
+
+    /// Returns whether the envelope is addressed to this data directory.
+    pub(super) fn is_receiver_of(&self, envelope: &Envelope) -> bool {
+        envelope.to_incarnation == self.local.incarnation
+    }
+
+    /// Returns the identity of this node, given the raft id by which a member has addressed it.
+    /// Returns `None` on a founder, and until a member has sent the founder list.
+    pub(super) fn identity_if_added(&self, raft_id: RaftId) -> Option<Identity> {
+        let founders = self.group_founders.clone()?;
+        Some(Identity { raft_id, is_member: true, founders })
     }
 
     /// Returns why this node is not yet a member.
@@ -226,22 +231,19 @@ impl NonMember {
         if let Some(problem) = &self.problem {
             return problem.clone();
         }
-        if self.waits {
+        if self.waits_to_be_added {
             return format!(
                 "{node} is not a member of the group; it waits to be added: `quorate member add \
                  {node}=HOST:PORT`",
-                node = self.node
+                node = self.local.node
             );
         }
-        let missing = |known: &dyn Fn(&NodeId) -> bool| {
-            let others = self.others();
-            format_nodes(&others.into_iter().filter(|node| !known(node)).collect::<Vec<_>>())
-        };
+        let others = self.local.other_founders();
         if self.stored.is_some() {
-            let missing = missing(&|node| self.confirmed.contains(node));
+            let missing = format_nodes(others.filter(|node| !self.confirmed.contains(node)));
             format!("the group is being founded; waiting for confirmation from {missing}")
         } else {
-            let missing = missing(&|node| self.heard.contains_key(node));
+            let missing = format_nodes(others.filter(|node| !self.reported.contains_key(node)));
             format!(
                 "the group is being founded, and all founding members are needed; no contact with \
                  {missing} yet"
@@ -250,14 +252,46 @@ impl NonMember {
     }
 }
 
-/// Formats a list of nodes, such as "n1, n2 and n3".
-pub(crate) fn format_nodes(nodes: &[NodeId]) -> String {
-    match nodes {
-        [] => "no node".into(),
-        [one] => one.to_string(),
-        [all @ .., last] => {
-            let all: Vec<_> = all.iter().map(NodeId::to_string).collect();
-            format!("{} and {last}", all.join(", "))
-        }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::fixture::{founders, hello, incarnation, node};
+
+    fn non_member(id: u64, incarnation: Incarnation) -> NonMember {
+        let local = LocalNode::new(node(id), incarnation, (1..=3).map(node).collect());
+        NonMember::new(local.unwrap(), None)
+    }
+
+    fn hello_with_list(from: u64, is_member: bool) -> Hello {
+        Hello { stored_founders: founders(3), is_member, ..hello(from) }
+    }
+
+    #[test]
+    fn founder_joins_only_after_all_others_have_stored_the_list() {
+        let mut founder = non_member(1, incarnation(1));
+        let identity = |is_member| Identity { raft_id: 1, is_member, founders: founders(3) };
+        assert_eq!(founder.receive(node(2), &hello(2)), Step::Nothing);
+        assert_eq!(founder.receive(node(3), &hello(3)), Step::Store(identity(false)));
+        assert_eq!(founder.receive(node(2), &hello_with_list(2, false)), Step::Nothing);
+        let last = founder.receive(node(3), &hello_with_list(3, false));
+        assert_eq!(last, Step::Join(identity(true)));
+    }
+
+    #[test]
+    fn founder_with_a_new_directory_does_not_join() {
+        let mut wiped = non_member(1, incarnation(9));
+        assert_eq!(wiped.receive(node(2), &hello_with_list(2, true)), Step::Nothing);
+        assert_eq!(wiped.identity_if_added(1), None);
+        assert!(wiped.reason().contains("original directory"), "{}", wiped.reason());
+    }
+
+    #[test]
+    fn added_node_needs_the_founder_list_of_a_member() {
+        let mut joining = non_member(4, incarnation(4));
+        joining.receive(node(1), &hello_with_list(1, false));
+        assert_eq!(joining.identity_if_added(4), None);
+        joining.receive(node(1), &hello_with_list(1, true));
+        let identity = Identity { raft_id: 4, is_member: true, founders: founders(3) };
+        assert_eq!(joining.identity_if_added(4), Some(identity));
     }
 }

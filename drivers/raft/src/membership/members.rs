@@ -1,33 +1,17 @@
-//! Members, their raft ids, and membership changes. This state is replicated, and in every mark.
-//!
-//! A raft id belongs to one data directory and is never reused. Node ids are reused, after a disk
-//! loss or a removal, and a leader must not mistake the old member's progress for the new one's.
-//!
-//! ```text
-//!   add:      learner (intends to vote) --caught up--> voter
-//!   replace:  learner (to replace 2) --caught up--> joint {1 2 3} and {1 3 4} --> {1 3 4}
-//!   remove:   voter or learner --> gone, and remembered for a while
-//! ```
+//! The replicated member list.
 
-use bytes::Bytes;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
 use quorate_replicator::{Member, MemberRole, NodeId};
 use quorate_storage::Index;
 
-/// The random id of a data directory.
-pub(crate) type Incarnation = [u8; 16];
-
-/// Maximum length of a member's address. Host names have at most 253 bytes.
-pub(crate) const ADDRESS_BYTES_MAX: usize = 512;
+use super::change::{ADDRESS_BYTES_MAX, Change, TargetRole};
+use super::ids::{Founder, Incarnation, NUMBER_MAX, RaftId};
 
 /// Maximum number of members. More would only slow down every commit.
 pub(crate) const MEMBERS_MAX: usize = 64;
 
 /// Number of removed members that are remembered, in order to notify them.
 const REMOVED_KEPT: usize = 32;
-
-/// Upper bound of raft ids, terms and indexes, so that no sum of two overflows.
-pub(crate) const NUMBER_MAX: u64 = 1 << 60;
 
 /// The members at one index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,8 +21,8 @@ pub(crate) struct Members {
     /// Whether commits also need a majority of the outgoing configuration.
     joint: bool,
     /// The raft id of the next new member.
-    next: u64,
-    /// The index of the last change; 0 at the founding.
+    next: RaftId,
+    /// The index of the last change, or 0 if there was none.
     changed_at: Index,
     /// The most recently removed members, oldest first.
     removed: Vec<Removed>,
@@ -47,7 +31,7 @@ pub(crate) struct Members {
 /// One member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberEntry {
-    pub(crate) raft_id: u64,
+    pub(crate) raft_id: RaftId,
     pub(crate) node: NodeId,
     pub(crate) incarnation: Incarnation,
     pub(crate) address: String,
@@ -58,64 +42,19 @@ pub(crate) struct MemberEntry {
     pub(crate) target: TargetRole,
 }
 
-/// The role that a learner takes once it has caught up.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TargetRole {
-    Learner,
-    Voter,
-    /// Replaces the voter with this raft id.
-    Replace(u64),
-}
-
 /// A former member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Removed {
-    pub(crate) raft_id: u64,
+    pub(crate) raft_id: RaftId,
     pub(crate) node: NodeId,
+    /// The index of the entry that removed it.
     pub(crate) at: Index,
-}
-
-/// One step of a membership change, as stored in the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
-    AddLearner {
-        raft_id: u64,
-        node: NodeId,
-        incarnation: Incarnation,
-        address: String,
-        target: TargetRole,
-    },
-    SetTarget {
-        raft_id: u64,
-        target: TargetRole,
-    },
-    Promote {
-        raft_id: u64,
-    },
-    Remove {
-        raft_id: u64,
-    },
-    /// Enters the joint configuration.
-    EnterJoint {
-        new: u64,
-        old: u64,
-    },
-    /// Leaves the joint configuration.
-    LeaveJoint,
-}
-
-/// A change, with the index of the previous one. The proposer had applied that one, which proves it
-/// committed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ChangeEntry {
-    pub(crate) after: Index,
-    pub(crate) change: Change,
 }
 
 impl Members {
     /// Returns the founding members, with raft ids from 1 in node id order.
-    pub(crate) fn founding(founders: &[(NodeId, Incarnation)]) -> Self {
-        let member = |(raft_id, (node, incarnation)): (u64, &(NodeId, Incarnation))| MemberEntry {
+    pub(crate) fn founding(founders: &[Founder]) -> Self {
+        let member = |(raft_id, (node, incarnation)): (RaftId, &Founder)| MemberEntry {
             raft_id,
             node: *node,
             incarnation: *incarnation,
@@ -142,11 +81,11 @@ impl Members {
     }
 
     /// Returns the raft id of the next new member. All ids assigned so far are smaller.
-    pub(crate) const fn next_raft_id(&self) -> u64 {
+    pub(crate) const fn next_raft_id(&self) -> RaftId {
         self.next
     }
 
-    pub(crate) fn by_raft_id(&self, raft_id: u64) -> Option<&MemberEntry> {
+    pub(crate) fn by_raft_id(&self, raft_id: RaftId) -> Option<&MemberEntry> {
         self.list.iter().find(|member| member.raft_id == raft_id)
     }
 
@@ -154,10 +93,14 @@ impl Members {
         self.list.iter().find(|member| member.node == node)
     }
 
-    /// Returns the removed member that had this raft id.
-    pub(crate) fn removed(&self, raft_id: u64) -> Option<Removed> {
-        let known = self.removed.iter().rev().find(|removed| removed.raft_id == raft_id);
-        known.copied()
+    /// Returns whether this raft id was assigned once, but is no longer a member.
+    pub(crate) fn was_removed(&self, raft_id: RaftId) -> bool {
+        raft_id < self.next && self.by_raft_id(raft_id).is_none()
+    }
+
+    /// Returns the removed member that had this raft id, if it is still remembered.
+    pub(crate) fn removed(&self, raft_id: RaftId) -> Option<Removed> {
+        self.removed.iter().rev().find(|removed| removed.raft_id == raft_id).copied()
     }
 
     /// Returns the members removed at this index.
@@ -166,7 +109,7 @@ impl Members {
     }
 
     /// Returns whether this member is the only voter.
-    pub(crate) fn is_sole_voter(&self, raft_id: u64) -> bool {
+    pub(crate) fn is_sole_voter(&self, raft_id: RaftId) -> bool {
         !self.joint
             && self.voters().all(|member| member.raft_id == raft_id)
             && self.voters().count() == 1
@@ -177,6 +120,11 @@ impl Members {
         self.list.iter().filter(|member| self.is_voter(member))
     }
 
+    pub(crate) fn voter_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.voters().map(|voter| voter.node)
+    }
+
+    /// Returns whether the member votes in the current or in the outgoing configuration.
     pub(crate) fn is_voter(&self, member: &MemberEntry) -> bool {
         member.votes || self.joint && member.votes_outgoing
     }
@@ -198,9 +146,9 @@ impl Members {
         self.list.iter().map(member).collect()
     }
 
-    /// Applies a committed change. Every node ignores an invalid change, and returns `false`.
-    pub(crate) fn apply(&mut self, index: Index, entry: &ChangeEntry) -> bool {
-        if self.try_apply(index, &entry.change).is_none() {
+    /// Applies a committed change. Returns `false`, and changes nothing, if it is invalid.
+    pub(crate) fn apply(&mut self, index: Index, change: &Change) -> bool {
+        if self.try_apply(index, change).is_none() {
             return false;
         }
         self.changed_at = index;
@@ -208,13 +156,14 @@ impl Members {
     }
 
     fn try_apply(&mut self, index: Index, change: &Change) -> Option<()> {
+        // `LeaveJoint` is the only valid change in a joint configuration, and invalid outside it.
         if self.joint != matches!(change, Change::LeaveJoint) {
             return None;
         }
         match change {
             Change::AddLearner { raft_id, node, incarnation, address, target } => {
-                let taken = self.by_node(*node).is_some() || *raft_id != self.next;
-                if taken || self.list.len() >= MEMBERS_MAX {
+                let is_invalid = self.by_node(*node).is_some() || *raft_id != self.next;
+                if is_invalid || self.list.len() >= MEMBERS_MAX {
                     return None;
                 }
                 self.next += 1;
@@ -235,8 +184,7 @@ impl Members {
                 member.target = TargetRole::Learner;
             }
             Change::Remove { raft_id } => {
-                let voters = self.voters().count();
-                if voters == usize::from(self.by_raft_id(*raft_id)?.votes) {
+                if self.by_raft_id(*raft_id)?.votes && self.voters().count() == 1 {
                     return None;
                 }
                 self.remove(index, |member| member.raft_id == *raft_id);
@@ -266,21 +214,21 @@ impl Members {
         Some(())
     }
 
-    fn learner(&mut self, raft_id: u64) -> Option<&mut MemberEntry> {
+    fn learner(&mut self, raft_id: RaftId) -> Option<&mut MemberEntry> {
         self.list.iter_mut().find(|member| member.raft_id == raft_id && !member.votes)
     }
 
     fn remove(&mut self, at: Index, leaves: impl Fn(&MemberEntry) -> bool) {
-        let gone = self.list.extract_if(.., |member| leaves(member));
-        self.removed.extend(gone.map(|member| Removed {
+        let removed = self.list.extract_if(.., |member| leaves(member));
+        self.removed.extend(removed.map(|member| Removed {
             raft_id: member.raft_id,
             node: member.node,
             at,
         }));
-        let over = self.removed.len().saturating_sub(REMOVED_KEPT);
-        self.removed.drain(..over);
+        let excess = self.removed.len().saturating_sub(REMOVED_KEPT);
+        self.removed.drain(..excess);
         // A learner that was to replace a removed member is simply promoted.
-        let known: Vec<u64> = self.list.iter().map(|member| member.raft_id).collect();
+        let known: Vec<RaftId> = self.list.iter().map(|member| member.raft_id).collect();
         for member in &mut self.list {
             if matches!(member.target, TargetRole::Replace(old) if !known.contains(&old)) {
                 member.target = TargetRole::Voter;
@@ -288,7 +236,7 @@ impl Members {
         }
     }
 
-    fn write(&self, writer: &mut Writer) {
+    pub(super) fn write(&self, writer: &mut Writer) {
         writer.bool(self.joint).u64(self.next).u64(self.changed_at).count(self.list.len());
         for member in &self.list {
             writer.u64(member.raft_id).node(member.node).raw(&member.incarnation);
@@ -304,7 +252,7 @@ impl Members {
         }
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
+    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let (joint, next) = (reader.bool()?, reader.u64_up_to(NUMBER_MAX)?);
         let changed_at = reader.u64_up_to(NUMBER_MAX)?;
         let mut list: Vec<MemberEntry> = Vec::new();
@@ -318,8 +266,8 @@ impl Members {
                 votes_outgoing: reader.bool()?,
                 target: TargetRole::read(reader)?,
             };
-            let before = list.last().map_or(0, |before| before.raft_id);
-            if member.raft_id <= before || member.raft_id >= next {
+            let previous = list.last().map_or(0, |previous| previous.raft_id);
+            if member.raft_id <= previous || member.raft_id >= next {
                 return Err(Malformed("members are out of order"));
             }
             if list.iter().any(|other| other.node == member.node) || member.votes_outgoing && !joint
@@ -328,10 +276,9 @@ impl Members {
             }
             list.push(member);
         }
-        let voters = |before: bool| {
-            list.iter().any(|member| if before { member.votes_outgoing } else { member.votes })
-        };
-        if !voters(false) || joint && !voters(true) {
+        let has_voters = list.iter().any(|member| member.votes);
+        let has_outgoing_voters = list.iter().any(|member| member.votes_outgoing);
+        if !has_voters || joint && !has_outgoing_voters {
             return Err(Malformed("there are no voters"));
         }
         let mut removed = Vec::new();
@@ -343,109 +290,34 @@ impl Members {
     }
 }
 
-impl TargetRole {
-    fn write(self, writer: &mut Writer) {
-        match self {
-            Self::Learner => writer.u64(0),
-            Self::Voter => writer.u64(u64::MAX),
-            Self::Replace(old) => writer.u64(old),
-        };
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::fixture::{add_learner, members_after, node};
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
-        match reader.u64()? {
-            0 => Ok(Self::Learner),
-            u64::MAX => Ok(Self::Voter),
-            old if old < NUMBER_MAX => Ok(Self::Replace(old)),
-            _ => Err(Malformed("a raft id is too large")),
+    #[test]
+    fn invalid_changes_have_no_effect() {
+        let invalid = [
+            add_learner(1, TargetRole::Voter),
+            add_learner(3, TargetRole::Voter),
+            Change::Promote { raft_id: 1 },
+            Change::Remove { raft_id: 1 },
+            Change::LeaveJoint,
+        ];
+        for change in invalid {
+            let mut members = members_after(1, []);
+            assert!(!members.apply(1, &change), "{change:?}");
+            assert_eq!(members, members_after(1, []));
         }
     }
-}
 
-const MARK_VERSION: u8 = 1;
-
-/// The driver's part of a checkpoint: the term and the members at its last entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Mark {
-    pub(crate) term: u64,
-    pub(crate) members: Members,
-}
-
-impl Mark {
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut writer = Writer::default();
-        writer.u8(MARK_VERSION).u64(self.term);
-        self.members.write(&mut writer);
-        writer.finish()
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(bytes);
-        if reader.u8()? != MARK_VERSION {
-            return Err(Malformed("mark has an unsupported version or driver"));
-        }
-        let (term, members) = (reader.u64_up_to(NUMBER_MAX)?, Members::read(&mut reader)?);
-        reader.finish()?;
-        Ok(Self { term, members })
-    }
-}
-
-const CHANGE_VERSION: u8 = 1;
-
-impl ChangeEntry {
-    pub(crate) fn encode(&self) -> Bytes {
-        let mut writer = Writer::default();
-        writer.u8(CHANGE_VERSION).u64(self.after);
-        match &self.change {
-            Change::AddLearner { raft_id, node, incarnation, address, target } => {
-                writer.u8(1).u64(*raft_id).node(*node).raw(incarnation);
-                writer.short_bytes(address.as_bytes());
-                target.write(&mut writer);
-            }
-            Change::SetTarget { raft_id, target } => {
-                writer.u8(2).u64(*raft_id);
-                target.write(&mut writer);
-            }
-            Change::Promote { raft_id } => {
-                writer.u8(3).u64(*raft_id);
-            }
-            Change::Remove { raft_id } => {
-                writer.u8(4).u64(*raft_id);
-            }
-            Change::EnterJoint { new, old } => {
-                writer.u8(5).u64(*new).u64(*old);
-            }
-            Change::LeaveJoint => {
-                writer.u8(6);
-            }
-        }
-        writer.finish()
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let mut reader = Reader::new(bytes);
-        if reader.u8()? != CHANGE_VERSION {
-            return Err(Malformed("membership change has an unsupported version"));
-        }
-        let after = reader.u64_up_to(NUMBER_MAX)?;
-        let kind = reader.u8()?;
-        let mut raft_id = || reader.u64_up_to(NUMBER_MAX);
-        let change = match kind {
-            1 => Change::AddLearner {
-                raft_id: raft_id()?,
-                node: reader.node()?,
-                incarnation: reader.array()?,
-                address: reader.text(ADDRESS_BYTES_MAX)?,
-                target: TargetRole::read(&mut reader)?,
-            },
-            2 => Change::SetTarget { raft_id: raft_id()?, target: TargetRole::read(&mut reader)? },
-            3 => Change::Promote { raft_id: raft_id()? },
-            4 => Change::Remove { raft_id: raft_id()? },
-            5 => Change::EnterJoint { new: raft_id()?, old: raft_id()? },
-            6 => Change::LeaveJoint,
-            _ => return Err(Malformed("unknown membership change kind")),
-        };
-        reader.finish()?;
-        Ok(Self { after, change })
+    #[test]
+    fn replaced_voter_votes_until_the_joint_configuration_is_left() {
+        let add = add_learner(3, TargetRole::Replace(2));
+        let mut members = members_after(2, [add, Change::EnterJoint { new: 3, old: 2 }]);
+        assert!(members.voter_nodes().eq([1, 2, 3].map(node)));
+        assert!(members.apply(3, &Change::LeaveJoint));
+        assert!(members.voter_nodes().eq([1, 3].map(node)));
+        assert_eq!(members.removed_at(3), [Removed { raft_id: 2, node: node(2), at: 3 }]);
     }
 }

@@ -13,29 +13,31 @@ use quorate_replicator::{GroupId, MemberChange, MemberRole, NodeId};
 use quorate_storage::{Body, Entry, Index, Record, Recovered, Seq};
 
 use crate::core::{format_message, read_message};
-use crate::engine::TICK;
-use crate::hello::{Head, ReceiverView};
+use crate::head::Head;
+use crate::hello::ReceiverView;
+use crate::timing::TICK;
 use crate::{RaftConfig, RaftDriver};
 
 #[derive(Default)]
 pub(crate) struct Group {
-    nodes: BTreeMap<u64, Node>,
+    nodes: BTreeMap<u64, Host>,
     founders: Vec<NodeId>,
     /// Bytes of log retained for a follower that receives a snapshot.
     retention: u64,
-    wires: VecDeque<(u64, u64, Message)>,
+    in_flight: VecDeque<(u64, u64, Message)>,
     /// Duplicated messages, to be delivered late.
     copies: Vec<(u64, u64, Message)>,
     snapshots: VecDeque<(u64, u64, Checkpointed, Bytes)>,
-    cuts: BTreeSet<(u64, u64)>,
+    blocked_links: BTreeSet<(u64, u64)>,
     now: Now,
-    asked: u64,
+    last_ticket: u64,
     stopped: bool,
     events: Vec<String>,
     silent: bool,
 }
 
-struct Node {
+/// The disk of a node, and its process if it is running.
+struct Host {
     incarnation: [u8; 16],
     writes: VecDeque<LogWrite>,
     log: Recovered,
@@ -89,18 +91,18 @@ impl Group {
             "stabilize-quietly" => self.quietly(Self::stabilize),
             "durable" => self.durable(id(1), usize::MAX),
             "durable-first" => self.durable(id(1), 1),
-            "stream" => assert!(self.stream(), "{line}: no snapshot is in transit"),
-            "deliver" => while self.carry(|_, to| to == id(1)) {},
+            "stream" => assert!(self.deliver_snapshot(), "{line}: no snapshot is in transit"),
+            "deliver" => while self.deliver_one(|_, to| to == id(1)) {},
             "copy" => {
                 let (from, to) = (id(1), id(2));
-                let wanted = self.wires.iter().filter(|wire| (wire.0, wire.1) == (from, to));
+                let wanted = self.in_flight.iter().filter(|sent| (sent.0, sent.1) == (from, to));
                 self.copies.extend(wanted.cloned());
             }
-            "late" => self.wires.extend(self.copies.drain(..)),
-            "drop" => self.wires.retain(|(_, to, _)| *to != id(1)),
-            "cut" => self.cuts.extend([(id(1), id(2)), (id(2), id(1))]),
-            "cut-one-way" => self.cuts.extend([(id(1), id(2))]),
-            "heal" => self.cuts.clear(),
+            "late" => self.in_flight.extend(self.copies.drain(..)),
+            "drop" => self.in_flight.retain(|(_, to, _)| *to != id(1)),
+            "cut" => self.blocked_links.extend([(id(1), id(2)), (id(2), id(1))]),
+            "cut-one-way" => self.blocked_links.extend([(id(1), id(2))]),
+            "heal" => self.blocked_links.clear(),
             "crash" => self.crash(id(1)),
             "lost" => self.step(id(1), Input::Peer { node: NodeId::new(id(2)), alive: false }),
             "lose-disk" => self.lose_disk(id(1)),
@@ -144,9 +146,9 @@ impl Group {
         }
     }
 
-    fn report(&mut self, words: String) {
+    fn report(&mut self, text: String) {
         if !self.silent {
-            self.events.push(words);
+            self.events.push(text);
         }
     }
 
@@ -167,7 +169,7 @@ impl Group {
     fn add(&mut self, node: u64) {
         let incarnation = [u8::try_from(node).unwrap(); 16];
         let log = Recovered { first: 1, ..Recovered::default() };
-        let new = Node {
+        let new = Host {
             incarnation,
             writes: VecDeque::new(),
             log,
@@ -180,28 +182,28 @@ impl Group {
     }
 
     fn start(&mut self, node: u64) {
-        let at = self.nodes.get_mut(&node).unwrap();
+        let host = self.nodes.get_mut(&node).unwrap();
         // Like real recovery, skip the entries that the checkpoint covers.
-        let stored = at.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
-        at.log.entries.retain(|entry| entry.index > stored);
+        let stored = host.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
+        host.log.entries.retain(|entry| entry.index > stored);
         let opening = Opening {
             group: GroupId::new(0),
             node: NodeId::new(node),
             members: self.founders.clone(),
-            incarnation: at.incarnation,
+            incarnation: host.incarnation,
             seed: node,
-            checkpoint: at.checkpoint.clone(),
-            log: at.log.clone(),
+            checkpoint: host.checkpoint.clone(),
+            log: host.log.clone(),
         };
         let mut out = Output::default();
         // Retain no extra log, so that lagging followers need a snapshot.
         let mut config = RaftConfig::default();
         (config.catch_up_bytes, config.snapshot_catch_up_bytes) = (0, self.retention);
         let engine = RaftDriver.open(&config, opening, &mut out).unwrap();
-        let checkpoint = at.checkpoint.as_ref();
+        let checkpoint = host.checkpoint.as_ref();
         let applied =
             checkpoint.map_or((0, Bytes::new()), |known| (known.index, known.mark.clone()));
-        at.running = Some(Running {
+        host.running = Some(Running {
             engine,
             out,
             durable: 0,
@@ -213,23 +215,23 @@ impl Group {
     }
 
     fn crash(&mut self, node: u64) {
-        let at = self.nodes.get_mut(&node).unwrap();
-        at.running = None;
-        at.writes.clear();
+        let host = self.nodes.get_mut(&node).unwrap();
+        host.running = None;
+        host.writes.clear();
     }
 
     fn lose_disk(&mut self, node: u64) {
         self.nodes.remove(&node);
         self.quietly(|group| group.add(node));
-        let at = self.nodes.get_mut(&node).unwrap();
-        at.incarnation[15] ^= 0x80;
+        let host = self.nodes.get_mut(&node).unwrap();
+        host.incarnation[15] ^= 0x80;
         self.start(node);
     }
 
     pub(crate) fn step(&mut self, node: u64, input: Input) {
         let now = self.now;
-        let at = self.nodes.get_mut(&node).unwrap();
-        let Some(running) = &mut at.running else { return };
+        let host = self.nodes.get_mut(&node).unwrap();
+        let Some(running) = &mut host.running else { return };
         running.engine.step(now, input, &mut running.out);
         running.engine.settle(now, &mut running.out);
         self.drain(node);
@@ -242,8 +244,8 @@ impl Group {
 
     fn propose(&mut self, node: u64, what: &str) {
         let now = self.now;
-        let at = self.nodes.get_mut(&node).unwrap();
-        let running = at.running.as_mut().unwrap();
+        let host = self.nodes.get_mut(&node).unwrap();
+        let running = host.running.as_mut().unwrap();
         let body = Body::Frames(Bytes::from(what.to_owned()));
         let placed = running.engine.propose(now, body, &mut running.out);
         running.engine.settle(now, &mut running.out);
@@ -254,34 +256,34 @@ impl Group {
     }
 
     fn request(&mut self, node: u64, admin: Admin) {
-        self.asked += 1;
-        let ticket = self.asked;
+        self.last_ticket += 1;
+        let ticket = self.last_ticket;
         self.step(node, Input::Admin { ticket, admin });
     }
 
     fn read(&mut self, node: u64) {
-        self.asked += 1;
-        self.step(node, Input::Read(ReadId(self.asked)));
+        self.last_ticket += 1;
+        self.step(node, Input::Read(ReadId(self.last_ticket)));
     }
 
     fn checkpoint(&mut self, node: u64, wanted: Option<Index>) {
-        let at = self.nodes.get_mut(&node).unwrap();
-        let (index, mark) = at.running.as_ref().unwrap().applied.clone();
+        let host = self.nodes.get_mut(&node).unwrap();
+        let (index, mark) = host.running.as_ref().unwrap().applied.clone();
         let state = [0; 32];
-        at.checkpoint = Some(Checkpointed { index, mark: mark.clone(), state });
+        host.checkpoint = Some(Checkpointed { index, mark: mark.clone(), state });
         let trim_below = wanted.unwrap_or(index + 1);
         self.step(node, Input::Checkpointed { index, mark, state, trim_below });
     }
 
     /// Records a node's output, queues its writes, and sends the messages that are ready.
     fn drain(&mut self, node: u64) {
-        let at = self.nodes.get_mut(&node).unwrap();
-        let Some(running) = &mut at.running else { return };
+        let host = self.nodes.get_mut(&node).unwrap();
+        let Some(running) = &mut host.running else { return };
         let out = &mut running.out;
         let mut lines = Vec::new();
         for write in out.writes.drain(..) {
             lines.push(format!("n{node} writes {}", format_record(&write.record)));
-            at.writes.push_back(write);
+            host.writes.push_back(write);
         }
         running.sends.append(&mut out.sends);
         running.deliveries.extend(out.deliveries.drain(..));
@@ -302,7 +304,7 @@ impl Group {
         }
         for (to, index, head) in out.snapshots.drain(..) {
             lines.push(format!("n{node} -> {to} snapshot at {index}"));
-            let checkpoint = at.checkpoint.clone().unwrap();
+            let checkpoint = host.checkpoint.clone().unwrap();
             assert_eq!(checkpoint.index, index);
             self.snapshots.push_back((node, to.number(), checkpoint, head));
         }
@@ -313,7 +315,7 @@ impl Group {
         let fetches = std::mem::take(&mut out.fetches);
         out.timers.clear();
         out.members.clear();
-        lines.into_iter().for_each(|words| self.report(words));
+        lines.into_iter().for_each(|text| self.report(text));
         for (ticket, range, _) in fetches {
             let log = &self.nodes[&node].log;
             let entries = log.entries.iter().filter(|entry| range.contains(&entry.index));
@@ -325,8 +327,8 @@ impl Group {
 
     /// Releases the sends and deliveries whose write is durable.
     fn release(&mut self, node: u64) {
-        let at = self.nodes.get_mut(&node).unwrap();
-        let Some(running) = &mut at.running else { return };
+        let host = self.nodes.get_mut(&node).unwrap();
+        let Some(running) = &mut host.running else { return };
         let durable = running.durable;
         let ready: Vec<_> = running.sends.extract_if(.., |send| send.after <= durable).collect();
         let mut applied = Vec::new();
@@ -335,16 +337,14 @@ impl Group {
         }
         for Outgoing { to, message, .. } in ready {
             for to in to {
-                let (to, words) = (to.number(), format_packed(&message));
-                words
-                    .into_iter()
-                    .for_each(|words| self.report(format!("n{node} -> n{to} {words}")));
-                self.wires.push_back((node, to, message.clone()));
+                let (to, text) = (to.number(), format_packed(&message));
+                text.into_iter().for_each(|text| self.report(format!("n{node} -> n{to} {text}")));
+                self.in_flight.push_back((node, to, message.clone()));
             }
         }
         for what in applied {
-            let at = self.nodes.get_mut(&node).unwrap();
-            let running = at.running.as_mut().unwrap();
+            let host = self.nodes.get_mut(&node).unwrap();
+            let running = host.running.as_mut().unwrap();
             let index = match what {
                 Deliver::Batch { entry, mark, .. } => {
                     running.applied = (entry.index, mark);
@@ -353,7 +353,7 @@ impl Group {
                 }
                 Deliver::Install { index, mark } => {
                     running.applied = (index, mark);
-                    at.checkpoint = at.staged.remove(&index);
+                    host.checkpoint = host.staged.remove(&index);
                     self.report(format!("n{node} installs the snapshot at {index}"));
                     index
                 }
@@ -364,35 +364,36 @@ impl Group {
 
     /// Flushes the oldest pending writes of a node.
     fn durable(&mut self, node: u64, writes_max: usize) {
-        let at = self.nodes.get_mut(&node).unwrap();
-        let Some(running) = &mut at.running else { return };
-        let flushed = ..writes_max.min(at.writes.len());
-        let Some(last) = at.writes.range(flushed).next_back().map(|write| write.seq) else {
+        let host = self.nodes.get_mut(&node).unwrap();
+        let Some(running) = &mut host.running else { return };
+        let flushed = ..writes_max.min(host.writes.len());
+        let Some(last) = host.writes.range(flushed).next_back().map(|write| write.seq) else {
             return;
         };
         running.durable = last;
-        at.writes.drain(flushed).for_each(|write| fold(&mut at.log, write.record));
+        host.writes.drain(flushed).for_each(|write| apply_record(&mut host.log, write.record));
         self.step(node, Input::Durable(last));
     }
 
     /// Delivers the first message that matches `wanted`. Returns `false` if there is none.
-    fn carry(&mut self, wanted: impl Fn(u64, u64) -> bool) -> bool {
-        let position = self.wires.iter().position(|(from, to, _)| wanted(*from, *to));
-        let Some((from, to, message)) = position.and_then(|position| self.wires.remove(position))
+    fn deliver_one(&mut self, wanted: impl Fn(u64, u64) -> bool) -> bool {
+        let position = self.in_flight.iter().position(|(from, to, _)| wanted(*from, *to));
+        let Some((from, to, message)) =
+            position.and_then(|position| self.in_flight.remove(position))
         else {
             return false;
         };
-        let there = self.nodes.get(&to).is_some_and(|node| node.running.is_some());
-        if there && !self.cuts.contains(&(from, to)) {
+        let is_running = self.nodes.get(&to).is_some_and(|node| node.running.is_some());
+        if is_running && !self.blocked_links.contains(&(from, to)) {
             self.step(to, Input::Message { from: NodeId::new(from), message });
         }
         true
     }
 
-    fn stream(&mut self) -> bool {
+    fn deliver_snapshot(&mut self) -> bool {
         let Some((from, to, checkpoint, head)) = self.snapshots.pop_front() else { return false };
-        let there = self.nodes.get(&to).is_some_and(|node| node.running.is_some());
-        let arrived = there && !self.cuts.contains(&(from, to));
+        let is_running = self.nodes.get(&to).is_some_and(|node| node.running.is_some());
+        let arrived = is_running && !self.blocked_links.contains(&(from, to));
         if arrived {
             let Checkpointed { index, mark, state } = checkpoint.clone();
             self.nodes.get_mut(&to).unwrap().staged.insert(index, checkpoint);
@@ -409,7 +410,7 @@ impl Group {
             let nodes: Vec<u64> = self.nodes.keys().copied().collect();
             let busy = nodes.iter().any(|node| !self.nodes[node].writes.is_empty());
             nodes.into_iter().for_each(|node| self.durable(node, usize::MAX));
-            if !self.carry(|_, _| true) && !self.stream() && !busy {
+            if !self.deliver_one(|_, _| true) && !self.deliver_snapshot() && !busy {
                 return;
             }
         }
@@ -421,29 +422,29 @@ impl Group {
         };
         let status = running.engine.status();
         let leader = status.proposer.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
-        let mut words = format!(
+        let mut text = format!(
             "n{node} {:?} term={} leader={leader} decided={} applied={} members={:?}",
             status.role, status.term, status.decided, running.applied.0, status.members
         );
         if !status.learners.is_empty() {
-            words += &format!(" learners={:?}", status.learners);
+            text += &format!(" learners={:?}", status.learners);
         }
         for peer in status.peers.iter().filter(|peer| peer.matched.is_some()) {
-            words += &format!("\n  {} matched={}", peer.node, peer.matched.unwrap());
+            text += &format!("\n  {} matched={}", peer.node, peer.matched.unwrap());
             if !peer.note.is_empty() {
-                words += &format!(" {}", peer.note);
+                text += &format!(" {}", peer.note);
             }
         }
         if let Some(reason) = status.reason {
-            words += &format!("\n  {reason}");
+            text += &format!("\n  {reason}");
         }
-        self.report(words);
+        self.report(text);
     }
 
     fn report_demand(&mut self, node: u64) {
         let running = self.nodes[&node].running.as_ref().unwrap();
-        let words = format!("n{node} wants batches: {:?}", running.engine.demand());
-        self.report(words);
+        let text = format!("n{node} wants batches: {:?}", running.engine.demand());
+        self.report(text);
     }
 
     fn report_log(&mut self, node: u64) {
@@ -453,7 +454,7 @@ impl Group {
     }
 }
 
-fn fold(log: &mut Recovered, record: Record) {
+fn apply_record(log: &mut Recovered, record: Record) {
     match record {
         Record::Put(entry) => {
             log.entries.retain(|known| known.index != entry.index);
@@ -511,9 +512,9 @@ fn format_packed(message: &Message) -> Vec<String> {
             };
             vec![format!("hello{receiver_view}{wants_reply}")]
         }
-        Head::Sleep(_, term, last) => vec![format!("sleep term={term} last={last}")],
-        Head::Snapshot(..) => unreachable!("snapshots are sent as streams"),
-        Head::Raft(envelope, count, mut reader) => {
+        Head::Sleep { term, last, .. } => vec![format!("sleep term={term} last={last}")],
+        Head::Snapshot { .. } => unreachable!("snapshots are sent as streams"),
+        Head::Raft { envelope, count, mut reader } => {
             let mut bodies = message.bodies.iter().cloned();
             let mut read = |reader: &mut Reader<'_>| {
                 read_message(reader, &mut bodies, envelope.from_id, envelope.to_id).unwrap()

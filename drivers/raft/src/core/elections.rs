@@ -1,0 +1,114 @@
+//! Ticks, elections and leadership changes.
+
+use quorate_driver_api::{Now, Output};
+use raft::eraftpb::{Message, MessageType};
+
+use super::{Core, CoreRole};
+use crate::membership::RaftId;
+
+impl Core {
+    /// Advances time by one tick.
+    pub(crate) fn tick(&mut self, now: Now, out: &mut Output) {
+        if self.removed_at.is_some() {
+            // Other nodes may not know of the removal yet, and may need this node's vote.
+            return self.tick_without_election();
+        }
+        self.election_timer.enforce(&mut self.raw.raft);
+        if self.is_leader() && self.writes.is_stalled(now, self.timing.election_timeout) {
+            // Commits now depend on the followers alone. A node with a working disk should lead.
+            let term = self.term();
+            self.raw.raft.become_follower(term, 0);
+            self.stepped_down_for_disk = true;
+        } else if self.is_leader() || self.may_campaign() {
+            self.raw.tick();
+        } else {
+            self.tick_without_election();
+        }
+        self.update_election_timer();
+        self.writes.write_commit_lazily(self.committed().min(self.store().last()), out);
+    }
+
+    /// Lets the leader's lease expire, so that this node grants votes, but starts no election.
+    fn tick_without_election(&mut self) {
+        self.raw.raft.election_elapsed += 1;
+    }
+
+    /// Call this after anything that may have changed the term or the role.
+    pub(super) fn update_election_timer(&mut self) {
+        self.election_timer.update(&mut self.raw.raft);
+    }
+
+    /// Returns whether all entries and votes are durable.
+    pub(super) fn is_durable(&self) -> bool {
+        self.writes.is_flushed() && self.raw.raft.raft_log.unstable_entries().is_empty()
+    }
+
+    /// Returns whether this node may start an election.
+    ///
+    /// A candidate scans its log for unapplied membership changes. During a snapshot install, that
+    /// scan would start at entries that no longer exist.
+    pub(super) fn may_campaign(&self) -> bool {
+        self.is_durable() && !self.incoming.is_installing()
+    }
+
+    /// Starts an election without waiting for a timeout, if no other node can lead.
+    pub(crate) fn campaign_if_sole_voter(&mut self) {
+        if self.members.is_sole_voter(self.id()) {
+            self.campaign(false);
+        }
+    }
+
+    /// If the leader was removed, makes the first voter campaign without waiting for a timeout.
+    pub(crate) fn campaign_if_leader_was_removed(&mut self) {
+        if self.leader().is_some_and(|leader| self.members.was_removed(leader))
+            && self.members.voters().next().is_some_and(|first| first.raft_id == self.id())
+        {
+            self.campaign_without_pre_vote();
+        }
+    }
+
+    /// Starts an election that can replace a live leader.
+    pub(crate) fn campaign_without_pre_vote(&mut self) {
+        // Only a follower accepts the message that skips the pre-vote.
+        self.campaign(self.role() == CoreRole::Follower);
+    }
+
+    fn campaign(&mut self, skip_pre_vote: bool) {
+        let is_log_durable = self.raw.raft.raft_log.persisted == self.last_index();
+        if self.is_leader() || !is_log_durable || self.incoming.is_installing() {
+            return;
+        }
+        if skip_pre_vote {
+            let mut message = Message::default();
+            message.set_msg_type(MessageType::MsgTimeoutNow);
+            (message.from, message.to, message.term) = (self.id(), self.id(), self.term());
+            // `raft` ignores the message on a node that may not campaign.
+            let _ = self.raw.step(message);
+        } else {
+            let _ = self.raw.campaign();
+        }
+        self.update_election_timer();
+    }
+
+    pub(crate) fn step_down(&mut self) {
+        if self.is_leader() {
+            let term = self.term();
+            self.raw.raft.become_follower(term, 0);
+            self.update_election_timer();
+            self.election_timer.postpone();
+        }
+    }
+
+    pub(crate) fn transfer_leadership(&mut self, to: RaftId) {
+        self.append_proposals();
+        self.raw.transfer_leader(to);
+    }
+
+    /// Makes a waking leader send heartbeats, and gives the followers a full timeout to respond.
+    pub(crate) fn resume_heartbeats(&mut self) {
+        if self.is_leader() {
+            self.raw.raft.election_elapsed = 0;
+            self.raw.ping();
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Which entries stay on disk and in memory: checkpoints, trimming and cache eviction.
+
+use quorate_driver_api::Output;
+use quorate_replicator::NodeId;
+use quorate_storage::{Index, Record};
+use raft::SnapshotStatus;
+
+use super::conf::conf_state;
+use super::progress::{CAUGHT_UP_BYTES, Progress, ReplicationState};
+use super::{BACKLOG_BYTES_MAX, Core};
+use crate::membership::{Mark, RaftId};
+
+impl Core {
+    /// Records a stored checkpoint, and trims the log below `trim_below`. A bounded part is
+    /// retained for lagging followers.
+    pub(crate) fn on_checkpoint(
+        &mut self,
+        index: Index,
+        mark: &[u8],
+        trim_below: Index,
+        out: &mut Output,
+    ) {
+        let Ok(mark) = Mark::decode(mark) else { return };
+        if self.store().checkpoint().is_none_or(|known| known < index) {
+            self.raw.mut_store().set_checkpoint(index, mark.term, conf_state(&mark.members));
+        }
+        let mut below = trim_below.min(index + 1);
+        if self.members.list().len() > 1 {
+            below = below.min(self.store().start_of_tail(self.config.catch_up_bytes));
+        }
+        self.trim(below, out);
+    }
+
+    /// Trims checkpointed entries, except those that a follower needs after its snapshot.
+    pub(crate) fn trim(&mut self, mut below: Index, out: &mut Output) {
+        if let Some(needed) = self.first_needed_after_snapshots() {
+            let limit = self.store().start_of_tail(self.config.snapshot_catch_up_bytes);
+            below = below.min(needed.max(limit));
+        }
+        if below > self.log_first && below <= self.applied + 1 {
+            self.log_first = below;
+            self.raw.mut_store().trim(below - 1);
+            out.write(false, Record::Trim { below });
+        }
+    }
+
+    /// Returns the first index needed by a follower that is receiving or installing a snapshot.
+    ///
+    /// A follower does not report the end of an install, and acknowledges entries during it. But it
+    /// accepts only a bounded backlog, so catching up beyond that bound proves that it is done.
+    fn first_needed_after_snapshots(&mut self) -> Option<Index> {
+        let raft = &self.raw.raft;
+        let log_bytes = raft.store().bytes_up_to(raft.raft_log.last_index());
+        self.outgoing.first_needed(|follower, snapshot| {
+            let progress = Progress::of(raft, follower)?;
+            let has_finished = log_bytes > snapshot.log_bytes + BACKLOG_BYTES_MAX + CAUGHT_UP_BYTES
+                && progress.has_caught_up(raft);
+            (!has_finished).then_some(progress.matched)
+        })
+    }
+
+    /// Handles the end of a snapshot transfer.
+    pub(crate) fn on_snapshot_sent(&mut self, to: NodeId, arrived: bool) {
+        let Some(follower) = self.members.by_node(to).map(|member| member.raft_id) else { return };
+        if !arrived {
+            self.outgoing.remove(follower);
+        }
+        let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+        self.raw.report_snapshot(follower, status);
+    }
+
+    /// Stops retaining log for an unreachable follower that has received a snapshot. For a transfer
+    /// that is still running, the host reports the outcome separately.
+    pub(crate) fn on_unreachable(&mut self, follower: RaftId) {
+        let state = self.progress(follower).map(|progress| progress.state);
+        if !matches!(state, Some(ReplicationState::Snapshot(_))) {
+            self.outgoing.remove(follower);
+        }
+    }
+
+    /// Evicts cached entries down to the configured size.
+    pub(super) fn evict(&mut self) {
+        let (bytes, evictable) = (self.config.cache_bytes as u64, self.last_evictable());
+        self.raw.mut_store().evict(bytes, evictable);
+    }
+
+    /// Frees the memory that only a busy group needs.
+    pub(crate) fn shrink(&mut self) {
+        self.raw.raft.maybe_free_inflight_buffers();
+        let evictable = self.last_evictable();
+        self.raw.mut_store().shrink(evictable);
+    }
+
+    /// An entry must stay in memory until it is both applied and durable.
+    fn last_evictable(&self) -> Index {
+        self.applied.min(self.raw.raft.raft_log.persisted)
+    }
+}

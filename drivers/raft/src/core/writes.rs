@@ -1,0 +1,245 @@
+//! Log writes: emits them, and tracks which of them are durable.
+//!
+//! The host numbers all writes, and reports the number (`Seq`) up to which they are durable.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use quorate_driver_api::{Now, Output};
+use quorate_replicator::planted;
+use quorate_storage::{Index, Record, Seq};
+use raft::eraftpb::{Entry as CoreEntry, HardState, MessageType};
+
+use super::entries::{is_change, public_entry};
+use crate::state_record::{Identity, StateRecord};
+
+#[derive(Debug)]
+pub(super) struct Writes {
+    /// The content of the latest state record.
+    record: StateRecord,
+    durable: Seq,
+    /// The last write of an identity, a term, a vote, a snapshot, or the commit of a membership
+    /// change.
+    state_seq: Seq,
+    /// The last write that requested a flush.
+    flush_seq: Seq,
+    /// The `Ready`s of `raft` that wait for a write, oldest first.
+    pending: VecDeque<PendingReady>,
+    /// Indexes of the membership changes that no state record marks as committed yet.
+    uncommitted_changes: VecDeque<Index>,
+}
+
+#[derive(Debug)]
+struct PendingReady {
+    number: u64,
+    /// The write that it waits for.
+    seq: Seq,
+    since: Now,
+    /// Whether it had writes of its own, or merely waits for earlier ones.
+    has_writes: bool,
+}
+
+impl Writes {
+    /// Starts from the state record and the entries on disk.
+    pub(super) fn new(record: StateRecord, entries: &[CoreEntry]) -> Self {
+        let changes =
+            entries.iter().filter(|entry| entry.index > record.commit && is_change(entry));
+        Self {
+            uncommitted_changes: changes.map(|entry| entry.index).collect(),
+            record,
+            durable: 0,
+            state_seq: 0,
+            flush_seq: 0,
+            pending: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn identity(&self) -> Option<&Identity> {
+        self.record.identity.as_ref()
+    }
+
+    pub(super) const fn state_seq(&self) -> Seq {
+        self.state_seq
+    }
+
+    pub(super) const fn flush_seq(&self) -> Seq {
+        self.flush_seq
+    }
+
+    pub(super) const fn is_state_durable(&self) -> bool {
+        self.state_seq <= self.durable
+    }
+
+    /// Returns whether all writes that requested a flush are durable.
+    pub(super) const fn is_flushed(&self) -> bool {
+        self.flush_seq <= self.durable
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Returns whether a flush has been pending for longer than `timeout`.
+    pub(super) fn is_stalled(&self, now: Now, timeout: Duration) -> bool {
+        let oldest = self.pending.iter().find(|ready| ready.has_writes);
+        oldest.is_some_and(|ready| now.saturating_sub(ready.since) > timeout)
+    }
+
+    /// Returns the write that must be durable before a follower or candidate sends this message.
+    pub(super) fn required_for(&self, kind: MessageType) -> Seq {
+        match kind {
+            // A heartbeat response promises nothing about the log.
+            MessageType::MsgHeartbeatResponse => return self.state_seq,
+            MessageType::MsgRequestVoteResponse => {
+                planted!(VoteNotSynced, return 0);
+            }
+            MessageType::MsgAppendResponse => {
+                planted!(AckNotSynced, return self.state_seq);
+            }
+            _ => {}
+        }
+        self.flush_seq
+    }
+
+    /// Writes the state record with the identity of a new member.
+    pub(super) fn write_identity(&mut self, out: &mut Output) {
+        self.state_seq = self.flush(Record::State(self.record.encode()), out);
+    }
+
+    /// Empties the log, which continues after the snapshot at `index`.
+    pub(super) fn write_reset(&mut self, index: Index, out: &mut Output) {
+        let reset = Record::Reset { index };
+        planted!(SnapshotWithoutReset, reset = Record::Trim { below: 1 });
+        self.state_seq = self.flush(reset, out);
+        self.uncommitted_changes.clear();
+    }
+
+    /// Writes entries to a log that ends at `last`, replacing any at or after their first index.
+    pub(super) fn write_entries(&mut self, entries: &[CoreEntry], last: Index, out: &mut Output) {
+        let Some(from) = entries.first().map(|entry| entry.index) else { return };
+        let overwrites = from <= last;
+        planted!(NeverCut, overwrites = false);
+        if overwrites {
+            self.flush(Record::Cut { from }, out);
+        }
+        self.uncommitted_changes.retain(|index| *index < from);
+        for entry in entries {
+            if is_change(entry) {
+                self.uncommitted_changes.push_back(entry.index);
+            }
+            self.flush(Record::Put(public_entry(entry)), out);
+        }
+    }
+
+    /// Writes the state record if safety requires it. A new commit index alone is written only if
+    /// it can `share_flush` with other writes.
+    pub(super) fn write_hard_state(
+        &mut self,
+        hard: &HardState,
+        share_flush: bool,
+        out: &mut Output,
+    ) {
+        let new_term_or_vote = (hard.term, hard.vote) != (self.record.term, self.record.vote);
+        planted!(TermNotStored, new_term_or_vote = false);
+        let commits_change =
+            self.uncommitted_changes.front().is_some_and(|index| *index <= hard.commit);
+        self.uncommitted_changes.retain(|index| *index > hard.commit);
+        (self.record.term, self.record.vote) = (hard.term, hard.vote);
+        let is_required = new_term_or_vote || commits_change;
+        if is_required || share_flush && hard.commit > self.record.commit {
+            self.record.commit = hard.commit;
+            let seq = self.flush(Record::State(self.record.encode()), out);
+            if is_required {
+                self.state_seq = seq;
+            }
+        }
+    }
+
+    /// Writes a new commit index without requesting a flush.
+    pub(super) fn write_commit_lazily(&mut self, commit: Index, out: &mut Output) {
+        if commit > self.record.commit {
+            self.record.commit = commit;
+            out.write(false, Record::State(self.record.encode()));
+        }
+    }
+
+    /// Makes the `Ready` with this number wait for all flushes requested so far. Returns whether it
+    /// has nothing to wait for.
+    pub(super) fn track_ready(&mut self, number: u64, has_writes: bool, now: Now) -> bool {
+        let (seq, is_flushed) = (self.flush_seq, self.is_flushed());
+        planted!(LeaderNotSynced, is_flushed = true);
+        match self.pending.back_mut() {
+            None if is_flushed => return true,
+            // Heartbeats continue while a disk is stalled or full. Merging keeps the queue bounded.
+            Some(last) if !has_writes && last.seq == seq => last.number = number,
+            _ => self.pending.push_back(PendingReady { number, seq, since: now, has_writes }),
+        }
+        false
+    }
+
+    /// Records that all writes up to `seq` are durable. Returns the number of the last `Ready` that
+    /// this completes.
+    pub(super) fn on_durable(&mut self, seq: Seq) -> Option<u64> {
+        self.durable = self.durable.max(seq);
+        let mut number = None;
+        while let Some(ready) = self.pending.pop_front_if(|ready| ready.seq <= self.durable) {
+            number = Some(ready.number);
+        }
+        number
+    }
+
+    /// Writes a record and requests a flush.
+    fn flush(&mut self, record: Record, out: &mut Output) -> Seq {
+        self.flush_seq = out.write(true, record);
+        self.flush_seq
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_storage::Body;
+
+    use super::*;
+    use crate::core::entries::core_entry_with;
+
+    fn entry(index: Index, body: Body) -> CoreEntry {
+        CoreEntry { index, term: 1, ..core_entry_with(body) }
+    }
+
+    fn commit(commit: Index) -> HardState {
+        HardState { commit, ..HardState::default() }
+    }
+
+    #[test]
+    fn commit_index_is_flushed_only_for_a_membership_change() {
+        let entries = [entry(1, Body::Empty), entry(2, Body::Members("change".into()))];
+        let (mut writes, mut out) =
+            (Writes::new(StateRecord::default(), &entries), Output::default());
+        writes.write_hard_state(&commit(1), false, &mut out);
+        assert!(out.writes.is_empty());
+        writes.write_hard_state(&commit(2), false, &mut out);
+        assert!(out.writes[0].flush && !writes.is_state_durable());
+    }
+
+    #[test]
+    fn acknowledgements_wait_for_entries_but_heartbeat_responses_do_not() {
+        let (mut writes, mut out) = (Writes::new(StateRecord::default(), &[]), Output::default());
+        writes.write_identity(&mut out);
+        writes.write_entries(&[entry(1, Body::Empty)], 0, &mut out);
+        assert_eq!(writes.required_for(MessageType::MsgHeartbeatResponse), 1);
+        assert_eq!(writes.required_for(MessageType::MsgAppendResponse), 2);
+    }
+
+    #[test]
+    fn ready_without_writes_waits_for_earlier_ones() {
+        let (mut writes, mut out) = (Writes::new(StateRecord::default(), &[]), Output::default());
+        let seconds = Duration::from_secs;
+        assert!(writes.track_ready(1, false, seconds(0)));
+        writes.write_entries(&[entry(1, Body::Empty)], 0, &mut out);
+        assert!(!writes.track_ready(2, true, seconds(0)));
+        assert!(!writes.track_ready(3, false, seconds(2)));
+        assert!(writes.is_stalled(seconds(2), seconds(1)));
+        assert_eq!(writes.on_durable(1), Some(3));
+        assert!(writes.is_idle());
+    }
+}

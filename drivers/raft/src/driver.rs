@@ -1,0 +1,41 @@
+//! The factory of Raft engines.
+
+use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
+use quorate_replicator::NodeId;
+use quorate_storage::Recovered;
+
+use crate::config::RaftConfig;
+use crate::engine::RaftEngine;
+use crate::switch;
+
+/// The Raft driver.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RaftDriver;
+
+impl EngineDriver for RaftDriver {
+    // Stored in the MANIFEST; must not change.
+    const NAME: &'static str = "raft";
+    type Config = RaftConfig;
+
+    fn check(&self, config: &RaftConfig) -> Result<(), String> {
+        config.check().map(drop)
+    }
+
+    fn open(
+        &self,
+        config: &RaftConfig,
+        opening: Opening,
+        out: &mut Output,
+    ) -> Result<Box<dyn Engine>, String> {
+        Ok(Box::new(RaftEngine::open(config, opening, out)?))
+    }
+
+    fn take_for_decided(&self, _node: NodeId, log: &mut Recovered) -> Result<(), String> {
+        switch::commit_whole_log(log)
+    }
+
+    fn inherit(&self, config: &RaftConfig, inherited: &Inherited) -> Result<Founding, String> {
+        config.check()?;
+        Ok(switch::found_group(inherited))
+    }
+}

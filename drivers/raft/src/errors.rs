@@ -1,0 +1,31 @@
+//! Building blocks of the errors and messages that operators see.
+
+use quorate_replicator::{AdminError, NodeId};
+
+/// Returns the error for an admin request that had no effect.
+pub(crate) fn refused(reason: impl Into<String>) -> AdminError {
+    AdminError::Refused { reason: reason.into() }
+}
+
+/// Returns the error for an admin request that was started, and may still take effect.
+pub(crate) fn unfinished(reason: impl Into<String>) -> AdminError {
+    AdminError::Unfinished { reason: reason.into() }
+}
+
+/// Returns the error message for stored data that this driver did not write.
+pub(crate) fn unreadable(what: &str) -> String {
+    format!(
+        "the {what} was not written by the raft driver; if another driver was used before, \
+         convert the data with `quorate driver switch`"
+    )
+}
+
+/// Formats a list of nodes, such as "n1, n2 and n3".
+pub(crate) fn format_nodes(nodes: impl IntoIterator<Item = NodeId>) -> String {
+    let nodes: Vec<_> = nodes.into_iter().map(|node| node.to_string()).collect();
+    match &nodes[..] {
+        [] => "no node".into(),
+        [one] => one.clone(),
+        [all @ .., last] => format!("{} and {last}", all.join(", ")),
+    }
+}

@@ -1,0 +1,72 @@
+//! Support for `quorate driver switch`, which hands a node's state from one driver to another.
+
+use quorate_driver_api::{Founding, Inherited};
+use quorate_replicator::NodeId;
+use quorate_storage::Recovered;
+
+use crate::core::Core;
+use crate::errors::{format_nodes, unreadable};
+use crate::membership::{Mark, Members, RaftId};
+use crate::state_record::{Identity, StateRecord};
+
+/// The term assigned to the other driver's entries. The new group's terms are higher.
+const INHERITED_TERM: u64 = 1;
+
+const SOLE_MEMBER: RaftId = 1;
+
+/// Founds a one-node group that has committed everything up to the inherited index.
+///
+/// The data directory is new, so the group is distinct from any earlier one, and ignores messages
+/// addressed to the old directory.
+pub(crate) fn found_group(inherited: &Inherited) -> Founding {
+    let founders = vec![(inherited.node, inherited.incarnation)];
+    let mark = Mark { term: INHERITED_TERM, members: Members::founding(&founders) };
+    let record = StateRecord {
+        term: INHERITED_TERM,
+        vote: SOLE_MEMBER,
+        commit: inherited.index,
+        identity: Some(Identity { raft_id: SOLE_MEMBER, is_member: true, founders }),
+    };
+    Founding { mark: mark.encode(), state: Some(record.encode()) }
+}
+
+/// Marks the whole log as committed. The commit index is written lazily, so acknowledged entries
+/// may lie beyond it.
+pub(crate) fn commit_whole_log(log: &mut Recovered) -> Result<(), String> {
+    let Some(state) = &log.state else { return Ok(()) };
+    let mut record = StateRecord::decode(state).map_err(|_| unreadable("state in the log"))?;
+    let last = log.entries.last().map_or(0, |entry| entry.index);
+    record.commit = record.commit.max(last);
+    log.state = Some(record.encode());
+    Ok(())
+}
+
+/// Checks that this node has all committed entries. Only a sole voter can know that offline.
+pub(crate) fn check_has_all_commits(node: NodeId, core: Option<&Core>) -> Result<(), String> {
+    let Some(core) = core else {
+        return Err(format!(
+            "{node} is not a member of the group, and does not have its decisions; switch a member"
+        ));
+    };
+    let members = core.members();
+    if members.is_sole_voter(core.id()) && core.committed() == core.last_index() {
+        return Ok(());
+    }
+    let voters = format_nodes(members.voter_nodes());
+    if !core.is_voter() {
+        let is_learner = members.by_raft_id(core.id()).is_some();
+        let problem = if is_learner { "does not vote in the group" } else { "was removed" };
+        return Err(format!(
+            "{node} {problem}, and may lack decisions of the voters ({voters}); switch one of them"
+        ));
+    }
+    let others = members.voter_nodes().filter(|voter| *voter != node);
+    let others: Vec<_> = others.map(|voter| voter.to_string()).collect();
+    Err(format!(
+        "{node} is one of {} voters ({voters}), and may lack decisions that the others made \
+         without it: start the cluster, remove the others while {node} runs (`quorate member \
+         remove {}`), and stop {node} when it is the only voter",
+        members.voters().count(),
+        others.join("`, `quorate member remove ")
+    ))
+}
