@@ -9,13 +9,14 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::HubConfig;
-use crate::hub::{Connectivity, Wire};
 use crate::link::mix;
-use crate::node::Node;
+use crate::network::Network;
+use crate::wire::{Connectivity, Wire};
 
 /// The transfer of one body to one receiver.
 pub(crate) struct BulkTransfer<'a> {
-    node: &'a Node,
+    network: &'a Network,
+    from: NodeId,
     to: NodeId,
     wire: &'a Wire,
     offer: BulkOffer,
@@ -31,13 +32,14 @@ struct Interrupted {
 
 impl<'a> BulkTransfer<'a> {
     pub(crate) fn new(
-        node: &'a Node,
+        network: &'a Network,
+        from: NodeId,
         to: NodeId,
         wire: &'a Wire,
         offer: BulkOffer,
         source: &'a dyn BulkSource,
     ) -> Self {
-        Self { node, to, wire, offer, source }
+        Self { network, from, to, wire, offer, source }
     }
 
     /// Retries until there is a result, or the receiver has been unreachable for too long.
@@ -50,8 +52,8 @@ impl<'a> BulkTransfer<'a> {
             return Err(BulkError::Source(reason));
         }
         let HubConfig { seed, bulk_pause_min, bulk_pause_max, bulk_give_up_after, .. } =
-            self.node.hub.config;
-        let mut jitter = fastrand::Rng::with_seed(mix(seed, self.node.id.number()));
+            self.network.config;
+        let mut jitter = fastrand::Rng::with_seed(mix(seed, self.from.number()));
         let mut pause = bulk_pause_min;
         let mut reached_at = Instant::now();
         loop {
@@ -73,7 +75,7 @@ impl<'a> BulkTransfer<'a> {
     async fn attempt(&self) -> Result<Result<(), BulkError>, Interrupted> {
         let mut connectivity = self.wire.connectivity();
         let began = *connectivity.borrow_and_update();
-        let receiver = self.node.hub.node(self.to).filter(|_| began.open);
+        let receiver = self.network.node(self.to).filter(|_| began.open);
         let Some((receiver, inbound)) = receiver
             .and_then(|node| Some((node.inbound()?, node)))
             .map(|(inbound, node)| (node, inbound))
@@ -83,7 +85,7 @@ impl<'a> BulkTransfer<'a> {
         let interrupted =
             || Interrupted { reached: true, reason: format!("the link to {} was cut", self.to) };
 
-        let sink = match inbound.bulk(self.node.id, self.offer.clone()) {
+        let sink = match inbound.bulk(self.from, self.offer.clone()) {
             Ok(sink) => sink,
             Err(reason) => return Ok(Err(BulkError::Refused(reason))),
         };
@@ -125,7 +127,7 @@ impl<'a> BulkTransfer<'a> {
     /// Reads the next chunk from the source and checks its length.
     async fn read(&self, offset: u64) -> Result<Bytes, String> {
         let left = usize::try_from(self.offer.bytes - offset).unwrap_or(usize::MAX);
-        let bytes_max = self.node.hub.config.bulk_chunk_bytes.clamp(1, left);
+        let bytes_max = self.network.config.bulk_chunk_bytes.clamp(1, left);
         let chunk = self.source.read(offset, bytes_max).await?;
         if chunk.is_empty() || chunk.len() > bytes_max {
             return Err(format!(

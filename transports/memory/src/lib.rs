@@ -34,10 +34,12 @@ mod config;
 mod counters;
 mod hub;
 mod link;
+mod network;
 mod node;
 mod partition;
 mod pipe;
 mod transport;
+mod wire;
 
 pub use config::HubConfig;
 pub use counters::Counters;

@@ -1,6 +1,5 @@
 //! A node on the hub: its receiver and its delivery tasks.
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,13 +9,12 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 
-use crate::hub::{Shared, Wire};
+use crate::wire::Wire;
 
 /// One instance of a node, from connect to close.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) id: NodeId,
-    pub(crate) hub: Arc<Shared>,
     runtime: Handle,
     closed: watch::Sender<bool>,
     /// Set once all tasks of this node have ended.
@@ -24,7 +22,7 @@ pub(crate) struct Node {
     /// Notified when the network changes.
     changed: Arc<Notify>,
     listening: AtomicBool,
-    // Never held across an await, nor while the hub is called.
+    // Never held across an await, nor while the network is called.
     receiving: Mutex<Receiving>,
 }
 
@@ -38,10 +36,9 @@ struct Receiving {
 }
 
 impl Node {
-    pub(crate) fn new(id: NodeId, hub: Arc<Shared>) -> Self {
+    pub(crate) fn new(id: NodeId) -> Self {
         Self {
             id,
-            hub,
             runtime: Handle::current(),
             closed: watch::Sender::new(false),
             ended: watch::Sender::new(false),
@@ -54,31 +51,22 @@ impl Node {
         }
     }
 
-    /// Starts receiving. A second call panics, because it would be unclear which receiver gets each
-    /// message.
-    pub(crate) fn receive(&self, inbound: Arc<dyn Inbound>) {
-        {
-            let mut receiving = self.receiving();
-            if receiving.tasks.is_none() {
-                return;
-            }
-            assert!(receiving.inbound.is_none(), "receive was called twice on {}", self.id);
-            receiving.inbound = Some(Arc::clone(&inbound));
-            self.listening.store(true, Ordering::Release);
+    /// Sets the receiver. Returns `false` if the node has closed. A second call panics, because it
+    /// would be unclear which receiver gets each message.
+    pub(crate) fn set_inbound(&self, inbound: Arc<dyn Inbound>) -> bool {
+        let mut receiving = self.receiving();
+        if receiving.tasks.is_none() {
+            return false;
         }
-        self.hub.listening();
-        let (id, hub, changed) = (self.id, Arc::clone(&self.hub), Arc::clone(&self.changed));
-        self.spawn(async move {
-            let mut reported = BTreeMap::new();
-            loop {
-                for (peer, state) in hub.peers(id) {
-                    if reported.insert(peer, state.clone()).as_ref() != Some(&state) {
-                        inbound.peer(peer, state);
-                    }
-                }
-                changed.notified().await;
-            }
-        });
+        assert!(receiving.inbound.is_none(), "receive was called twice on {}", self.id);
+        receiving.inbound = Some(inbound);
+        self.listening.store(true, Ordering::Release);
+        true
+    }
+
+    /// Returns the signal of network changes.
+    pub(crate) fn changed(&self) -> Arc<Notify> {
+        Arc::clone(&self.changed)
     }
 
     pub(crate) fn is_listening(&self) -> bool {
@@ -89,8 +77,8 @@ impl Node {
         self.receiving().inbound.clone()
     }
 
-    /// Starts delivery tasks for new incoming wires and refreshes the peer states. The hub calls
-    /// this after each network change.
+    /// Starts delivery tasks for new incoming wires and refreshes the peer states. The network
+    /// calls this after each network change.
     pub(crate) fn attach(&self, wires: impl Iterator<Item = (NodeId, Arc<Wire>)>) {
         let mut guard = self.receiving();
         let receiving = &mut *guard;
@@ -126,17 +114,21 @@ impl Node {
         let _ = self.closed.subscribe().wait_for(|closed| *closed).await;
     }
 
-    /// Takes the node off the hub and aborts its tasks. Idempotent.
-    pub(crate) fn begin_close(&self) {
+    /// Stops receiving, and returns the tasks to [`abort`](Self::abort). Returns `None` if the node
+    /// has already closed.
+    pub(crate) fn mark_closed(&self) -> Option<JoinSet<()>> {
         let tasks = {
             let mut receiving = self.receiving();
             receiving.inbound = None;
             self.listening.store(false, Ordering::Release);
-            receiving.tasks.take()
+            receiving.tasks.take()?
         };
-        let Some(mut tasks) = tasks else { return };
         self.closed.send_replace(true);
-        self.hub.leave(self);
+        Some(tasks)
+    }
+
+    /// Aborts the node's tasks, and marks it as ended once they have stopped.
+    pub(crate) fn abort(&self, mut tasks: JoinSet<()>) {
         tasks.abort_all();
         let ended = self.ended.clone();
         self.runtime.spawn(async move {
@@ -152,7 +144,7 @@ impl Node {
     }
 
     fn receiving(&self) -> MutexGuard<'_, Receiving> {
-        // Only the assertion in `receive` can poison the lock, and it leaves the data consistent.
+        // Only the assertion in `set_inbound` can poison the lock, and it leaves the data intact.
         self.receiving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -11,32 +11,34 @@ use quorate_replicator::{
 };
 
 use crate::bulk::BulkTransfer;
-use crate::hub::Wire;
+use crate::network::Network;
 use crate::node::Node;
+use crate::wire::Wire;
 
 /// One node's endpoint on a [`MemoryHub`](crate::MemoryHub). Dropping it initiates a close.
 #[derive(Debug)]
 pub struct MemoryTransport {
     node: Arc<Node>,
+    network: Arc<Network>,
     // Read for each message, written when a node becomes known.
     routes: RwLock<Routes>,
 }
 
 #[derive(Debug, Default)]
 struct Routes {
-    /// The hub version at which the routes were cached.
+    /// The network version at which the routes were cached.
     version: u64,
     wires: BTreeMap<NodeId, Arc<Wire>>,
 }
 
 impl MemoryTransport {
-    pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self { node, routes: RwLock::default() }
+    pub(crate) fn new(node: Arc<Node>, network: Arc<Network>) -> Self {
+        Self { node, network, routes: RwLock::default() }
     }
 
     /// Runs `with` on the wire to `to`.
     fn route<T>(&self, to: NodeId, with: impl FnOnce(&Arc<Wire>) -> T) -> Option<T> {
-        let version = self.node.hub.version();
+        let version = self.network.version();
         {
             // Nothing panics while the lock is held for writing.
             let routes = self.routes.read().unwrap_or_else(PoisonError::into_inner);
@@ -44,7 +46,7 @@ impl MemoryTransport {
                 return routes.wires.get(&to).map(with);
             }
         }
-        let wires = self.node.hub.routes(self.node.id);
+        let wires = self.network.routes(self.node.id);
         let found = wires.get(&to).map(with);
         *self.routes.write().unwrap_or_else(PoisonError::into_inner) = Routes { version, wires };
         found
@@ -58,7 +60,7 @@ impl Transport for MemoryTransport {
     }
 
     fn peers(&self) -> Vec<(NodeId, PeerState)> {
-        let mut peers = self.node.hub.peers(self.node.id);
+        let mut peers = self.network.peers(self.node.id);
         if self.node.is_closed() {
             let reason = Some("this transport is closed".to_owned());
             for (_, state) in &mut peers {
@@ -69,7 +71,7 @@ impl Transport for MemoryTransport {
     }
 
     fn receive(&self, inbound: Arc<dyn Inbound>) {
-        self.node.receive(inbound);
+        self.network.listen(&self.node, inbound);
     }
 
     fn send(&self, to: NodeId, channel: Channel, message: Bytes) -> Result<(), SendError> {
@@ -93,7 +95,7 @@ impl Transport for MemoryTransport {
             return Err(BulkError::Closed);
         }
         let wire = self.route(to, Arc::clone).ok_or(BulkError::UnknownPeer(to))?;
-        let transfer = BulkTransfer::new(&self.node, to, &wire, offer, &*source);
+        let transfer = BulkTransfer::new(&self.network, self.node.id, to, &wire, offer, &*source);
         tokio::select! {
             biased;
             () = self.node.closing() => Err(BulkError::Closed),
@@ -102,13 +104,13 @@ impl Transport for MemoryTransport {
     }
 
     async fn close(&self) {
-        self.node.begin_close();
+        self.network.begin_close(&self.node);
         self.node.ended().await;
     }
 }
 
 impl Drop for MemoryTransport {
     fn drop(&mut self) {
-        self.node.begin_close();
+        self.network.begin_close(&self.node);
     }
 }
