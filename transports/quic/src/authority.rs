@@ -10,7 +10,7 @@ use rcgen::{
 };
 
 use crate::files;
-use crate::{CredentialError, Subject};
+use crate::{CredentialError, Secret, Subject};
 
 /// How far certificates are backdated, so that a node whose clock is behind accepts them.
 const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
@@ -175,28 +175,6 @@ impl Issued {
     pub fn save(&self, certificate_file: &Path, key_file: &Path) -> Result<(), CredentialError> {
         files::write_secret(key_file, self.key_pem.expose())?;
         files::write_public(certificate_file, &self.certificate_pem)
-    }
-}
-
-/// A string that is redacted in `Debug` output, and therefore in logs.
-#[derive(Clone)]
-pub struct Secret(pub(crate) String);
-
-impl Secret {
-    /// Wraps `text` as a secret.
-    pub fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
-    }
-
-    /// Returns the unredacted text.
-    pub fn expose(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Debug for Secret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret(..)")
     }
 }
 

@@ -10,28 +10,19 @@
 //!                <---------------  BulkDone, or BulkRefuse { reason }
 //! ```
 
-use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use quinn::SendStream;
-use quorate_replicator::{BulkId, BulkSink, Inbound, NodeId};
+use quorate_replicator::{BulkSink, Inbound, NodeId};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, oneshot};
 
+use crate::body_locks::Body;
 use crate::codec::{FrameError, Kind};
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::node::{Node, TransferGuard};
 use crate::status::{Direction, Progress};
 use crate::wire;
-
-/// The bodies being received. Each has at most one sink at a time, whatever the sender does.
-#[derive(Debug, Default)]
-pub(crate) struct Receiving {
-    bodies: Mutex<HashMap<Body, Arc<tokio::sync::Mutex<()>>>>,
-}
-
-/// Identifies a body by sender and id.
-type Body = (NodeId, BulkId);
 
 /// The exclusive right to receive one body.
 #[derive(Debug)]
@@ -48,10 +39,7 @@ impl Turn {
     /// Returns `None` if the sender is no longer a peer.
     async fn wait(node: &Arc<Node>, body: Body) -> Option<Self> {
         let sinks = node.with_peer(body.0, |peer| Arc::clone(&peer.sinks))?;
-        let lock = {
-            let mut bodies = node.receiving.bodies.lock().unwrap_or_else(PoisonError::into_inner);
-            Arc::clone(bodies.entry(body).or_default())
-        };
+        let lock = node.body_locks.lock_of(body);
         // Create the guard first, so that a cancelled wait also cleans up.
         let mut turn = Self { node: Arc::clone(node), body, held: None, sink: None };
         turn.held = Some(lock.lock_owned().await);
@@ -62,12 +50,7 @@ impl Turn {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let mut bodies = self.node.receiving.bodies.lock().unwrap_or_else(PoisonError::into_inner);
-        self.held = None;
-        // If the map has the only reference, no task holds or awaits the lock.
-        if bodies.get(&self.body).is_some_and(|lock| Arc::strong_count(lock) == 1) {
-            bodies.remove(&self.body);
-        }
+        self.node.body_locks.release(self.body, self.held.take());
     }
 }
 

@@ -15,7 +15,7 @@ use rustls::sign::CertifiedKey;
 use crate::authority::Issued;
 use crate::certificate::{self, Certified};
 use crate::verifier::PeerVerifier;
-use crate::{CredentialError, Secret, Subject, files, tls};
+use crate::{CredentialError, Secret, Subject, files};
 
 /// The maximum number of certificates per file. A file lists several authorities while one is being
 /// replaced.
@@ -66,7 +66,8 @@ impl Identity {
             let subject = certified.subject.short_name();
             return Err(CredentialError::Usage { subject, missing: "serverAuth" });
         }
-        let provider = Arc::new(tls::provider());
+        // This provider prefers the hybrid post-quantum key exchange.
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let key = PrivateKeyDer::from_pem_slice(key_pem.expose().as_bytes())
             .map_err(|error| unusable(format!("its key cannot be read: {error}")))?;
         let source = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use quinn::{Connection, Endpoint};
-use quorate_replicator::{ClusterId, Inbound, NodeId, PeerState};
+use quorate_replicator::{ClusterId, Inbound, NodeId};
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -15,15 +15,15 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::admission::Admission;
-use crate::bulk_receive::Receiving;
+use crate::body_locks::BodyLocks;
 use crate::certificate::Certified;
+use crate::clients::{Clients, ConnectedClients};
 use crate::hello::{Hello, PROTOCOL, Welcome};
 use crate::peer::Peer;
 use crate::runtime::OwnedRuntime;
-use crate::serve_clients::{Clients, ConnectedClients};
 use crate::status::{Progress, Refusals};
 use crate::throttle::Throttle;
-use crate::{Identity, Limits, accept, dial, outage};
+use crate::{Identity, Limits};
 
 /// The state that a node's tasks share.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub(crate) struct Node {
     pub(crate) limits: Limits,
     pub(crate) listens_on: SocketAddr,
     pub(crate) throttle: Throttle,
-    pub(crate) receiving: Receiving,
+    pub(crate) body_locks: BodyLocks,
     runtime: Handle,
     quinn_tasks: Arc<OwnedRuntime>,
     /// The origin of the times passed to the sans-IO components.
@@ -94,7 +94,7 @@ impl Node {
             incarnation,
             listens_on,
             throttle: Throttle::new(limits.bulk_bytes_per_second),
-            receiving: Receiving::default(),
+            body_locks: BodyLocks::default(),
             runtime: Handle::current(),
             quinn_tasks,
             start: Instant::now(),
@@ -120,40 +120,14 @@ impl Node {
         }
     }
 
-    /// Starts dialling and accepting connections. Panics on a second call, because a node has only
-    /// one receiver.
-    pub(crate) fn receive(self: &Arc<Self>, inbound: Arc<dyn Inbound>) {
-        let endpoint = {
-            let mut running = self.running();
-            let Some(endpoint) = running.endpoint.clone() else { return };
-            assert!(running.inbound.is_none(), "receive was called twice on {}", self.id);
-            running.inbound = Some(Arc::clone(&inbound));
-            endpoint
-        };
-        self.spawn(accept::accept(Arc::clone(self), endpoint));
-        for peer in self.peers().values() {
-            self.spawn_peer_tasks(Arc::clone(peer));
-        }
-        let node = Arc::clone(self);
-        self.spawn(async move {
-            let mut reported = BTreeMap::<NodeId, PeerState>::new();
-            loop {
-                let now: Vec<_> =
-                    node.peers().values().map(|peer| (peer.id, peer.peer_state())).collect();
-                reported.retain(|id, _| now.iter().any(|(peer, _)| peer == id));
-                for (peer, state) in now {
-                    if reported.insert(peer, state.clone()).as_ref() != Some(&state) {
-                        inbound.peer(peer, state);
-                    }
-                }
-                node.changed.notified().await;
-            }
-        });
-    }
-
-    fn spawn_peer_tasks(self: &Arc<Self>, peer: Arc<Peer>) {
-        self.spawn(outage::log_outages(self.id, Arc::clone(&peer)));
-        self.spawn(dial::keep_connected(Arc::clone(self), peer));
+    /// Sets the receiver of messages, and returns the endpoint unless the node has closed. Panics
+    /// on a second call, because a node has only one receiver.
+    pub(crate) fn set_inbound(&self, inbound: Arc<dyn Inbound>) -> Option<Endpoint> {
+        let mut running = self.running();
+        let endpoint = running.endpoint.clone()?;
+        assert!(running.inbound.is_none(), "receive was called twice on {}", self.id);
+        running.inbound = Some(inbound);
+        Some(endpoint)
     }
 
     pub(crate) fn inbound(&self) -> Option<Arc<dyn Inbound>> {
@@ -203,24 +177,19 @@ impl Node {
     }
 
     /// Adds a peer with these candidate addresses, or updates the addresses of an existing peer.
-    pub(crate) fn add_peer(self: &Arc<Self>, id: NodeId, addresses: Vec<String>) {
+    /// Returns the peer if it is new.
+    pub(crate) fn insert_peer(&self, id: NodeId, addresses: Vec<String>) -> Option<Arc<Peer>> {
         if id == self.id {
-            return;
+            return None;
         }
-        let new = {
-            let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
-            if let Some(peer) = peers.get(&id) {
-                peer.set_addresses(addresses);
-                return;
-            }
-            let peer = Arc::new(Peer::new(self.id, id, addresses, &self.limits));
-            peers.insert(id, Arc::clone(&peer));
-            peer
-        };
-        if self.inbound().is_some() {
-            self.spawn_peer_tasks(new);
+        let mut peers = self.peers.write().unwrap_or_else(PoisonError::into_inner);
+        if let Some(peer) = peers.get(&id) {
+            peer.set_addresses(addresses);
+            return None;
         }
-        self.changed();
+        let peer = Arc::new(Peer::new(self.id, id, addresses, &self.limits));
+        peers.insert(id, Arc::clone(&peer));
+        Some(peer)
     }
 
     /// Removes a peer, which ends its connection and its tasks.
@@ -239,6 +208,11 @@ impl Node {
     /// Signals a change in the connection state of a peer.
     pub(crate) fn changed(&self) {
         self.changed.notify_one();
+    }
+
+    /// Waits for the next call of [`changed`](Self::changed), or for one since the last wait.
+    pub(crate) async fn next_change(&self) {
+        self.changed.notified().await;
     }
 
     pub(crate) fn credentials(&self) -> Arc<Credentials> {
@@ -374,7 +348,7 @@ impl Node {
     }
 
     fn running(&self) -> MutexGuard<'_, Running> {
-        // Ignoring poison is safe: only the assertion in `receive` can panic, before any update.
+        // Ignoring poison is safe: only `set_inbound` can panic, and it does so before its update.
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::version::TLS13;
@@ -16,11 +15,6 @@ pub(crate) const ALPN: &[u8] = b"quorate/1";
 
 /// A placeholder server name, which must not change. It is not sent: certificates identify nodes.
 pub(crate) const SERVER_NAME: &str = "quorate";
-
-/// Returns the aws-lc-rs provider, which prefers the hybrid post-quantum key exchange.
-pub(crate) fn provider() -> CryptoProvider {
-    aws_lc_rs::default_provider()
-}
 
 /// Returns the configuration for incoming connections.
 pub(crate) fn server(identity: &Identity) -> Result<QuicServerConfig, NoInitialCipherSuite> {

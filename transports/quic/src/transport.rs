@@ -21,7 +21,8 @@ use crate::handshake_limit::LimitedServer;
 use crate::node::{Credentials, Node};
 use crate::runtime::OwnedRuntime;
 use crate::{
-    Clients, CredentialError, Identity, Limits, QuicConfig, QuicStatus, bulk_send, socket, tls,
+    Clients, CredentialError, Identity, Limits, QuicConfig, QuicError, QuicStatus, bulk_send,
+    socket, tasks, tls,
 };
 
 /// The maximum number of buffered bytes for one connection that awaits admission.
@@ -162,7 +163,7 @@ impl QuicTransport {
             self.node.remove_peer(id);
         }
         for (id, address) in &peers {
-            self.node.add_peer(*id, vec![address.clone()]);
+            tasks::add_peer(&self.node, *id, vec![address.clone()]);
         }
         *configured = peers;
     }
@@ -171,7 +172,7 @@ impl QuicTransport {
     pub fn add_peer(&self, id: NodeId, address: impl Into<String>) {
         let address = address.into();
         let mut configured = self.configured();
-        self.node.add_peer(id, vec![address.clone()]);
+        tasks::add_peer(&self.node, id, vec![address.clone()]);
         configured.insert(id, address);
     }
 
@@ -297,13 +298,13 @@ impl Transport for QuicTransport {
             let mut addresses: Vec<_> = both.cloned().collect();
             addresses.dedup();
             if !addresses.is_empty() {
-                self.node.add_peer(member.node, addresses);
+                tasks::add_peer(&self.node, member.node, addresses);
             }
         }
     }
 
     fn receive(&self, inbound: Arc<dyn Inbound>) {
-        self.node.receive(inbound);
+        tasks::start(&self.node, inbound);
     }
 
     fn send(&self, to: NodeId, channel: Channel, message: Bytes) -> Result<(), SendError> {
@@ -345,49 +346,6 @@ impl Drop for QuicTransport {
     fn drop(&mut self) {
         self.node.begin_close();
     }
-}
-
-/// An error in opening a transport or reloading its identity.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum QuicError {
-    /// A TLS certificate or key is invalid.
-    #[error(transparent)]
-    Credential(#[from] CredentialError),
-    /// The TLS certificate does not belong to this node.
-    #[error(
-        "the certificate belongs to {found}, but this node is {expected}; give each node its own \
-         certificate"
-    )]
-    AnotherNode {
-        /// This node.
-        expected: NodeId,
-        /// The subject of the certificate.
-        found: String,
-    },
-    /// The configuration is invalid.
-    #[error("{problem}")]
-    Config {
-        /// The cause.
-        problem: String,
-    },
-    /// The listen address cannot be bound.
-    #[error("cannot listen on {listen}: {problem}")]
-    Address {
-        /// The address.
-        listen: SocketAddr,
-        /// The cause.
-        problem: String,
-    },
-    /// The transport is closed.
-    #[error("the transport is closed")]
-    Closed,
-    /// The calling thread has no tokio runtime that can run QUIC.
-    #[error("{problem}; use `#[tokio::main]`, or a runtime built with `enable_all`")]
-    Runtime {
-        /// The missing part.
-        problem: &'static str,
-    },
 }
 
 /// Returns an endpoint configuration whose stateless resets work across restarts (RFC 9000, 10.3).
