@@ -115,7 +115,8 @@ impl AdminRequests {
                 Ok(Started::Done)
             }
             Admin::Change(change) if self.probe.is_some() => Err(refused(format!(
-                "the leader is contacting another joining node; retry later: {change}"
+                "the leader is still contacting a node for an earlier request; retry later: \
+                 {change}"
             ))),
             // A new leader must first commit an entry of its term. The caller retries.
             Admin::Change(_) if !core.has_committed_in_term() => {
@@ -224,7 +225,7 @@ fn start_member_change(
         Action::Wait => {}
         Action::Propose(change) => {
             if !core.propose_change(change) {
-                return Err(refused("a leader change is in progress; retry later"));
+                return Err(refused("a leadership transfer is in progress; retry later"));
             }
         }
         Action::Add(learner) => return Ok(Started::Probing(Probe::new(ticket, learner, goal))),
@@ -247,8 +248,9 @@ fn member_change_outcome(
                 None
             }
             Confirmation::Unavailable => Some(Err(unfinished(
-                "the change is committed, but a majority of the voters has not confirmed that it \
-                 knows this: keep any removed node running, and retry at the leader",
+                "the change is committed, but this node cannot confirm that a majority of the \
+                 voters has stored the commit; keep any removed node running, and retry at the \
+                 leader",
             ))),
         };
     }

@@ -166,9 +166,9 @@ impl Core {
         let last = base + entries.len() as u64;
         if record.commit > last {
             return Err(format!(
-                "the log ends at index {last}, but the commit index is {}: entries are lost. Run \
-                 `quorate verify`; if the disk lost them, remove this node and add it again with \
-                 an empty directory",
+                "the log ends at index {last}, but the commit index is {}, so committed entries \
+                 are lost; run `quorate verify`; if the disk lost them, remove this node and add \
+                 it again with an empty directory",
                 record.commit
             ));
         }

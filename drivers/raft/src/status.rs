@@ -60,9 +60,8 @@ fn reason(core: &Core, peers: &Peers, now: Now) -> Option<String> {
     let election_timeout = core.timing().election_timeout;
     if let Some(index) = core.removed_at() {
         return Some(format!(
-            "this node was removed from the group at index {index}; it can be stopped once the \
-             removal request has succeeded. To add it again, start it with an empty directory \
-             first"
+            "this node was removed from the group at index {index}; stop it once the removal \
+             request has succeeded. To add it again, first empty its data directory"
         ));
     }
     if core.leader().is_some() {
@@ -70,7 +69,7 @@ fn reason(core: &Core, peers: &Peers, now: Now) -> Option<String> {
     }
     if core.stepped_down_for_disk() {
         return Some(format!(
-            "this node stopped leading because its disk has not answered for \
+            "this node stepped down because a log write has been pending for more than \
              {election_timeout:?}; it will not campaign until the disk recovers"
         ));
     }

@@ -45,7 +45,8 @@ pub(crate) fn commit_whole_log(log: &mut Recovered) -> Result<(), String> {
 pub(crate) fn check_has_all_commits(node: NodeId, core: Option<&Core>) -> Result<(), String> {
     let Some(core) = core else {
         return Err(format!(
-            "{node} is not a member of the group, and does not have its decisions; switch a member"
+            "{node} is not a member of the group, so it has none of its data; switch the driver on \
+             a member instead"
         ));
     };
     let members = core.members();
@@ -55,17 +56,18 @@ pub(crate) fn check_has_all_commits(node: NodeId, core: Option<&Core>) -> Result
     let voters = format_nodes(members.voter_nodes());
     if !core.is_voter() {
         let is_learner = members.by_raft_id(core.id()).is_some();
-        let problem = if is_learner { "does not vote in the group" } else { "was removed" };
+        let problem = if is_learner { "is a learner" } else { "was removed" };
         return Err(format!(
-            "{node} {problem}, and may lack decisions of the voters ({voters}); switch one of them"
+            "{node} {problem}, so it may lack committed entries; switch the driver on one of the \
+             voters instead: {voters}"
         ));
     }
     let others = members.voter_nodes().filter(|voter| *voter != node);
     let others: Vec<_> = others.map(|voter| voter.to_string()).collect();
     Err(format!(
-        "{node} is one of {} voters ({voters}), and may lack decisions that the others made \
-         without it: start the cluster, remove the others while {node} runs (`quorate member \
-         remove {}`), and stop {node} when it is the only voter",
+        "{node} is one of {} voters ({voters}), so it may lack entries that the others committed; \
+         start the cluster, remove the others while {node} runs (`quorate member remove {}`), and \
+         stop {node} when it is the only voter",
         members.voters().count(),
         others.join("`, `quorate member remove ")
     ))

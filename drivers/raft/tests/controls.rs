@@ -16,15 +16,15 @@ use quorate_storage::{Body, Index};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Control {
     /// Votes and acknowledgements are sent before their writes are durable.
-    LetsSendsGo,
+    SendsEarly,
     /// Reads are served at the local applied index.
     ReadsLocally,
     /// A wiped disk keeps its old identity.
-    KeepsTheName,
+    KeepsIdentity,
     /// A restarted node forgets its votes and its log.
-    ForgetsItsState,
+    ForgetsState,
     /// Writes are reported as durable immediately.
-    CallsWritesDurable,
+    SkipsFlush,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -66,8 +66,8 @@ impl EngineDriver for Driver {
         out: &mut Output,
     ) -> Result<Box<dyn Engine>, String> {
         match self.0 {
-            Control::KeepsTheName => opening.incarnation = [opening.node.number() as u8; 16],
-            Control::ForgetsItsState if opening.checkpoint.is_none() => {
+            Control::KeepsIdentity => opening.incarnation = [opening.node.number() as u8; 16],
+            Control::ForgetsState if opening.checkpoint.is_none() => {
                 opening.log.state = opening.log.state.filter(|_| opening.log.entries.is_empty());
                 if opening.log.state.is_none() {
                     opening.log.entries.clear();
@@ -78,7 +78,7 @@ impl EngineDriver for Driver {
         let applied = opening.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
         let engine = RaftDriver.open(config, opening, out)?;
         let mut broken = Broken { engine, control: self.0, applied };
-        broken.spoil(out);
+        broken.tamper_with(out);
         Ok(Box::new(broken))
     }
 }
@@ -91,8 +91,8 @@ struct Broken {
 }
 
 impl Broken {
-    fn spoil(&mut self, out: &mut Output) {
-        if self.control == Control::LetsSendsGo {
+    fn tamper_with(&mut self, out: &mut Output) {
+        if self.control == Control::SendsEarly {
             out.sends.iter_mut().for_each(|send| send.after = 0);
         }
     }
@@ -116,11 +116,11 @@ impl Engine for Broken {
 
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.engine.settle(now, out);
-        if self.control == Control::CallsWritesDurable {
+        if self.control == Control::SkipsFlush {
             self.engine.step(now, Input::Durable(out.last_seq()), out);
             self.engine.settle(now, out);
         }
-        self.spoil(out);
+        self.tamper_with(out);
     }
 
     fn demand(&self) -> Demand {
@@ -132,7 +132,7 @@ impl Engine for Broken {
     }
 }
 
-fn caught(control: Control) {
+fn assert_detected(control: Control) {
     let run = catch_unwind(AssertUnwindSafe(|| engine(Factory(control))));
     let Err(panic) = run else { panic!("{control:?} passes the suite") };
     println!("{control:?}: {}", panic_message(&*panic));
@@ -142,15 +142,15 @@ macro_rules! controls {
     ($($name:ident: $control:ident;)*) => {
         $(#[test]
         fn $name() {
-            caught(Control::$control);
+            assert_detected(Control::$control);
         })*
     };
 }
 
 controls! {
-    early_sends_are_detected: LetsSendsGo;
+    early_sends_are_detected: SendsEarly;
     local_reads_are_detected: ReadsLocally;
-    wiped_disk_with_old_identity_is_detected: KeepsTheName;
-    lost_state_is_detected: ForgetsItsState;
-    unflushed_writes_are_detected: CallsWritesDurable;
+    wiped_disk_with_old_identity_is_detected: KeepsIdentity;
+    lost_state_is_detected: ForgetsState;
+    unflushed_writes_are_detected: SkipsFlush;
 }

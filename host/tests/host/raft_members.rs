@@ -189,7 +189,7 @@ async fn change_that_would_lose_the_quorum_is_refused() {
     let remove = MemberChange::Remove { node: others[1] };
     let error = asked.change_members(remove, LONG).await.unwrap_err();
     let AdminError::Refused { reason } = &error else { panic!("{error:?}") };
-    assert!(reason.contains("2 are needed, and 1 of them can be reached"), "{reason}");
+    assert!(reason.contains("only 1 of the required 2 reachable"), "{reason}");
     // The stopped node can be removed.
     asked.change_members(MemberChange::Remove { node: others[0] }, LONG).await.unwrap();
     cluster.close().await;

@@ -447,8 +447,8 @@ fn mistakes_with_nodes_and_directories_are_reported() {
         "the removal of the last majority",
         &last,
         4,
-        "without n2 there are 2 voters, of which 2 are needed, and 1 of them can be reached",
-        "bring back n3 first, or replace one that is lost",
+        "removing n2 would leave 2 voters, with only 1 of the required 2 reachable",
+        "start n3 first, or use `quorate member replace` for a lost node",
     );
     // Even an idle leader notices that it has lost its majority.
     nodes[1].kill();

@@ -54,11 +54,11 @@ impl Probe {
         if hello.raft_id != 0 || !hello.stored_founders.is_empty() {
             let detail = match hello.raft_id {
                 0 => String::new(),
-                raft_id => format!(", with the raft id {raft_id}"),
+                raft_id => format!(" under raft id {raft_id}"),
             };
             return Err(refused(format!(
-                "the data directory of {node} already belongs to a group member{detail}; start \
-                 {node} with an empty one"
+                "{node} has already joined a group{detail}; start {node} with an empty data \
+                 directory"
             )));
         }
         let (raft_id, incarnation) = (members.next_raft_id(), hello.incarnation);

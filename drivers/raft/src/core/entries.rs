@@ -74,8 +74,8 @@ pub(super) fn core_entries(
             term_of_tag(entry.tag).filter(|term| *term >= previous_term && entry.index == next);
         let Some(term) = term else {
             return Err(format!(
-                "unexpected log entry after index {}: index {} with {:?}; another driver wrote \
-                 the log, or an entry is lost: run `quorate verify`",
+                "unexpected log entry after index {}: index {} with {:?}; another driver wrote the \
+                 log, or an entry is lost; run `quorate verify`",
                 next - 1,
                 entry.index,
                 entry.tag

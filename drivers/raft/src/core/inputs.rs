@@ -29,9 +29,8 @@ impl Core {
                 if message.term >= self.term() && message.commit > self.last_index() =>
             {
                 return Err(format!(
-                    "this node acknowledged entries up to index {}, but its log ends at {}: \
-                     acknowledged entries are lost. Remove this node and add it again with an \
-                     empty directory",
+                    "this node has lost entries: it acknowledged index {}, but its log ends at {}; \
+                     remove this node and add it again with an empty directory",
                     message.commit,
                     self.last_index()
                 ));
@@ -149,7 +148,7 @@ impl Core {
             let Some(term) = self.store().term_of(index) else { break };
             if entry.index != index || entry.tag != tag(term) {
                 return Err(format!(
-                    "the log holds {:?} at index {}, but {:?} was written to index {index}: run \
+                    "the log returned {:?} at index {}, expected {:?} at index {index}; run \
                      `quorate verify`",
                     entry.tag,
                     entry.index,

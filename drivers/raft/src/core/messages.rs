@@ -54,7 +54,7 @@ pub(crate) fn format_message(m: &Message) -> String {
     }
     match m.get_msg_type() {
         MessageType::MsgAppend => {
-            text += &format!(" after={}/{} decided={}", m.log_term, m.index, m.commit);
+            text += &format!(" after={}/{} commit={}", m.log_term, m.index, m.commit);
             for entry in m.entries.iter() {
                 let body = match body_of(entry) {
                     Body::Empty => "empty".to_owned(),
@@ -71,7 +71,7 @@ pub(crate) fn format_message(m: &Message) -> String {
             text += &format!(" refused={} hint={}/{}", m.index, m.log_term, m.reject_hint);
         }
         MessageType::MsgAppendResponse | MessageType::MsgReadIndexResp => add("index", m.index),
-        MessageType::MsgHeartbeat => add("decided", m.commit),
+        MessageType::MsgHeartbeat => add("commit", m.commit),
         _ if m.reject => text += " refused",
         _ => {}
     }

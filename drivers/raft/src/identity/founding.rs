@@ -175,9 +175,9 @@ impl NonMember {
         if hello.stored_founders.is_empty() {
             if listed.is_some_and(|(_, incarnation)| *incarnation != hello.incarnation) {
                 self.problem = Some(format!(
-                    "{from} restarted with another directory while the group was being founded. \
-                     Nothing is decided yet: stop all of {}, empty their directories and start \
-                     them again",
+                    "{from} restarted with a different data directory while the group was being \
+                     founded; no data is committed yet, so stop {}, empty their directories and \
+                     start them again",
                     format_nodes(self.local.founders.iter().copied())
                 ));
             }
@@ -186,8 +186,8 @@ impl NonMember {
         if hello.stored_founders != identity.founders {
             return Step::Fault(format!(
                 "{from} and this node disagree on the founders' data directories: they belong to \
-                 two groups, or a directory was lost during the founding. If the group of {from} \
-                 is the right one, start this node with an empty directory and add it"
+                 different groups, or a founder lost its disk while the group was being founded; \
+                 to join the group of {from}, start this node with an empty directory and add it"
             ));
         }
         if listed.is_some_and(|(_, incarnation)| *incarnation == hello.incarnation) {

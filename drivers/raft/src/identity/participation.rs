@@ -56,7 +56,7 @@ impl Participation {
         let base = checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
         if log.first > base + 1 {
             return Err(format!(
-                "the log begins at index {}, but the newest checkpoint ends at {base}: the \
+                "the log begins at index {}, but the newest checkpoint ends at {base}, so the \
                  entries in between are lost; run `quorate verify`",
                 log.first
             ));

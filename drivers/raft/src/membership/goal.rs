@@ -41,7 +41,7 @@ impl MemberGoal {
             Self::Voter(node) | Self::Replaced { new: node, .. }
                 if members.by_node(node).is_none() =>
             {
-                Some(refused(format!("{node} was removed meanwhile")))
+                Some(refused(format!("{node} was removed before its promotion")))
             }
             _ => None,
         }

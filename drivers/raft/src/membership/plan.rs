@@ -103,8 +103,8 @@ impl Planner<'_> {
         let known = &member.address;
         if !known.is_empty() && !address.is_empty() && known != address {
             return Err(refused(format!(
-                "{node} is a member already, at {known}; to move it to {address}, remove it and \
-                 add it with an empty directory"
+                "{node} is already a member with the address {known}; to move it to {address}, \
+                 remove it and add it again with an empty directory"
             )));
         }
         match target {
@@ -137,9 +137,9 @@ impl Planner<'_> {
         match (self.members.by_node(old), self.members.by_node(new)) {
             (None, Some(successor)) if successor.votes => Ok(Action::Wait),
             (None, _) => Err(refused(format!("{old} is not a member; add {new} instead"))),
-            (Some(leaving), _) if !leaving.votes => {
-                Err(refused(format!("{old} is a learner; remove it and add {new}")))
-            }
+            (Some(leaving), _) if !leaving.votes => Err(refused(format!(
+                "{old} is a learner, and only voters can be replaced; remove it and add {new}"
+            ))),
             (Some(_), Some(successor)) if successor.votes => Err(refused(format!(
                 "{new} is already a voter; remove {old} if it is no longer needed"
             ))),
@@ -179,13 +179,13 @@ impl Planner<'_> {
         let (voters, reachable) = (up.len() + down.len(), up.len());
         let needed = voters / 2 + 1;
         if voters == 0 {
-            return Err(refused(format!("{leaving} is the only voter")));
+            return Err(refused(format!("cannot remove {leaving}: it is the only voter")));
         }
         if reachable < needed {
             return Err(refused(format!(
-                "without {leaving} there are {voters} voters, of which {needed} are needed, and \
-                 {reachable} of them can be reached: bring back {} first, or replace one that is \
-                 lost",
+                "removing {leaving} would leave {voters} voters, with only {reachable} of the \
+                 required {needed} reachable; start {} first, or use `quorate member replace` for \
+                 a lost node",
                 format_nodes(down.iter().map(|voter| voter.node))
             )));
         }

@@ -75,7 +75,7 @@ impl Group {
         };
         match words[0] {
             "repeat" => {
-                let again = line.splitn(3, ' ').nth(2).expect("a command to be repeated");
+                let again = line.splitn(3, ' ').nth(2).expect("`repeat` has a command");
                 (0..id(1)).for_each(|_| self.command(again));
             }
             "keep" => self.retention = id(1),
@@ -142,7 +142,7 @@ impl Group {
                     Admin::Change(MemberChange::Replace { old, new, address: "there".into() }),
                 );
             }
-            _ => panic!("{line}: an unknown command"),
+            _ => panic!("{line}: unknown command"),
         }
     }
 
@@ -250,7 +250,7 @@ impl Group {
         let placed = running.engine.propose(now, body, &mut running.out);
         running.engine.settle(now, &mut running.out);
         if placed.is_err() {
-            self.report(format!("n{node} does not place {what}"));
+            self.report(format!("n{node} refuses the batch {what}"));
         }
         self.drain(node);
     }
@@ -289,8 +289,8 @@ impl Group {
         running.deliveries.extend(out.deliveries.drain(..));
         for (_, answer) in out.reads.drain(..) {
             lines.push(match answer {
-                ReadAnswer::At(index) => format!("n{node} may be read at {index}"),
-                _ => format!("n{node} may be read later"),
+                ReadAnswer::At(index) => format!("n{node} answers a read at {index}"),
+                _ => format!("n{node} answers a read with retry"),
             });
         }
         for placed in out.released.drain(..) {
@@ -298,7 +298,7 @@ impl Group {
         }
         for (_, answer) in out.admin.drain(..) {
             lines.push(match answer {
-                Ok(()) => format!("n{node} has done it"),
+                Ok(()) => format!("n{node} answers: ok"),
                 Err(error) => format!("n{node} answers: {error}"),
             });
         }
@@ -404,7 +404,7 @@ impl Group {
         true
     }
 
-    /// Lets disks and links work until nothing is left to be done. No time passes.
+    /// Flushes writes and delivers messages until none are left. No time passes.
     fn stabilize(&mut self) {
         loop {
             let nodes: Vec<u64> = self.nodes.keys().copied().collect();
@@ -423,7 +423,7 @@ impl Group {
         let status = running.engine.status();
         let leader = status.proposer.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
         let mut text = format!(
-            "n{node} {:?} term={} leader={leader} decided={} applied={} members={:?}",
+            "n{node} {:?} term={} leader={leader} commit={} applied={} members={:?}",
             status.role, status.term, status.decided, running.applied.0, status.members
         );
         if !status.learners.is_empty() {
@@ -494,7 +494,7 @@ fn format_record(record: &Record) -> String {
         Record::Cut { from } => format!("cut from {from}"),
         Record::State(state) => {
             let state = crate::state_record::StateRecord::decode(state).unwrap();
-            format!("state term={} vote={} decided={}", state.term, state.vote, state.commit)
+            format!("state term={} vote={} commit={}", state.term, state.vote, state.commit)
         }
         Record::Reset { index } => format!("reset after {index}"),
         Record::Trim { below } => format!("trim below {below}"),
@@ -505,9 +505,9 @@ fn format_record(record: &Record) -> String {
 fn format_packed(message: &Message) -> Vec<String> {
     match Head::read(&message.head).unwrap() {
         Head::Hello(hello) => {
-            let wants_reply = if hello.wants_reply { ", and who are you?" } else { "" };
+            let wants_reply = if hello.wants_reply { " wants_reply" } else { "" };
             let receiver_view = match hello.receiver_view {
-                ReceiverView::Removed(at) => format!(", and you were removed at {at}"),
+                ReceiverView::Removed(at) => format!(" removed_at={at}"),
                 _ => String::new(),
             };
             vec![format!("hello{receiver_view}{wants_reply}")]

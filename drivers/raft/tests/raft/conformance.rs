@@ -12,8 +12,8 @@ struct Factory(usize, Retention);
 
 #[derive(Debug, PartialEq, Eq)]
 enum Retention {
-    Much,
-    /// Followers that lag are served from the log, and with snapshots.
+    Default,
+    /// Lagging followers need log reads or snapshots.
     Nothing,
 }
 
@@ -68,13 +68,13 @@ macro_rules! groups {
 }
 
 groups! {
-    one_node_passes: 1, Much;
-    two_nodes_pass: 2, Much;
-    three_nodes_pass: 3, Much;
-    four_nodes_pass: 4, Much;
-    five_nodes_pass: 5, Much;
-    six_nodes_pass: 6, Much;
-    seven_nodes_pass: 7, Much;
+    one_node_passes: 1, Default;
+    two_nodes_pass: 2, Default;
+    three_nodes_pass: 3, Default;
+    four_nodes_pass: 4, Default;
+    five_nodes_pass: 5, Default;
+    six_nodes_pass: 6, Default;
+    seven_nodes_pass: 7, Default;
     three_nodes_pass_without_retention: 3, Nothing;
     four_nodes_pass_without_retention: 4, Nothing;
 }

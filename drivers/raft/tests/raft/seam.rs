@@ -6,7 +6,7 @@ use quorate_conformance::each_source;
 #[test]
 fn no_byte_reaches_protobuf() {
     // Calls that encode or decode with `protobuf` 2, directly or through `raft`.
-    const WORDS: [&str; 7] = [
+    const CALLS: [&str; 7] = [
         "protobuf::",
         "parse_from",
         "merge_from",
@@ -16,8 +16,8 @@ fn no_byte_reaches_protobuf() {
         "prost",
     ];
     each_source(env!("CARGO_MANIFEST_DIR"), |name, source| {
-        for word in WORDS {
-            assert!(!source.contains(word), "{name} has {word:?}");
+        for call in CALLS {
+            assert!(!source.contains(call), "{name} contains {call:?}");
         }
     });
 }
@@ -25,11 +25,11 @@ fn no_byte_reaches_protobuf() {
 #[test]
 fn only_the_core_module_uses_raft() {
     each_source(env!("CARGO_MANIFEST_DIR"), |name, source| {
-        let behind = name == "core.rs" || name.starts_with("core/");
-        let named = source.lines().any(|line| {
+        let is_core = name == "core.rs" || name.starts_with("core/");
+        let imports_raft = source.lines().any(|line| {
             let line = line.trim_start();
             line.starts_with("use raft::") || line.starts_with("pub(crate) use raft::")
         });
-        assert!(behind || !named, "{name} imports the raft crate");
+        assert!(is_core || !imports_raft, "{name} imports the raft crate");
     });
 }

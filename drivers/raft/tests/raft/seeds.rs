@@ -41,8 +41,8 @@ impl EngineFactory for Factory {
     }
 
     fn seeds(&self) -> u64 {
-        let said = std::env::var("QUORATE_SIM_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
-        said.unwrap_or_else(|| quorate_conformance::budget(1, 10, 2_000))
+        let seeds = std::env::var("QUORATE_SIM_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
+        seeds.unwrap_or_else(|| quorate_conformance::budget(1, 10, 2_000))
     }
 }
 
