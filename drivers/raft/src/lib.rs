@@ -33,6 +33,7 @@ mod core;
 mod driver;
 mod engine;
 mod errors;
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod head;

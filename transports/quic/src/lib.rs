@@ -58,6 +58,7 @@ mod error;
 mod explain;
 mod files;
 mod frame_stream;
+#[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod handshake_limit;
