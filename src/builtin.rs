@@ -150,18 +150,9 @@ pub fn validator(
 /// Returns the first problem in the table, with its location and the expected value.
 #[cfg(feature = "quic")]
 pub fn quic(config: &Config) -> Result<quorate_transport_quic::QuicConfig, ConfigError> {
-    use serde::Deserialize as _;
-
     use crate::TransportKind as _;
 
-    let mut quic = match config.plugged_table("transport", "quic") {
-        None => quorate_transport_quic::QuicConfig::default(),
-        Some(table) => {
-            let location = table.location();
-            quorate_transport_quic::QuicConfig::deserialize(table)
-                .map_err(|error| config.problem_at(location.span(), error.message()))?
-        }
-    };
+    let mut quic = config.parse_table("transport", "quic")?;
     if let Some(directory) = config.directory() {
         crate::quic::Quic::resolve(&mut quic, directory);
     }

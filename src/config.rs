@@ -1,18 +1,39 @@
-//! All settings, with their defaults and trade-offs.
+//! The configuration of a node, and the origin of each of its values.
 //!
 //! A configuration comes from a TOML file, `QUORATE_*` environment variables and code, in
 //! increasing order of precedence; see [`ConfigBuilder`]. The variable `QUORATE_SECTION_KEY` sets
 //! `key` in `[section]`. Driver and transport tables, such as `[driver.raft]`, can only be set in
 //! the file.
 
+mod builder;
+mod check;
+mod error;
+mod located;
+mod origin;
+mod sections;
+mod source;
+mod variables;
+
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::time::Duration;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
 
-use quorate_replicator::{ClusterId, Durability, NodeId};
+use quorate_replicator::Durability;
 use serde::{Deserialize, Serialize};
+use toml::Value;
 
-use crate::load::{ConfigBuilder, ConfigError, Origin, Source};
+pub use builder::ConfigBuilder;
+pub use error::ConfigError;
+use located::{ErrorLocation, Located};
+pub use origin::{Explained, Origin};
+pub use sections::{
+    CheckpointConfig, DriverConfig, LimitsConfig, LogConfig, NodeConfig, RetainConfig, ShardConfig,
+    SnapshotConfig, TransportConfig,
+};
+use source::{PLUGGED, Source};
+
+/// The type-erased table `[section.NAME]` of a driver or transport.
+pub(crate) type Table<'de> = Option<Box<dyn erased_serde::Deserializer<'de> + Send + 'de>>;
 
 /// The configuration of a node.
 ///
@@ -53,10 +74,10 @@ pub struct Config {
     /// The text that the configuration was read from, which also holds the tables of drivers and
     /// transports.
     #[serde(skip)]
-    pub(crate) source: Option<Source>,
+    source: Option<Source>,
     /// The origin of each key that was set explicitly.
     #[serde(skip)]
-    pub(crate) origins: BTreeMap<String, Origin>,
+    origins: BTreeMap<String, Origin>,
 }
 
 impl Config {
@@ -76,299 +97,120 @@ impl Config {
         config
     }
 
-    /// Reads a configuration from TOML text.
+    /// Returns every key with its effective value and origin.
     ///
-    /// # Errors
-    ///
-    /// Returns the first problem, with its location and the expected value.
-    pub fn from_toml(text: &str) -> Result<Self, ConfigError> {
-        Self::builder().text("configuration", text).build()
-    }
-
-    /// Returns a builder that combines a file, the environment and individual settings.
-    pub fn builder() -> ConfigBuilder {
-        ConfigBuilder::default()
-    }
-}
-
-/// `[node]`: the node's identity and data directory.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct NodeConfig {
-    /// The node's id in its cluster, 1 or more. Never reuse an id for another node.
-    ///
-    /// The data directory records the id, and a node with a different id cannot open it.
-    pub id: u64,
-    /// The cluster id, as 32 hexadecimal digits. Set it to refuse another cluster's data directory.
-    ///
-    /// If empty, the id comes from the TLS certificate when using QUIC. Otherwise it comes from the
-    /// data directory, and a new directory gets a new id.
-    pub cluster: String,
-    /// The ids of the cluster's founding members. Empty means this node alone.
-    ///
-    /// The list must be the same on every node and at every start. A node that is not listed waits
-    /// to be added to the cluster.
-    pub founders: Vec<u64>,
-    /// Whether to forward frames when another node is the proposer. With `false`, the node refuses
-    /// them and names the proposer.
-    pub forward: bool,
-    /// The directory for all persistent data.
-    ///
-    /// A relative path in a configuration file is resolved against the file's directory. Other
-    /// relative paths are resolved against the working directory.
-    pub data_dir: PathBuf,
-    /// The durability of accepted frames.
-    ///
-    /// - `disk`: a frame is on stable storage before it is accepted.
-    /// - `memory`: nothing is written, which saves the disk flush. A restart loses all data.
-    pub durability: Durability,
-    /// How long to wait for the node to become ready, measured from when its files are open.
-    ///
-    /// During this time the node replays the log since its last checkpoint. If the timeout expires,
-    /// opening fails, and the next attempt restarts the replay. With zero, opening does not wait;
-    /// use [`Node::ready`](crate::Node::ready) instead.
-    #[serde(with = "crate::duration")]
-    pub open_within: Duration,
-    /// Whether to create a missing or empty data directory. Set it to `false` after the first
-    /// start, so that a node whose disk is not mounted refuses to start.
-    pub create_if_missing: bool,
-}
-
-impl Default for NodeConfig {
-    fn default() -> Self {
-        Self {
-            id: 1,
-            cluster: String::new(),
-            founders: Vec::new(),
-            forward: true,
-            data_dir: "./quorate-data".into(),
-            durability: Durability::Disk,
-            open_within: Duration::from_secs(300),
-            create_if_missing: true,
+    /// The common keys come first, sorted by name. They are omitted if the application set a value
+    /// that TOML cannot represent, such as a non-UTF-8 path. Keys of driver and transport tables
+    /// follow, but only those that are set, because their defaults are not known here.
+    pub fn explain(&self) -> Vec<Explained> {
+        let keys = leaves(self).into_iter().map(|(key, value)| Explained {
+            value: format_value(&value),
+            origin: self.origin(&key),
+            key,
+        });
+        let mut lines: Vec<_> = keys.collect();
+        if let Some(source) = &self.source {
+            for section in PLUGGED {
+                for (name, _, table) in source.plugged(section) {
+                    source.explain(&format!("{section}.{name}"), table, &mut lines);
+                }
+            }
         }
+        lines
     }
-}
 
-impl NodeConfig {
-    /// Returns the founding members.
-    pub(crate) fn members(&self) -> Vec<NodeId> {
-        match &self.founders[..] {
-            [] => vec![NodeId::new(self.id)],
-            founders => founders.iter().copied().map(NodeId::new).collect(),
+    /// Returns where the value of `key` was set.
+    pub fn origin(&self, key: &str) -> Origin {
+        self.origins.get(key).cloned().unwrap_or(Origin::Default)
+    }
+
+    /// Returns the configuration file's directory; `None` means the working directory.
+    pub(crate) fn directory(&self) -> Option<&Path> {
+        self.source.as_ref()?.directory.as_deref()
+    }
+
+    /// Returns the table `[section.name]`, if present.
+    pub(crate) fn plugged_table(&self, section: &str, name: &str) -> Option<Located<'_>> {
+        let tables = self.source.as_ref()?.plugged(section);
+        let (_, head, table) = tables.into_iter().find(|(known, _, _)| known == name)?;
+        Some(Located::new(table, head))
+    }
+
+    /// Returns the table `[section.name]`, if present, and a handle that locates errors in it.
+    pub(crate) fn erased_table(
+        &self,
+        section: &str,
+        name: &str,
+    ) -> (Table<'_>, Option<ErrorLocation>) {
+        let Some(table) = self.plugged_table(section, name) else { return (None, None) };
+        let location = table.location();
+        (Some(Box::new(<dyn erased_serde::Deserializer<'_>>::erase(table))), Some(location))
+    }
+
+    /// Parses the table `[section.name]`, or returns the defaults if it is absent.
+    #[cfg(any(feature = "hosted", feature = "quic"))]
+    pub(crate) fn parse_table<T: serde::de::DeserializeOwned + Default>(
+        &self,
+        section: &str,
+        name: &str,
+    ) -> Result<T, ConfigError> {
+        let Some(table) = self.plugged_table(section, name) else { return Ok(T::default()) };
+        let location = table.location();
+        T::deserialize(table).map_err(|error| self.problem_at(location.span(), error.message()))
+    }
+
+    /// Returns the name and span of each table `[section.NAME]`.
+    pub(crate) fn plugged_names(&self, section: &str) -> Vec<(String, Range<usize>)> {
+        let tables = self.source.iter().flat_map(|source| source.plugged(section));
+        tables.map(|(name, head, _)| (name, head)).collect()
+    }
+
+    /// Creates an error about the value of `key`.
+    pub(crate) fn problem_with(&self, key: &str, problem: impl Into<String>) -> ConfigError {
+        let value = leaves(self).remove(key).map(|value| format_value(&value)).unwrap_or_default();
+        ConfigError::Setting {
+            origin: self.origin(key),
+            key: key.into(),
+            value,
+            problem: problem.into(),
         }
     }
 
-    /// Returns the cluster id, if it is set and well-formed.
-    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
-        self.cluster.parse().ok()
+    /// Creates an error that points at `span` in the source text.
+    pub(crate) fn problem_at(&self, span: Range<usize>, problem: impl Into<String>) -> ConfigError {
+        let source = self.source.as_ref().expect("a span implies a source text");
+        source.problem(span, problem.into())
     }
 }
 
-/// `[driver]`: the consensus driver.
-///
-/// Driver-specific keys go in `[driver.NAME]`. A file may contain tables for several drivers, so
-/// that only `kind` has to change to select another one.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct DriverConfig {
-    /// The name of the driver.
-    ///
-    /// - `local`: a single node without peers.
-    /// - `raft`: a cluster that decides by majority.
-    /// - `quorum`: a cluster of validators that need not trust one another.
-    pub kind: String,
-}
-
-impl Default for DriverConfig {
-    fn default() -> Self {
-        Self { kind: "local".into() }
+/// Formats a value in TOML syntax. Handles only the types that settings use.
+fn format_value(value: &Value) -> String {
+    match value {
+        Value::Integer(number) => number.to_string(),
+        Value::Boolean(flag) => flag.to_string(),
+        Value::String(text) => format!("{text:?}"),
+        Value::Array(values) => {
+            format!("[{}]", values.iter().map(format_value).collect::<Vec<_>>().join(", "))
+        }
+        other => format!("{other:?}"),
     }
 }
 
-/// `[transport]`: the transport between nodes.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct TransportConfig {
-    /// The name of the transport.
-    ///
-    /// - `none`: the node has no peers.
-    /// - `quic`: nodes connect over the network and authenticate with TLS certificates.
-    pub kind: String,
+/// Converts the configuration to a table. Fails if TOML cannot represent a value set in code.
+fn table(config: &Config) -> Result<toml::Table, String> {
+    toml::Table::try_from(config).map_err(|error| {
+        format!("cannot be applied because TOML cannot represent a value set in code: {error}")
+    })
 }
 
-impl Default for TransportConfig {
-    fn default() -> Self {
-        Self { kind: "none".into() }
-    }
-}
-
-/// `[shard]`: how namespaces are spread over consensus groups.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct ShardConfig {
-    /// The number of consensus groups, from 1 to 4096.
-    ///
-    /// The number is fixed at the first start and must be the same on all nodes. Groups share the
-    /// log, its flushes and the connections. Use several if the state would be too large for a
-    /// single checkpoint or snapshot.
-    pub groups: u32,
-}
-
-impl Default for ShardConfig {
-    fn default() -> Self {
-        Self { groups: 1 }
-    }
-}
-
-/// `[limits]`: limits on pending work, for each of the node's [groups](ShardConfig::groups).
-///
-/// A request that would exceed a limit fails immediately with `Overloaded`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct LimitsConfig {
-    /// Maximum number of frames awaiting a decision. A higher limit allows larger batches under
-    /// load, and costs about 200 bytes per frame.
-    pub frames_in_flight_max: u64,
-    /// Maximum total size of the frames awaiting a decision, in bytes.
-    pub bytes_in_flight_max: u64,
-    /// Maximum number of reads waiting for a read barrier.
-    pub reads_in_flight_max: u64,
-    /// Maximum number of subscriptions.
-    pub subscriptions_max: u64,
-    /// Maximum number of requests queued for the engine thread. Frames and reads that the thread
-    /// has already dequeued do not count.
-    pub requests_max: u64,
-    /// How far the log time of another node's batch may run ahead of the local estimate.
-    ///
-    /// The `quorum` driver ignores this setting and uses the value in the genesis.
-    #[serde(with = "crate::duration")]
-    pub log_time_drift_max: Duration,
-}
-
-impl Default for LimitsConfig {
-    fn default() -> Self {
-        Self {
-            frames_in_flight_max: 64 << 10,
-            bytes_in_flight_max: 64 << 20,
-            reads_in_flight_max: 64 << 10,
-            subscriptions_max: 1024,
-            requests_max: 64 << 10,
-            log_time_drift_max: Duration::from_millis(500),
+/// Returns all keys and values, or an empty map if TOML cannot represent one of the values.
+fn leaves(config: &Config) -> BTreeMap<String, Value> {
+    let mut leaves = BTreeMap::new();
+    for (section, value) in table(config).unwrap_or_default() {
+        let Value::Table(section_keys) = value else { continue };
+        for (key, value) in section_keys {
+            leaves.insert(format!("{section}.{key}"), value);
         }
     }
-}
-
-/// `[checkpoint]`: when to persist the state so that the log can be trimmed.
-///
-/// Frequent checkpoints shorten restarts but cause more disk writes.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct CheckpointConfig {
-    /// Approximate number of bytes of batches between checkpoints.
-    ///
-    /// The value is rounded up to a power of two. A checkpoint is due whenever the total size of
-    /// all decided batches crosses a multiple of it.
-    pub log_bytes: u64,
-    /// Approximate time between checkpoints, if anything was applied since the last one.
-    #[serde(with = "crate::duration")]
-    pub interval: Duration,
-}
-
-impl Default for CheckpointConfig {
-    fn default() -> Self {
-        Self { log_bytes: 64 << 20, interval: Duration::from_secs(30) }
-    }
-}
-
-/// `[snapshot]`: limits on sending checkpoints to new or lagging nodes.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct SnapshotConfig {
-    /// Maximum send rate across all peers, in bytes per second; 0 means no limit.
-    ///
-    /// A lower rate leaves more disk and network bandwidth for replication, but a joining node
-    /// takes longer to catch up.
-    pub bytes_per_second: u64,
-    /// Maximum number of snapshots to send concurrently.
-    pub sends_max: u64,
-    /// Maximum size of an incoming snapshot, in bytes. This limits how much a peer can make the
-    /// node write to disk.
-    pub bytes_max: u64,
-}
-
-impl Default for SnapshotConfig {
-    fn default() -> Self {
-        Self { bytes_per_second: 128 << 20, sends_max: 2, bytes_max: 64 << 30 }
-    }
-}
-
-/// `[log]`: the log's segment files and cache.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct LogConfig {
-    /// Size of a segment file, in bytes: a multiple of 512 from 8 MiB to 1 GiB.
-    ///
-    /// Segments are zero-filled in advance, so a new data directory immediately occupies
-    /// `segment_bytes * (1 + spares)`, or 48 MiB by default. Larger segments rotate less often but
-    /// hold more obsolete records. The segment size also limits the size of a record; the largest
-    /// batch is 2.1 MiB.
-    pub segment_bytes: u64,
-    /// Size of the cache of recent records, in bytes. Older records are read from disk.
-    pub tail_cache_bytes: u64,
-    /// Approximate maximum number of bytes per disk flush, capped at half a segment. Further
-    /// records wait for the next flush.
-    pub block_bytes_max: u64,
-    /// Number of empty segments to keep ready, at least 1. The last is reserved for a full disk.
-    pub spares: u64,
-    /// Maximum total size of the segments that live records keep from being recycled, in bytes.
-    ///
-    /// Above this limit, the live records of the oldest segment are copied to the end of the log.
-    pub pinned_bytes_max: u64,
-    /// How long a write and its flush may take before the node reports a stalled disk, which makes
-    /// clients switch to another node.
-    #[serde(with = "crate::duration")]
-    pub stall_timeout: Duration,
-}
-
-impl Default for LogConfig {
-    fn default() -> Self {
-        Self {
-            segment_bytes: 16 << 20,
-            tail_cache_bytes: 32 << 20,
-            block_bytes_max: 8 << 20,
-            spares: 2,
-            pinned_bytes_max: 1 << 30,
-            stall_timeout: Duration::from_secs(1),
-        }
-    }
-}
-
-/// `[retain]`: how much log is kept, beyond what a restart needs, for subscribers that lag behind.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
-pub struct RetainConfig {
-    /// Minimum number of bytes to retain.
-    pub bytes: u64,
-    /// Minimum time to retain a batch after its decision. Time during which no node is running does
-    /// not count.
-    #[serde(with = "crate::duration")]
-    pub age: Duration,
-    /// Whether to trim retained log when the disk is nearly full. With `false`, the node keeps it
-    /// and refuses writes once the disk is full.
-    pub trim_on_low_space: bool,
-}
-
-impl Default for RetainConfig {
-    fn default() -> Self {
-        Self { bytes: 64 << 20, age: Duration::ZERO, trim_on_low_space: true }
-    }
+    leaves
 }

@@ -19,8 +19,6 @@ mod close;
 mod config;
 mod duration;
 mod leadership;
-mod load;
-mod located;
 mod node;
 #[cfg(feature = "quic")]
 mod quic;
@@ -44,11 +42,10 @@ pub mod certificates {
 
 pub use close::CloseReport;
 pub use config::{
-    CheckpointConfig, Config, DriverConfig, LimitsConfig, LogConfig, NodeConfig, RetainConfig,
-    ShardConfig, SnapshotConfig, TransportConfig,
+    CheckpointConfig, Config, ConfigBuilder, ConfigError, DriverConfig, Explained, LimitsConfig,
+    LogConfig, NodeConfig, Origin, RetainConfig, ShardConfig, SnapshotConfig, TransportConfig,
 };
 pub use leadership::{Leadership, LeadershipWatch};
-pub use load::{ConfigBuilder, ConfigError, Explained, Origin};
 pub use node::{Namespaces, Node, NodeBuilder, NodeError};
 #[cfg(feature = "quic")]
 pub use quic::QuicStatus;

@@ -14,8 +14,7 @@ use quorate_replicator::{
 use quorate_shard::{Kv, Shards, ShardsBuilder};
 
 use crate::builtin;
-use crate::located::ErrorLocation;
-use crate::transports::{OpenParams, Table, Transports};
+use crate::transports::{OpenParams, Transports};
 use crate::{CloseReport, Config, ConfigError, LeadershipWatch, close};
 
 /// A node embedded in this program. It replicates, stores and applies frames, and serves reads.
@@ -402,7 +401,7 @@ impl NodeBuilder {
             env.members = members;
             env.transport = transport.clone();
             let kind = &config.driver.kind;
-            let (table, location) = erased_table(&config, "driver", kind);
+            let (table, location) = config.erased_table("driver", kind);
             let opened = registry.open(kind, table, env, machine).await;
             let replicator = opened.map_err(|error| match (error, location) {
                 (RegistryError::Open(error), _) => NodeError::Open(error),
@@ -489,17 +488,6 @@ async fn wait_for_replay(
     Ok(())
 }
 
-/// Returns the table `[section.name]`, if present, and a handle that locates errors in it.
-fn erased_table<'a>(
-    config: &'a Config,
-    section: &str,
-    name: &str,
-) -> (Table<'a>, Option<ErrorLocation>) {
-    let Some(table) = config.plugged_table(section, name) else { return (None, None) };
-    let location = table.location();
-    (Some(Box::new(<dyn erased_serde::Deserializer<'_>>::erase(table))), Some(location))
-}
-
 async fn open_transport(
     config: &Config,
     transports: &Transports,
@@ -508,7 +496,7 @@ async fn open_transport(
 ) -> Result<Option<Arc<dyn Transport>>, NodeError> {
     let kind = &config.transport.kind;
     let opening = {
-        let (table, location) = erased_table(config, "transport", kind);
+        let (table, location) = config.erased_table("transport", kind);
         let params = OpenParams { directory: config.directory(), node, members };
         transports.prepare(kind, table, params).map_err(|problem| match location {
             Some(location) => config.problem_at(location.span(), problem.trim()),

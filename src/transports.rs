@@ -10,6 +10,8 @@ use async_trait::async_trait;
 use quorate_replicator::{NodeId, Transport};
 use serde::de::DeserializeOwned;
 
+use crate::config::Table;
+
 /// A named, configurable factory for a [`Transport`].
 #[async_trait]
 pub trait TransportKind: Send + Sync + 'static {
@@ -58,8 +60,6 @@ pub struct Transports {
 /// The name that selects no transport.
 const NONE: &str = "none";
 
-/// The type-erased table `[section.NAME]` of a driver or transport.
-pub(crate) type Table<'de> = Option<Box<dyn erased_serde::Deserializer<'de> + Send + 'de>>;
 type Opening = Pin<Box<dyn Future<Output = Result<Arc<dyn Transport>, String>> + Send>>;
 type Opener =
     Box<dyn for<'de> Fn(Table<'de>, OpenParams<'_>) -> Result<Opening, String> + Send + Sync>;

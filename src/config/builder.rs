@@ -1,0 +1,217 @@
+//! Loads a configuration from a file, the environment and individual settings.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+use std::sync::Arc;
+
+use serde::Deserialize;
+use toml::Value;
+use toml::de::{DeTable, DeValue};
+
+use super::source::{PLUGGED, Source};
+use super::{Config, ConfigError, Origin, leaves, table, variables};
+
+/// Maximum size of a configuration file, to avoid reading a large data file passed by mistake.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Builds a configuration from a file, the environment and individual settings.
+///
+/// The file is applied first. Values from [`set`](Self::set) and the
+/// [environment](Self::environment) override it in call order, so the last one wins.
+#[derive(Clone, Debug, Default)]
+pub struct ConfigBuilder {
+    source: Option<Source>,
+    settings: Vec<Setting>,
+}
+
+#[derive(Clone, Debug)]
+struct Setting {
+    key: String,
+    value: String,
+    origin: Origin,
+}
+
+impl Config {
+    /// Reads a configuration from TOML text.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first problem, with its location and the expected value.
+    pub fn from_toml(text: &str) -> Result<Self, ConfigError> {
+        Self::builder().text("configuration", text).build()
+    }
+
+    /// Returns a builder that combines a file, the environment and individual settings.
+    pub fn builder() -> ConfigBuilder {
+        ConfigBuilder::default()
+    }
+}
+
+impl ConfigBuilder {
+    /// Reads a TOML file. Relative paths in the file are resolved against its directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read or exceeds 1 MiB. [`build`](Self::build) validates the
+    /// contents.
+    pub fn file(self, path: impl AsRef<Path>) -> Result<Self, ConfigError> {
+        let path = path.as_ref();
+        let unreadable = |problem: String| ConfigError::File { file: path.into(), problem };
+        let size = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
+        if size > FILE_BYTES_MAX {
+            return Err(unreadable(format!(
+                "it has {size} bytes, but at most {FILE_BYTES_MAX} are allowed; check the path"
+            )));
+        }
+        let text = std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))?;
+        let mut builder = self.text(path.display().to_string(), text);
+        let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+        if let Some(source) = &mut builder.source {
+            source.directory = directory.map(Into::into);
+        }
+        Ok(builder)
+    }
+
+    /// Uses a TOML string instead of a file.
+    ///
+    /// Errors refer to the text as `name`. Relative paths are resolved against the working
+    /// directory.
+    #[must_use]
+    pub fn text(mut self, name: impl Into<String>, text: impl Into<Arc<str>>) -> Self {
+        self.source = Some(Source { name: name.into(), text: text.into(), directory: None });
+        self
+    }
+
+    /// Reads the `QUORATE_*` settings from `variables`, typically [`std::env::vars_os`].
+    ///
+    /// For example, `QUORATE_NODE_DATA_DIR` sets `data_dir` in `[node]`.
+    ///
+    /// # Errors
+    ///
+    /// A variable looks like a misspelt setting, or its value is not UTF-8. Other unknown variables
+    /// with this prefix are ignored with a warning.
+    pub fn environment(
+        mut self,
+        variables: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, ConfigError> {
+        let keys: Vec<_> = leaves(&Config::default()).into_keys().collect();
+        for (variable, value) in variables {
+            let Some(variable) = variable.to_str() else { continue };
+            let Some(key) = variables::key_of(variable, &keys)? else { continue };
+            let origin = Origin::Environment { variable: variable.into() };
+            let Some(value) = value.to_str() else {
+                return Err(ConfigError::Setting {
+                    origin,
+                    key: key.into(),
+                    value: value.to_string_lossy().into_owned(),
+                    problem: "is not UTF-8".into(),
+                });
+            };
+            self.settings.push(Setting { key: key.into(), value: value.into(), origin });
+        }
+        Ok(self)
+    }
+
+    /// Sets one key, such as `node.data_dir`, from a string.
+    ///
+    /// Prefer the fields of [`Config`] for values known at compile time.
+    #[must_use]
+    pub fn set(mut self, key: impl Into<String>, value: impl Into<String>, origin: Origin) -> Self {
+        self.settings.push(Setting { key: key.into(), value: value.into(), origin });
+        self
+    }
+
+    /// Parses and validates the configuration.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first problem, with its location and the expected value.
+    pub fn build(self) -> Result<Config, ConfigError> {
+        let mut config = match self.source {
+            None => Config::default(),
+            Some(source) => read(source)?,
+        };
+        for setting in self.settings {
+            config = setting.apply(config)?;
+        }
+        config.check()?;
+        Ok(config)
+    }
+}
+
+/// Parses the common sections of a configuration text.
+fn read(source: Source) -> Result<Config, ConfigError> {
+    let mut root = DeTable::parse(&source.text)
+        .map_err(|error| source.problem(error.span().unwrap_or(0..0), error.message().into()))?;
+    let mut origins = BTreeMap::new();
+    source.note_origins("", root.get_ref(), &mut origins)?;
+    for section in PLUGGED {
+        if let Some(section) = root.get_mut().get_mut(section)
+            && let DeValue::Table(section) = section.get_mut()
+        {
+            // Drivers and transports parse their own tables when they are opened.
+            *section = std::mem::take(section)
+                .into_iter()
+                .filter(|(_, value)| !matches!(value.get_ref(), DeValue::Table(_)))
+                .collect();
+        }
+    }
+    let mut config = Config::deserialize(toml::de::Deserializer::from(root))
+        .map_err(|error| source.problem(error.span().unwrap_or(0..0), error.message().into()))?;
+    if let Some(directory) = &source.directory
+            && origins.contains_key("node.data_dir")
+            // Joining would hide an empty path from `check`, which rejects it.
+            && !config.node.data_dir.as_os_str().is_empty()
+    {
+        config.node.data_dir = directory.join(&config.node.data_dir);
+        if config.node.data_dir.to_str().is_none() {
+            return Err(ConfigError::File {
+                file: directory.clone(),
+                problem: "the directory path is not UTF-8; move the file elsewhere".into(),
+            });
+        }
+    }
+    config.origins = origins;
+    config.source = Some(source);
+    Ok(config)
+}
+
+impl Setting {
+    fn apply(self, config: Config) -> Result<Config, ConfigError> {
+        let Self { key, value, origin } = self;
+        let refuse = |problem: String| ConfigError::Setting {
+            origin: origin.clone(),
+            key: key.clone(),
+            value: value.clone(),
+            problem,
+        };
+        let mut all = table(&config).map_err(refuse)?;
+        let slot = key
+            .split_once('.')
+            .and_then(|(section, key)| all.get_mut(section)?.as_table_mut()?.get_mut(key))
+            .ok_or_else(|| refuse("is not a configuration key".into()))?;
+        // Parse by the key's type, so that a string stays a string even if it looks like a number.
+        *slot = match slot {
+            Value::Integer(_) => {
+                Value::Integer(value.parse().map_err(|_| refuse("must be an integer".into()))?)
+            }
+            Value::Boolean(_) => {
+                Value::Boolean(value.parse().map_err(|_| refuse("must be true or false".into()))?)
+            }
+            Value::Array(_) => {
+                let list =
+                    |table: toml::Table| table.get("list").filter(|it| it.is_array()).cloned();
+                let read = format!("list = {value}").parse().ok().and_then(list);
+                read.ok_or_else(|| refuse("must be a list, as in [1, 2]".into()))?
+            }
+            _ => Value::String(value.clone()),
+        };
+        let mut changed =
+            Config::deserialize(all).map_err(|error| refuse(error.message().to_string()))?;
+        changed.source = config.source;
+        changed.origins = config.origins;
+        changed.origins.insert(key, origin);
+        Ok(changed)
+    }
+}

@@ -1,0 +1,79 @@
+//! The valid ranges of the settings.
+
+use quorate_replicator::limits::{FRAME_BYTES_MAX, GROUPS_MAX};
+
+use super::{Config, ConfigError};
+
+/// Minimum size of a log segment. The largest batch must fit in half a segment.
+const SEGMENT_BYTES_MIN: u64 = 8 << 20;
+
+/// Maximum size of a log segment.
+const SEGMENT_BYTES_MAX: u64 = 1 << 30;
+
+/// Minimum of `log.block_bytes_max`: one disk page.
+const BLOCK_BYTES_MIN: u64 = 4096;
+
+/// Minimum of `limits.bytes_in_flight_max`: the largest frame, with its names and signature.
+const BYTES_IN_FLIGHT_MIN: u64 = FRAME_BYTES_MAX as u64 + (64 << 10);
+
+impl Config {
+    /// Checks the constraints that the field types cannot express.
+    pub(crate) fn check(&self) -> Result<(), ConfigError> {
+        if self.node.id == 0 {
+            return Err(self.problem_with("node.id", "must be 1 or more"));
+        }
+        if !self.node.cluster.is_empty() && self.node.cluster_id().is_none() {
+            return Err(self.problem_with("node.cluster", "must have 32 hexadecimal digits"));
+        }
+        if self.node.data_dir.as_os_str().is_empty() {
+            return Err(self.problem_with("node.data_dir", "must name a directory"));
+        }
+        if self.checkpoint.interval.is_zero() {
+            return Err(self.problem_with("checkpoint.interval", "must be greater than zero"));
+        }
+        let segment = self.log.segment_bytes;
+        if !(SEGMENT_BYTES_MIN..=SEGMENT_BYTES_MAX).contains(&segment)
+            || !segment.is_multiple_of(512)
+        {
+            let problem = format!(
+                "must be a multiple of 512 from {SEGMENT_BYTES_MIN} to {SEGMENT_BYTES_MAX}; the \
+                 largest batch must fit in a segment"
+            );
+            return Err(self.problem_with("log.segment_bytes", problem));
+        }
+        if self.log.block_bytes_max < BLOCK_BYTES_MIN {
+            let problem = format!("must be {BLOCK_BYTES_MIN} or more");
+            return Err(self.problem_with("log.block_bytes_max", problem));
+        }
+        if self.log.stall_timeout.is_zero() {
+            return Err(self.problem_with("log.stall_timeout", "must be greater than zero"));
+        }
+        if self.log.spares == 0 {
+            return Err(self.problem_with("log.spares", "must be 1 or more"));
+        }
+        let limits = &self.limits;
+        for (key, value, least) in [
+            ("limits.frames_in_flight_max", limits.frames_in_flight_max, 1),
+            ("limits.bytes_in_flight_max", limits.bytes_in_flight_max, BYTES_IN_FLIGHT_MIN),
+            ("limits.reads_in_flight_max", limits.reads_in_flight_max, 1),
+            ("limits.requests_max", limits.requests_max, 1),
+        ] {
+            if value < least {
+                let problem = format!("must be {least} or more");
+                return Err(self.problem_with(key, problem));
+            }
+        }
+        if !(1..=GROUPS_MAX).contains(&self.shard.groups) {
+            let problem = format!("must be from 1 to {GROUPS_MAX}");
+            return Err(self.problem_with("shard.groups", problem));
+        }
+        let founders = &self.node.founders;
+        let mut sorted = founders.clone();
+        sorted.sort_unstable();
+        sorted.dedup();
+        if sorted.len() != founders.len() || founders.contains(&0) {
+            return Err(self.problem_with("node.founders", "must be distinct ids of 1 or more"));
+        }
+        Ok(())
+    }
+}

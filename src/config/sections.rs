@@ -1,0 +1,289 @@
+//! All settings, with their defaults and trade-offs.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use quorate_replicator::{ClusterId, Durability, NodeId};
+use serde::{Deserialize, Serialize};
+
+/// `[node]`: the node's identity and data directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct NodeConfig {
+    /// The node's id in its cluster, 1 or more. Never reuse an id for another node.
+    ///
+    /// The data directory records the id, and a node with a different id cannot open it.
+    pub id: u64,
+    /// The cluster id, as 32 hexadecimal digits. Set it to refuse another cluster's data directory.
+    ///
+    /// If empty, the id comes from the TLS certificate when using QUIC. Otherwise it comes from the
+    /// data directory, and a new directory gets a new id.
+    pub cluster: String,
+    /// The ids of the cluster's founding members. Empty means this node alone.
+    ///
+    /// The list must be the same on every node and at every start. A node that is not listed waits
+    /// to be added to the cluster.
+    pub founders: Vec<u64>,
+    /// Whether to forward frames when another node is the proposer. With `false`, the node refuses
+    /// them and names the proposer.
+    pub forward: bool,
+    /// The directory for all persistent data.
+    ///
+    /// A relative path in a configuration file is resolved against the file's directory. Other
+    /// relative paths are resolved against the working directory.
+    pub data_dir: PathBuf,
+    /// The durability of accepted frames.
+    ///
+    /// - `disk`: a frame is on stable storage before it is accepted.
+    /// - `memory`: nothing is written, which saves the disk flush. A restart loses all data.
+    pub durability: Durability,
+    /// How long to wait for the node to become ready, measured from when its files are open.
+    ///
+    /// During this time the node replays the log since its last checkpoint. If the timeout expires,
+    /// opening fails, and the next attempt restarts the replay. With zero, opening does not wait;
+    /// use [`Node::ready`](crate::Node::ready) instead.
+    #[serde(with = "crate::duration")]
+    pub open_within: Duration,
+    /// Whether to create a missing or empty data directory. Set it to `false` after the first
+    /// start, so that a node whose disk is not mounted refuses to start.
+    pub create_if_missing: bool,
+}
+
+impl Default for NodeConfig {
+    fn default() -> Self {
+        Self {
+            id: 1,
+            cluster: String::new(),
+            founders: Vec::new(),
+            forward: true,
+            data_dir: "./quorate-data".into(),
+            durability: Durability::Disk,
+            open_within: Duration::from_secs(300),
+            create_if_missing: true,
+        }
+    }
+}
+
+impl NodeConfig {
+    /// Returns the founding members.
+    pub(crate) fn members(&self) -> Vec<NodeId> {
+        match &self.founders[..] {
+            [] => vec![NodeId::new(self.id)],
+            founders => founders.iter().copied().map(NodeId::new).collect(),
+        }
+    }
+
+    /// Returns the cluster id, if it is set and well-formed.
+    pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
+        self.cluster.parse().ok()
+    }
+}
+
+/// `[driver]`: the consensus driver.
+///
+/// Driver-specific keys go in `[driver.NAME]`. A file may contain tables for several drivers, so
+/// that only `kind` has to change to select another one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct DriverConfig {
+    /// The name of the driver.
+    ///
+    /// - `local`: a single node without peers.
+    /// - `raft`: a cluster that decides by majority.
+    /// - `quorum`: a cluster of validators that need not trust one another.
+    pub kind: String,
+}
+
+impl Default for DriverConfig {
+    fn default() -> Self {
+        Self { kind: "local".into() }
+    }
+}
+
+/// `[transport]`: the transport between nodes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct TransportConfig {
+    /// The name of the transport.
+    ///
+    /// - `none`: the node has no peers.
+    /// - `quic`: nodes connect over the network and authenticate with TLS certificates.
+    pub kind: String,
+}
+
+impl Default for TransportConfig {
+    fn default() -> Self {
+        Self { kind: "none".into() }
+    }
+}
+
+/// `[shard]`: how namespaces are spread over consensus groups.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ShardConfig {
+    /// The number of consensus groups, from 1 to 4096.
+    ///
+    /// The number is fixed at the first start and must be the same on all nodes. Groups share the
+    /// log, its flushes and the connections. Use several if the state would be too large for a
+    /// single checkpoint or snapshot.
+    pub groups: u32,
+}
+
+impl Default for ShardConfig {
+    fn default() -> Self {
+        Self { groups: 1 }
+    }
+}
+
+/// `[limits]`: limits on pending work, for each of the node's [groups](ShardConfig::groups).
+///
+/// A request that would exceed a limit fails immediately with `Overloaded`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct LimitsConfig {
+    /// Maximum number of frames awaiting a decision. A higher limit allows larger batches under
+    /// load, and costs about 200 bytes per frame.
+    pub frames_in_flight_max: u64,
+    /// Maximum total size of the frames awaiting a decision, in bytes.
+    pub bytes_in_flight_max: u64,
+    /// Maximum number of reads waiting for a read barrier.
+    pub reads_in_flight_max: u64,
+    /// Maximum number of subscriptions.
+    pub subscriptions_max: u64,
+    /// Maximum number of requests queued for the engine thread. Frames and reads that the thread
+    /// has already dequeued do not count.
+    pub requests_max: u64,
+    /// How far the log time of another node's batch may run ahead of the local estimate.
+    ///
+    /// The `quorum` driver ignores this setting and uses the value in the genesis.
+    #[serde(with = "crate::duration")]
+    pub log_time_drift_max: Duration,
+}
+
+impl Default for LimitsConfig {
+    fn default() -> Self {
+        Self {
+            frames_in_flight_max: 64 << 10,
+            bytes_in_flight_max: 64 << 20,
+            reads_in_flight_max: 64 << 10,
+            subscriptions_max: 1024,
+            requests_max: 64 << 10,
+            log_time_drift_max: Duration::from_millis(500),
+        }
+    }
+}
+
+/// `[checkpoint]`: when to persist the state so that the log can be trimmed.
+///
+/// Frequent checkpoints shorten restarts but cause more disk writes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CheckpointConfig {
+    /// Approximate number of bytes of batches between checkpoints.
+    ///
+    /// The value is rounded up to a power of two. A checkpoint is due whenever the total size of
+    /// all decided batches crosses a multiple of it.
+    pub log_bytes: u64,
+    /// Approximate time between checkpoints, if anything was applied since the last one.
+    #[serde(with = "crate::duration")]
+    pub interval: Duration,
+}
+
+impl Default for CheckpointConfig {
+    fn default() -> Self {
+        Self { log_bytes: 64 << 20, interval: Duration::from_secs(30) }
+    }
+}
+
+/// `[snapshot]`: limits on sending checkpoints to new or lagging nodes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SnapshotConfig {
+    /// Maximum send rate across all peers, in bytes per second; 0 means no limit.
+    ///
+    /// A lower rate leaves more disk and network bandwidth for replication, but a joining node
+    /// takes longer to catch up.
+    pub bytes_per_second: u64,
+    /// Maximum number of snapshots to send concurrently.
+    pub sends_max: u64,
+    /// Maximum size of an incoming snapshot, in bytes. This limits how much a peer can make the
+    /// node write to disk.
+    pub bytes_max: u64,
+}
+
+impl Default for SnapshotConfig {
+    fn default() -> Self {
+        Self { bytes_per_second: 128 << 20, sends_max: 2, bytes_max: 64 << 30 }
+    }
+}
+
+/// `[log]`: the log's segment files and cache.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct LogConfig {
+    /// Size of a segment file, in bytes: a multiple of 512 from 8 MiB to 1 GiB.
+    ///
+    /// Segments are zero-filled in advance, so a new data directory immediately occupies
+    /// `segment_bytes * (1 + spares)`, or 48 MiB by default. Larger segments rotate less often but
+    /// hold more obsolete records. The segment size also limits the size of a record; the largest
+    /// batch is 2.1 MiB.
+    pub segment_bytes: u64,
+    /// Size of the cache of recent records, in bytes. Older records are read from disk.
+    pub tail_cache_bytes: u64,
+    /// Approximate maximum number of bytes per disk flush, capped at half a segment. Further
+    /// records wait for the next flush.
+    pub block_bytes_max: u64,
+    /// Number of empty segments to keep ready, at least 1. The last is reserved for a full disk.
+    pub spares: u64,
+    /// Maximum total size of the segments that live records keep from being recycled, in bytes.
+    ///
+    /// Above this limit, the live records of the oldest segment are copied to the end of the log.
+    pub pinned_bytes_max: u64,
+    /// How long a write and its flush may take before the node reports a stalled disk, which makes
+    /// clients switch to another node.
+    #[serde(with = "crate::duration")]
+    pub stall_timeout: Duration,
+}
+
+impl Default for LogConfig {
+    fn default() -> Self {
+        Self {
+            segment_bytes: 16 << 20,
+            tail_cache_bytes: 32 << 20,
+            block_bytes_max: 8 << 20,
+            spares: 2,
+            pinned_bytes_max: 1 << 30,
+            stall_timeout: Duration::from_secs(1),
+        }
+    }
+}
+
+/// `[retain]`: how much log is kept, beyond what a restart needs, for subscribers that lag behind.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RetainConfig {
+    /// Minimum number of bytes to retain.
+    pub bytes: u64,
+    /// Minimum time to retain a batch after its decision. Time during which no node is running does
+    /// not count.
+    #[serde(with = "crate::duration")]
+    pub age: Duration,
+    /// Whether to trim retained log when the disk is nearly full. With `false`, the node keeps it
+    /// and refuses writes once the disk is full.
+    pub trim_on_low_space: bool,
+}
+
+impl Default for RetainConfig {
+    fn default() -> Self {
+        Self { bytes: 64 << 20, age: Duration::ZERO, trim_on_low_space: true }
+    }
+}
