@@ -3,13 +3,16 @@
 //!
 //! A single node decides alone and keeps a hash chain: each entry's tag hashes the entry and the
 //! previous tag. An auditor who records one tag can later detect changes to any earlier entry. The
-//! host does everything else.
+//! host does everything else. Two optional methods let data move to and from other drivers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use quorate::builtin::{self, SwitchOptions};
+use quorate::kv::{PutOptions, ReadOptions};
+use quorate::{Config, Node, NodeBuilder};
 use quorate_conformance::engine::engine;
 use quorate_conformance::replicator::{Cluster, MachineMaker, replicator};
 use quorate_conformance::{EngineFactory, ReplicatorFactory};
@@ -18,7 +21,7 @@ use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::*;
 use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Chained;
 
 #[derive(Debug)]
@@ -74,6 +77,11 @@ impl EngineDriver for Chained {
         let (node, decided) = (opening.node, last.index);
         Ok(Box::new(ChainedEngine { node, last, decided, in_flight: VecDeque::new() }))
     }
+
+    /// After a switch from another driver, the chain starts at the hash of the inherited history.
+    fn inherit(&self, (): &(), inherited: &Inherited) -> Result<Founding, String> {
+        Ok(Founding { mark: Bytes::copy_from_slice(&inherited.state), state: None })
+    }
 }
 
 impl Engine for ChainedEngine {
@@ -125,6 +133,31 @@ impl Engine for ChainedEngine {
         let members = vec![node];
         EngineStatus { proposer: Some(node), decided, members, ..EngineStatus::new(Role::Leader) }
     }
+
+    /// No other node decides, so another driver can always take over.
+    fn knows_all(&self) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+/// Moves a key-value node from `local` to the new driver, runs it, and verifies its directory.
+async fn switch_and_verify() -> Result<(), Box<dyn std::error::Error>> {
+    let directory = tempfile::tempdir()?;
+    let mut config = Config::in_dir(directory.path().join("n1"));
+    let settings = ShardKey::new("acme", "settings")?;
+    let node = Node::open(config.clone()).await?;
+    node.kv().put(&settings, b"colour", b"green", PutOptions::default()).await?;
+    node.close().await?;
+
+    let drivers = builtin::drivers().with(Chained);
+    drivers.switch(&config, "chained", &SwitchOptions::default())?;
+    config.driver.kind = "chained".into();
+    let node = NodeBuilder::new(config.clone()).drivers(drivers.clone()).open().await?;
+    let got = node.kv().get(&settings, b"colour", ReadOptions::default()).await?;
+    assert_eq!(got.entry.expect("the switch keeps all records").value, "green");
+    node.close().await?;
+    println!("switched from local, verified {} batches", drivers.verify(&config)?[0].applied);
+    Ok(())
 }
 
 // The rest of this file connects the driver to the conformance suites.
@@ -182,11 +215,12 @@ impl Cluster for One {
 }
 
 #[tokio::main]
-async fn main() {
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
     for case in engine(Factory) {
         println!("engine      passed  {case}");
     }
     for case in replicator(Factory).await {
         println!("replicator  passed  {case}");
     }
+    switch_and_verify().await
 }

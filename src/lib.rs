@@ -7,7 +7,8 @@
 //!
 //! - [`Node`] embeds a node in your program.
 //! - [`Config`] describes every setting.
-//! - [`builtin`] lists the drivers and transports of this build.
+//! - [`builtin`] lists the drivers and transports of this build. [`Drivers`] and [`Transports`] add
+//!   custom ones.
 
 #[cfg(feature = "audit")]
 pub mod audit;
@@ -15,13 +16,17 @@ pub mod builtin;
 #[cfg(feature = "testing")]
 pub mod testing;
 
+mod builder;
 mod close;
 mod config;
+mod drivers;
 mod duration;
+mod error;
 mod leadership;
 mod node;
 #[cfg(feature = "quic")]
 mod quic;
+mod services;
 mod transports;
 
 /// TLS certificates for nodes and clients, and the authority that issues them.
@@ -40,13 +45,16 @@ pub mod certificates {
     pub use crate::tls::*;
 }
 
+pub use builder::NodeBuilder;
 pub use close::CloseReport;
 pub use config::{
     CheckpointConfig, Config, ConfigBuilder, ConfigError, DriverConfig, Explained, LimitsConfig,
     LogConfig, NodeConfig, Origin, RetainConfig, ShardConfig, SnapshotConfig, TransportConfig,
 };
+pub use drivers::Drivers;
+pub use error::NodeError;
 pub use leadership::{Leadership, LeadershipWatch};
-pub use node::{Namespaces, Node, NodeBuilder, NodeError};
+pub use node::{Namespaces, Node};
 #[cfg(feature = "quic")]
 pub use quic::QuicStatus;
 /// Signing keys, vote certificates, and their verification.

@@ -1,4 +1,4 @@
-//! An embedded node and its builder.
+//! An embedded node.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,15 +7,12 @@ use std::time::Duration;
 use quorate_events::EventStore;
 use quorate_lock::Locks;
 use quorate_replicator::{
-    Clock, CloseError, Consistency, Env, EventStream, GroupId, Health, MonotonicClock, NodeId,
-    OpenError, ReadError, Registry, RegistryError, Replicator, ReplicatorExt as _, Session,
-    SessionId, StateMachine, Status, Transport,
+    Clock, CloseError, Consistency, EventStream, GroupId, ReadError, Replicator,
+    ReplicatorExt as _, Session, Status, Transport,
 };
-use quorate_shard::{Kv, Shards, ShardsBuilder};
+use quorate_shard::{Kv, Shards};
 
-use crate::builtin;
-use crate::transports::{OpenParams, Transports};
-use crate::{CloseReport, Config, ConfigError, LeadershipWatch, close};
+use crate::{CloseReport, LeadershipWatch, NodeError, close};
 
 /// A node embedded in this program. It replicates, stores and applies frames, and serves reads.
 ///
@@ -57,23 +54,29 @@ pub struct Namespaces {
     shards: Shards,
 }
 
+/// The parts of an open node that do not depend on its state machine.
+pub(crate) struct Opened {
+    pub(crate) replicator: Arc<dyn Replicator>,
+    pub(crate) transport: Option<Arc<dyn Transport>>,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+impl Node<()> {
+    pub(crate) fn without_services(Opened { replicator, transport, clock }: Opened) -> Self {
+        Self { replicator, transport, clock, locks: None, state: () }
+    }
+}
+
 impl Node<Namespaces> {
-    /// Opens a key-value node with the drivers of [`builtin`].
-    ///
-    /// Waits until the node has applied all previously accepted frames and is ready to serve.
-    /// [`NodeConfig::open_within`](crate::NodeConfig) limits the wait.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the configuration is invalid, the driver or transport cannot start, or the node
-    /// does not become ready. Nothing is left running.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future cancels the startup. The data directory stays locked until the work
-    /// already in progress has finished.
-    pub async fn open(config: Config) -> Result<Self, NodeError> {
-        NodeBuilder::new(config).open().await
+    /// Starts the built-in services on `shards`, the state of the replicator's state machine.
+    pub(crate) fn with_services(opened: Opened, shards: Shards) -> Result<Self, NodeError> {
+        let Opened { replicator, transport, clock } = opened;
+        let session = Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?;
+        let kv = Kv::new(Arc::new(session), &shards);
+        let locks = Locks::new(kv.clone()).map_err(NodeError::Random)?;
+        let event_store = EventStore::new(kv.clone());
+        let state = Namespaces { kv, locks: locks.clone(), event_store, shards };
+        Ok(Self { replicator, transport, clock, locks: Some(locks), state })
     }
 
     /// Returns the key-value store. The handle and its clones share one session.
@@ -109,26 +112,6 @@ impl Node<Namespaces> {
             quorate_client::Service::new(Arc::clone(&self.replicator), &self.state.shards);
         self.quic()?.serve_clients(Arc::new(service));
         Ok(())
-    }
-}
-
-impl Node<()> {
-    /// Opens a node with a custom state machine and the drivers of [`builtin`].
-    ///
-    /// Waits until the node has applied all previously accepted frames and is ready to serve.
-    /// [`NodeConfig::open_within`](crate::NodeConfig) limits the wait.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the configuration is invalid, the driver or transport cannot start, or the node
-    /// does not become ready. Nothing is left running.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future cancels the startup. The data directory stays locked until the work
-    /// already in progress has finished.
-    pub async fn open_with(config: Config, machine: impl StateMachine) -> Result<Self, NodeError> {
-        NodeBuilder::new(config).open_with(machine).await
     }
 }
 
@@ -269,213 +252,8 @@ impl<S: fmt::Debug> fmt::Debug for Node<S> {
     }
 }
 
-/// Builds a node with custom drivers, transports, shard services or a custom clock.
-#[derive(Debug)]
-pub struct NodeBuilder {
-    config: Config,
-    registry: Option<Registry>,
-    transports: Transports,
-    transport: Option<Arc<dyn Transport>>,
-    clock: Arc<dyn Clock>,
-    shards: ShardsBuilder,
-}
-
-impl NodeBuilder {
-    /// Creates a builder with the drivers and transports of [`builtin`].
-    pub fn new(config: Config) -> Self {
-        Self {
-            registry: None,
-            transports: builtin::transports(),
-            transport: None,
-            clock: Arc::new(MonotonicClock::new()),
-            shards: builtin::shards(),
-            config,
-        }
-    }
-
-    /// Uses the drivers in `registry` instead of those of [`builtin`].
-    #[must_use]
-    pub fn registry(mut self, registry: Registry) -> Self {
-        self.registry = Some(registry);
-        self
-    }
-
-    /// Uses `transports` instead of those of [`builtin`].
-    #[must_use]
-    pub fn transports(mut self, transports: Transports) -> Self {
-        self.transports = transports;
-        self
-    }
-
-    /// Uses `transport` instead of opening the configured one.
-    #[must_use]
-    pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
-        self.transport = Some(transport);
-        self
-    }
-
-    /// Uses `clock` for elections, TTLs and deadlines, instead of the machine's monotonic clock.
-    ///
-    /// Tests pass `testing::TokioClock`. Unless a clock [follows the runtime][follows], the node
-    /// sleeps in real time, and notices a jump of the clock only when it next wakes.
-    ///
-    /// [follows]: Clock::follows_runtime
-    #[must_use]
-    pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
-        self.clock = clock;
-        self
-    }
-
-    /// Uses `shards` as the state machine. Start from [`builtin::shards`] to add custom services or
-    /// rules.
-    #[must_use]
-    pub fn shards(mut self, shards: ShardsBuilder) -> Self {
-        self.shards = shards;
-        self
-    }
-
-    /// Opens a key-value node.
-    ///
-    /// # Errors
-    ///
-    /// See [`Node::open`].
-    ///
-    /// # Cancel safety
-    ///
-    /// See [`Node::open`].
-    pub async fn open(mut self) -> Result<Node, NodeError> {
-        let shards = std::mem::replace(&mut self.shards, Shards::builder());
-        let (machine, shards) = shards.build();
-        let clock = Arc::clone(&self.clock);
-        let (replicator, transport) = self.open_replicator(Box::new(machine)).await?;
-        let session = Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?;
-        let kv = Kv::new(Arc::new(session), &shards);
-        let locks = Locks::new(kv.clone()).map_err(NodeError::Random)?;
-        let event_store = EventStore::new(kv.clone());
-        let state = Namespaces { kv, locks: locks.clone(), event_store, shards };
-        Ok(Node { replicator, transport, clock, locks: Some(locks), state })
-    }
-
-    /// Opens a node with a custom state machine.
-    ///
-    /// # Errors
-    ///
-    /// See [`Node::open`].
-    ///
-    /// # Cancel safety
-    ///
-    /// See [`Node::open`].
-    pub async fn open_with(self, machine: impl StateMachine) -> Result<Node<()>, NodeError> {
-        let clock = Arc::clone(&self.clock);
-        let (replicator, transport) = self.open_replicator(Box::new(machine)).await?;
-        Ok(Node { replicator, transport, clock, locks: None, state: () })
-    }
-
-    async fn open_replicator(
-        self,
-        machine: Box<dyn StateMachine>,
-    ) -> Result<(Arc<dyn Replicator>, Option<Arc<dyn Transport>>), NodeError> {
-        let Self { mut config, registry, transports, transport, clock, shards: _ } = self;
-        config.check()?;
-        match &registry {
-            Some(registry) => check_names(&config, registry, &transports)?,
-            None => check_names(&config, &builtin::registry(&config), &transports)?,
-        }
-
-        let node = NodeId::new(config.node.id);
-        let members = config.node.members();
-        let transport = match transport {
-            Some(transport) => Some(transport),
-            None => open_transport(&config, &transports, node, members.clone()).await?,
-        };
-        let opened = async {
-            if let Some(transport) = &transport {
-                reconcile_cluster(&mut config, transport)?;
-            }
-            // The registry copies `node.cluster`, which the previous step may have set.
-            let registry = registry.unwrap_or_else(|| builtin::registry(&config));
-            let seed = SessionId::random().map_err(NodeError::Random)?.bytes();
-            let seed = u64::from_le_bytes(seed[..8].try_into().expect("the slice has 8 bytes"));
-            let mut env = Env::new(node, &config.node.data_dir, Arc::clone(&clock), seed);
-            env.durability = config.node.durability;
-            env.members = members;
-            env.transport = transport.clone();
-            let kind = &config.driver.kind;
-            let (table, location) = config.erased_table("driver", kind);
-            let opened = registry.open(kind, table, env, machine).await;
-            let replicator = opened.map_err(|error| match (error, location) {
-                (RegistryError::Open(error), _) => NodeError::Open(error),
-                (RegistryError::Config { problem, .. }, Some(location)) => {
-                    config.problem_at(location.span(), problem.trim()).into()
-                }
-                (error, _) => config.problem_with("driver.kind", error.to_string()).into(),
-            })?;
-            ready_or_close(replicator, &*clock, config.node.open_within).await
-        };
-        match opened.await {
-            Ok(replicator) => Ok((replicator, transport)),
-            Err(error) => {
-                if let Some(transport) = transport {
-                    transport.close().await;
-                }
-                Err(error)
-            }
-        }
-    }
-}
-
-/// Checks `node.cluster` against the TLS certificate, or takes it from there if it is unset.
-#[cfg_attr(not(feature = "quic"), allow(unused_variables, reason = "only QUIC has a cluster id"))]
-fn reconcile_cluster(config: &mut Config, transport: &Arc<dyn Transport>) -> Result<(), NodeError> {
-    #[cfg(feature = "quic")]
-    if let Some(quic) = crate::quic::transport(transport) {
-        let certified = quic.status().subject.cluster();
-        match config.node.cluster_id() {
-            None => config.node.cluster = certified.to_string(),
-            Some(cluster) if cluster == certified => {}
-            Some(cluster) => {
-                let problem = format!(
-                    "the TLS certificate belongs to cluster {certified}, but node.cluster is \
-                     {cluster}; use the certificate that was created with this configuration"
-                );
-                return Err(NodeError::Transport { kind: "quic".into(), problem });
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Waits until the replicator is ready, and closes it on failure.
-async fn ready_or_close(
-    replicator: Arc<dyn Replicator>,
-    clock: &dyn Clock,
-    within: Duration,
-) -> Result<Arc<dyn Replicator>, NodeError> {
-    if within.is_zero() {
-        return Ok(replicator);
-    }
-    let Err(error) = wait_for_replay(&replicator, clock, within).await else {
-        return Ok(replicator);
-    };
-    let status = replicator.status();
-    // `error` already describes the failure, and even a failed close releases the directory.
-    let _ = replicator.close().await;
-    Err(match error {
-        ReadError::Timeout => {
-            let progress = status.groups.first().map(|group| (group.applied, group.committed));
-            let (applied, committed) = progress.unwrap_or_default();
-            let reason = match status.health {
-                Health::Waiting { reason } => reason,
-                _ => "it was still replaying its log".into(),
-            };
-            NodeError::NotReady { within, reason, applied, committed }
-        }
-        error => NodeError::Stopped(error),
-    })
-}
-
 /// Waits until all previously accepted frames are applied. Read barriers avoid polling for this.
-async fn wait_for_replay(
+pub(crate) async fn wait_for_replay(
     replicator: &Arc<dyn Replicator>,
     clock: &dyn Clock,
     within: Duration,
@@ -486,110 +264,4 @@ async fn wait_for_replay(
         replicator.read_barrier(&shard, Consistency::Linearizable, left).await?;
     }
     Ok(())
-}
-
-async fn open_transport(
-    config: &Config,
-    transports: &Transports,
-    node: NodeId,
-    members: Vec<NodeId>,
-) -> Result<Option<Arc<dyn Transport>>, NodeError> {
-    let kind = &config.transport.kind;
-    let opening = {
-        let (table, location) = config.erased_table("transport", kind);
-        let params = OpenParams { directory: config.directory(), node, members };
-        transports.prepare(kind, table, params).map_err(|problem| match location {
-            Some(location) => config.problem_at(location.span(), problem.trim()),
-            None => config.problem_with("transport.kind", problem),
-        })?
-    };
-    let Some(opening) = opening else { return Ok(None) };
-    let transport =
-        opening.await.map_err(|problem| NodeError::Transport { kind: kind.clone(), problem })?;
-    Ok(Some(transport))
-}
-
-/// Checks that every driver and transport named in the configuration is known.
-pub(crate) fn check_names(
-    config: &Config,
-    registry: &Registry,
-    transports: &Transports,
-) -> Result<(), ConfigError> {
-    if let Err(unregistered) = registry.check(&config.driver.kind) {
-        return Err(config.problem_with("driver.kind", format!("names an {unregistered}")));
-    }
-    for (name, location) in config.plugged_names("driver") {
-        // The table of a driver that was left out of this build may stay in the file.
-        if let Err(unregistered) = registry.check(&name)
-            && unregistered.way_out.is_none()
-        {
-            return Err(config.problem_at(location, unregistered.to_string()));
-        }
-    }
-    if let Err(problem) = transports.check(&config.transport.kind) {
-        return Err(config.problem_with("transport.kind", format!("names an {problem}")));
-    }
-    for (name, location) in config.plugged_names("transport") {
-        if !transports.knows(&name)
-            && let Err(problem) = transports.check(&name)
-        {
-            return Err(config.problem_at(location, problem));
-        }
-    }
-    Ok(())
-}
-
-/// An error from opening or managing a node.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum NodeError {
-    /// The configuration is invalid.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The driver could not open.
-    #[error(transparent)]
-    Open(#[from] OpenError),
-    /// The transport could not open.
-    #[error("transport {kind}: {problem}")]
-    Transport {
-        /// The name of the transport.
-        kind: String,
-        /// The problem and how to fix it.
-        problem: String,
-    },
-    /// The node did not become ready in time, and was closed.
-    #[error(
-        "the node was not ready within {within:?}: {reason}; it had applied {applied} of \
-         {committed} batches; to wait longer, increase node.open_within"
-    )]
-    NotReady {
-        /// The timeout that expired.
-        within: Duration,
-        /// Why the node was not ready.
-        reason: String,
-        /// The index of the last applied batch.
-        applied: u64,
-        /// The index of the last batch known to be decided.
-        committed: u64,
-    },
-    /// The node stopped while replaying its log, and was closed.
-    #[error(transparent)]
-    Stopped(ReadError),
-    /// The system has no random source.
-    #[error("no random source: {0}")]
-    Random(std::io::Error),
-    /// A driver switch failed.
-    #[cfg(feature = "hosted")]
-    #[error(transparent)]
-    Switch(quorate_host::SwitchError),
-}
-
-#[cfg(feature = "hosted")]
-impl From<quorate_host::SwitchError> for NodeError {
-    fn from(error: quorate_host::SwitchError) -> Self {
-        match error {
-            quorate_host::SwitchError::Open(error) => Self::Open(error),
-            error => Self::Switch(error),
-        }
-    }
 }

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use quorate_replicator::{NodeId, Transport};
 use serde::de::DeserializeOwned;
 
-use crate::config::Table;
+use crate::config::{Config, ConfigError, Table};
 
 /// A named, configurable factory for a [`Transport`].
 #[async_trait]
@@ -117,8 +117,24 @@ impl Transports {
         std::iter::once(NONE).chain(self.kinds.keys().copied())
     }
 
+    /// Checks that every transport named in the configuration is known.
+    pub(crate) fn check_names(&self, config: &Config) -> Result<(), ConfigError> {
+        if let Err(problem) = self.check(&config.transport.kind) {
+            return Err(config.problem_with("transport.kind", format!("names an {problem}")));
+        }
+        for (name, location) in config.plugged_names("transport") {
+            // The table of a transport that was left out of this build may stay in the file.
+            if !self.absent.contains_key(name.as_str())
+                && let Err(problem) = self.check(&name)
+            {
+                return Err(config.problem_at(location, problem));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks that `name` is available. The error lists the alternatives or says how to enable it.
-    pub(crate) fn check(&self, name: &str) -> Result<(), String> {
+    fn check(&self, name: &str) -> Result<(), String> {
         if self.names().any(|known| known == name) {
             return Ok(());
         }
@@ -129,11 +145,6 @@ impl Transports {
             }
         };
         Err(format!("unknown transport {name:?}; {way_out}"))
-    }
-
-    /// Whether a configuration may contain a table with this name.
-    pub(crate) fn knows(&self, name: &str) -> bool {
-        self.absent.contains_key(name) || self.check(name).is_ok()
     }
 
     /// Parses a transport's table and returns a future that opens it, or `None` for `none`.

@@ -6,6 +6,7 @@ mod audit;
 #[cfg(all(feature = "raft", feature = "testing"))]
 mod cluster;
 mod config;
+mod custom_driver;
 mod deprecated;
 mod driver_switch;
 mod open;

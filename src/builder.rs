@@ -1,0 +1,285 @@
+//! Opens a node: its transport first, then its driver.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_replicator::{
+    Clock, Env, Health, MonotonicClock, NodeId, ReadError, Registry, RegistryError, Replicator,
+    SessionId, StateMachine, Transport,
+};
+use quorate_shard::{Shards, ShardsBuilder};
+
+use crate::drivers::check_driver_names;
+use crate::node::{Opened, wait_for_replay};
+use crate::transports::{OpenParams, Transports};
+use crate::{Config, Drivers, Namespaces, Node, NodeError, builtin};
+
+/// Builds a node with custom drivers, transports, shard services or a custom clock.
+#[derive(Debug)]
+pub struct NodeBuilder {
+    config: Config,
+    drivers: Drivers,
+    /// Takes precedence over `drivers`.
+    registry: Option<Registry>,
+    transports: Transports,
+    transport: Option<Arc<dyn Transport>>,
+    clock: Arc<dyn Clock>,
+    shards: ShardsBuilder,
+}
+
+impl NodeBuilder {
+    /// Creates a builder with the drivers and transports of [`builtin`].
+    pub fn new(config: Config) -> Self {
+        Self {
+            drivers: builtin::drivers(),
+            registry: None,
+            transports: builtin::transports(),
+            transport: None,
+            clock: Arc::new(MonotonicClock::new()),
+            shards: builtin::shards(),
+            config,
+        }
+    }
+
+    /// Uses `drivers` instead of those of [`builtin`]. Start from [`builtin::drivers`] to add a
+    /// custom one.
+    #[must_use]
+    pub fn drivers(mut self, drivers: Drivers) -> Self {
+        self.drivers = drivers;
+        self.registry = None;
+        self
+    }
+
+    /// Uses the drivers in `registry` instead of those of [`builtin`].
+    ///
+    /// This also accepts a [`Driver`](crate::Driver) with its own threads and storage. For an
+    /// engine, prefer [`drivers`](Self::drivers), which applies the common settings.
+    #[must_use]
+    pub fn registry(mut self, registry: Registry) -> Self {
+        self.registry = Some(registry);
+        self
+    }
+
+    /// Uses `transports` instead of those of [`builtin`].
+    #[must_use]
+    pub fn transports(mut self, transports: Transports) -> Self {
+        self.transports = transports;
+        self
+    }
+
+    /// Uses `transport` instead of opening the configured one.
+    #[must_use]
+    pub fn transport(mut self, transport: Arc<dyn Transport>) -> Self {
+        self.transport = Some(transport);
+        self
+    }
+
+    /// Uses `clock` for elections, TTLs and deadlines, instead of the machine's monotonic clock.
+    ///
+    /// Tests pass `testing::TokioClock`. Unless a clock [follows the runtime][follows], the node
+    /// sleeps in real time, and notices a jump of the clock only when it next wakes.
+    ///
+    /// [follows]: Clock::follows_runtime
+    #[must_use]
+    pub fn clock(mut self, clock: Arc<dyn Clock>) -> Self {
+        self.clock = clock;
+        self
+    }
+
+    /// Uses `shards` as the state machine. Start from [`builtin::shards`] to add custom services or
+    /// rules.
+    #[must_use]
+    pub fn shards(mut self, shards: ShardsBuilder) -> Self {
+        self.shards = shards;
+        self
+    }
+
+    /// Opens a key-value node.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::open`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`Node::open`].
+    pub async fn open(mut self) -> Result<Node, NodeError> {
+        let shards = std::mem::replace(&mut self.shards, Shards::builder());
+        let (machine, shards) = shards.build();
+        Node::with_services(self.open_replicator(Box::new(machine)).await?, shards)
+    }
+
+    /// Opens a node with a custom state machine.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::open`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`Node::open`].
+    pub async fn open_with(self, machine: impl StateMachine) -> Result<Node<()>, NodeError> {
+        self.open_replicator(Box::new(machine)).await.map(Node::without_services)
+    }
+
+    async fn open_replicator(self, machine: Box<dyn StateMachine>) -> Result<Opened, NodeError> {
+        let Self { mut config, drivers, registry, transports, transport, clock, shards: _ } = self;
+        config.check()?;
+        match &registry {
+            Some(registry) => check_driver_names(&config, registry)?,
+            None => check_driver_names(&config, &drivers.registry(&config))?,
+        }
+        transports.check_names(&config)?;
+
+        let node = NodeId::new(config.node.id);
+        let members = config.node.members();
+        let transport = match transport {
+            Some(transport) => Some(transport),
+            None => open_transport(&config, &transports, node, members.clone()).await?,
+        };
+        let opened = async {
+            if let Some(transport) = &transport {
+                reconcile_cluster(&mut config, transport)?;
+            }
+            // The registry copies `node.cluster`, which the previous step may have set.
+            let registry = registry.unwrap_or_else(|| drivers.registry(&config));
+            let seed = SessionId::random().map_err(NodeError::Random)?.bytes();
+            let seed = u64::from_le_bytes(seed[..8].try_into().expect("the slice has 8 bytes"));
+            let mut env = Env::new(node, &config.node.data_dir, Arc::clone(&clock), seed);
+            env.durability = config.node.durability;
+            env.members = members;
+            env.transport = transport.clone();
+            let kind = &config.driver.kind;
+            let (table, location) = config.erased_table("driver", kind);
+            let opened = registry.open(kind, table, env, machine).await;
+            let replicator = opened.map_err(|error| match (error, location) {
+                (RegistryError::Open(error), _) => NodeError::Open(error),
+                (RegistryError::Config { problem, .. }, Some(location)) => {
+                    config.problem_at(location.span(), problem.trim()).into()
+                }
+                (error, _) => config.problem_with("driver.kind", error.to_string()).into(),
+            })?;
+            ready_or_close(replicator, &*clock, config.node.open_within).await
+        };
+        match opened.await {
+            Ok(replicator) => Ok(Opened { replicator, transport, clock }),
+            Err(error) => {
+                if let Some(transport) = transport {
+                    transport.close().await;
+                }
+                Err(error)
+            }
+        }
+    }
+}
+
+impl Node<Namespaces> {
+    /// Opens a key-value node with the drivers of [`builtin`].
+    ///
+    /// Waits until the node has applied all previously accepted frames and is ready to serve.
+    /// [`NodeConfig::open_within`](crate::NodeConfig) limits the wait.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid, the driver or transport cannot start, or the node
+    /// does not become ready. Nothing is left running.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the startup. The data directory stays locked until the work
+    /// already in progress has finished.
+    pub async fn open(config: Config) -> Result<Self, NodeError> {
+        NodeBuilder::new(config).open().await
+    }
+}
+
+impl Node<()> {
+    /// Opens a node with a custom state machine and the drivers of [`builtin`].
+    ///
+    /// Waits until the node has applied all previously accepted frames and is ready to serve.
+    /// [`NodeConfig::open_within`](crate::NodeConfig) limits the wait.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the configuration is invalid, the driver or transport cannot start, or the node
+    /// does not become ready. Nothing is left running.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the startup. The data directory stays locked until the work
+    /// already in progress has finished.
+    pub async fn open_with(config: Config, machine: impl StateMachine) -> Result<Self, NodeError> {
+        NodeBuilder::new(config).open_with(machine).await
+    }
+}
+
+/// Checks `node.cluster` against the TLS certificate, or takes it from there if it is unset.
+#[cfg_attr(not(feature = "quic"), allow(unused_variables, reason = "only QUIC has a cluster id"))]
+fn reconcile_cluster(config: &mut Config, transport: &Arc<dyn Transport>) -> Result<(), NodeError> {
+    #[cfg(feature = "quic")]
+    if let Some(quic) = crate::quic::transport(transport) {
+        let certified = quic.status().subject.cluster();
+        match config.node.cluster_id() {
+            None => config.node.cluster = certified.to_string(),
+            Some(cluster) if cluster == certified => {}
+            Some(cluster) => {
+                let problem = format!(
+                    "the TLS certificate belongs to cluster {certified}, but node.cluster is \
+                     {cluster}; use the certificate that was created with this configuration"
+                );
+                return Err(NodeError::Transport { kind: "quic".into(), problem });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Waits until the replicator is ready, and closes it on failure.
+async fn ready_or_close(
+    replicator: Arc<dyn Replicator>,
+    clock: &dyn Clock,
+    within: Duration,
+) -> Result<Arc<dyn Replicator>, NodeError> {
+    if within.is_zero() {
+        return Ok(replicator);
+    }
+    let Err(error) = wait_for_replay(&replicator, clock, within).await else {
+        return Ok(replicator);
+    };
+    let status = replicator.status();
+    // `error` already describes the failure, and even a failed close releases the directory.
+    let _ = replicator.close().await;
+    Err(match error {
+        ReadError::Timeout => {
+            let progress = status.groups.first().map(|group| (group.applied, group.committed));
+            let (applied, committed) = progress.unwrap_or_default();
+            let reason = match status.health {
+                Health::Waiting { reason } => reason,
+                _ => "it was still replaying its log".into(),
+            };
+            NodeError::NotReady { within, reason, applied, committed }
+        }
+        error => NodeError::Stopped(error),
+    })
+}
+
+async fn open_transport(
+    config: &Config,
+    transports: &Transports,
+    node: NodeId,
+    members: Vec<NodeId>,
+) -> Result<Option<Arc<dyn Transport>>, NodeError> {
+    let kind = &config.transport.kind;
+    let opening = {
+        let (table, location) = config.erased_table("transport", kind);
+        let params = OpenParams { directory: config.directory(), node, members };
+        transports.prepare(kind, table, params).map_err(|problem| match location {
+            Some(location) => config.problem_at(location.span(), problem.trim()),
+            None => config.problem_with("transport.kind", problem),
+        })?
+    };
+    let Some(opening) = opening else { return Ok(None) };
+    let transport =
+        opening.await.map_err(|problem| NodeError::Transport { kind: kind.clone(), problem })?;
+    Ok(Some(transport))
+}

@@ -1,0 +1,49 @@
+//! Translates the common settings for the host.
+
+use quorate_host::{CheckpointPolicy, HostConfig, LogConfig, Retain};
+
+use crate::Config;
+
+pub(super) fn host_config(config: &Config) -> HostConfig {
+    let Config { node, shard, limits, checkpoint, snapshot, log, retain, .. } = config;
+    let mut host = HostConfig::default();
+    host.cluster = node.cluster_id();
+    host.groups = shard.groups;
+    host.forward = node.forward;
+    host.create_if_missing = node.create_if_missing;
+    host.requests_max = count(limits.requests_max);
+    host.frames_in_flight_max = count(limits.frames_in_flight_max);
+    host.bytes_in_flight_max = count(limits.bytes_in_flight_max);
+    host.reads_max = count(limits.reads_in_flight_max);
+    host.subscriptions_max = count(limits.subscriptions_max);
+    host.log_time_drift_max = limits.log_time_drift_max;
+    host.checkpoint = CheckpointPolicy {
+        log_bytes: checkpoint.log_bytes,
+        interval: checkpoint.interval,
+        ..CheckpointPolicy::default()
+    };
+    host.snapshots.bytes_per_second = Some(snapshot.bytes_per_second).filter(|bytes| *bytes > 0);
+    host.snapshots.sends_max = count(snapshot.sends_max);
+    host.snapshots.bytes_max = snapshot.bytes_max;
+    host.retain = Retain { bytes: retain.bytes, age: retain.age };
+    host.trim_on_low_space = retain.trim_on_low_space;
+    host.log = log_config(log);
+    host
+}
+
+fn log_config(log: &crate::LogConfig) -> LogConfig {
+    let mut config = LogConfig::default();
+    config.segment_bytes = log.segment_bytes;
+    config.tail_cache_bytes = count(log.tail_cache_bytes);
+    config.block_bytes_max = count(log.block_bytes_max.min(log.segment_bytes / 2));
+    config.queue_bytes_max = config.queue_bytes_max.max(2 * config.block_bytes_max);
+    config.spares = count(log.spares);
+    config.pinned_bytes_max = log.pinned_bytes_max;
+    config.stall_timeout = log.stall_timeout;
+    config
+}
+
+/// Converts a limit to `usize`, saturating: a larger limit is unreachable on this machine.
+fn count(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}

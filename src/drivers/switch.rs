@@ -1,0 +1,164 @@
+//! Converts a data directory from one driver to another.
+
+use std::cell::RefCell;
+use std::path::PathBuf;
+
+use quorate_host::{GroupSwitched, MakeMachine, SwitchError, SwitchOptions, data_dir_info};
+use quorate_replicator::{NodeId, OpenError, ReadError, StateMachine};
+use quorate_shard::Shards;
+use quorate_shard::kv::Namespace;
+use quorate_shard::limits::PAGE_KEYS_MAX;
+
+use super::Drivers;
+use super::entry::Entry;
+use crate::{Config, NodeError, services};
+
+/// The result of a driver switch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SwitchReport {
+    /// The previous driver.
+    pub from: &'static str,
+    /// The new driver.
+    pub to: &'static str,
+    /// The only voting member after the switch.
+    pub node: NodeId,
+    /// The path of the backup of the original directory.
+    pub backup: PathBuf,
+    /// The result for each group.
+    pub groups: Vec<GroupSwitched>,
+    /// Each namespace with its current revision. Empty with a custom state machine.
+    pub namespaces: Vec<Namespace>,
+}
+
+impl Drivers {
+    /// Like [`builtin::switch`](crate::builtin::switch), between any two drivers in the list.
+    ///
+    /// The new driver must implement `EngineDriver::inherit`. The old one must implement
+    /// `Engine::knows_all`, unless `options` has [`SwitchOptions::from_this_replica`].
+    ///
+    /// # Errors
+    ///
+    /// After an error the directory is unchanged, unless the message says otherwise.
+    pub fn switch(
+        &self,
+        config: &Config,
+        to: &str,
+        options: &SwitchOptions,
+    ) -> Result<SwitchReport, NodeError> {
+        let from = self.check_switch(config, to)?;
+        run(config, from, self.entry(to), options, None)
+    }
+
+    /// Like [`switch`](Self::switch), for a custom state machine or custom shard services.
+    ///
+    /// `machine` creates an empty state machine for a group.
+    ///
+    /// # Errors
+    ///
+    /// See [`switch`](Self::switch).
+    pub fn switch_with(
+        &self,
+        config: &Config,
+        to: &str,
+        options: &SwitchOptions,
+        machine: MakeMachine<'_>,
+    ) -> Result<SwitchReport, NodeError> {
+        let from = self.check_switch(config, to)?;
+        run(config, from, self.entry(to), options, Some(machine))
+    }
+
+    /// Checks that the list has `to` and the directory's current driver, and returns the latter.
+    fn check_switch(&self, config: &Config, to: &str) -> Result<&dyn Entry, NodeError> {
+        let registry = self.checked_registry(config)?;
+        let refused = |problem: String| NodeError::Open(OpenError::Config { problem });
+        registry.check(to).map_err(|error| refused(error.to_string()))?;
+        let directory = config.node.data_dir.display().to_string();
+        let Some(info) = data_dir_info(&config.node.data_dir)? else {
+            let problem = "it is not set up, so there is no data to convert; check the path".into();
+            return Err(OpenError::Directory { directory, problem }.into());
+        };
+        registry
+            .check(&info.driver)
+            .map_err(|error| refused(format!("the data directory {directory} has an {error}")))?;
+        if info.driver == to {
+            return Err(SwitchError::Same { directory, driver: info.driver }.into());
+        }
+        Ok(self.entry(&info.driver))
+    }
+}
+
+/// Moves the directory from one driver to the other, and checks that the namespaces are unchanged.
+///
+/// `machine` creates a custom state machine. `None` selects the standard one.
+fn run(
+    config: &Config,
+    from: &dyn Entry,
+    to: &dyn Entry,
+    options: &SwitchOptions,
+    machine: Option<MakeMachine<'_>>,
+) -> Result<SwitchReport, NodeError> {
+    let tracked = TrackedMachines::default();
+    let standard = |_| tracked.create();
+    let machine = machine.unwrap_or(&standard);
+    let pending = from.leave(config, machine, options)?;
+    let namespaces = tracked.take_namespaces()?;
+    let agrees = || compare(&namespaces, &tracked.take_namespaces()?);
+    let done = to.take_over(config, machine, pending, &agrees)?;
+    let quorate_host::SwitchReport { from, to, node, backup, groups, .. } = done;
+    Ok(SwitchReport { from, to, node, backup, groups, namespaces })
+}
+
+/// Compares the namespaces that the old driver left with those that the new driver found.
+fn compare(left: &[Namespace], found: &[Namespace]) -> Result<(), SwitchError> {
+    if left == found {
+        return Ok(());
+    }
+    let (left, found) = match left.iter().zip(found).find(|(left, found)| left != found) {
+        Some((left, found)) => (format!("{left:?}"), format!("{found:?}")),
+        None => (left.len().to_string(), format!("{} namespaces", found.len())),
+    };
+    Err(SwitchError::Differs { found, left })
+}
+
+/// Creates standard state machines, and keeps a handle to each for inspection.
+#[derive(Default)]
+struct TrackedMachines(RefCell<Vec<Shards>>);
+
+impl TrackedMachines {
+    fn create(&self) -> Box<dyn StateMachine> {
+        let (machine, shards) = services::shards().build();
+        self.0.borrow_mut().push(shards);
+        Box::new(machine)
+    }
+
+    /// Returns the sorted namespaces of the machines created since the last call, and drops their
+    /// handles.
+    fn take_namespaces(&self) -> Result<Vec<Namespace>, OpenError> {
+        let mut all = Vec::new();
+        for shards in self.0.take() {
+            all.extend(
+                namespaces(&shards)
+                    .map_err(|error| OpenError::Corrupt { problem: error.to_string() })?,
+            );
+        }
+        all.sort_unstable_by(|one, other| one.shard.cmp(&other.shard));
+        Ok(all)
+    }
+}
+
+fn namespaces(shards: &Shards) -> Result<Vec<Namespace>, ReadError> {
+    let (kv, mut all) = (shards.kv(), Vec::new());
+    for org in kv.orgs(None, usize::MAX) {
+        let mut after = None;
+        loop {
+            let page = kv.namespaces(&org, after.as_deref(), PAGE_KEYS_MAX)?;
+            all.extend(page.namespaces);
+            after = page.next;
+            if after.is_none() {
+                break;
+            }
+        }
+    }
+    Ok(all)
+}
