@@ -8,98 +8,24 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::engine::{Admin, Input};
+use quorate_engine::engine::Input;
 use quorate_engine::{
-    Answer, Backlog, Effects, FetchFor, Fetched, HashedFrame, HostCore, MemberList, Packet,
-    ProvedBatch, RecoveredCheckpoint, SubscriptionId, catch_panic,
+    Answer, Backlog, Effects, HostCore, MemberList, Packet, SubscriptionId, catch_panic,
 };
-use quorate_replicator::{
-    AdminError, Clock, Consistency, Cursor, DecidedBatch, FrameId, NodeId, ProposeError, ReadError,
-    Scope,
-};
-use quorate_storage::{Index, Seal, Seq};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use quorate_replicator::{Clock, NodeId, ProposeError};
 
+use crate::command::{Command, ForGroup, SpreadPart};
 use crate::files::Files;
 use crate::network::Network;
 use crate::reclaim::Reclaimer;
 use crate::runtime_time::RuntimeTime;
 use crate::shared::Shared;
 use crate::snapshots::SnapshotReport;
-use crate::waiters::{
-    AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Recipient,
-    Subscriber, SubscriptionEvent, Waiters,
-};
+use crate::waiters::{Recipient, Subscriber, SubscriptionEvent, Waiters};
 use crate::workers::{CheckpointWork, FetchJob, Worker};
 
 /// How often to check whether a full disk has free space again.
 const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// A request or report for the engine thread.
-#[derive(Debug)]
-pub(crate) enum Command {
-    /// A command for the group with this index.
-    Group(usize, ForGroup),
-    /// Frames for several groups. Either all of them are admitted or none.
-    ProposeSpread(Vec<SpreadPart>, Duration),
-    /// A packet from a peer, and the permit that counts it against the channel's queue limit.
-    Packet(NodeId, usize, Packet, OwnedSemaphorePermit),
-    LogFailed(String),
-    /// The runtime's time has reached the thread's next deadline.
-    Tick,
-    Close,
-}
-
-impl Command {
-    /// Replies that the command was not executed. Dropping it would leave the outcome unknown to
-    /// the caller.
-    fn reply_closed(self) {
-        let closed = ProposeError::Closed { submitted: false };
-        // A send fails only if the caller has stopped waiting.
-        match self {
-            Self::Group(_, ForGroup::Propose(_, _, responder)) => drop(responder.send(Err(closed))),
-            Self::Group(_, ForGroup::ProposeMany(_, _, responder)) => {
-                drop(responder.send(Err(closed)));
-            }
-            Self::Group(_, ForGroup::Admin(_, _, responder)) => {
-                drop(responder.send(Err(AdminError::Closed)));
-            }
-            Self::ProposeSpread(parts, _) => {
-                parts.into_iter().for_each(|part| drop(part.responder.send(Err(closed.clone()))));
-            }
-            _ => {}
-        }
-    }
-}
-
-/// A request or report for one group.
-#[derive(Debug)]
-pub(crate) enum ForGroup {
-    Propose(HashedFrame, Duration, oneshot::Sender<ProposeAnswer>),
-    ProposeMany(Vec<HashedFrame>, Duration, oneshot::Sender<ProposeManyAnswer>),
-    Read(Consistency, Duration, oneshot::Sender<ReadAnswer>),
-    Decision(FrameId, Duration, oneshot::Sender<DecisionAnswer>),
-    Subscribe(Scope, Cursor, Subscriber),
-    Admin(Admin, Duration, oneshot::Sender<AdminAnswer>),
-    Decided(Index, oneshot::Sender<Result<ProvedBatch, ReadError>>),
-    MemberBatches(Index, oneshot::Sender<Result<Vec<DecidedBatch>, ReadError>>),
-    Handled(SubscriptionId),
-    Unsubscribe(SubscriptionId),
-    Durable(Seq),
-    Checkpointed(u64, Result<(), String>),
-    Sealed(Index, Result<Option<Seal>, String>),
-    Fetched(FetchFor, Result<Fetched, String>),
-    Snapshot(SnapshotReport),
-    Installed(Result<Box<RecoveredCheckpoint>, String>),
-}
-
-/// One group's part of a call that spans several groups.
-#[derive(Debug)]
-pub(crate) struct SpreadPart {
-    pub(crate) group: usize,
-    pub(crate) frames: Vec<HashedFrame>,
-    pub(crate) responder: oneshot::Sender<ProposeManyAnswer>,
-}
 
 /// The engine thread's state for one group.
 #[derive(Debug)]
@@ -125,9 +51,7 @@ impl GroupSlot {
             is_due: false,
         }
     }
-}
 
-impl GroupSlot {
     /// Releases the buffers of an idle group.
     fn shrink(&mut self) {
         self.core.rest();

@@ -10,7 +10,7 @@ use quorate_storage::{
 };
 
 use crate::HostConfig;
-use crate::engine_thread::{Command, ForGroup};
+use crate::command::{Command, ForGroup};
 use crate::inbox::Inbox;
 
 /// A record may fill at most half a segment. The largest record is a full batch plus one frame of

@@ -14,6 +14,7 @@
 //! 2. The core's writes reach the log in order, or the group stops.
 //! 3. Closing stops the threads in the order of the arrows and releases the data directory last.
 
+mod command;
 mod config;
 mod deprecated;
 mod engine_thread;
@@ -30,6 +31,7 @@ mod runtime_time;
 mod shared;
 mod snapshots;
 mod subscriber;
+mod subscription_control;
 mod switch;
 mod sync;
 mod verify;

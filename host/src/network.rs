@@ -15,7 +15,7 @@ use quorate_storage::Index;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-use crate::engine_thread::Command;
+use crate::command::Command;
 use crate::inbox::Inbox;
 use crate::snapshots::{SnapshotReport, Snapshots};
 

@@ -22,7 +22,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::HostConfig;
-use crate::engine_thread::{Command, EngineThread, ForGroup, GroupSlot, SpreadPart};
+use crate::command::{Command, ForGroup, SpreadPart};
+use crate::engine_thread::{EngineThread, GroupSlot};
 use crate::files::{self, Files};
 use crate::inbox::{Inbox, Refused};
 use crate::network::Network;
@@ -32,7 +33,8 @@ use crate::reclaim::Reclaimer;
 use crate::runtime_time::RuntimeTime;
 use crate::shared::Shared;
 use crate::snapshots::{OnSnapshot, Snapshots};
-use crate::subscriber::{self, Control};
+use crate::subscriber;
+use crate::subscription_control::Control;
 use crate::waiters::{Recipient, Subscriber};
 use crate::workers;
 

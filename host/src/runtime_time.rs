@@ -13,7 +13,7 @@ use quorate_storage::Seq;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use crate::engine_thread::{Command, ForGroup};
+use crate::command::{Command, ForGroup};
 use crate::inbox::{Activity, Inbox};
 use crate::waiters::Waiters;
 

@@ -7,7 +7,7 @@ use quorate_replicator::{GroupStatus, Health};
 use quorate_storage::StallDetector;
 use tokio::sync::watch;
 
-use crate::engine_thread::Command;
+use crate::command::Command;
 use crate::inbox::Inbox;
 use crate::listeners::Listeners;
 

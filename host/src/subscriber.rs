@@ -2,60 +2,14 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use quorate_engine::{SubscriptionEndReason, SubscriptionId};
-use quorate_replicator::{Cursor, Handler, Position, SubscriptionControl, SubscriptionEnd};
+use quorate_replicator::{Handler, SubscriptionControl as _, SubscriptionEnd};
 use tokio::sync::{mpsc, watch};
 
-use crate::engine_thread::{Command, ForGroup};
+use crate::command::{Command, ForGroup};
 use crate::inbox::Inbox;
-use crate::sync::{Mutex, MutexGuard, PoisonError};
+use crate::subscription_control::Control;
 use crate::waiters::SubscriptionEvent;
-
-/// State shared between a subscription's task and its owner.
-#[derive(Debug)]
-pub(crate) struct Control {
-    cursor: Mutex<Cursor>,
-    cancelled: watch::Sender<bool>,
-    end: watch::Sender<Option<SubscriptionEnd>>,
-}
-
-impl Control {
-    pub(crate) fn new(from: Cursor) -> Self {
-        Self {
-            cursor: Mutex::new(from),
-            cancelled: watch::Sender::new(false),
-            end: watch::Sender::new(None),
-        }
-    }
-
-    /// Records that every frame up to `position` was handled or is out of scope.
-    pub(crate) fn reached(&self, position: Position) {
-        self.lock().advance(position);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Cursor> {
-        // The cursor advances in a single step, so it is consistent even if the lock is poisoned.
-        self.cursor.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[async_trait]
-impl SubscriptionControl for Control {
-    fn cursor(&self) -> Cursor {
-        self.lock().clone()
-    }
-
-    fn cancel(&self) {
-        self.cancelled.send_replace(true);
-    }
-
-    async fn ended(&self) -> SubscriptionEnd {
-        let mut end = self.end.subscribe();
-        let ended = end.wait_for(Option::is_some).await;
-        ended.expect("self owns the sender").clone().expect("wait_for returned Some")
-    }
-}
 
 /// Cleans up when a subscription ends, even if its handler panics.
 struct EndGuard {
@@ -74,7 +28,7 @@ impl Drop for EndGuard {
         // Drop the handler first: the owner may assume that it is gone once the end is reported.
         self.handler = None;
         let end = self.end.take().unwrap_or_else(|| SubscriptionEnd::Failed {
-            cursor: self.control.lock().clone(),
+            cursor: self.control.cursor(),
             error: "the handler panicked".into(),
         });
         self.control.end.send_replace(Some(end));
@@ -104,7 +58,7 @@ pub(crate) async fn run(
             _ = cancelled.wait_for(|cancelled| *cancelled) => None,
             next = events.recv() => next,
         };
-        let cursor = || control.lock().clone();
+        let cursor = || control.cursor();
         match next {
             // Cancelled, or the node closed.
             None => break SubscriptionEnd::Cancelled { cursor: cursor() },

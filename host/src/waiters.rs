@@ -6,7 +6,7 @@ use quorate_engine::{Chunk, Responders, SubscriptionEndReason, SubscriptionId};
 use quorate_replicator::{AdminError, Decision, Position, ProposeError, ReadError, SubscribeError};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::subscriber::Control;
+use crate::subscription_control::Control;
 
 /// Responders that answer tasks through channels.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ use quorate_storage::{
     CheckpointError, CheckpointStore, CheckpointWrite, Group, Index, LogError, LogReader,
 };
 
-use crate::engine_thread::{Command, ForGroup};
+use crate::command::{Command, ForGroup};
 use crate::inbox::Inbox;
 use crate::snapshots::Snapshots;
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::engine_thread::{Command, ForGroup};
+use crate::command::{Command, ForGroup};
 use crate::inbox::{Inbox, Refused};
 use crate::sync::{Mutex, explore, thread};
 

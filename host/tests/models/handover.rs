@@ -10,9 +10,10 @@ use quorate_replicator::{
 };
 use tokio::sync::{mpsc, watch};
 
-use crate::engine_thread::{Command, ForGroup};
+use crate::command::{Command, ForGroup};
 use crate::inbox::Inbox;
-use crate::subscriber::{self, Control};
+use crate::subscriber;
+use crate::subscription_control::Control;
 use crate::sync::{Mutex, explore, thread};
 use crate::waiters::SubscriptionEvent;
 

@@ -10,6 +10,8 @@ mod inbox;
 mod listeners;
 #[path = "../../src/subscriber.rs"]
 mod subscriber;
+#[path = "../../src/subscription_control.rs"]
+mod subscription_control;
 
 mod answers;
 mod handover;
@@ -40,8 +42,8 @@ mod sync {
     }
 }
 
-/// Replaces `src/engine_thread.rs` with the commands that the models use.
-mod engine_thread {
+/// Replaces `src/command.rs` with the commands that the models use.
+mod command {
     use quorate_engine::SubscriptionId;
     use tokio::sync::oneshot;
 

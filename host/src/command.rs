@@ -1,0 +1,84 @@
+//! The messages that the engine thread receives.
+
+use std::time::Duration;
+
+use quorate_engine::engine::Admin;
+use quorate_engine::{
+    FetchFor, Fetched, HashedFrame, Packet, ProvedBatch, RecoveredCheckpoint, SubscriptionId,
+};
+use quorate_replicator::{
+    AdminError, Consistency, Cursor, DecidedBatch, FrameId, NodeId, ProposeError, ReadError, Scope,
+};
+use quorate_storage::{Index, Seal, Seq};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use crate::snapshots::SnapshotReport;
+use crate::waiters::{
+    AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Subscriber,
+};
+
+/// A request or report for the engine thread.
+#[derive(Debug)]
+pub(crate) enum Command {
+    /// A command for the group with this index.
+    Group(usize, ForGroup),
+    /// Frames for several groups. Either all of them are admitted or none.
+    ProposeSpread(Vec<SpreadPart>, Duration),
+    /// A packet from a peer, and the permit that counts it against the channel's queue limit.
+    Packet(NodeId, usize, Packet, OwnedSemaphorePermit),
+    LogFailed(String),
+    /// The runtime's time has reached the thread's next deadline.
+    Tick,
+    Close,
+}
+
+impl Command {
+    /// Replies that the command was not executed. Dropping it would leave the outcome unknown to
+    /// the caller.
+    pub(crate) fn reply_closed(self) {
+        let closed = ProposeError::Closed { submitted: false };
+        // A send fails only if the caller has stopped waiting.
+        match self {
+            Self::Group(_, ForGroup::Propose(_, _, responder)) => drop(responder.send(Err(closed))),
+            Self::Group(_, ForGroup::ProposeMany(_, _, responder)) => {
+                drop(responder.send(Err(closed)));
+            }
+            Self::Group(_, ForGroup::Admin(_, _, responder)) => {
+                drop(responder.send(Err(AdminError::Closed)));
+            }
+            Self::ProposeSpread(parts, _) => {
+                parts.into_iter().for_each(|part| drop(part.responder.send(Err(closed.clone()))));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// A request or report for one group.
+#[derive(Debug)]
+pub(crate) enum ForGroup {
+    Propose(HashedFrame, Duration, oneshot::Sender<ProposeAnswer>),
+    ProposeMany(Vec<HashedFrame>, Duration, oneshot::Sender<ProposeManyAnswer>),
+    Read(Consistency, Duration, oneshot::Sender<ReadAnswer>),
+    Decision(FrameId, Duration, oneshot::Sender<DecisionAnswer>),
+    Subscribe(Scope, Cursor, Subscriber),
+    Admin(Admin, Duration, oneshot::Sender<AdminAnswer>),
+    Decided(Index, oneshot::Sender<Result<ProvedBatch, ReadError>>),
+    MemberBatches(Index, oneshot::Sender<Result<Vec<DecidedBatch>, ReadError>>),
+    Handled(SubscriptionId),
+    Unsubscribe(SubscriptionId),
+    Durable(Seq),
+    Checkpointed(u64, Result<(), String>),
+    Sealed(Index, Result<Option<Seal>, String>),
+    Fetched(FetchFor, Result<Fetched, String>),
+    Snapshot(SnapshotReport),
+    Installed(Result<Box<RecoveredCheckpoint>, String>),
+}
+
+/// One group's part of a call that spans several groups.
+#[derive(Debug)]
+pub(crate) struct SpreadPart {
+    pub(crate) group: usize,
+    pub(crate) frames: Vec<HashedFrame>,
+    pub(crate) responder: oneshot::Sender<ProposeManyAnswer>,
+}
