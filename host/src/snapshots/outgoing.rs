@@ -1,38 +1,33 @@
-//! Sending snapshots.
+//! The state of an outgoing snapshot.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
-use async_trait::async_trait;
-use bytes::Bytes;
-use quorate_engine::{SnapshotError, SnapshotOffer, SnapshotPlan, SnapshotSource};
-use quorate_replicator::{BulkId, BulkOffer, BulkSource, GroupId, NodeId};
-use quorate_storage::{CheckpointError, Index, Pin};
-use tokio::sync::{Semaphore, oneshot};
-use tokio::time::Instant;
+use quorate_replicator::NodeId;
+use quorate_storage::Index;
+use tokio::sync::oneshot;
 
-use super::{GroupSide, Shared, SnapshotDirection, SnapshotProgress, SnapshotReport};
-
-/// The read rate of a slow disk in bytes. The receiver reads the whole snapshot back before it
-/// acknowledges the transfer.
-const READ_BACK_PER_SECOND: u64 = 16 << 20;
+use super::progress::{SnapshotDirection, SnapshotProgress};
 
 /// A transfer to one node. Dropping it cancels the transfer.
 pub(super) struct Outgoing {
     index: Index,
-    sent: Arc<SendProgress>,
+    pub(super) sent: Arc<SendProgress>,
     _cancel: oneshot::Sender<()>,
 }
 
 /// The progress of a transfer.
 #[derive(Debug, Default)]
-struct SendProgress {
-    done: AtomicU64,
-    bytes: AtomicU64,
+pub(super) struct SendProgress {
+    pub(super) done: AtomicU64,
+    pub(super) bytes: AtomicU64,
 }
 
 impl Outgoing {
+    pub(super) fn new(index: Index, sent: Arc<SendProgress>, cancel: oneshot::Sender<()>) -> Self {
+        Self { index, sent, _cancel: cancel }
+    }
+
     pub(super) fn progress(&self, to: NodeId) -> SnapshotProgress {
         SnapshotProgress {
             peer: to,
@@ -40,212 +35,6 @@ impl Outgoing {
             index: self.index,
             done: self.sent.done.load(Ordering::Relaxed),
             bytes: self.sent.bytes.load(Ordering::Relaxed),
-        }
-    }
-}
-
-/// See [`Snapshots::send`](super::Snapshots::send).
-pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Index, head: Bytes) {
-    let not_sent = |why: String| {
-        shared.notify(group, SnapshotReport::Sent { to, index, outcome: Err(why) });
-    };
-    let begun = shared.group(group).and_then(|side| {
-        let pin = pin(&side, index)?;
-        let head =
-            SnapshotOffer { group, index, head }.encode().map_err(|error| error.to_string())?;
-        Ok(Sending { side, pin, to, head, sent: Arc::default() })
-    });
-    let sending = match begun {
-        Ok(sending) => sending,
-        Err(why) => return not_sent(why),
-    };
-    let (cancel, cancelled) = oneshot::channel();
-    let sent = Arc::clone(&sending.sent);
-    let outgoing = Outgoing { index, sent: Arc::clone(&sent), _cancel: cancel };
-    // Do not report the replaced transfer: the engine would mistake that for this one's outcome.
-    drop(shared.state().sending.insert((group, to), outgoing));
-    let owner = Arc::clone(shared);
-    shared.spawn(async move {
-        let outcome = tokio::select! {
-            biased;
-            _ = cancelled => return,
-            outcome = sending.run(&owner) => outcome,
-        };
-        {
-            let mut state = owner.state();
-            let mine = state.sending.get(&(group, to));
-            if mine.is_some_and(|outgoing| Arc::ptr_eq(&outgoing.sent, &sent)) {
-                state.sending.remove(&(group, to));
-            }
-            match &outcome {
-                Ok(()) => drop(state.problems.remove(&(group, to))),
-                Err(why) => {
-                    drop(state.problems.insert((group, to), (Instant::now(), why.clone())));
-                }
-            }
-        }
-        owner.notify(group, SnapshotReport::Sent { to, index, outcome });
-    });
-}
-
-/// Pins the checkpoint at `index`, which must be the newest.
-fn pin(side: &GroupSide, index: Index) -> Result<Pin, String> {
-    let pin = side.store()?.pin().map_err(|error| error.to_string())?;
-    match pin {
-        Some(pin) if pin.meta().index == index => Ok(pin),
-        Some(pin) => Err(format!("the newest checkpoint is now at index {}", pin.meta().index)),
-        None => Err("there is no checkpoint".to_owned()),
-    }
-}
-
-/// One attempt to send a checkpoint.
-struct Sending {
-    side: Arc<GroupSide>,
-    pin: Pin,
-    to: NodeId,
-    head: Bytes,
-    sent: Arc<SendProgress>,
-}
-
-impl Sending {
-    async fn run(self, shared: &Arc<Shared>) -> Result<(), String> {
-        let Self { side, pin, to, head, sent } = self;
-        let peer = {
-            let mut state = shared.state();
-            Arc::clone(state.peers.entry(to).or_insert_with(|| Arc::new(Semaphore::new(1))))
-        };
-        let closed = "this node is closing";
-        // Acquire the peer's permit first, so that an unreachable peer cannot block the others.
-        let turn = async {
-            let peer = peer.acquire().await.map_err(|_| closed)?;
-            let send = shared.sends.acquire().await.map_err(|_| closed)?;
-            Ok::<_, String>((peer, send))
-        };
-        let stalled_after = shared.config.stalled_after;
-        let _turn: (_, _) = tokio::time::timeout(stalled_after, turn)
-            .await
-            .map_err(|_| "other snapshots are being sent; retry later".to_owned())??;
-        let plan = plan(shared, &side, &pin).await?;
-        let bytes = plan.head().bytes;
-        sent.bytes.store(bytes, Ordering::Relaxed);
-        let id = BulkId(plan.id(shared.transport.local_id()));
-        let source = Arc::new(Mutex::new(SnapshotSource::new(pin, plan)));
-        let source =
-            Arc::new(Source { source, shared: Arc::clone(shared), sent: Arc::clone(&sent) });
-        let transfer = shared.transport.send_bulk(to, BulkOffer { id, bytes, head }, source);
-        tokio::select! {
-            sent = transfer => sent.map_err(|error| error.to_string()),
-            () = stalled(&sent, stalled_after) => {
-                Err(format!("the transfer made no progress for {stalled_after:?}"))
-            }
-        }
-    }
-}
-
-/// Returns the plan for the pinned checkpoint, from the cache if possible.
-async fn plan(
-    shared: &Shared,
-    side: &Arc<GroupSide>,
-    pin: &Pin,
-) -> Result<Arc<SnapshotPlan>, String> {
-    let of = (side.group, pin.meta().index);
-    let (side, pin) = (Arc::clone(side), pin.clone());
-    let work = move || {
-        // Hold the lock while planning, so that concurrent transfers share one plan.
-        let mut known = side.plan.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(plan) = known.as_ref().filter(|plan| plan.is_of(&pin)) {
-            return Ok(Arc::clone(plan));
-        }
-        *known = None;
-        let plan = SnapshotPlan::new(side.group, &pin)?;
-        Ok(Arc::clone(known.insert(Arc::new(plan))))
-    };
-    shared.blocking(work).await?.map_err(|error| report_read_error(shared, of, &error))
-}
-
-/// Returns the message for a read error. A faulty file is also reported to the group, which would
-/// otherwise retry forever.
-fn report_read_error(
-    shared: &Shared,
-    (group, index): (GroupId, Index),
-    error: &SnapshotError,
-) -> String {
-    let cause = error.to_string();
-    if let SnapshotError::Store(CheckpointError::Faulted { .. }) = error {
-        shared.notify(group, SnapshotReport::Unreadable { index, cause: cause.clone() });
-    }
-    cause
-}
-
-/// Completes when the transfer makes no progress for `after`. Once all data is sent, it also allows
-/// time for the receiver to read it back.
-async fn stalled(sent: &SendProgress, after: Duration) {
-    let (mut done, mut moved_at) = (0, Instant::now());
-    loop {
-        let bytes = sent.bytes.load(Ordering::Relaxed);
-        let read_back = if done == bytes { bytes / READ_BACK_PER_SECOND } else { 0 };
-        tokio::time::sleep_until(moved_at + after + Duration::from_secs(read_back)).await;
-        let now = sent.done.load(Ordering::Relaxed);
-        if now == done {
-            return;
-        }
-        (done, moved_at) = (now, Instant::now());
-    }
-}
-
-/// Reads the snapshot for the transport, within the rate limit.
-struct Source {
-    source: Arc<Mutex<SnapshotSource>>,
-    shared: Arc<Shared>,
-    sent: Arc<SendProgress>,
-}
-
-impl std::fmt::Debug for Source {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Source").field("sent", &self.sent).finish_non_exhaustive()
-    }
-}
-
-#[async_trait]
-impl BulkSource for Source {
-    async fn read(&self, offset: u64, bytes_max: usize) -> Result<Bytes, String> {
-        let cached = || {
-            // Do not block: the lock is held during disk reads.
-            let source = self.source.try_lock().ok()?;
-            source.read_cached(offset, bytes_max)
-        };
-        let bytes = match cached() {
-            Some(bytes) => bytes,
-            None => {
-                let source = Arc::clone(&self.source);
-                let read = move || {
-                    let mut source = source.lock().unwrap_or_else(PoisonError::into_inner);
-                    let head = source.plan().head();
-                    let of = (head.group, head.index);
-                    source.read(offset, bytes_max).map_err(|error| (of, error))
-                };
-                let read = self.shared.blocking(read).await?;
-                read.map_err(|(of, error)| report_read_error(&self.shared, of, &error))?
-            }
-        };
-        self.shared.pace.wait(bytes.len()).await;
-        self.sent.done.store(offset + bytes.len() as u64, Ordering::Relaxed);
-        Ok(bytes)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn receiver_gets_time_to_read_back_a_large_snapshot() {
-        let (bytes, after) = (100 * READ_BACK_PER_SECOND, Duration::from_secs(10));
-        for (done, earliest) in [(0, 10), (bytes / 2, 20), (bytes, 120)] {
-            let sent = SendProgress { done: AtomicU64::new(done), bytes: AtomicU64::new(bytes) };
-            let begun = Instant::now();
-            stalled(&sent, after).await;
-            assert_eq!(begun.elapsed().as_secs(), earliest, "{done} of {bytes}");
         }
     }
 }

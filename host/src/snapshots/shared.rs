@@ -1,0 +1,159 @@
+//! The limits, groups and tasks that all transfers of a node share.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_replicator::{GroupId, NodeId, Transport};
+use quorate_storage::CheckpointStore;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::config::SnapshotsConfig;
+use super::group_side::GroupSide;
+use super::outgoing::Outgoing;
+use super::pace::Pace;
+use super::report::{OnSnapshot, SnapshotReport};
+
+/// State shared with tasks and sinks.
+pub(super) struct Shared {
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) runtime: Handle,
+    pub(super) config: SnapshotsConfig,
+    report: OnSnapshot,
+    pub(super) pace: Pace,
+    /// Limits concurrent outgoing snapshots.
+    pub(super) sends: Arc<Semaphore>,
+    /// Limits concurrent incoming snapshots.
+    pub(super) receives: Arc<Semaphore>,
+    /// Held while an offer is answered.
+    pub(super) offers: Mutex<()>,
+    pub(super) closing: watch::Sender<bool>,
+    state: Mutex<State>,
+}
+
+/// The registered groups, peers and tasks.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) groups: BTreeMap<GroupId, Arc<GroupSide>>,
+    /// One permit per peer, so that each is sent one snapshot at a time.
+    pub(super) peers: BTreeMap<NodeId, Arc<Semaphore>>,
+    pub(super) sending: BTreeMap<(GroupId, NodeId), Outgoing>,
+    /// When and why the last transfer failed.
+    pub(super) problems: BTreeMap<(GroupId, NodeId), (Instant, String)>,
+    /// All running tasks; `None` once closing has started.
+    tasks: Option<JoinSet<()>>,
+}
+
+impl Shared {
+    pub(super) fn new(
+        transport: Arc<dyn Transport>,
+        runtime: Handle,
+        config: SnapshotsConfig,
+        report: OnSnapshot,
+    ) -> Self {
+        let state = State { tasks: Some(JoinSet::new()), ..State::default() };
+        Self {
+            transport,
+            runtime,
+            pace: Pace::new(config.bytes_per_second),
+            sends: Arc::new(Semaphore::new(config.sends_max.clamp(1, Semaphore::MAX_PERMITS))),
+            receives: Arc::new(Semaphore::new(
+                config.receives_max.clamp(1, Semaphore::MAX_PERMITS),
+            )),
+            offers: Mutex::new(()),
+            config,
+            report,
+            closing: watch::Sender::new(false),
+            state: Mutex::new(state),
+        }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        // No panic can occur between related updates, so a poisoned state is still consistent.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn group(&self, group: GroupId) -> Result<Arc<GroupSide>, String> {
+        let side = self.state().groups.get(&group).cloned();
+        side.ok_or_else(|| format!("{group} is not a group of this node"))
+    }
+
+    /// Checks that writing `bytes` of a snapshot leaves enough disk space for the log.
+    pub(super) fn check_free_space(
+        &self,
+        store: &CheckpointStore,
+        bytes: u64,
+    ) -> Result<(), String> {
+        let needed = bytes.saturating_add(self.config.free_bytes_min);
+        match store.free_bytes() {
+            Some(free) if free < needed => Err(format!(
+                "the disk has {free} free bytes, and writing {bytes} more snapshot bytes would \
+                 leave too few for the log; enlarge the volume"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn is_closing(&self) -> bool {
+        *self.closing.borrow()
+    }
+
+    pub(super) fn notify(&self, group: GroupId, report: SnapshotReport) {
+        if !self.is_closing() {
+            (self.report)(group, report);
+        }
+    }
+
+    /// Spawns a task. Returns `false` if the node is closing.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> bool {
+        let mut state = self.state();
+        let Some(tasks) = &mut state.tasks else { return false };
+        // Reap finished tasks, so that they do not accumulate.
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn_on(task, &self.runtime);
+        true
+    }
+
+    /// Spawns blocking work. Returns `false` if the node is closing.
+    pub(super) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) -> bool {
+        let mut state = self.state();
+        let Some(tasks) = &mut state.tasks else { return false };
+        while tasks.try_join_next().is_some() {}
+        tasks.spawn_blocking_on(work, &self.runtime);
+        true
+    }
+
+    /// Runs `work` on a blocking thread and returns its result.
+    ///
+    /// # Cancel safety
+    ///
+    /// The work continues if the future is dropped, and closing waits for it.
+    pub(super) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let (done, result) = oneshot::channel();
+        // The send fails only if the caller has stopped waiting.
+        let work = move || drop(done.send(work()));
+        if !self.spawn_blocking(work) {
+            return Err("this node is closing".to_owned());
+        }
+        result.await.map_err(|_| "a thread panicked; this is a bug".to_owned())
+    }
+
+    pub(super) fn begin_close(&self) -> Option<JoinSet<()>> {
+        self.closing.send_replace(true);
+        let (tasks, groups, sending) = {
+            let mut state = self.state();
+            let sending = std::mem::take(&mut state.sending);
+            (state.tasks.take(), state.groups.values().cloned().collect::<Vec<_>>(), sending)
+        };
+        drop(sending);
+        for side in groups {
+            side.incoming().close();
+        }
+        tasks
+    }
+}

@@ -1,0 +1,77 @@
+//! Reports, installs or discards a snapshot that has arrived.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_engine::RecoveredCheckpoint;
+use quorate_storage::Index;
+
+use super::group_side::GroupSide;
+use super::incoming::Incoming;
+use super::report::SnapshotReport;
+use super::shared::Shared;
+
+/// Reports the snapshot `id` if it is still staged.
+pub(super) fn report_staged(shared: &Shared, side: &GroupSide, id: u128, head: Bytes) {
+    let report = match &*side.incoming() {
+        Incoming::Staged(waiting) if waiting.id == id => waiting.report(head),
+        _ => return,
+    };
+    shared.notify(side.group, report);
+}
+
+/// See [`Snapshots::is_current`](super::Snapshots::is_current).
+pub(super) fn is_current(side: &GroupSide, report: &SnapshotReport) -> bool {
+    match (report, &*side.incoming()) {
+        (SnapshotReport::Sent { .. } | SnapshotReport::Unreadable { .. }, _) => true,
+        (SnapshotReport::Staged { head, .. }, Incoming::Staged(waiting)) => {
+            waiting.report(head.clone()) == *report
+        }
+        (SnapshotReport::Staged { .. }, _) => false,
+    }
+}
+
+/// See [`Snapshots::install`](super::Snapshots::install).
+pub(super) fn install(side: &GroupSide, index: Index) -> Result<RecoveredCheckpoint, String> {
+    let store = side.store()?;
+    let staged = {
+        let mut incoming = side.incoming();
+        match std::mem::take(&mut *incoming) {
+            Incoming::Staged(waiting) if waiting.index() == index => {
+                *incoming = Incoming::Installing(index);
+                waiting.staged
+            }
+            other => {
+                *incoming = other;
+                return Err(format!("no snapshot at index {index} is staged; this is a bug"));
+            }
+        }
+    };
+    let install = || {
+        store.install(staged)?;
+        store.pin()
+    };
+    let installed = install();
+    *side.incoming() = Incoming::Idle;
+    *side.turn() = Duration::ZERO;
+    match installed {
+        Ok(Some(pin)) if pin.meta().index == index => Ok(RecoveredCheckpoint::new(pin)),
+        Ok(_) => {
+            Err(format!("the snapshot at index {index} was replaced immediately; this is a bug"))
+        }
+        Err(error) => Err(format!("the snapshot at index {index} cannot be installed: {error}")),
+    }
+}
+
+/// See [`Snapshots::discard`](super::Snapshots::discard).
+pub(super) fn discard(shared: &Shared, side: &GroupSide, index: Index) {
+    let staged = {
+        let mut incoming = side.incoming();
+        match std::mem::take(&mut *incoming) {
+            Incoming::Staged(waiting) if waiting.index() == index => waiting.staged,
+            other => return *incoming = other,
+        }
+    };
+    // Removing a large file is slow. If the node is closing, the next start removes it.
+    shared.spawn_blocking(|| staged.discard());
+}

@@ -1,0 +1,135 @@
+//! Writes an incoming snapshot to disk.
+
+use std::sync::Arc;
+
+use quorate_engine::SnapshotSink;
+use quorate_storage::Staged;
+use tokio::sync::mpsc;
+
+use super::group_side::GroupSide;
+use super::incoming::{Incoming, Job, Offered, Receiving, Waiting};
+use super::shared::Shared;
+use super::staged::report_staged;
+
+/// The task that writes one transfer, across all attempts.
+pub(super) struct Writer {
+    pub(super) shared: Arc<Shared>,
+    pub(super) side: Arc<GroupSide>,
+    pub(super) receiving: Arc<Receiving>,
+}
+
+impl Writer {
+    pub(super) async fn run(
+        self: Arc<Self>,
+        stale: Option<Staged>,
+        jobs: mpsc::UnboundedReceiver<Job>,
+    ) {
+        let result = self.write(stale, jobs).await;
+        if result.is_err() {
+            let mut incoming = self.side.incoming();
+            if incoming.is_receiving(&self.receiving) {
+                *incoming = Incoming::Idle;
+            }
+        }
+        self.receiving.end(result);
+    }
+
+    /// Waits for the network outside of blocking tasks, which would stop a paused runtime's time.
+    async fn write(
+        self: &Arc<Self>,
+        stale: Option<Staged>,
+        mut jobs: mpsc::UnboundedReceiver<Job>,
+    ) -> Result<(), String> {
+        if let Some(stale) = stale {
+            self.blocking(|_| stale.discard()).await?;
+        }
+        // The previous writer must release the stage first.
+        let _stage = self.side.stage.lock().await;
+        let mut open = Some(self.blocking(Self::open).await??);
+        while let Some(sink) = open {
+            let mut waiting = Vec::new();
+            jobs.recv_many(&mut waiting, usize::MAX).await;
+            open = self.blocking(|writer| writer.append(sink, waiting)).await??;
+        }
+        Ok(())
+    }
+
+    /// Unlike [`Shared::blocking`], this also runs while the node closes, to remove the stage.
+    async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, String> {
+        let writer = Arc::clone(self);
+        let done = tokio::task::spawn_blocking(move || work(&writer)).await;
+        done.map_err(|_| "a thread panicked; this is a bug".to_owned())
+    }
+
+    fn check_wanted(&self) -> Result<(), String> {
+        match self.receiving.phase.borrow().end {
+            Some(_) => Err("the transfer was cancelled".to_owned()),
+            None => Ok(()),
+        }
+    }
+
+    fn open(&self) -> Result<SnapshotSink, String> {
+        let Offered { from, id, index, bytes } = self.receiving.offered;
+        // A late writer must not clear the stage: its successor's snapshot may be complete there.
+        self.check_wanted()?;
+        let store = self.side.store()?;
+        SnapshotSink::new(&store, from, id, self.side.group, index, bytes)
+            .map_err(|error| error.to_string())
+    }
+
+    /// Runs `jobs`, and returns the sink unless the snapshot is complete.
+    fn append(
+        &self,
+        mut sink: SnapshotSink,
+        jobs: Vec<Job>,
+    ) -> Result<Option<SnapshotSink>, String> {
+        // The queue was closed before the last job.
+        if jobs.is_empty() {
+            return Err("the transfer was cancelled".to_owned());
+        }
+        for job in jobs {
+            self.check_wanted()?;
+            let Job::Bytes(bytes, room) = job else { return self.finish(sink).map(|()| None) };
+            // Check each time: pairs may need more space on disk, and the disk has other writers.
+            let store = self.side.store()?;
+            self.shared.check_free_space(&store, bytes.len() as u64)?;
+            drop(store);
+            sink.write(&bytes).map_err(|error| error.to_string())?;
+            drop(room);
+        }
+        Ok(Some(sink))
+    }
+
+    fn finish(&self, sink: SnapshotSink) -> Result<(), String> {
+        let Offered { from, id, bytes, .. } = self.receiving.offered;
+        let staged = sink.finish(self.side.log.durable_lsn()).map_err(|error| error.to_string())?;
+        let seal = match staged.seal() {
+            Ok(seal) => seal,
+            Err(error) => {
+                staged.discard();
+                return Err(error.to_string());
+            }
+        };
+        {
+            let mut incoming = self.side.incoming();
+            if !incoming.is_receiving(&self.receiving) {
+                staged.discard();
+                return Err("the transfer was cancelled".to_owned());
+            }
+            *incoming = Incoming::Staged(Box::new(Waiting { staged, seal, from, id, bytes }));
+        }
+        let head = self.receiving.phase.borrow().head.clone();
+        report_staged(&self.shared, &self.side, id, head);
+        Ok(())
+    }
+}
+
+impl Drop for Writer {
+    fn drop(&mut self) {
+        // The outcome is still unset only after a panic, and a sink may be waiting for it.
+        self.receiving.end(Err("a thread panicked; this is a bug".to_owned()));
+    }
+}
