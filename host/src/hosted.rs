@@ -6,11 +6,11 @@ use async_trait::async_trait;
 use quorate_engine::engine::EngineDriver;
 use quorate_replicator::{Driver, Env, OpenError, Replicator, StateMachine};
 
-use crate::node::HostNode;
-use crate::switch::Side;
+use crate::driver::Configured;
+use crate::offline::Offline;
+use crate::start::start;
 use crate::{
     HostConfig, MakeMachine, PendingSwitch, SwitchError, SwitchOptions, SwitchReport, VerifyReport,
-    verify,
 };
 
 /// A driver that runs a pure consensus engine as a [`Replicator`].
@@ -49,7 +49,8 @@ impl<D: EngineDriver> Hosted<D> {
         env: &Env,
         machine: MakeMachine<'_>,
     ) -> Result<Vec<VerifyReport>, OpenError> {
-        verify::verify(&self.driver, config, &self.config, env, machine)
+        let driver = &Configured { driver: &self.driver, config };
+        Offline { driver, config: &self.config, env, machine }.verify()
     }
 
     /// Prepares the data of a stopped node for another driver to [take over](Self::take_over).
@@ -68,7 +69,8 @@ impl<D: EngineDriver> Hosted<D> {
         machine: MakeMachine<'_>,
         options: &SwitchOptions,
     ) -> Result<PendingSwitch, SwitchError> {
-        self.side(config, env, machine).leave(options)
+        let driver = &Configured { driver: &self.driver, config };
+        Offline { driver, config: &self.config, env, machine }.leave(options)
     }
 
     /// Takes over the state that another driver [left](Self::leave).
@@ -91,16 +93,8 @@ impl<D: EngineDriver> Hosted<D> {
         leaving: PendingSwitch,
         agrees: &dyn Fn() -> Result<(), SwitchError>,
     ) -> Result<SwitchReport, SwitchError> {
-        self.side(config, env, machine).take_over(leaving, agrees)
-    }
-
-    fn side<'a>(
-        &'a self,
-        driver_config: &'a D::Config,
-        env: &'a Env,
-        machine: MakeMachine<'a>,
-    ) -> Side<'a, D> {
-        Side { driver: &self.driver, driver_config, config: &self.config, env, machine }
+        let driver = &Configured { driver: &self.driver, config };
+        Offline { driver, config: &self.config, env, machine }.take_over(leaving, agrees)
     }
 }
 
@@ -118,6 +112,6 @@ impl<D: EngineDriver> Driver for Hosted<D> {
         self.check(&config).map_err(|problem| OpenError::Config {
             problem: format!("[driver.{}]: {problem}", D::NAME),
         })?;
-        Ok(Arc::new(HostNode::open(&self.driver, &config, &self.config, env, machine).await?))
+        start(&Configured { driver: &self.driver, config: &config }, &self.config, env, machine)
     }
 }

@@ -17,6 +17,7 @@
 mod command;
 mod config;
 mod deprecated;
+mod driver;
 mod engine_thread;
 mod files;
 mod hosted;
@@ -24,12 +25,15 @@ mod inbox;
 mod listeners;
 mod network;
 mod node;
+mod offline;
+mod peer_notes;
 mod pinned;
 mod proved;
 mod reclaim;
 mod runtime_time;
 mod shared;
 mod snapshots;
+mod start;
 mod subscriber;
 mod subscription_control;
 mod switch;
@@ -41,6 +45,7 @@ mod workers;
 pub use config::HostConfig;
 pub use deprecated::*;
 pub use hosted::Hosted;
+pub use offline::MakeMachine;
 pub use quorate_engine::{CheckpointPolicy, Retain, SessionLimits};
 #[doc(hidden)]
 pub use quorate_storage::shell_word;
@@ -49,7 +54,7 @@ pub use snapshots::{
     OnSnapshot, SnapshotDirection, SnapshotProgress, SnapshotReport, Snapshots, SnapshotsConfig,
 };
 pub use switch::{
-    DataDirInfo, GroupSwitched, MakeMachine, PendingSwitch, SwitchError, SwitchOptions,
-    SwitchReport, data_dir_info,
+    DataDirInfo, GroupSwitched, PendingSwitch, SwitchError, SwitchOptions, SwitchReport,
+    data_dir_info,
 };
 pub use verify::VerifyReport;

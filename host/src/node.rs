@@ -1,202 +1,56 @@
 //! A node: the [`Replicator`] in front of an engine thread.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quorate_engine::engine::{Admin, EngineDriver, Inspector};
-use quorate_engine::{
-    Backlog, HashedFrame, HostCore, ProvedBatch, RecoveredCheckpoint, Start, checkpoint_position,
-};
+use quorate_engine::engine::{Admin, Inspector};
+use quorate_engine::{HashedFrame, ProvedBatch, checkpoint_position};
 use quorate_replicator::{
-    AdminError, Clock, CloseError, Consistency, Cursor, DecidedBatch, Decision, Durability, Env,
-    EventStream, Frame, FrameId, GroupId, Handler, Health, MemberChange, NodeId, OpenError,
-    PeerState, PeerStatus, Pinned, Position, ProposeError, ReadError, Replicator, Resource, Scope,
-    ShardKey, Signer, StateMachine, Status, SubscribeError, Subscription, Transport,
+    AdminError, Clock, CloseError, Consistency, Cursor, DecidedBatch, Decision, Durability,
+    EventStream, Frame, FrameId, GroupId, Handler, Health, MemberChange, NodeId, Pinned, Position,
+    ProposeError, ReadError, Replicator, Resource, Scope, ShardKey, Signer, Status, SubscribeError,
+    Subscription, Transport,
 };
-use quorate_storage::{CheckpointStore, DataMode, LogReader};
+use quorate_storage::{CheckpointStore, LogReader};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::HostConfig;
 use crate::command::{Command, ForGroup, SpreadPart};
-use crate::engine_thread::{EngineThread, GroupSlot};
-use crate::files::{self, Files};
-use crate::inbox::{Inbox, Refused};
-use crate::network::Network;
+use crate::inbox::Refused;
 use crate::pinned::HostPinned;
-use crate::proved;
-use crate::reclaim::Reclaimer;
-use crate::runtime_time::RuntimeTime;
 use crate::shared::Shared;
-use crate::snapshots::{OnSnapshot, Snapshots};
-use crate::subscriber;
+use crate::snapshots::Snapshots;
 use crate::subscription_control::Control;
 use crate::waiters::{Recipient, Subscriber};
-use crate::workers;
+use crate::{peer_notes, proved, subscriber};
 
 /// One node with its groups.
 #[derive(Debug)]
 pub(crate) struct HostNode {
-    node: NodeId,
-    driver: &'static str,
-    durability: Durability,
-    clock: Arc<dyn Clock>,
-    requests_max: usize,
-    groups: u32,
-    shared: Arc<Shared>,
+    pub(crate) node: NodeId,
+    pub(crate) driver: &'static str,
+    pub(crate) durability: Durability,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) requests_max: usize,
+    pub(crate) groups: u32,
+    pub(crate) shared: Arc<Shared>,
     /// Weak, because the threads own the stores and close them on exit. Empty if the node keeps no
     /// checkpoints.
-    checkpoints: Vec<Weak<CheckpointStore>>,
-    transport: Option<Arc<dyn Transport>>,
-    snapshots: Option<Arc<Snapshots>>,
-    reader: LogReader,
+    pub(crate) checkpoints: Vec<Weak<CheckpointStore>>,
+    pub(crate) transport: Option<Arc<dyn Transport>>,
+    pub(crate) snapshots: Option<Arc<Snapshots>>,
+    pub(crate) reader: LogReader,
     /// The inspector of each group, which checks frames before they are proposed.
-    inspectors: Vec<Option<Arc<dyn Inspector>>>,
+    pub(crate) inspectors: Vec<Option<Arc<dyn Inspector>>>,
     /// Where subscribers' tasks run.
-    runtime: Handle,
+    pub(crate) runtime: Handle,
 }
 
 impl HostNode {
-    /// Opens the data directory, recovers its state, and starts the threads.
-    pub(crate) async fn open<D: EngineDriver>(
-        driver: &D,
-        driver_config: &D::Config,
-        config: &HostConfig,
-        env: Env,
-        machine: Box<dyn StateMachine>,
-    ) -> Result<Self, OpenError> {
-        let runtime = Handle::try_current().map_err(|_| OpenError::NoRuntime)?;
-        let alone = env.members == [env.node];
-        if !alone && env.transport.is_none() {
-            return Err(OpenError::Config {
-                problem: format!(
-                    "{} is configured for a cluster of {} nodes but has no transport; configure \
-                     one",
-                    env.node,
-                    env.members.len()
-                ),
-            });
-        }
-        // A node in memory also needs checkpoints if it may have to send a snapshot.
-        let keeps_checkpoints = env.durability == Durability::Disk || env.transport.is_some();
-        let inbox = Arc::new(Inbox::new(config.requests_max));
-        let opened = files::open(D::NAME, config, &env, &*machine, DataMode::Create)?;
-        let now = env.clock.now();
-        let mut machines = vec![machine];
-        for number in 1..config.groups {
-            let sibling = machines[0].sibling(GroupId::new(number));
-            machines.push(sibling.ok_or_else(|| OpenError::Config {
-                problem: format!(
-                    "the state machine serves one group, but groups = {} is configured; set \
-                     groups = 1 or implement `StateMachine::sibling`",
-                    config.groups
-                ),
-            })?);
-        }
-        let (mut slots, mut stores) = (Vec::new(), Vec::new());
-        for ((number, stored), machine) in (0..).zip(opened.groups).zip(machines) {
-            let mut checkpoint = stored.checkpoint()?;
-            let start = Start {
-                members: env.members.clone(),
-                incarnation: opened.directory.store(),
-                seed: env.seed.wrapping_add(number),
-                machine,
-                checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
-                log: stored.recovered,
-            };
-            let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
-            let mut core = config.core(group, env.node, env.durability == Durability::Memory);
-            core.checkpoint.stored = keeps_checkpoints;
-            slots.push(GroupSlot::new(HostCore::open(core, driver, driver_config, start, now)?));
-            stores.push(Arc::new(stored.checkpoints));
-        }
-        let statuses = slots.iter().map(|slot| slot.core.status()).collect();
-        let shared = Arc::new(Shared::new(Arc::clone(&inbox), statuses));
-        let thread_failed = |error: io::Error| OpenError::Driver {
-            driver: D::NAME.into(),
-            problem: format!("a thread could not be started: {error}"),
-        };
-        let reader = opened.log.reader();
-        let snapshots = env.transport.as_ref().map(|transport| {
-            let on_snapshot: OnSnapshot = {
-                let inbox = Arc::clone(&inbox);
-                Arc::new(move |group, report| {
-                    let group = group.number() as usize;
-                    inbox.report(Command::Group(group, ForGroup::Snapshot(report)));
-                })
-            };
-            let transport = Arc::clone(transport);
-            let config = config.snapshots.clone();
-            let snapshots = Snapshots::new(transport, runtime.clone(), config, on_snapshot);
-            for (number, store) in (0..).zip(&stores) {
-                snapshots.serve(GroupId::new(number), store, reader.clone());
-            }
-            Arc::new(snapshots)
-        });
-        let files = Files::start(opened.directory, opened.log, env.durability, &inbox)
-            .map_err(thread_failed)?;
-        shared.status_cache().stall = files.log.stall_detector();
-        let fetches =
-            workers::fetches(reader.clone(), Arc::clone(&inbox)).map_err(thread_failed)?;
-        let proofs = reader.clone();
-        let mut checkpoints = Vec::new();
-        let mut writer = None;
-        if keeps_checkpoints {
-            checkpoints.extend(stores.iter().map(Arc::downgrade));
-            let started =
-                workers::checkpoints(stores, snapshots.clone(), reader, Arc::clone(&inbox));
-            writer = Some(started.map_err(thread_failed)?);
-        }
-        let inspectors: Vec<_> = slots.iter().map(|slot| slot.core.inspector()).collect();
-        let network = env.transport.clone().zip(snapshots.clone()).map(|(transport, snapshots)| {
-            let inbox = Arc::clone(&inbox);
-            let inspectors = inspectors.clone();
-            Network::start(transport, snapshots, inbox, inspectors, runtime.clone(), now)
-        });
-        let runtime_time = env
-            .clock
-            .follows_runtime()
-            .then(|| RuntimeTime::start(&runtime, &env, &inbox, slots.len()));
-        let thread = EngineThread {
-            backlog: Backlog::new(slots.len()),
-            groups: slots,
-            shared: Arc::clone(&shared),
-            clock: Arc::clone(&env.clock),
-            runtime_time,
-            files,
-            checkpoints: writer,
-            fetches,
-            network,
-            due: Vec::new(),
-            wakes: BTreeSet::new(),
-            full: false,
-            reclaimer: config.trim_on_low_space.then(Reclaimer::default),
-        };
-        std::thread::Builder::new()
-            .name("quorate-engine".into())
-            .spawn(move || thread.run())
-            .map_err(thread_failed)?;
-        Ok(Self {
-            node: env.node,
-            driver: D::NAME,
-            durability: env.durability,
-            clock: env.clock,
-            requests_max: config.requests_max,
-            groups: config.groups,
-            shared,
-            checkpoints,
-            transport: env.transport,
-            snapshots,
-            reader: proofs,
-            inspectors,
-            runtime,
-        })
-    }
-
     /// Returns the index of the group that owns `shard`.
     fn group_index(&self, shard: &ShardKey) -> usize {
         GroupId::of(shard, self.groups).number() as usize
@@ -432,13 +286,8 @@ impl Replicator for HostNode {
             _ if closed => Health::Closed,
             health => health,
         };
-        if let Some(transport) = &self.transport {
-            let peers = transport.peers();
-            for group in &mut groups {
-                for peer in &mut group.peers {
-                    self.note(group.group, peer, &peers);
-                }
-            }
+        if let (Some(transport), Some(snapshots)) = (&self.transport, &self.snapshots) {
+            peer_notes::add(&mut groups, &transport.peers(), snapshots);
         }
         let mut status = Status::new(self.node, self.driver, self.durability, health);
         status.groups = groups;
@@ -589,27 +438,6 @@ impl HostNode {
             _ => Decision::Timeout,
         });
         Ok(decisions.collect())
-    }
-
-    /// Adds the connection state and snapshot progress to the engine's note on a peer.
-    fn note(&self, group: GroupId, peer: &mut PeerStatus, peers: &[(NodeId, PeerState)]) {
-        let mut notes = Vec::new();
-        if !peer.note.is_empty() {
-            notes.push(std::mem::take(&mut peer.note));
-        }
-        if let Some((_, PeerState::Connecting { reason })) =
-            peers.iter().find(|(node, _)| *node == peer.node)
-        {
-            let reason = reason.as_deref().unwrap_or("still connecting");
-            notes.push(format!("not connected: {reason}"));
-        }
-        if let Some(snapshots) = &self.snapshots {
-            let transfers = snapshots.progress(group).into_iter();
-            notes.extend(transfers.filter(|it| it.peer == peer.node).map(|it| it.to_string()));
-            let problem = snapshots.problem(group, peer.node);
-            notes.extend(problem.map(|why| format!("the last snapshot did not arrive: {why}")));
-        }
-        peer.note = notes.join("; ");
     }
 
     fn begin_close(&self) {

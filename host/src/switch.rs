@@ -20,24 +20,19 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, io};
 
-use quorate_engine::engine::EngineDriver;
 use quorate_engine::{
     Effects, GroupStores, HandOver, HandOverError, HostCore, Inheritance, RecoveredCheckpoint,
     Start, Stores, StoresConfig,
 };
-use quorate_replicator::{
-    ClusterId, Durability, Env, GroupId, NodeId, OpenError, Position, SessionId, StateMachine,
-};
+use quorate_replicator::{ClusterId, Durability, GroupId, NodeId, OpenError, Position, SessionId};
 use quorate_storage::{
     CheckpointMode, CheckpointStore, DataDir, DataMode, Disk as _, Group, Identity, RealDisk,
 };
 use thiserror::Error;
 
-use crate::verify::NoResponders;
-use crate::{HostConfig, files};
-
-/// Creates an empty state machine for a group.
-pub type MakeMachine<'a> = &'a dyn Fn(GroupId) -> Box<dyn StateMachine>;
+use crate::files;
+use crate::offline::{Offline, corrupt};
+use crate::waiters::NoResponders;
 
 /// The identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -230,30 +225,25 @@ impl fmt::Debug for PendingSwitch {
     }
 }
 
-/// A driver, with everything needed to open it on the directory.
-pub(crate) struct Side<'a, D: EngineDriver> {
-    pub(crate) driver: &'a D,
-    pub(crate) driver_config: &'a D::Config,
-    pub(crate) config: &'a HostConfig,
-    pub(crate) env: &'a Env,
-    pub(crate) machine: MakeMachine<'a>,
-}
-
-impl<D: EngineDriver> Side<'_, D> {
+impl Offline<'_> {
     /// See [`Hosted::leave`](crate::Hosted::leave).
     pub(crate) fn leave(&self, options: &SwitchOptions) -> Result<PendingSwitch, SwitchError> {
         if self.env.durability == Durability::Memory {
             return Err(SwitchError::InMemory);
         }
         let machine = (self.machine)(GroupId::new(0));
-        let stores = files::open(D::NAME, self.config, self.env, &*machine, DataMode::Existing)?;
+        let stores =
+            files::open(self.driver.name(), self.config, self.env, &*machine, DataMode::Existing)?;
         let Stores { directory, log, groups: stored } = stores;
         let mut groups = Vec::with_capacity(stored.len());
         for (group, mut stored) in (0..).map(GroupId::new).zip(stored) {
             stored.verify()?;
             if options.from_this_replica {
                 let taken = self.driver.take_for_decided(self.env.node, &mut stored.recovered);
-                taken.map_err(|problem| OpenError::Driver { driver: D::NAME.into(), problem })?;
+                taken.map_err(|problem| OpenError::Driver {
+                    driver: self.driver.name().into(),
+                    problem,
+                })?;
             }
             // Pass no founders, so that a node that has not joined yet does not become a member.
             let mut core = self.begin(group, stored, &directory, Vec::new())?;
@@ -267,7 +257,7 @@ impl<D: EngineDriver> Side<'_, D> {
         drop(log);
         let name = self.env.data_dir.display().to_string();
         let backup = options.backup.clone();
-        Ok(PendingSwitch { directory, from: D::NAME, name, groups, backup })
+        Ok(PendingSwitch { directory, from: self.driver.name(), name, groups, backup })
     }
 
     /// See [`Hosted::take_over`](crate::Hosted::take_over).
@@ -277,7 +267,7 @@ impl<D: EngineDriver> Side<'_, D> {
         agrees: &dyn Fn() -> Result<(), SwitchError>,
     ) -> Result<SwitchReport, SwitchError> {
         let PendingSwitch { mut directory, from, name, groups, backup } = leaving;
-        if from == D::NAME {
+        if from == self.driver.name() {
             return Err(SwitchError::Same { directory: name, driver: from.into() });
         }
         let backup = Backup::begin(&self.env.data_dir, backup)?;
@@ -309,7 +299,7 @@ impl<D: EngineDriver> Side<'_, D> {
             backup: space.backup,
         })?;
         let (node, backup) = (self.env.node, backup.path);
-        Ok(SwitchReport { from, to: D::NAME, node, backup, groups })
+        Ok(SwitchReport { from, to: self.driver.name(), node, backup, groups })
     }
 
     /// Writes the new data and verifies it.
@@ -321,7 +311,7 @@ impl<D: EngineDriver> Side<'_, D> {
     ) -> Result<(DataDir, Vec<GroupSwitched>), SwitchError> {
         let store = SessionId::random().map(SessionId::bytes);
         let store = store.map_err(|error| space.failed("generate a random number", &error))?;
-        let begun = directory.begin_switch(D::NAME, store);
+        let begun = directory.begin_switch(self.driver.name(), store);
         let mut begun = begun.map_err(|error| space.failed("prepare the new data", &error))?;
         let (mut jobs, mut expected) = (Vec::new(), Vec::new());
         let opened = begun.open_log(self.config.log.clone(), 0, BTreeMap::new());
@@ -329,7 +319,7 @@ impl<D: EngineDriver> Side<'_, D> {
         for (group, mut left) in (0..).map(Group::new).zip(left) {
             let missing = left.missing.take();
             expected.push((left.state, missing, std::mem::take(&mut left.left_behind)));
-            let (job, records) = left.found(self.driver, self.driver_config, store)?;
+            let (job, records) = self.driver.found(left, store)?;
             jobs.push((group, job));
             let records = (1..).zip(records).map(|(seq, record)| (seq, true, record));
             log.submit(group, records.collect())
@@ -344,11 +334,11 @@ impl<D: EngineDriver> Side<'_, D> {
                 .and_then(|store| store.write(job.into_write(durable)))
                 .map_err(|error| space.failed("write the new checkpoint", &error))?;
         }
-        self.check(begun, expected, store)
+        self.check_new_data(begun, expected, store)
     }
 
     /// Opens the new data as a normal start would, and compares it with the old state.
-    fn check(
+    fn check_new_data(
         &self,
         begun: DataDir,
         expected: Vec<(Inheritance, Option<String>, Vec<NodeId>)>,
@@ -417,7 +407,7 @@ impl<D: EngineDriver> Side<'_, D> {
         // Treat writes as durable immediately: the result is either stored as a whole or discarded.
         let mut core = self.config.core(group, self.env.node, true);
         (core.checkpoint.log_bytes, core.checkpoint.interval) = (u64::MAX, Duration::MAX);
-        HostCore::open(core, self.driver, self.driver_config, start, Duration::ZERO)
+        self.driver.replay(core, start)
     }
 }
 
@@ -434,10 +424,6 @@ fn turn(core: &mut HostCore<NoResponders>) -> Result<(), OpenError> {
             return Ok(());
         }
     }
-}
-
-fn corrupt(problem: impl fmt::Display) -> OpenError {
-    OpenError::Corrupt { problem: problem.to_string() }
 }
 
 /// The paths and space that a switch needs, for error messages.

@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::EngineDriver;
 use quorate_engine::{
-    DecodedBatch, Effects, GroupStores, HostCore, RecoveredCheckpoint, Responders, Start,
-    StoredCheckpoint, Stores,
+    DecodedBatch, Effects, GroupStores, RecoveredCheckpoint, Start, StoredCheckpoint, Stores,
 };
-use quorate_replicator::{Env, GroupId, GroupStatus, NodeId, OpenError};
+use quorate_replicator::{GroupId, GroupStatus, NodeId, OpenError};
 use quorate_storage::{Body, DataMode, Entry, Group, LogReader, Recovered};
 
 use crate::files;
-use crate::{HostConfig, MakeMachine};
+use crate::offline::{Offline, corrupt};
 
 /// How many bytes of the log are read at a time.
 const READ_BYTES: usize = 4 << 20;
@@ -49,56 +47,6 @@ pub struct VerifyReport {
     pub learners: Vec<NodeId>,
 }
 
-/// The responders of a core that only replays and serves no requests.
-#[derive(Debug)]
-pub(crate) enum NoResponders {}
-
-impl Responders for NoResponders {
-    type Propose = ();
-    type ProposeMany = ();
-    type Read = ();
-    type Decision = ();
-    type Subscribe = ();
-    type Admin = ();
-}
-
-/// The inputs of a verification.
-struct Check<'a, D: EngineDriver> {
-    driver: &'a D,
-    driver_config: &'a D::Config,
-    config: &'a HostConfig,
-    env: &'a Env,
-    /// The incarnation of the data directory.
-    incarnation: [u8; 16],
-    machine: MakeMachine<'a>,
-}
-
-/// See [`Hosted::verify`](crate::Hosted::verify).
-pub(crate) fn verify<D: EngineDriver>(
-    driver: &D,
-    driver_config: &D::Config,
-    config: &HostConfig,
-    env: &Env,
-    machine: MakeMachine<'_>,
-) -> Result<Vec<VerifyReport>, OpenError> {
-    let empty = machine(GroupId::new(0));
-    let stores = files::open(D::NAME, config, env, &*empty, DataMode::ReadOnly)?;
-    let Stores { directory, log, groups } = stores;
-    let incarnation = directory.store();
-    let check = Check { driver, driver_config, config, env, incarnation, machine };
-    let reader = log.reader();
-    let reports = (0..)
-        .zip(groups)
-        .map(|(number, stored)| check.group(GroupId::new(number), stored, &reader));
-    let reports = reports.collect();
-    drop((log, directory));
-    reports
-}
-
-fn corrupt(problem: impl std::fmt::Display) -> OpenError {
-    OpenError::Corrupt { problem: problem.to_string() }
-}
-
 /// Reads and decodes every log entry. Returns the entries and the number of frames in them.
 fn read_all(reader: &LogReader, group: Group, first: u64) -> Result<(Vec<Entry>, u64), OpenError> {
     let last = reader.last(group);
@@ -122,13 +70,28 @@ fn read_all(reader: &LogReader, group: Group, first: u64) -> Result<(Vec<Entry>,
     Ok((entries, frames))
 }
 
-impl<D: EngineDriver> Check<'_, D> {
+impl Offline<'_> {
+    /// See [`Hosted::verify`](crate::Hosted::verify).
+    pub(crate) fn verify(&self) -> Result<Vec<VerifyReport>, OpenError> {
+        let (driver, empty) = (self.driver.name(), (self.machine)(GroupId::new(0)));
+        let stores = files::open(driver, self.config, self.env, &*empty, DataMode::ReadOnly)?;
+        let Stores { directory, log, groups } = stores;
+        let (incarnation, reader) = (directory.store(), log.reader());
+        let reports = (0..).zip(groups).map(|(number, stored)| {
+            self.verify_group(GroupId::new(number), stored, &reader, incarnation)
+        });
+        let reports = reports.collect();
+        drop((log, directory));
+        reports
+    }
+
     /// Verifies the stored data of one group.
-    fn group(
+    fn verify_group(
         &self,
         group: GroupId,
         mut stored: GroupStores,
         reader: &LogReader,
+        incarnation: [u8; 16],
     ) -> Result<VerifyReport, OpenError> {
         let summary = stored.verify()?;
         let recovered = std::mem::take(&mut stored.recovered);
@@ -145,18 +108,23 @@ impl<D: EngineDriver> Check<'_, D> {
         });
         let from_checkpoint = |log| {
             let mut checkpoint = stored.checkpoint()?;
-            self.replay(group, checkpoint.as_mut().map(RecoveredCheckpoint::stored), log)
+            self.replay(
+                group,
+                incarnation,
+                checkpoint.as_mut().map(RecoveredCheckpoint::stored),
+                log,
+            )
         };
         let status = from_checkpoint(recovered.clone())?;
         if let Some(whole) = whole {
             let mut from = status.clone();
-            let mut alone = self.replay(group, None, whole.clone())?;
+            let mut alone = self.replay(group, incarnation, None, whole.clone())?;
             if alone.applied != from.applied {
                 // The decided index is logged after batches are applied, so the checkpoint may be
                 // ahead of it. Treat the log as decided, as `from_this_replica` does, so that both
                 // replays end at the same index.
                 from = from_checkpoint(self.taken_for_decided(recovered)?)?;
-                alone = self.replay(group, None, self.taken_for_decided(whole)?)?;
+                alone = self.replay(group, incarnation, None, self.taken_for_decided(whole)?)?;
             }
             if alone.applied == from.applied && alone.history != from.history {
                 return Err(corrupt(format!(
@@ -193,23 +161,22 @@ impl<D: EngineDriver> Check<'_, D> {
     fn replay(
         &self,
         group: GroupId,
+        incarnation: [u8; 16],
         checkpoint: Option<StoredCheckpoint<'_>>,
         log: Recovered,
     ) -> Result<GroupStatus, OpenError> {
-        let now = Duration::ZERO;
         let start = Start {
             members: self.env.members.clone(),
-            incarnation: self.incarnation,
+            incarnation,
             seed: self.env.seed,
             machine: (self.machine)(group),
             checkpoint,
             log,
         };
         let config = self.config.core(group, self.env.node, false);
-        let mut core =
-            HostCore::<NoResponders>::open(config, self.driver, self.driver_config, start, now)?;
+        let mut core = self.driver.replay(config, start)?;
         let mut effects = Effects::default();
-        while core.turn(now, &mut effects) {}
+        while core.turn(Duration::ZERO, &mut effects) {}
         match core.faulted() {
             Some(cause) => Err(corrupt(cause)),
             None => Ok(core.status()),

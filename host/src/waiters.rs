@@ -21,6 +21,19 @@ impl Responders for Waiters {
     type Admin = oneshot::Sender<AdminAnswer>;
 }
 
+/// The responders of a core that only replays and serves no requests.
+#[derive(Debug)]
+pub(crate) enum NoResponders {}
+
+impl Responders for NoResponders {
+    type Propose = ();
+    type ProposeMany = ();
+    type Read = ();
+    type Decision = ();
+    type Subscribe = ();
+    type Admin = ();
+}
+
 pub(crate) type ProposeAnswer = Result<Decision, ProposeError>;
 pub(crate) type ProposeManyAnswer = Result<Vec<Decision>, ProposeError>;
 pub(crate) type ReadAnswer = Result<Position, ReadError>;

@@ -1,0 +1,82 @@
+//! An engine driver with its type erased, so that the host is compiled once for all drivers.
+
+use std::time::Duration;
+
+use quorate_engine::engine::EngineDriver;
+use quorate_engine::{CheckpointJob, CoreConfig, HandOver, HostCore, Start};
+use quorate_replicator::{NodeId, OpenError};
+use quorate_storage::{Record, Recovered};
+
+use crate::waiters::{NoResponders, Waiters};
+
+/// A driver together with its settings. The host calls it only to open a group.
+pub(crate) trait ConfiguredDriver {
+    /// See [`EngineDriver::NAME`].
+    fn name(&self) -> &'static str;
+
+    /// Opens a core that serves requests.
+    fn open(
+        &self,
+        config: CoreConfig,
+        start: Start<'_>,
+        now: Duration,
+    ) -> Result<HostCore<Waiters>, OpenError>;
+
+    /// Opens a core that only replays stored data. Its time starts at zero.
+    fn replay(
+        &self,
+        config: CoreConfig,
+        start: Start<'_>,
+    ) -> Result<HostCore<NoResponders>, OpenError>;
+
+    /// See [`EngineDriver::take_for_decided`].
+    fn take_for_decided(&self, node: NodeId, log: &mut Recovered) -> Result<(), String>;
+
+    /// See [`HandOver::found`].
+    fn found(
+        &self,
+        left: HandOver,
+        incarnation: [u8; 16],
+    ) -> Result<(CheckpointJob, Vec<Record>), OpenError>;
+}
+
+/// The only implementation of [`ConfiguredDriver`].
+pub(crate) struct Configured<'a, D: EngineDriver> {
+    pub(crate) driver: &'a D,
+    pub(crate) config: &'a D::Config,
+}
+
+impl<D: EngineDriver> ConfiguredDriver for Configured<'_, D> {
+    fn name(&self) -> &'static str {
+        D::NAME
+    }
+
+    fn open(
+        &self,
+        config: CoreConfig,
+        start: Start<'_>,
+        now: Duration,
+    ) -> Result<HostCore<Waiters>, OpenError> {
+        HostCore::open(config, self.driver, self.config, start, now)
+    }
+
+    fn replay(
+        &self,
+        config: CoreConfig,
+        start: Start<'_>,
+    ) -> Result<HostCore<NoResponders>, OpenError> {
+        HostCore::open(config, self.driver, self.config, start, Duration::ZERO)
+    }
+
+    fn take_for_decided(&self, node: NodeId, log: &mut Recovered) -> Result<(), String> {
+        self.driver.take_for_decided(node, log)
+    }
+
+    fn found(
+        &self,
+        left: HandOver,
+        incarnation: [u8; 16],
+    ) -> Result<(CheckpointJob, Vec<Record>), OpenError> {
+        left.found(self.driver, self.config, incarnation)
+    }
+}

@@ -1,0 +1,175 @@
+//! Starts a node: its stores, its cores and its threads.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use quorate_engine::{Backlog, RecoveredCheckpoint, Start};
+use quorate_replicator::{
+    Durability, Env, GroupId, OpenError, Replicator, StateMachine, Transport,
+};
+use quorate_storage::DataMode;
+use tokio::runtime::Handle;
+
+use crate::command::{Command, ForGroup};
+use crate::driver::ConfiguredDriver;
+use crate::engine_thread::{EngineThread, GroupSlot};
+use crate::files::{self, Files};
+use crate::inbox::Inbox;
+use crate::network::Network;
+use crate::node::HostNode;
+use crate::reclaim::Reclaimer;
+use crate::runtime_time::RuntimeTime;
+use crate::shared::Shared;
+use crate::snapshots::{OnSnapshot, Snapshots};
+use crate::{HostConfig, workers};
+
+/// Opens the data directory, recovers its state, and starts the threads.
+pub(crate) fn start(
+    driver: &dyn ConfiguredDriver,
+    config: &HostConfig,
+    env: Env,
+    machine: Box<dyn StateMachine>,
+) -> Result<Arc<dyn Replicator>, OpenError> {
+    let runtime = Handle::try_current().map_err(|_| OpenError::NoRuntime)?;
+    check_transport(&env)?;
+    // A node in memory also needs checkpoints if it may have to send a snapshot.
+    let keeps_checkpoints = env.durability == Durability::Disk || env.transport.is_some();
+    let inbox = Arc::new(Inbox::new(config.requests_max));
+    let opened = files::open(driver.name(), config, &env, &*machine, DataMode::Create)?;
+    let now = env.clock.now();
+    let machines = machines(machine, config.groups)?;
+    let (mut slots, mut stores) = (Vec::new(), Vec::new());
+    for ((number, stored), machine) in (0..).zip(opened.groups).zip(machines) {
+        let mut checkpoint = stored.checkpoint()?;
+        let start = Start {
+            members: env.members.clone(),
+            incarnation: opened.directory.store(),
+            seed: env.seed.wrapping_add(number),
+            machine,
+            checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
+            log: stored.recovered,
+        };
+        let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
+        let mut core = config.core(group, env.node, env.durability == Durability::Memory);
+        core.checkpoint.stored = keeps_checkpoints;
+        slots.push(GroupSlot::new(driver.open(core, start, now)?));
+        stores.push(Arc::new(stored.checkpoints));
+    }
+    let statuses = slots.iter().map(|slot| slot.core.status()).collect();
+    let shared = Arc::new(Shared::new(Arc::clone(&inbox), statuses));
+    let thread_failed = |error: io::Error| OpenError::Driver {
+        driver: driver.name().into(),
+        problem: format!("a thread could not be started: {error}"),
+    };
+    let reader = opened.log.reader();
+    let snapshots = env.transport.as_ref().map(|transport| {
+        let snapshots = snapshots(transport, &runtime, config, &inbox);
+        for (number, store) in (0..).zip(&stores) {
+            snapshots.serve(GroupId::new(number), store, reader.clone());
+        }
+        Arc::new(snapshots)
+    });
+    let files = Files::start(opened.directory, opened.log, env.durability, &inbox)
+        .map_err(thread_failed)?;
+    shared.status_cache().stall = files.log.stall_detector();
+    let fetches = workers::fetches(reader.clone(), Arc::clone(&inbox)).map_err(thread_failed)?;
+    let proofs = reader.clone();
+    let mut checkpoints = Vec::new();
+    let mut writer = None;
+    if keeps_checkpoints {
+        checkpoints.extend(stores.iter().map(Arc::downgrade));
+        let started = workers::checkpoints(stores, snapshots.clone(), reader, Arc::clone(&inbox));
+        writer = Some(started.map_err(thread_failed)?);
+    }
+    let inspectors: Vec<_> = slots.iter().map(|slot| slot.core.inspector()).collect();
+    let network = env.transport.clone().zip(snapshots.clone()).map(|(transport, snapshots)| {
+        let inbox = Arc::clone(&inbox);
+        let inspectors = inspectors.clone();
+        Network::start(transport, snapshots, inbox, inspectors, runtime.clone(), now)
+    });
+    let runtime_time = env
+        .clock
+        .follows_runtime()
+        .then(|| RuntimeTime::start(&runtime, &env, &inbox, slots.len()));
+    let thread = EngineThread {
+        backlog: Backlog::new(slots.len()),
+        groups: slots,
+        shared: Arc::clone(&shared),
+        clock: Arc::clone(&env.clock),
+        runtime_time,
+        files,
+        checkpoints: writer,
+        fetches,
+        network,
+        due: Vec::new(),
+        wakes: BTreeSet::new(),
+        full: false,
+        reclaimer: config.trim_on_low_space.then(Reclaimer::default),
+    };
+    std::thread::Builder::new()
+        .name("quorate-engine".into())
+        .spawn(move || thread.run())
+        .map_err(thread_failed)?;
+    Ok(Arc::new(HostNode {
+        node: env.node,
+        driver: driver.name(),
+        durability: env.durability,
+        clock: env.clock,
+        requests_max: config.requests_max,
+        groups: config.groups,
+        shared,
+        checkpoints,
+        transport: env.transport,
+        snapshots,
+        reader: proofs,
+        inspectors,
+        runtime,
+    }))
+}
+
+/// Checks that a node with peers has a transport.
+fn check_transport(env: &Env) -> Result<(), OpenError> {
+    if env.members == [env.node] || env.transport.is_some() {
+        return Ok(());
+    }
+    Err(OpenError::Config {
+        problem: format!(
+            "{} is configured for a cluster of {} nodes but has no transport; configure one",
+            env.node,
+            env.members.len()
+        ),
+    })
+}
+
+/// Returns a state machine for each group: `first` and its siblings.
+fn machines(
+    first: Box<dyn StateMachine>,
+    groups: u32,
+) -> Result<Vec<Box<dyn StateMachine>>, OpenError> {
+    let mut machines = vec![first];
+    for number in 1..groups {
+        let sibling = machines[0].sibling(GroupId::new(number));
+        machines.push(sibling.ok_or_else(|| OpenError::Config {
+            problem: format!(
+                "the state machine serves one group, but groups = {groups} is configured; set \
+                 groups = 1 or implement `StateMachine::sibling`"
+            ),
+        })?);
+    }
+    Ok(machines)
+}
+
+/// Creates the snapshot service, which reports to the engine thread.
+fn snapshots(
+    transport: &Arc<dyn Transport>,
+    runtime: &Handle,
+    config: &HostConfig,
+    inbox: &Arc<Inbox<Command>>,
+) -> Snapshots {
+    let inbox = Arc::clone(inbox);
+    let on_snapshot: OnSnapshot = Arc::new(move |group, report| {
+        inbox.report(Command::Group(group.number() as usize, ForGroup::Snapshot(report)));
+    });
+    Snapshots::new(Arc::clone(transport), runtime.clone(), config.snapshots.clone(), on_snapshot)
+}
