@@ -15,6 +15,7 @@ use quorate_engine::{
 use quorate_replicator::{Clock, NodeId, ProposeError};
 
 use crate::command::{Command, ForGroup, SpreadPart};
+use crate::evidence::EvidenceLog;
 use crate::files::Files;
 use crate::network::Network;
 use crate::reclaim::Reclaimer;
@@ -84,6 +85,7 @@ pub(crate) struct EngineThread {
     pub(crate) full: bool,
     /// `None` if retained log must stay even on a full disk.
     pub(crate) reclaimer: Option<Reclaimer>,
+    pub(crate) evidence: EvidenceLog,
 }
 
 impl EngineThread {
@@ -416,6 +418,9 @@ impl EngineThread {
         self.backlog.push(group, effects.writes.drain(..));
         for event in effects.events.drain(..) {
             self.shared.listeners.notify(&event);
+        }
+        for evidence in effects.evidence.drain(..) {
+            self.evidence.report(group, core.inspector().as_deref(), &evidence);
         }
         let written = self.write();
         let slot = &mut self.groups[group];

@@ -19,6 +19,7 @@ mod config;
 mod deprecated;
 mod driver;
 mod engine_thread;
+mod evidence;
 mod files;
 mod hosted;
 mod inbox;

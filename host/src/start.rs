@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use crate::command::{Command, ForGroup};
 use crate::driver::ConfiguredDriver;
 use crate::engine_thread::{EngineThread, GroupSlot};
+use crate::evidence::EvidenceLog;
 use crate::files::{self, Files};
 use crate::inbox::Inbox;
 use crate::network::Network;
@@ -106,6 +107,7 @@ pub(crate) fn start(
         wakes: BTreeSet::new(),
         full: false,
         reclaimer: config.trim_on_low_space.then(Reclaimer::default),
+        evidence: EvidenceLog::default(),
     };
     std::thread::Builder::new()
         .name("quorate-engine".into())

@@ -209,7 +209,8 @@ pub struct PeerStatus {
     pub lag: Option<u64>,
     /// The time since the last message from the peer.
     pub last_contact: Option<Duration>,
-    /// Why the peer is unreachable, or the progress of a snapshot transfer. May be empty.
+    /// Proven misbehaviour of the peer, why it is unreachable, or the progress of a snapshot
+    /// transfer. May be empty.
     pub note: String,
 }
 

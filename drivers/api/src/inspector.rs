@@ -60,4 +60,11 @@ pub trait Inspector: fmt::Debug + Send + Sync {
         let _ = groups;
         Ok(None)
     }
+
+    /// Returns the member that a piece of [evidence](crate::Output::evidence) accuses, and what the
+    /// member did, such as "prevoted for two values at height 7, round 0". The host logs both.
+    fn describe_evidence(&self, evidence: &[u8]) -> Option<(NodeId, String)> {
+        let _ = evidence;
+        None
+    }
 }

@@ -47,7 +47,8 @@ pub struct Output {
     pub delays: Vec<(u64, String)>,
     /// Member lists, each with the index at which it takes effect.
     pub members: Vec<(Index, Vec<Member>)>,
-    /// Evidence of other members' misbehaviour, for the host to store.
+    /// Evidence of other members' misbehaviour, for the host to log. The engine persists it itself,
+    /// and reports it in the [note](quorate_replicator::PeerStatus::note) on the member.
     pub evidence: Vec<Bytes>,
     /// A fatal fault. The engine stops permanently, and the host ignores any later output.
     pub fault: Option<String>,

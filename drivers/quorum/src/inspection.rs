@@ -6,8 +6,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use quorate_certificate::{
-    Certificate, ChainId, ChangeProposal, FaultModel, Genesis, Signature, Validator, ValidatorSet,
-    verify_header_by,
+    Certificate, ChainId, ChangeProposal, Evidence, FaultModel, Genesis, Signature, Validator,
+    ValidatorSet, verify_header_by,
 };
 use quorate_driver_api::{Inspector, Message};
 use quorate_replicator::{Frame, NodeId, Signer};
@@ -196,6 +196,15 @@ impl Inspector for Inspection {
 
     fn signer(&self, groups: u32) -> io::Result<Option<Signer>> {
         self.calls.signer(groups)
+    }
+
+    fn describe_evidence(&self, evidence: &[u8]) -> Option<(NodeId, String)> {
+        let evidence = Evidence::decode(evidence).ok()?;
+        let (what, height, round) = (evidence.description(), evidence.height(), evidence.round());
+        Some((
+            NodeId::new(evidence.validator()),
+            format!("{what} at height {height}, round {round}"),
+        ))
     }
 }
 

@@ -21,6 +21,7 @@ mod volume;
 
 mod checkpoints;
 mod conformance;
+mod evidence;
 mod faults;
 mod groups;
 mod lifecycle;

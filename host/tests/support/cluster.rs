@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -12,7 +12,7 @@ use quorate_conformance::replicator::Cluster;
 use quorate_engine::engine::EngineDriver;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Driver, Durability, Env, MonotonicClock, NodeId, OpenError, Replicator, StateMachine,
+    Driver, Durability, Env, MonotonicClock, NodeId, OpenError, Replicator, StateMachine, Transport,
 };
 use quorate_storage::Disk;
 use quorate_transport_memory::MemoryHub;
@@ -43,6 +43,8 @@ pub(crate) struct Nodes<D: EngineDriver> {
     nodes: Mutex<Vec<Option<Arc<dyn Replicator>>>>,
     /// Disks other than the real one.
     disks: Mutex<BTreeMap<NodeId, Arc<dyn Disk>>>,
+    /// Weak, so that a transport ends with its node.
+    transports: Mutex<BTreeMap<NodeId, Weak<dyn Transport>>>,
     directory: TempDir,
 }
 
@@ -77,6 +79,7 @@ where
             founders,
             machine,
             disks: Mutex::default(),
+            transports: Mutex::default(),
             directory: tempfile::tempdir().unwrap(),
         }
     }
@@ -99,7 +102,9 @@ where
         let mut env = Env::new(node, self.path(node), clock, node.number());
         env.members.clone_from(&self.founders);
         env.durability = self.durability;
-        env.transport = Some(self.hub.connect(node));
+        let transport: Arc<dyn Transport> = self.hub.connect(node);
+        self.transports.lock().unwrap().insert(node, Arc::downgrade(&transport));
+        env.transport = Some(transport);
         let mut config = self.config.clone();
         config.disk = self.disks.lock().unwrap().get(&node).cloned();
         let hosted = Hosted::new(self.driver.clone(), config);
@@ -121,6 +126,11 @@ where
     pub(crate) fn node(&self, node: NodeId) -> Arc<dyn Replicator> {
         let nodes = self.nodes.lock().unwrap();
         Arc::clone(nodes[node.number() as usize - 1].as_ref().expect("it runs"))
+    }
+
+    /// Returns the transport of a running node, to send messages in its name.
+    pub(crate) fn transport(&self, node: NodeId) -> Arc<dyn Transport> {
+        self.transports.lock().unwrap()[&node].upgrade().expect("it runs")
     }
 
     /// Waits until all running nodes agree on a leader, and returns it.
