@@ -253,6 +253,9 @@ fn as_text(status: &Status, data_dir: &str) -> String {
             group.sessions,
             hex(&group.history),
         );
+        for peer in group.peers.iter().filter(|peer| !peer.note.is_empty()) {
+            text += &format!("\npeer         {}: {}", peer.node, peer.note);
+        }
     }
     text
 }
@@ -271,4 +274,27 @@ fn state(health: &Health) -> &'static str {
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::{Durability, GroupId, PeerStatus, Role};
+
+    use super::*;
+
+    #[test]
+    fn every_format_shows_the_misbehaviour_of_a_peer() {
+        const NOTE: &str = "prevoted for two values at height 7, round 0";
+        let mut group = GroupStatus::new(GroupId::new(0), Role::Validator);
+        group.peers = vec![PeerStatus::new(NodeId::new(2)), PeerStatus::new(NodeId::new(3))];
+        group.peers[0].note = NOTE.into();
+        let mut status = Status::new(NodeId::new(1), "quorum", Durability::Disk, Health::Ready);
+        status.groups.push(group);
+
+        assert_eq!(as_json(&status)["groups"][0]["peers"][0]["note"], NOTE);
+        let local = as_text(&status, "data");
+        for text in [local, cluster_text(&vec![(status.node, Ok(status))])] {
+            assert!(text.ends_with(&format!(" n2: {NOTE}")), "{text}");
+        }
+    }
 }
