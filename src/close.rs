@@ -41,7 +41,7 @@ pub(crate) async fn close(
     let mut if_cancelled = CloseOnDrop(Some(replicator));
     if let Some(locks) = locks {
         // A node that has stopped cannot release anything.
-        let is_running = is_running(&replicator.status().health);
+        let is_running = is_running(&replicator.health());
         locks.close(if is_running { LOCKS_TIMEOUT } else { Duration::ZERO }).await;
     }
     let transfers = match transport {

@@ -52,6 +52,17 @@ pub(crate) enum ConnectionState {
     Closed,
 }
 
+impl ConnectionState {
+    /// Returns the health that a node has `reported`, unless the client has no link to it.
+    pub(crate) fn health(&self, reported: Health) -> Health {
+        match self {
+            Self::Linked(_) => reported,
+            Self::Connecting(reason) => Health::Waiting { reason: reason.clone() },
+            Self::Closed => Health::Closed,
+        }
+    }
+}
+
 /// A client's connection, and the task that maintains it.
 #[derive(Debug)]
 pub(crate) struct Links {
@@ -176,6 +187,12 @@ impl Links {
     /// Returns the last reported status, if any, and the connection state.
     pub(crate) fn status(&self) -> (Option<Status>, ConnectionState) {
         (self.reported.borrow().clone(), self.state.borrow().clone())
+    }
+
+    /// Returns the health as the client sees it, or `None` before the first status.
+    pub(crate) fn health(&self) -> Option<Health> {
+        let reported = self.reported.borrow().as_ref()?.health.clone();
+        Some(self.state.borrow().health(reported))
     }
 
     /// Returns the number of groups, which is known after the first connection at the latest.

@@ -480,12 +480,12 @@ impl Replicator for Remote {
     fn status(&self) -> Status {
         let (last, state) = self.links.status();
         let mut status = last.expect("a client receives a status when it connects");
-        match state {
-            ConnectionState::Linked(_) => {}
-            ConnectionState::Connecting(reason) => status.health = Health::Waiting { reason },
-            ConnectionState::Closed => status.health = Health::Closed,
-        }
+        status.health = state.health(status.health);
         status
+    }
+
+    fn health(&self) -> Health {
+        self.links.health().expect("a client receives a status when it connects")
     }
 
     fn signer(&self) -> io::Result<Option<Signer>> {

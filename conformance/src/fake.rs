@@ -245,6 +245,10 @@ impl<S: Script> Replicator for FakeReplicator<S> {
         self.0.status()
     }
 
+    fn health(&self) -> Health {
+        self.0.status().health
+    }
+
     fn signer(&self) -> io::Result<Option<Signer>> {
         self.0.signer()
     }

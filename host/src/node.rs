@@ -280,18 +280,18 @@ impl Replicator for HostNode {
             let status_cache = self.shared.status_cache();
             (status_cache.health(), status_cache.groups())
         };
-        let closed = self.shared.closed.borrow().is_some();
-        let health = match health {
-            Health::Faulted { cause } => Health::Faulted { cause },
-            _ if closed => Health::Closed,
-            health => health,
-        };
+        let health = self.unless_closed(health);
         if let (Some(transport), Some(snapshots)) = (&self.transport, &self.snapshots) {
             peer_notes::add(&mut groups, &transport.peers(), snapshots);
         }
         let mut status = Status::new(self.node, self.driver, self.durability, health);
         status.groups = groups;
         status
+    }
+
+    fn health(&self) -> Health {
+        let health = self.shared.status_cache().health();
+        self.unless_closed(health)
     }
 
     async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
@@ -438,6 +438,15 @@ impl HostNode {
             _ => Decision::Timeout,
         });
         Ok(decisions.collect())
+    }
+
+    /// Returns `health`, or `Closed` once the node has shut down without a fault.
+    fn unless_closed(&self, health: Health) -> Health {
+        match health {
+            Health::Faulted { .. } => health,
+            _ if self.shared.closed.borrow().is_some() => Health::Closed,
+            _ => health,
+        }
     }
 
     fn begin_close(&self) {

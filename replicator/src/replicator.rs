@@ -14,7 +14,7 @@ use futures_core::Stream;
 use crate::limits::GROUPS_MAX;
 use crate::{
     Accepted, AdminError, CloseError, Consistency, Cursor, DecidedBatch, Decision, EventStream,
-    Frame, FrameId, GroupId, Handler, HandlerError, MemberChange, NodeId, Pinned, Position,
+    Frame, FrameId, GroupId, Handler, HandlerError, Health, MemberChange, NodeId, Pinned, Position,
     ProposeError, ReadError, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 
@@ -143,6 +143,13 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
 
     /// Returns this node's current status. Never blocks on a group.
     fn status(&self) -> Status;
+
+    /// Returns the `health` of [`status`](Self::status).
+    ///
+    /// A session calls this after every timeout. Override it to avoid copying all groups.
+    fn health(&self) -> Health {
+        self.status().health
+    }
 
     /// Returns a new signer if the groups require signed frames.
     ///

@@ -124,7 +124,7 @@ impl Session {
                 Ok(Decision::Accept(commit)) => return Ok(commit),
                 Ok(Decision::Reject(rejection)) => return Err(SessionError::Rejected(rejection)),
                 Ok(Decision::Timeout | Decision::Undecided) => {
-                    return Err(SessionError::timed_out(attempt, self.replicator.status().health));
+                    return Err(SessionError::timed_out(attempt, self.replicator.health()));
                 }
                 Err(ProposeError::SessionEnded) if Instant::now() < deadline => {
                     match attempt.ticket.renew(attempt.frame.id) {

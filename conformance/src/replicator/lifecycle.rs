@@ -138,6 +138,7 @@ pub async fn a_closed_node_is_closed<F: ReplicatorFactory>(factory: &F) {
     let late = within(&clause, node.pinned(&fixture.shard)).await;
     assert!(matches!(late, Err(ReadError::Closed)), "{clause}: pinned, not {late:?}");
     assert_eq!(node.status().health, Health::Closed, "{clause}: status");
+    assert_eq!(node.health(), Health::Closed, "{clause}: health");
 
     let clause = fixture.clause("close ends subscriptions as Cancelled");
     let end = within(&clause, subscription.ended()).await;

@@ -89,6 +89,7 @@ async fn fails(fault: Fault, operation: u64) {
     assert!(matches!(later, ProposeError::Faulted { submitted: false, .. }), "{later:?}");
     assert!(!later.may_commit());
     assert!(matches!(node.status().health, Health::Faulted { .. }), "{:?}", node.status());
+    assert_eq!(node.health(), node.status().health);
     let event = std::future::poll_fn(|context| events.as_mut().poll_next(context));
     assert!(matches!(event.await, Some(Event::Faulted { .. })));
     let closed = node.close().await.unwrap_err();
