@@ -1,14 +1,13 @@
 //! Orderly shutdown of a node: end its locks, transfer its leadership, close its replicator.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use quorate_lock::Locks;
 use quorate_replicator::{
     AdminError, Clock, CloseError, GroupId, GroupStatus, Health, NodeId, PeerState, Replicator,
-    Role, Transport,
+    Role, Transport, join_unordered,
 };
 
 /// Total timeout for closing locks and transferring leadership. A healthy cluster needs only a few
@@ -97,20 +96,12 @@ async fn hand_over(
             // A peer that has just crashed still counts as connected: keep time for the next one.
             let within = if untried.len() > 1 { left / 2 } else { left };
             tried.insert((id, to));
-            round.push((id, to, replicator.transfer(id, to, within)));
+            round.push(async move { (id, replicator.transfer(id, to, within).await.map(|()| to)) });
         }
         if round.is_empty() {
             return outcomes;
         }
-        poll_fn(|context| {
-            round.retain_mut(|(group, to, transfer)| {
-                let Poll::Ready(result) = transfer.as_mut().poll(context) else { return true };
-                outcomes.insert(*group, result.map(|()| *to));
-                false
-            });
-            if round.is_empty() { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
+        outcomes.extend(join_unordered(round).await);
     }
 }
 

@@ -39,6 +39,7 @@ mod event;
 mod frame;
 mod handler;
 mod id;
+mod join;
 mod machine;
 mod member;
 mod pinned;
@@ -67,6 +68,8 @@ pub use event::{Event, EventStream};
 pub use frame::{Frame, FrameId, FrameRole, SessionId};
 pub use handler::{Accepted, Handler, Subscription, SubscriptionControl, SubscriptionEnd};
 pub use id::{ClusterId, GroupId, IdError, NodeId};
+#[doc(hidden)]
+pub use join::join_unordered;
 pub use machine::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Outcomes, Pair, StateMachine,
 };

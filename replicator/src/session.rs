@@ -6,10 +6,8 @@ mod pool;
 mod window;
 
 use std::fmt;
-use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex};
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,6 +16,7 @@ pub use self::attempt::Attempt;
 use self::attempt::{Proposal, Ticket, lock};
 pub use self::error::{SessionCloseError, SessionError};
 use self::pool::Pool;
+use crate::join::join_unordered;
 use crate::{
     Commit, Decision, Frame, LogTime, ProposeError, Rejection, Replicator, SessionId, ShardKey,
     Signer,
@@ -190,26 +189,11 @@ impl Session {
             }
         }
         // Close concurrently, so that a failure in one group does not affect the others.
-        let mut outcome = Ok(());
-        poll_fn(|context| {
-            closing.retain_mut(|close| match close.as_mut().poll(context) {
-                Poll::Pending => true,
-                Poll::Ready(answer) => {
-                    let closed = match answer {
-                        Ok(Decision::Accept(_)) | Err(ProposeError::SessionEnded) => Ok(()),
-                        Ok(_) => Err(SessionCloseError::Timeout),
-                        Err(error) => Err(error.into()),
-                    };
-                    if outcome.is_ok() {
-                        outcome = closed;
-                    }
-                    false
-                }
-            });
-            if closing.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        join_unordered(closing).await.into_iter().try_for_each(|answer| match answer {
+            Ok(Decision::Accept(_)) | Err(ProposeError::SessionEnded) => Ok(()),
+            Ok(_) => Err(SessionCloseError::Timeout),
+            Err(error) => Err(error.into()),
         })
-        .await;
-        outcome
     }
 
     /// Opens the session of `frame` in its group. Returns false on a timeout.
