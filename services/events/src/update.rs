@@ -1,5 +1,6 @@
 //! Optimistic read-modify-write of a stream, with retries on conflict.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
 use quorate_replicator::ShardKey;
@@ -116,11 +117,17 @@ impl EventStore {
                 // The stream is contended. Back off for a random time, then read the new events.
                 Appended::Conflict { .. } => {
                     let most = 1000 << attempt.min(PAUSE_DOUBLINGS);
-                    tokio::time::sleep(Duration::from_micros(fastrand::u64(..=most))).await;
+                    tokio::time::sleep(Duration::from_micros(random_up_to(most))).await;
                     history = self.events(shard, stream, last, options).await?;
                 }
             }
         }
         Err(UpdateError::Contended)
     }
+}
+
+/// Returns a number from 0 to `most`. Each `RandomState` has new keys, which is random enough for a
+/// pause and keeps a crate out of the smallest build.
+fn random_up_to(most: u64) -> u64 {
+    RandomState::new().hash_one(most) % (most + 1)
 }
