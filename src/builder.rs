@@ -219,16 +219,11 @@ fn reconcile_cluster(config: &mut Config, transport: &Arc<dyn Transport>) -> Res
     #[cfg(feature = "quic")]
     if let Some(quic) = crate::quic::transport(transport) {
         let certified = quic.status().subject.cluster();
-        match config.node.cluster_id() {
-            None => config.node.cluster = certified.to_string(),
-            Some(cluster) if cluster == certified => {}
-            Some(cluster) => {
-                let problem = format!(
-                    "the TLS certificate belongs to cluster {certified}, but node.cluster is \
-                     {cluster}; use the certificate that was created with this configuration"
-                );
-                return Err(NodeError::Transport { kind: "quic".into(), problem });
-            }
+        let configured = config.node.cluster_id();
+        crate::quic::check_cluster(configured, certified)
+            .map_err(|problem| NodeError::Transport { kind: "quic".into(), problem })?;
+        if configured.is_none() {
+            config.node.cluster = certified.to_string();
         }
     }
     Ok(())

@@ -79,7 +79,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
 /// Like [`check`], but also checks that a node could start on this machine.
 ///
 /// The transport must have an address for every other founder. Its files must exist and belong to
-/// this node.
+/// this node and its cluster.
 ///
 /// # Errors
 ///
@@ -94,7 +94,7 @@ pub fn check_start(config: &Config) -> Result<(), NodeError> {
             Err(config.problem_with("node.founders", problem).into())
         }
         #[cfg(feature = "quic")]
-        "quic" => crate::quic::check(&quic(config)?, node, &members)
+        "quic" => crate::quic::check(&quic(config)?, config.node.cluster_id(), node, &members)
             .map_err(|problem| NodeError::Transport { kind: "quic".into(), problem }),
         _ => Ok(()),
     }

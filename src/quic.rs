@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
-use quorate_replicator::{NodeId, Transport};
+use quorate_replicator::{ClusterId, NodeId, Transport};
 pub use quorate_transport_quic::QuicStatus;
-use quorate_transport_quic::{QuicConfig, QuicTransport};
+use quorate_transport_quic::{Identity, QuicConfig, QuicTransport};
 
 use crate::TransportKind;
 
@@ -49,9 +49,31 @@ impl TransportKind for Quic {
 }
 
 /// Runs the same checks as opening the transport, without binding the address.
-pub(crate) fn check(config: &QuicConfig, node: NodeId, members: &[NodeId]) -> Result<(), String> {
+pub(crate) fn check(
+    config: &QuicConfig,
+    cluster: Option<ClusterId>,
+    node: NodeId,
+    members: &[NodeId],
+) -> Result<(), String> {
     check_addresses(config, node, members)?;
-    QuicTransport::check(node, config).map_err(|error| error.to_string())
+    QuicTransport::check(node, config).map_err(|error| error.to_string())?;
+    let QuicConfig { authority_file, certificate_file, key_file, .. } = config;
+    let identity = Identity::load(authority_file, certificate_file, key_file);
+    check_cluster(cluster, identity.map_err(|error| error.to_string())?.cluster())
+}
+
+/// Checks `node.cluster`, if it is set, against the cluster of the TLS certificate.
+pub(crate) fn check_cluster(
+    configured: Option<ClusterId>,
+    certified: ClusterId,
+) -> Result<(), String> {
+    match configured {
+        Some(cluster) if cluster != certified => Err(format!(
+            "the TLS certificate belongs to cluster {certified}, but node.cluster is {cluster}; \
+             use the certificate that was created with this configuration"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Checks that every other member has a configured address.

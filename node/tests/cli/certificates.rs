@@ -201,3 +201,21 @@ fn init_node_creates_the_directory_of_a_joining_node() {
     refused(&init("n3=d.example:7410"), "n3 is listed twice");
     refused(&init("n4=c.example:7410"), "n3 and n4 are both at c.example:7410");
 }
+
+#[test]
+fn config_check_refuses_the_tls_certificate_of_another_cluster() {
+    let [cluster, other] = [(); 2].map(|()| Cluster::new(1, "raft"));
+    for file in ["authority.pem", "node.pem", "node.key"] {
+        let file = format!("cluster/n1/{file}");
+        fs::copy(other.place.path(&file), cluster.place.path(&file)).unwrap();
+    }
+    let check = || cluster.place.run_bare(&["config", "check", "--config", "cluster/n1/node.toml"]);
+    let checked = check();
+    refused(&checked, "the TLS certificate belongs to cluster");
+    refused(&Ended::of(cluster.serve_command(1)), &checked.err);
+
+    // Without the setting, the node joins the cluster of its TLS certificate.
+    let config = fs::read_to_string(cluster.node_toml(1)).unwrap();
+    fs::write(cluster.node_toml(1), config.replace("\ncluster ", "\n# cluster ")).unwrap();
+    assert_eq!(check().code, 0);
+}
