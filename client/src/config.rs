@@ -91,13 +91,17 @@ impl ClientConfig {
     ///
     /// Fails if the file is unreadable or invalid. A parse error names the line.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, ClientError> {
+        Self::read(path.as_ref())
+    }
+
+    /// Not generic, so that callers do not compile the TOML decoder again.
+    fn read(path: &Path) -> Result<Self, ClientError> {
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields)]
         struct File {
             client: ClientConfig,
         }
 
-        let path = path.as_ref();
         let wrong = |problem: String| ClientError::config(path.display(), problem);
         let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
         let File { client: mut config } =
