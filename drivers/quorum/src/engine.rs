@@ -1,490 +1,575 @@
 //! The quorum engine, which decides heights in sequence and runs the supporting protocols.
+//!
+//! ```text
+//!   input ---> part ---> output                       most inputs concern one part
+//!
+//!   consensus --.
+//!               +--> decision ---> advance ---> every part that depends on the height
+//!   catch-up  --'
+//! ```
+//!
+//! Each part owns its state and reads the [`View`], which only the engine changes. This file routes
+//! inputs to the parts, and acts on what they return. The signature of a part's method lists
+//! everything else that the method can change.
 
-pub(crate) mod attestation;
-mod candidates;
 mod catch_up;
 mod claims;
-mod heights;
-mod inheriting;
-mod log_time;
+mod consensus;
+mod decision;
+mod evidence;
+mod gate;
+mod history_check;
+pub(crate) mod inheriting;
+mod log;
 mod members;
-mod opening;
+pub(crate) mod opening;
+mod own_key;
 mod reads;
+mod send;
 mod status;
-mod suspicion;
 #[cfg(test)]
 pub(crate) mod testing;
+mod tickets;
+mod timers;
+mod unreadable;
 mod usable_keys;
+mod view;
 mod voting_status;
+mod wakeup;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_certificate::{ChainId, Evidence, FaultModel, Genesis, ValidatorSet, ValueId};
+use quorate_certificate::{FaultModel, ValueId};
 use quorate_driver_api::{
-    Delivery, Demand, Engine, EngineDriver, EngineStatus, Founding, Inherited, Input, Inspector,
-    Message, Now, Opening, Outgoing, Output, Placed, StateHash, TimerId,
+    Demand, Engine, EngineStatus, Input, Inspector, Message, Now, Output, Placed, TimerId,
 };
 use quorate_replicator::{DecidedBatch, LogTime, NodeId};
-use quorate_storage::{Body, Entry, Index, Recovered, Seq, Tag};
+use quorate_storage::{Body, Index, Record, Tag};
 
-use self::attestation::Attestations;
-use self::candidates::Candidate;
-use self::catch_up::{Peer, Sync};
-use self::heights::FutureMessages;
-use self::log_time::{Clock, ClockReading};
-use self::members::{APPROVE, ChangeProposals};
+use self::catch_up::CatchUp;
+use self::consensus::{Consensus, ConsensusHandler};
+use self::decision::Decision;
+use self::gate::Gate;
+use self::history_check::HistoryCheck;
+use self::log::Log;
+use self::members::{ChangeHandler, MemberChanges};
 use self::reads::Reads;
-use self::suspicion::Wait;
-use self::voting_status::{Incarnation, VotingStatus};
-use crate::config::{QuorumConfig, Timing};
+use self::status::StatusReport;
+use self::tickets::Tickets;
+use self::view::View;
+use self::voting_status::VotingStatus;
+use self::wakeup::Wakeup;
 use crate::inspection::Inspection;
 use crate::keys::Keys;
 use crate::mark::Mark;
-use crate::message::{self, PeerMessage};
-use crate::setup::Setup;
-use crate::tendermint::{Proposed, Tendermint, proposer_position};
-
-/// The first id of the engine's own timers. The Tendermint core uses lower ids.
-const FIRST_ENGINE_TIMER: u64 = 1 << 40;
-/// Fires to propose an empty batch when no frames have arrived.
-const EMPTY: TimerId = TimerId(FIRST_ENGINE_TIMER);
-/// Fires to announce the last decided height to peers that may have missed it.
-const ANNOUNCE: TimerId = TimerId(FIRST_ENGINE_TIMER + 1);
-/// Fires to request decided heights that this node lacks.
-const SYNC: TimerId = TimerId(FIRST_ENGINE_TIMER + 2);
-
-/// Fires to retry the handshake that determines whether this node may vote.
-const HANDSHAKE: TimerId = TimerId(FIRST_ENGINE_TIMER + 3);
-
-/// Fires to recheck candidates whose timestamp was too far ahead.
-const EARLY: TimerId = TimerId(FIRST_ENGINE_TIMER + 5);
-
-/// How often a node with a new data directory asks its peers to confirm the directory.
-const HANDSHAKE_INTERVAL: Duration = Duration::from_millis(200);
-
-/// How long a woken proposer waits for local frames before it proposes an empty batch.
-const EMPTY_AFTER: Duration = Duration::from_millis(1);
-
-/// Returns the evidence in a stored state, or `None` if the state is not valid for `chain`.
-pub(crate) fn evidence_of(chain: &ChainId, state: &[u8]) -> Option<Vec<Evidence>> {
-    VotingStatus::decode(chain, state).ok().map(|voting_status| voting_status.evidence)
-}
-
-/// The quorum-vote driver.
-#[derive(Clone, Debug, Default)]
-pub struct QuorumDriver {
-    /// The base for relative paths in the configuration.
-    directory: PathBuf,
-    given: BTreeMap<NodeId, Setup>,
-}
-
-impl QuorumDriver {
-    /// Creates a driver that resolves relative paths in its configuration against `directory`.
-    pub fn in_directory(directory: impl Into<PathBuf>) -> Self {
-        Self { directory: directory.into(), ..Self::default() }
-    }
-
-    /// Creates a driver that uses the given genesis and keys for each node instead of reading
-    /// files.
-    pub fn with_setups(given: impl IntoIterator<Item = (NodeId, Setup)>) -> Self {
-        Self { given: given.into_iter().collect(), ..Self::default() }
-    }
-
-    fn setup(&self, config: &QuorumConfig, node: NodeId) -> Result<Setup, String> {
-        match self.given.get(&node) {
-            Some(setup) => Ok(setup.clone()),
-            None => Setup::read(&self.directory, config),
-        }
-    }
-}
-
-impl EngineDriver for QuorumDriver {
-    // The name is stored in data directories and must not change.
-    const NAME: &'static str = "quorum";
-    type Config = QuorumConfig;
-
-    fn check(&self, config: &QuorumConfig) -> Result<(), String> {
-        config.check().map(drop)
-    }
-
-    fn open(
-        &self,
-        config: &QuorumConfig,
-        opening: Opening,
-        out: &mut Output,
-    ) -> Result<Box<dyn Engine>, String> {
-        let timing = config.check()?;
-        let setup = self.setup(config, opening.node)?;
-        Ok(Box::new(QuorumEngine::open(timing, setup, opening, out)?))
-    }
-
-    fn take_for_decided(&self, node: NodeId, log: &mut Recovered) -> Result<(), String> {
-        inheriting::take_for_decided(node, log)
-    }
-
-    fn inherit(&self, config: &QuorumConfig, inherited: &Inherited) -> Result<Founding, String> {
-        config.check()?;
-        inheriting::found(&self.setup(config, inherited.node)?, inherited)
-    }
-}
+use crate::message::{Block, CertifiedBlock, DecodeError, PeerMessage};
+use crate::tendermint::ConsensusMessage;
 
 /// The consensus state of one node in one group.
 #[derive(Debug)]
 pub struct QuorumEngine {
-    node: NodeId,
-    timing: Timing,
-    genesis: Genesis,
-    group: u32,
-    fault_model: FaultModel,
-    chain: ChainId,
-    incarnation: Incarnation,
-    voting_status: VotingStatus,
-    /// The height since which each node has continuously been a validator.
-    terms: BTreeMap<u64, u64>,
+    /// This node's identity, the time, and the last decided height.
+    view: View,
     keys: Keys,
+    /// Verifies signatures on other threads, before messages reach the engine.
     inspection: Arc<Inspection>,
-    now: Now,
-    /// The state of the group after the last locally decided height.
-    mark: Mark,
-    /// The entry and certificate of that height, which may not be durable yet.
-    last: Option<(Entry, Bytes)>,
-    decided_at: Now,
-    /// The last applied index and its history hash.
-    applied: (Index, StateHash),
-    /// History hashes signed by a quorum, for indexes that are not applied yet.
-    signed: BTreeMap<Index, StateHash>,
-    /// The height in progress.
-    height: Option<Tendermint>,
-    /// Whether any node is known to have work for the next height.
-    has_work: bool,
-    candidates: BTreeMap<ValueId, Candidate>,
-    /// The value that this node proposed at the current height.
-    own: Option<ValueId>,
-    /// Buffered messages for heights that this node has not started.
-    ahead: FutureMessages,
-    /// The last write that must be durable before the engine sends a vote or delivers a batch.
-    gate: Seq,
-    /// The last durable write.
-    durable: Seq,
-    /// Deliveries that were produced while opening and that wait for writes.
-    held: VecDeque<Delivery>,
-    next_ticket: u64,
-    /// Candidates that the host is validating, by ticket.
-    checks: BTreeMap<u64, Proposed>,
-    clock: Clock,
-    /// The recipient of each pending log read, by ticket.
-    fetches: BTreeMap<u64, NodeId>,
-    peers: BTreeMap<NodeId, Peer>,
-    sync: Sync,
+    gate: Gate,
+    tickets: Tickets,
+    log: Log,
+    history_check: HistoryCheck,
+    voting_status: VotingStatus,
+    wakeup: Wakeup,
+    consensus: Consensus,
+    catch_up: CatchUp,
+    member_changes: MemberChanges,
     reads: Reads,
-    change_proposals: ChangeProposals,
-    /// How long local frames have been waiting.
-    waits: Option<Wait>,
-    /// How long an approved validator change has been waiting.
-    change_waits: Option<Wait>,
-    /// Withheld proposals of a suspected proposer, each with its validity.
-    withheld: Vec<(Proposed, bool)>,
-    /// The first index of the log.
-    log_first: Index,
-    /// The mark of the latest stored checkpoint.
-    checkpoint: Option<Mark>,
-    attestation: Attestations,
-    is_empty_timer_set: bool,
-    announce_after: Duration,
-    /// Nodes that belong to another cluster or have a different genesis.
-    foreign: BTreeSet<NodeId>,
+    /// The reason why the engine has stopped.
     fault: Option<String>,
 }
 
-impl QuorumEngine {
-    /// Returns the next height to decide.
-    const fn next(&self) -> u64 {
-        self.mark.height + 1
-    }
-
-    const fn validators(&self) -> &ValidatorSet {
-        &self.mark.validators
-    }
-
-    /// Returns the highest value that at least one honest validator has reached, given reports as
-    /// `(value, node)` pairs.
-    fn highest_honest<T: Ord>(&self, received: impl Iterator<Item = (T, u64)>) -> Option<T> {
-        let validators = self.validators();
-        let mut received: Vec<_> = received.collect();
-        received.sort_unstable_by(|one, other| other.cmp(one));
-        let mut power = 0;
-        let latest = received.into_iter().find(|(_, node)| {
-            power += validators.get(*node).map_or(0, |known| known.power);
-            self.fault_model.has_honest(power, validators.total_power())
-        });
-        latest.map(|(latest, _)| latest)
-    }
-
-    fn is_validator(&self) -> bool {
-        self.validators().get(self.node.number()).is_some()
-    }
-
-    /// Returns whether `node` is a validator at either of the next two heights.
-    fn knows(&self, node: NodeId) -> bool {
-        let known = |set: &ValidatorSet| set.get(node.number()).is_some();
-        known(&self.mark.validators) || known(&self.mark.next_validators)
-    }
-
-    /// Returns the validators of the next two heights.
-    fn all_validators(&self) -> BTreeSet<NodeId> {
-        let all =
-            self.validators().validators().iter().chain(self.mark.next_validators.validators());
-        all.map(|known| NodeId::new(known.node)).collect()
-    }
-
-    /// Returns the validators of the next two heights, except this node.
-    fn others(&self) -> Vec<NodeId> {
-        self.all_validators().into_iter().filter(|node| *node != self.node).collect()
-    }
-
-    /// Returns the proposer `rounds` rounds after the current round.
-    fn proposer_in(&self, rounds: u32) -> NodeId {
-        let round = self.height.as_ref().map_or(0, Tendermint::round).saturating_add(rounds);
-        let validators = self.validators().validators();
-        let first = self.mark.first(self.genesis.rotate_every());
-        let position = proposer_position(first, round, validators.len());
-        NodeId::new(validators.get(position).map_or(0, |known| known.node))
-    }
-
-    /// Returns the proposer of round 0.
-    fn first_proposer(&self) -> NodeId {
-        let position = self.mark.first(self.genesis.rotate_every());
-        NodeId::new(self.validators().validators().get(position).map_or(0, |known| known.node))
-    }
-
-    const fn ticket(&mut self) -> u64 {
-        self.next_ticket += 1;
-        self.next_ticket
-    }
-
-    fn send(&self, to: Vec<NodeId>, message: Message, out: &mut Output) {
-        if !to.is_empty() {
-            out.sends.push(Outgoing { to, after: 0, urgent: true, message });
-        }
-    }
-
-    /// Returns whether this node may propose a batch now.
-    fn may_propose(&self) -> bool {
-        if !self.votes() || !self.has_applied_all() || self.fault.is_some() {
-            return false;
-        }
-        match &self.height {
-            Some(height) => height.wants().is_some(),
-            None => self.proposer_in(0) == self.node,
-        }
-    }
-
-    fn received(&mut self, from: NodeId, message: &Message, out: &mut Output) {
-        if from == self.node {
+impl Engine for QuorumEngine {
+    fn step(&mut self, now: Now, input: Input, out: &mut Output) {
+        self.view.now = now;
+        if self.fault.is_some() {
             return;
         }
-        let received = match PeerMessage::decode(&self.chain, message) {
-            Ok(received) => received,
-            Err(message::DecodeError::Foreign) => {
-                if self.knows(from) {
-                    self.foreign.insert(from);
+        let (view, log, keys) = (&self.view, &self.log, &self.keys);
+        match input {
+            Input::Message { from, message } => self.on_message(from, &message, out),
+            Input::Timer(timer) => self.on_timer(timer, out),
+            Input::Applied { index, state } => {
+                self.view.applied = (index, state);
+                self.compare_histories();
+            }
+            Input::Waiting => {
+                self.consensus.on_frames_waiting(view);
+                self.wakeup.wake_all(view, out);
+            }
+            Input::Clock(log_time) => self.consensus.set_clock(log_time, now),
+            Input::Checked { ticket, verdict } => {
+                self.run_consensus(out, |consensus| consensus.on_verdict(ticket, verdict));
+            }
+            Input::Fetched { ticket, entries } => {
+                self.catch_up.on_fetched(ticket, &entries, view, out);
+            }
+            Input::Read(id) => self.reads.start(id, self.claim(), view, out),
+            Input::Checkpointed { index, mark, trim_below, .. } => {
+                if self.log.record_checkpoint(index, &mark, view) {
+                    self.catch_up.on_checkpoint(view, &self.log, out);
                 }
-                return;
+                self.log.trim(trim_below.min(index + 1), view, out);
             }
-            Err(message::DecodeError::Malformed(_)) => return,
-        };
-        if !self.knows(from) {
-            return self.on_non_validator_message(from, received, out);
-        }
-        self.foreign.remove(&from);
-        self.peers.entry(from).or_default().last_contact = Some(self.now);
-        match received {
-            PeerMessage::Consensus(consensus_message, block) => {
-                self.on_consensus(from, *consensus_message, block.map(|it| *it), out)
+            Input::Sealed { index, seal } => {
+                self.catch_up.on_sealed(index, seal, view, log, keys, out);
             }
-            PeerMessage::Status { height, asks } => self.on_status(from, height, asks, out),
-            PeerMessage::Wake { height } => {
-                self.has_work |= height == self.next();
-                if height <= self.mark.height {
-                    self.notify_lagging(from, height, out);
-                }
-            }
-            PeerMessage::Ask { from: first } => self.on_ask(from, first, out),
-            PeerMessage::Heights(heights) => self.on_heights(from, heights, out),
-            PeerMessage::Read { nonce } => {
-                if self.votes() {
-                    let claim = message::claim(&self.chain, nonce, self.claim());
-                    self.send(vec![from], claim, out);
-                }
-            }
-            PeerMessage::Claim { nonce, height } => {
-                self.reads.claimed(nonce, from, height);
-            }
-            PeerMessage::Hello { incarnation, since } => {
-                self.on_hello(from, incarnation, since, out)
-            }
-            PeerMessage::Compare => self.on_compare(from, out),
-            PeerMessage::Attestation { index, signature } => {
-                self.on_attestation(from, index, signature, out)
-            }
-            PeerMessage::Welcome { incarnation, since, answer } => {
-                if (incarnation, since) == (self.incarnation, self.voting_status.since) {
-                    self.on_welcome(from, answer, out);
+            Input::SnapshotStaged { index, mark, seal, head, .. } => {
+                if let Some(verified) =
+                    self.catch_up.on_snapshot(index, &mark, &seal, &head, view, keys)
+                {
+                    self.install_snapshot(verified, mark, out);
                 }
             }
-            PeerMessage::Time { log_time, asks } => {
-                self.on_time(from, LogTime::from_ms(log_time), asks, out);
-            }
-            PeerMessage::Approvals { epoch, change_proposal, approvals } => {
-                self.on_approvals(from, (epoch, &change_proposal), approvals, out);
-            }
+            Input::SnapshotSent { to, .. } => self.catch_up.on_snapshot_sent(to),
+            Input::Admin { ticket, admin } => self.change_handler(out).on_admin(ticket, &admin),
+            Input::Peer { node, alive } => self.on_liveness(node, alive, out),
+            // The host holds back each message and delivery until its write is durable.
+            Input::Durable(_) => {}
         }
     }
 
-    /// Runs the work that the inputs since the last turn have made possible.
-    fn turn(&mut self, out: &mut Output) {
-        out.deliveries.extend(self.held.drain(..));
-        self.drive(out);
-        self.release_withheld(out);
-        self.answer_reads(out);
-        self.expect_snapshots();
+    fn propose(&mut self, now: Now, batch: Body, out: &mut Output) -> Result<Placed, Body> {
+        self.view.now = now;
+        // Only operator approvals can change the validators; the host cannot.
+        if matches!(batch, Body::Members(_)) || !self.may_propose() {
+            return Err(batch);
+        }
+        let index = self.view.next();
+        let value = self.propose_body(batch, out)?;
+        Ok(Placed { index, tag: Tag(value) })
+    }
+
+    fn settle(&mut self, now: Now, out: &mut Output) {
+        self.view.now = now;
+        self.log.release_deliveries(out);
+        self.start_height(out);
+        self.run_consensus(out, |consensus| consensus.release_withheld());
+        self.reads.answer(&self.view, out);
+        self.inspection.expect_snapshots(self.catch_up.snapshot_senders(&self.view));
         self.propose_change(out);
-        if self.height.as_ref().is_some_and(|height| height.wants().is_some()) {
-            self.propose_again(out);
-            if !self.is_empty_timer_set && self.may_propose() {
-                self.is_empty_timer_set = true;
-                out.timers.push((EMPTY, Some(EMPTY_AFTER)));
+        if self.consensus.wants_value() {
+            self.run_consensus(out, |consensus| consensus.propose_own());
+            if !self.consensus.is_empty_timer_set() && self.may_propose() {
+                self.consensus.set_empty_timer(out);
             }
         }
         if let Some(fault) = self.fault.clone() {
             out.fault = Some(fault);
         }
     }
-}
-
-impl Engine for QuorumEngine {
-    fn step(&mut self, now: Now, input: Input, out: &mut Output) {
-        self.now = now;
-        if self.fault.is_some() {
-            return;
-        }
-        match input {
-            Input::Message { from, message } => self.received(from, &message, out),
-            Input::Timer(EMPTY) => {
-                self.is_empty_timer_set = false;
-                if self.height.is_some() && self.may_propose() {
-                    // The height has started without frames, so finish it with an empty batch.
-                    let _ = self.propose_body(Body::Empty, out);
-                }
-            }
-            Input::Timer(ANNOUNCE) => self.announce_height(out),
-            Input::Timer(SYNC) => self.catch_up(out),
-            Input::Timer(HANDSHAKE) => self.run_handshake(out),
-            Input::Timer(EARLY) => self.recheck_early(out),
-            Input::Timer(APPROVE) => self.poll_changes(out),
-            Input::Timer(TimerId(timer)) => {
-                self.core(out, |height, keys, actions| height.timeout(timer, keys, actions));
-            }
-            Input::Applied { index, state } => self.was_applied(index, state),
-            Input::Waiting => {
-                self.note_wait();
-                self.wake(out);
-            }
-            Input::Clock(reading) => self.clock.own = Some(ClockReading::new(reading, now)),
-            Input::Checked { ticket, verdict } => self.checked(ticket, verdict, out),
-            Input::Fetched { ticket, entries } => self.fetched(ticket, entries, out),
-            Input::Read(id) => self.ask_to_read(id, out),
-            Input::Checkpointed { index, mark, trim_below, .. } => {
-                self.checkpointed(index, &mark, trim_below, out);
-            }
-            Input::Sealed { index, seal } => self.sealed(index, seal, out),
-            Input::SnapshotStaged { index, mark, seal, head, .. } => {
-                self.staged(index, &mark, &seal, &head, out);
-            }
-            Input::SnapshotSent { to, .. } => {
-                if let Some(peer) = self.peers.get_mut(&to) {
-                    peer.is_sent_snapshot = false;
-                }
-            }
-            Input::Admin { ticket, admin } => self.on_admin(ticket, &admin, out),
-            Input::Peer { node, alive } => self.peer(node, alive, out),
-            Input::Durable(seq) => self.durable = seq,
-        }
-    }
-
-    fn propose(&mut self, now: Now, batch: Body, out: &mut Output) -> Result<Placed, Body> {
-        self.now = now;
-        // Only operator approvals can change the validators; the host cannot.
-        if matches!(batch, Body::Members(_)) || !self.may_propose() {
-            return Err(batch);
-        }
-        let index = self.next();
-        let value = self.propose_body(batch, out)?;
-        Ok(Placed { index, tag: Tag(value) })
-    }
-
-    fn settle(&mut self, now: Now, out: &mut Output) {
-        self.now = now;
-        self.turn(out);
-    }
 
     fn trim_log(&mut self, below: Index, out: &mut Output) {
-        self.trim(below, out);
+        self.log.trim(below, &self.view, out);
     }
 
     fn demand(&self) -> Demand {
         if self.may_propose() {
             return Demand::here(1);
         }
-        let first = self.proposer_in(0);
-        if first == self.node || self.fault.is_some() {
+        if self.current_proposer() == self.view.node || self.fault.is_some() {
             return Demand::Nowhere;
         }
-        // Forward to the current proposer, then to its successor, then to all validators including
-        // this node. This way no validator can censor a frame.
-        let mut to = vec![first];
-        let mut rest = vec![self.proposer_in(1)];
-        rest.extend(self.others());
-        if self.is_validator() {
-            rest.push(self.node);
-        }
-        for node in rest {
-            if !to.contains(&node) {
-                to.push(node);
-            }
-        }
-        Demand::At(to)
+        Demand::At(self.view.forwarding_order(self.consensus.round()))
     }
 
     fn proposer(&self) -> Option<NodeId> {
-        Some(self.proposer_in(0))
+        Some(self.current_proposer())
     }
 
     fn log_time_drift_max(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.genesis.log_time_drift_max_ms()))
+        Some(Duration::from_millis(self.view.genesis.log_time_drift_max_ms()))
     }
 
     fn doubts_log_time(&self) -> bool {
-        self.fault_model == FaultModel::Byzantine
+        self.view.fault_model == FaultModel::Byzantine
     }
 
     fn member_batches(&self, after: Index) -> Vec<DecidedBatch> {
-        self.mark.changes.after(after)
+        self.view.mark.changes.after(after)
     }
 
     fn status(&self) -> EngineStatus {
-        self.explain()
+        let report = StatusReport {
+            view: &self.view,
+            keys: &self.keys,
+            peers: self.catch_up.peers(),
+            voting_status: &self.voting_status,
+            member_changes: &self.member_changes,
+            round: self.consensus.round(),
+            fault: self.fault.as_deref(),
+        };
+        report.build()
     }
 
     fn knows_all(&self) -> Result<(), String> {
-        inheriting::knows_all(self)
+        let why_not_voting = || self.voting_status.why_not_voting(&self.view, &self.keys);
+        inheriting::knows_all(&self.view, self.claim().ok_or_else(why_not_voting))
     }
 
     fn inspector(&self) -> Option<Arc<dyn Inspector>> {
         Some(Arc::clone(&self.inspection) as Arc<dyn Inspector>)
+    }
+}
+
+// Routing of timers and messages.
+impl QuorumEngine {
+    fn on_timer(&mut self, timer: TimerId, out: &mut Output) {
+        match timer {
+            timers::EMPTY => {
+                self.consensus.on_empty_timer();
+                if self.consensus.is_running() && self.may_propose() {
+                    // The height has started without frames, so finish it with an empty batch.
+                    let _ = self.propose_body(Body::Empty, out);
+                }
+            }
+            timers::ANNOUNCE => self.catch_up.announce(&self.view, out),
+            timers::SYNC => self.catch_up.request_heights(&self.view, out),
+            timers::HANDSHAKE => self.run_handshake(out),
+            timers::EARLY => self.consensus.recheck_early(&mut self.tickets, out),
+            timers::APPROVE => self.change_handler(out).on_timer(),
+            TimerId(timer) => self.run_consensus(out, |consensus| consensus.on_timeout(timer)),
+        }
+    }
+
+    fn on_liveness(&mut self, node: NodeId, is_alive: bool, out: &mut Output) {
+        let evicted = self.catch_up.on_liveness(node, is_alive, &self.view, out);
+        self.forget_peer(evicted);
+        if is_alive {
+            self.voting_status.send_hello(vec![node], &self.view, out);
+        }
+    }
+
+    fn on_message(&mut self, from: NodeId, message: &Message, out: &mut Output) {
+        if from == self.view.node {
+            return;
+        }
+        let message = match PeerMessage::decode(&self.view.chain, message) {
+            Ok(message) => message,
+            Err(DecodeError::Foreign) => return self.catch_up.on_foreign(from, &self.view),
+            Err(DecodeError::Malformed(_)) => return,
+        };
+        let evicted = self.catch_up.on_contact(from, &self.view);
+        self.forget_peer(evicted);
+        if self.view.knows(from) {
+            self.on_validator_message(from, message, out);
+        } else {
+            self.on_non_validator_message(from, message, out);
+        }
+    }
+
+    /// Handles a message from a validator of either of the next two heights.
+    fn on_validator_message(&mut self, from: NodeId, message: PeerMessage, out: &mut Output) {
+        let (view, log, keys) = (&self.view, &self.log, &self.keys);
+        match message {
+            PeerMessage::Consensus(message, block) => {
+                self.on_consensus(from, *message, block.map(|block| *block), out);
+            }
+            PeerMessage::Wake { height } => {
+                self.wakeup.on_wake(height, view);
+                self.catch_up.notify_if_lagging(from, height, view, out);
+            }
+            PeerMessage::Status { height, asks } => {
+                self.catch_up.on_status(from, height, asks, view, out);
+            }
+            PeerMessage::Ask { from: first } => self.on_ask(from, first, out),
+            PeerMessage::Heights(heights) => self.on_heights(from, heights, out),
+            PeerMessage::Compare => self.catch_up.on_compare(from, view, log, out),
+            PeerMessage::Attestation { index, signature } => {
+                self.catch_up.on_attestation(from, (index, signature), view, log, keys, out);
+            }
+            PeerMessage::Read { nonce } => reads::reply(from, nonce, self.claim(), view, out),
+            PeerMessage::Claim { nonce, height } => self.reads.on_claim(from, nonce, height),
+            PeerMessage::Hello { incarnation, since } => {
+                let (directory, claim) = ((incarnation, since), self.consensus.claim(view));
+                self.voting_status.on_hello(from, directory, claim, view, &mut self.gate, out);
+            }
+            PeerMessage::Welcome { incarnation, since, answer } => {
+                let (directory, gate) = ((incarnation, since), &mut self.gate);
+                if self.voting_status.on_welcome(from, directory, answer, view, gate, out) {
+                    self.report_members(out);
+                }
+            }
+            PeerMessage::Time { log_time, asks } => {
+                let log_time = LogTime::from_ms(log_time);
+                self.consensus.on_time(from, log_time, asks, view, &mut self.tickets, out);
+            }
+            PeerMessage::Approvals { epoch, change_proposal, approvals } => {
+                self.change_handler(out).on_approvals(from, epoch, &change_proposal, approvals);
+            }
+        }
+    }
+
+    /// Handles a message from any other node, which can only request or serve catch-up.
+    ///
+    /// The sender is about to be added, was removed, or joined at a height that this node lacks.
+    fn on_non_validator_message(&mut self, from: NodeId, message: PeerMessage, out: &mut Output) {
+        let view = &self.view;
+        match message {
+            PeerMessage::Status { height, asks } => {
+                self.catch_up.on_status(from, height, asks, view, out);
+                self.change_handler(out).on_follower_status(from, height);
+            }
+            PeerMessage::Ask { from: first } => self.on_ask(from, first, out),
+            PeerMessage::Heights(heights) => self.on_heights(from, heights, out),
+            // A removed validator may have missed the height that removed it.
+            PeerMessage::Consensus(message, _) => {
+                self.catch_up.notify_if_lagging(from, message.height(), view, out);
+            }
+            PeerMessage::Wake { height } => {
+                self.catch_up.notify_if_lagging(from, height, view, out);
+            }
+            _ => {}
+        }
+    }
+
+    fn on_consensus(
+        &mut self,
+        from: NodeId,
+        message: ConsensusMessage,
+        block: Option<Block>,
+        out: &mut Output,
+    ) {
+        if message.voter().is_some_and(|voter| voter != from.number()) {
+            return;
+        }
+        let height = message.height();
+        if height < self.view.next() {
+            return self.catch_up.notify_if_lagging(from, height, &self.view, out);
+        }
+        self.catch_up.on_peer_deciding(from, height, &self.view, out);
+        self.run_consensus(out, |consensus| consensus.on_message(from, message, block));
+    }
+
+    fn on_ask(&mut self, from: NodeId, first: u64, out: &mut Output) {
+        let (view, log, gate) = (&self.view, &self.log, &self.gate);
+        self.catch_up.on_ask((from, first), view, log, gate, &mut self.tickets, out);
+    }
+
+    /// Accepts fetched heights in order, until one fails verification.
+    fn on_heights(&mut self, from: NodeId, heights: Vec<CertifiedBlock>, out: &mut Output) {
+        let Some(response) = self.catch_up.begin_response(from, &heights, &self.view) else {
+            return;
+        };
+        for certified in heights {
+            if certified.block.header.height <= self.view.mark.height {
+                continue;
+            }
+            let Some(decision) = self.catch_up.on_height(from, certified, &self.view, &self.keys)
+            else {
+                break;
+            };
+            if !self.consensus.has_stored(&decision.entry.tag.0) {
+                out.write(true, Record::Put(decision.entry.clone()));
+            }
+            self.gate.write(decision.record(), out);
+            self.advance(decision, out);
+        }
+        self.catch_up.finish_response(response, &self.view, out);
+    }
+
+    /// Drops what the parts know about a peer that was evicted from the peer table.
+    fn forget_peer(&mut self, evicted: Option<NodeId>) {
+        if let Some(node) = evicted {
+            self.consensus.forget_peer(node);
+            self.member_changes.forget_peer(node);
+        }
+    }
+
+    fn change_handler<'a>(&'a mut self, out: &'a mut Output) -> ChangeHandler<'a> {
+        ChangeHandler {
+            state: &mut self.member_changes,
+            view: &self.view,
+            keys: &self.keys,
+            inspection: &self.inspection,
+            lag: self.catch_up.peers().lag(&self.view),
+            wakeup: &mut self.wakeup,
+            out,
+        }
+    }
+}
+
+// Starting a height and proposing.
+impl QuorumEngine {
+    fn votes(&self) -> bool {
+        self.voting_status.votes(&self.view, &self.keys)
+    }
+
+    /// Returns this node's [claim](claims), or `None` if it does not vote.
+    fn claim(&self) -> Option<u64> {
+        self.votes().then(|| self.consensus.claim(&self.view))
+    }
+
+    fn current_proposer(&self) -> NodeId {
+        self.view.proposer_of(self.consensus.round())
+    }
+
+    /// Returns whether this node can take part in the next height now.
+    fn is_ready(&self) -> bool {
+        self.fault.is_none() && self.votes() && self.view.has_applied_all()
+    }
+
+    fn may_propose(&self) -> bool {
+        self.is_ready() && self.consensus.is_own_turn(&self.view)
+    }
+
+    /// Starts the next height if there is work. Then handles the messages buffered for it.
+    fn start_height(&mut self, out: &mut Output) {
+        if !self.is_ready() {
+            return;
+        }
+        let has_buffered = self.consensus.has_buffered(self.view.next());
+        // A decided change takes effect only after one more height, so decide that height too.
+        let has_work = self.wakeup.is_awake() || self.view.mark.is_changing() || has_buffered;
+        if has_work && !self.consensus.is_running() {
+            self.wakeup.wake_self();
+            self.run_consensus(out, |consensus| consensus.begin());
+        }
+        if has_buffered {
+            for (from, message, block) in self.consensus.take_buffered(self.view.next()) {
+                self.on_consensus(from, message, block, out);
+            }
+        }
+    }
+
+    /// Proposes `body` at the next height, or returns it if the core does not want a value now.
+    fn propose_body(&mut self, body: Body, out: &mut Output) -> Result<ValueId, Body> {
+        self.wakeup.wake_self();
+        self.start_height(out);
+        if !self.consensus.wants_value() {
+            return Err(body);
+        }
+        let value = self.consensus.add_own(body, &self.view);
+        self.run_consensus(out, |consensus| consensus.propose_own());
+        Ok(value)
+    }
+
+    /// Proposes an approved change if this node is the proposer and has not yet proposed a batch.
+    fn propose_change(&mut self, out: &mut Output) {
+        if !self.consensus.has_proposed()
+            && self.may_propose()
+            && let Some(body) = self.member_changes.approved_body(&self.view)
+        {
+            // If the core wants no value now, the change is proposed at a later height.
+            let _ = self.propose_body(body, out);
+        }
+    }
+
+    /// Runs one step of consensus, and advances if that step decides the height.
+    fn run_consensus(
+        &mut self,
+        out: &mut Output,
+        step: impl FnOnce(&mut ConsensusHandler<'_>) -> Option<Decision>,
+    ) {
+        let decision = step(&mut ConsensusHandler {
+            state: &mut self.consensus,
+            view: &self.view,
+            calls: self.inspection.calls(),
+            keys: &mut self.keys,
+            gate: &mut self.gate,
+            tickets: &mut self.tickets,
+            evidence: self.voting_status.evidence_store(),
+            fault: &mut self.fault,
+            out,
+        });
+        if let Some(decision) = decision {
+            self.advance(decision, out);
+        }
+    }
+}
+
+// Moving on to a later height.
+impl QuorumEngine {
+    /// Advances past a decided height, and delivers it once the gated writes are durable.
+    fn advance(&mut self, decision: Decision, out: &mut Output) {
+        let after = self.gate.seq();
+        let mark = match self.view.mark_after(&decision) {
+            Ok(mark) => mark,
+            Err(problem) => {
+                self.fault = Some(format!(
+                    "height {} is decided, but its validator change is invalid: {problem}; this \
+                     is a bug in quorate, or more validators are faulty than the fault model \
+                     tolerates",
+                    decision.header.height
+                ));
+                return;
+            }
+        };
+        self.end_height(out);
+        let first_proposer = self.view.proposer_of(0);
+        let before = std::mem::replace(&mut self.view.mark, mark);
+        if before.is_changing() || self.view.mark.is_changing() {
+            self.on_members_changed(&before, out);
+        }
+        self.inspection.follow(&self.view.mark);
+        let is_change_waiting = self.member_changes.has_approved(&self.view);
+        self.consensus.on_decided(first_proposer, is_change_waiting, &self.view);
+        self.history_check.record_signed(&decision.header);
+        self.compare_histories();
+        self.log.deliver(decision, &self.view.mark, after, out);
+        self.view.decided_at = self.view.now;
+        self.catch_up.schedule_announcement(&self.view, out);
+    }
+
+    /// Skips to the height of a verified snapshot. `encoded` is its mark as it was received.
+    fn install_snapshot(&mut self, mark: Mark, encoded: Bytes, out: &mut Output) {
+        self.end_height(out);
+        self.log.reset(mark.clone(), encoded, &mut self.gate, out);
+        let before = std::mem::replace(&mut self.view.mark, mark);
+        self.inspection.follow(&self.view.mark);
+        self.history_check = HistoryCheck::default();
+        self.on_members_changed(&before, out);
+        self.catch_up.schedule_request(&self.view, out);
+    }
+
+    fn end_height(&mut self, out: &mut Output) {
+        self.consensus.end_height(self.voting_status.evidence_store(), &self.view, out);
+        self.wakeup.reset();
+        self.keys.forget();
+    }
+
+    /// Updates the parts after a validator change is decided or takes effect.
+    fn on_members_changed(&mut self, before: &Mark, out: &mut Output) {
+        if self.view.mark.next_validators.epoch() != before.next_validators.epoch() {
+            self.voting_status.learn_terms(&self.view);
+            self.member_changes.start_epoch(out);
+        }
+        own_key::activate(&self.view, &mut self.keys);
+        self.run_handshake(out);
+        self.report_members(out);
+        self.change_handler(out).on_members_changed();
+    }
+
+    fn run_handshake(&mut self, out: &mut Output) {
+        if self.voting_status.run_handshake(&self.view, &mut self.gate, out) {
+            self.report_members(out);
+        }
+    }
+
+    /// Reports the nodes that the host must reach.
+    fn report_members(&self, out: &mut Output) {
+        let is_new = self.view.mark.height == 0 && !self.voting_status.is_resolved();
+        if is_new && self.view.knows(self.view.node) {
+            // This node may have lost its disk, and validators may have joined since the genesis.
+            // Keep the configured peers until that is known.
+            return;
+        }
+        out.members.push((self.view.mark.height, members::list(&self.view)));
+    }
+
+    fn compare_histories(&mut self) {
+        if let Err(fault) = self.history_check.compare(self.view.applied) {
+            self.fault = Some(fault);
+        }
     }
 }

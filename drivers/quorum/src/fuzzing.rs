@@ -3,22 +3,20 @@
 use bytes::Bytes;
 use quorate_certificate::{ChainId, ChangeProposal};
 use quorate_driver_api::Message;
-use quorate_driver_api::codec::Writer;
 use quorate_replicator::LogTime;
 
-use crate::engine::{attestation, evidence_of};
+use crate::attestation;
 use crate::mark::Mark;
 use crate::message::{self, PeerMessage};
-use crate::tendermint::wire;
+use crate::state_record::StateRecord;
+use crate::tendermint::round_trip_note;
 
 /// Round-trips a message between engines.
 pub fn said(chain: &ChainId, message: &Message) -> Option<Message> {
     Some(match PeerMessage::decode(chain, message).ok()? {
         PeerMessage::Consensus(consensus_message, block) => {
-            let mut to = Writer::default();
-            consensus_message.encode(&mut to);
             let block = block.as_deref().map(|block| (&block.head, &block.body));
-            message::consensus(chain, &to.finish(), block)
+            message::consensus(chain, &consensus_message.encode(), block)
         }
         PeerMessage::Status { height, asks } => message::status(chain, height, asks),
         PeerMessage::Wake { height } => message::wake(chain, height),
@@ -61,10 +59,10 @@ pub fn vouchers(bytes: &[u8]) -> Option<Bytes> {
 
 /// Round-trips a journal record.
 pub fn line(bytes: &[u8]) -> Option<Bytes> {
-    wire::round_trip_note(bytes)
+    round_trip_note(bytes)
 }
 
-/// Decodes a stored voting status, and returns the number of pieces of evidence in it.
+/// Decodes a state record, and returns the number of pieces of evidence in it.
 pub fn stored(chain: &ChainId, bytes: &[u8]) -> Option<usize> {
-    evidence_of(chain, bytes).map(|evidence| evidence.len())
+    StateRecord::decode(chain, bytes).ok().map(|record| record.evidence.len())
 }

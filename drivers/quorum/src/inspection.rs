@@ -220,7 +220,6 @@ mod tests {
     use crate::keys::Keys;
     use crate::message;
     use crate::tendermint::signed_vote_of;
-    use quorate_driver_api::codec::Writer;
 
     const VALUE: [u8; 32] = [7; 32];
 
@@ -255,9 +254,7 @@ mod tests {
             let at = (true, height, 0, Some(VALUE));
             let vote =
                 signed_vote_of((&self.chain, 0), at, node, &self.signers[signer - 1]).unwrap();
-            let mut consensus_message = Writer::default();
-            vote.encode(&mut consensus_message);
-            message::consensus(&self.chain, &consensus_message.finish(), None)
+            message::consensus(&self.chain, &vote.encode(), None)
         }
 
         /// Verifies the same precommit as the engine would.

@@ -36,6 +36,7 @@ impl Generations {
 
 impl SignatureCache {
     /// Creates a cache for several nodes.
+    #[cfg(feature = "simulation")]
     pub(crate) fn shared() -> Self {
         Self { is_shared: true, ..Self::default() }
     }

@@ -14,10 +14,13 @@
 //!    it sends the same votes again.
 //! 3. A node trusts data from a peer only as far as a quorum has signed it.
 
+mod attestation;
 mod calls;
 mod config;
+mod driver;
 mod engine;
 mod founder;
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod fuzzing;
 mod inspection;
@@ -26,13 +29,16 @@ mod mark;
 mod message;
 mod setup;
 mod signature;
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation;
+mod state_record;
 mod stored;
 mod tendermint;
 
 pub use config::QuorumConfig;
-pub use engine::{QuorumDriver, QuorumEngine};
+pub use driver::QuorumDriver;
+pub use engine::QuorumEngine;
 pub use founder::{Founder, permit_founding};
 pub use setup::Setup;
 pub use stored::{changes_in, evidence_in};

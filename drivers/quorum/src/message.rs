@@ -43,6 +43,9 @@ const TIME: u8 = 13;
 /// number decided in that time.
 pub(crate) const HEIGHTS_MAX: usize = 128;
 
+/// Target size of a message with heights. A larger height is sent on its own.
+pub(crate) const HEIGHTS_BYTES: usize = 1 << 20;
+
 /// A decoded message.
 #[derive(Clone, Debug)]
 pub(crate) enum PeerMessage {

@@ -8,17 +8,15 @@ use quorate_certificate::{
     CallKey, Certificate, ChainId, Header, SigningKey, ValidatorSet, ValueId,
 };
 use quorate_driver_api::Message;
-use quorate_driver_api::codec::Writer;
 use quorate_replicator::{LogTime, Signer};
 use quorate_storage::{Body, Seal};
 
-use crate::calls;
-use crate::engine::attestation;
 use crate::keys::SignatureCache;
 use crate::mark::Mark;
 use crate::message::{self, CertifiedBlock, PeerMessage};
 use crate::setup::Setup;
 use crate::tendermint::{ConsensusMessage, signed_proposal_of, signed_vote_of};
+use crate::{attestation, calls};
 
 /// A decoded message between engines.
 #[derive(Clone, Debug)]
@@ -92,11 +90,11 @@ pub fn hear(chain: &ChainId, message: &Message) -> Option<Heard> {
                     height: consensus_message.height(),
                     round: proposed.round,
                     value: proposed.value,
-                    line: consensus_message.note(),
+                    line: consensus_message.encode(),
                     header: block.map(|block| Box::new(block.header)),
                 }
             } else {
-                let votes = consensus_message.votes_in(0).into_iter();
+                let votes = consensus_message.votes().into_iter();
                 Heard::Votes(votes.filter_map(|(node, vote)| ballot_of(node, &vote)).collect())
             }
         }
@@ -123,7 +121,7 @@ pub fn vote(
     let Ballot { node, is_precommit, height, round, value, .. } = ballot;
     let what = (*is_precommit, *height, *round, *value);
     let consensus_message = signed_vote_of((signed, epoch), what, *node, key)?;
-    Some(message::consensus(chain, &encoded(&consensus_message), None))
+    Some(message::consensus(chain, &consensus_message.encode(), None))
 }
 
 /// Builds a proposal of `header` and `body`, signed with `key`. Returns `None` if signing fails.
@@ -137,7 +135,7 @@ pub fn proposal(
     let what = (header.height, round, None, header.id());
     let consensus_message = signed_proposal_of((chain, epoch), what, header.proposer, key)?;
     let head = Bytes::from(header.encode());
-    Some(message::consensus(chain, &encoded(&consensus_message), Some((&head, body))))
+    Some(message::consensus(chain, &consensus_message.encode(), Some((&head, body))))
 }
 
 /// Returns a signer that uses `key`, for a cluster with one group.
@@ -226,7 +224,7 @@ pub fn vouchers(
 
 fn ballot_of(node: u64, consensus_message: &ConsensusMessage) -> Option<Ballot> {
     let (is_precommit, height, round, value) = consensus_message.vote()?;
-    Some(Ballot { node, is_precommit, height, round, value, line: consensus_message.note() })
+    Some(Ballot { node, is_precommit, height, round, value, line: consensus_message.encode() })
 }
 
 /// Returns the votes in a certificate.
@@ -240,10 +238,4 @@ fn ballots_of(proof: &[u8]) -> Option<Vec<Ballot>> {
         ballot_of(*node, &consensus_message)
     });
     Some(votes.collect())
-}
-
-fn encoded(consensus_message: &ConsensusMessage) -> Bytes {
-    let mut to = Writer::default();
-    consensus_message.encode(&mut to);
-    to.finish()
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use quorate_certificate::{Decided, Evidence, Genesis};
 use quorate_driver_api::codec::Malformed;
 
-use crate::engine::evidence_of;
 use crate::mark::{Mark, MarkError};
+use crate::state_record::StateRecord;
 
 /// Returns the validator changes in a checkpoint's mark, each as header, body and certificate.
 ///
@@ -44,6 +44,7 @@ pub fn changes_in(genesis: &Genesis, group: u32, mark: &[u8]) -> Result<Vec<[Byt
 ///
 /// The state is not valid for this group and genesis.
 pub fn evidence_in(genesis: &Genesis, group: u32, state: &[u8]) -> Result<Vec<Evidence>, String> {
-    evidence_of(&genesis.chain(group), state)
-        .ok_or_else(|| "the state in the log is not valid for this genesis and group".to_owned())
+    StateRecord::decode(&genesis.chain(group), state)
+        .map(|record| record.evidence)
+        .map_err(|_| "the state in the log is not valid for this genesis and group".to_owned())
 }

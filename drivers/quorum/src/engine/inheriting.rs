@@ -10,21 +10,22 @@ use quorate_driver_api::{Founding, Inherited};
 use quorate_replicator::NodeId;
 use quorate_storage::{Recovered, Tag};
 
-use super::QuorumEngine;
-use super::opening::{check_key, unreadable};
-use super::voting_status::VotingStatus;
+use super::own_key;
+use super::unreadable::unreadable;
+use super::view::View;
 use crate::mark::Mark;
 use crate::setup::Setup;
+use crate::state_record::StateRecord;
 use crate::tendermint::commitment_of;
 
 /// Founds a single-validator group that has decided everything up to the inherited index.
 ///
 /// Other validators would have to vote on state that they lack, so they are added later.
-pub(super) fn found(setup: &Setup, inherited: &Inherited) -> Result<Founding, String> {
+pub(crate) fn found(setup: &Setup, inherited: &Inherited) -> Result<Founding, String> {
     let Setup { genesis, key, .. } = setup;
     let Inherited { group, node, index, state, .. } = inherited;
     let all = genesis.validators();
-    check_key(all, node.number(), key, false)?;
+    own_key::check(all, node.number(), key, false)?;
     if all.get(node.number()).is_none() || all.validators().len() != 1 {
         return Err(format!(
             "a switch to the quorum driver must start with {node} as the only validator, but \
@@ -37,13 +38,13 @@ pub(super) fn found(setup: &Setup, inherited: &Inherited) -> Result<Founding, St
     let chain = genesis.chain(group.number());
     let mark = Mark::inherited(all, &chain, *index, *state);
     // This node has not voted at any later height.
-    let voting_status = VotingStatus::alone(index + 1);
-    Ok(Founding { mark: mark.encode(), state: Some(voting_status.encode(&chain)) })
+    let record = StateRecord::alone(index + 1);
+    Ok(Founding { mark: mark.encode(), state: Some(record.encode(&chain)) })
 }
 
 /// Treats this node's last precommit as decided. The batch may have been decided and acknowledged,
 /// because the decision record is written later.
-pub(super) fn take_for_decided(node: NodeId, log: &mut Recovered) -> Result<(), String> {
+pub(crate) fn take_for_decided(node: NodeId, log: &mut Recovered) -> Result<(), String> {
     let mut newest = None;
     for (index, note) in &log.notes {
         let committed = commitment_of(node.number(), note).map_err(|_| unreadable("journal"))?;
@@ -59,27 +60,27 @@ pub(super) fn take_for_decided(node: NodeId, log: &mut Recovered) -> Result<(), 
 }
 
 /// Checks that this node has all decisions, which is certain only if it is a quorum by itself.
-pub(super) fn knows_all(engine: &QuorumEngine) -> Result<(), String> {
-    let node = engine.node;
-    let (set, next) = (engine.validators(), &engine.mark.next_validators);
+///
+/// `claim` is this node's [claim](super::claims), or the reason why it does not vote.
+pub(super) fn knows_all(view: &View, claim: Result<u64, String>) -> Result<(), String> {
+    let node = view.node;
+    let (set, next) = (view.validators(), &view.mark.next_validators);
     let all = names(set);
-    if !engine.is_validator() {
+    if !view.is_validator() {
         return Err(format!(
             "{node} is not a validator, and may lack decisions of the validators ({all}); switch \
              a validator that forms a quorum by itself"
         ));
     }
-    if !engine.votes() {
-        return Err(engine.why_it_does_not_vote());
-    }
+    let claim = claim?;
     let decides_alone = |set: &ValidatorSet| {
         let own = set.get(node.number()).map_or(0, |own| own.power);
-        engine.fault_model.is_quorum(own, set.total_power())
+        view.fault_model.is_quorum(own, set.total_power())
     };
-    if decides_alone(set) && decides_alone(next) && engine.claim() == engine.mark.height {
+    if decides_alone(set) && decides_alone(next) && claim == view.mark.height {
         return Ok(());
     }
-    let others: Vec<_> = engine.others().iter().map(ToString::to_string).collect();
+    let others: Vec<_> = view.others().iter().map(ToString::to_string).collect();
     Err(format!(
         "{node} is one of {} validators ({all}), and may lack decisions that the others made \
          without it: start the cluster, remove the others while {node} runs (`quorate member \
@@ -149,8 +150,8 @@ mod tests {
         for length in 0..founding.mark.len() {
             assert!(Mark::decode(&chain, &founding.mark[..length]).is_err(), "{length}");
         }
-        let voting_status = VotingStatus::decode(&chain, &founding.state.unwrap()).unwrap();
-        assert_eq!(voting_status.votes_from, Some(8));
+        let record = StateRecord::decode(&chain, &founding.state.unwrap()).unwrap();
+        assert_eq!(record.votes_from, Some(8));
     }
 
     #[test]
@@ -171,7 +172,7 @@ mod tests {
         let (chain, key) = (setup(&[2]).genesis.chain(3), key());
         let note = |node, is_precommit, height, round, value: Option<u8>| {
             let vote = (is_precommit, height, round, value.map(|value| [value; 32]));
-            (height, signed_vote_of((&chain, 0), vote, node, &key).unwrap().note())
+            (height, signed_vote_of((&chain, 0), vote, node, &key).unwrap().encode())
         };
         let mut log = Recovered {
             decided: vec![(5, Tag([5; 32]), Bytes::from_static(b"certificate"))],

@@ -15,21 +15,30 @@
 //! from that node evict them. Validators do not vote for a change that lacks a quorum of approvals,
 //! or while another decided change has yet to take effect.
 
-use std::collections::{BTreeMap, VecDeque};
+mod approvals;
+mod list;
+mod preconditions;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_certificate::{ChangeProposal, MembersBody, Signature, ValidatorChange, ValidatorSet};
-use quorate_driver_api::codec::Malformed;
-use quorate_driver_api::{Admin, Now, Output, TimerId};
-use quorate_replicator::{AdminError, Member, MemberChange, MemberRole, NodeId};
+use quorate_certificate::{ChangeProposal, Signature};
+use quorate_driver_api::{Admin, Now, Output};
+use quorate_replicator::{AdminError, MemberChange, NodeId};
 use quorate_storage::Body;
 
-use super::{QuorumEngine, usable_keys};
+use self::approvals::Approvals;
+pub(super) use self::list::list;
+#[cfg(test)]
+pub(super) use self::preconditions::check_valid;
+use self::preconditions::{Blocker, Preconditions};
+use super::timers::APPROVE;
+use super::view::View;
+use super::wakeup::Wakeup;
+use super::{own_key, send};
+use crate::inspection::Inspection;
+use crate::keys::Keys;
 use crate::message;
-
-/// Fires to rebroadcast open change proposals.
-pub(super) const APPROVE: TimerId = TimerId(super::FIRST_ENGINE_TIMER + 4);
 
 /// Initial rebroadcast interval, which doubles each time.
 const REBROADCAST_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,40 +50,20 @@ const REBROADCAST_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// and catch up.
 const APPROVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Maximum age of a new validator's last status. Non-validators send one every second.
-const STATUS_AGE_MAX: Duration = Duration::from_secs(5);
-
-/// Maximum number of heights by which a new validator may lag.
-const JOIN_LAG_MAX: u64 = 256;
-
 /// The reason reported for an admin request that is approved locally but still pending.
 const APPROVED: &str = "this node has approved the change, and is waiting for a quorum of \
      approvals and for the change to take effect";
 
-/// Maximum open approvals per validator; the newest are kept. An operator normally has just one.
-const APPROVALS_PER_VALIDATOR: usize = 4;
-
 /// Maximum pending admin requests. Operators issue them, so there are few.
 const REQUESTS_MAX: usize = 64;
 
-type Digest = [u8; 32];
-
-/// The open change proposals and their approvals in the current epoch.
+/// The validator changes that are not decided yet, and the admin requests that wait for changes.
 #[derive(Debug, Default)]
-pub(super) struct ChangeProposals {
-    open: BTreeMap<Digest, Open>,
-    /// The proposals that each validator approves, oldest first.
-    approved: BTreeMap<u64, VecDeque<Digest>>,
+pub(super) struct MemberChanges {
+    approvals: Approvals,
+    preconditions: Preconditions,
     requests: Vec<AdminRequest>,
     rebroadcast_interval: Duration,
-    /// The time and height of the last status from each non-validator.
-    followers: BTreeMap<NodeId, (Now, u64)>,
-}
-
-#[derive(Debug)]
-struct Open {
-    change_proposal: Arc<ChangeProposal>,
-    approvals: BTreeMap<u64, Signature>,
 }
 
 #[derive(Debug)]
@@ -85,51 +74,54 @@ struct AdminRequest {
     waits_until: Option<Now>,
 }
 
-impl ChangeProposals {
-    fn is_approved_by(&self, node: u64, change_proposal: &Digest) -> bool {
-        self.approved.get(&node).is_some_and(|approved| approved.contains(change_proposal))
+impl MemberChanges {
+    /// Returns an undecided change proposal that `node` has approved.
+    pub(super) fn approved_by(&self, node: NodeId) -> Option<&ChangeProposal> {
+        self.approvals.approved_by(node)
     }
 
-    /// Makes room for another approval by `node`, evicting its oldest one if necessary.
-    fn make_room_for(&mut self, node: u64) {
-        let approved = self.approved.entry(node).or_default();
-        if approved.len() >= APPROVALS_PER_VALIDATOR
-            && let Some(oldest) = approved.pop_front()
-            && let Some(open) = self.open.get_mut(&oldest)
-        {
-            open.approvals.remove(&node);
-            if open.approvals.is_empty() {
-                self.open.remove(&oldest);
-            }
-        }
+    /// Returns whether a change has a quorum of approvals and may be decided now.
+    pub(super) fn has_approved(&self, view: &View) -> bool {
+        self.approvals.ready(view).is_some()
+    }
+
+    /// Returns such a change as a batch.
+    pub(super) fn approved_body(&self, view: &View) -> Option<Body> {
+        self.approvals.ready(view).map(|open| open.body())
+    }
+
+    /// Drops all approvals, because a decided change has ended their epoch.
+    pub(super) fn start_epoch(&mut self, out: &mut Output) {
+        self.approvals = Approvals::default();
+        out.timers.push((APPROVE, None));
     }
 
     /// Stops tracking a non-validator.
-    pub(super) fn forget(&mut self, follower: NodeId) {
-        self.followers.remove(&follower);
+    pub(super) fn forget_peer(&mut self, node: NodeId) {
+        self.preconditions.forget(node);
     }
 }
 
-/// The reason why this node cannot approve a change proposal.
-enum ApprovalBlocker {
-    /// The reason is permanent.
-    Refused(String),
-    /// The reason is temporary.
-    Waits(String),
+/// [`MemberChanges`] together with everything that it borrows to handle one input.
+pub(super) struct ChangeHandler<'a> {
+    pub(super) state: &'a mut MemberChanges,
+    pub(super) view: &'a View,
+    pub(super) keys: &'a Keys,
+    pub(super) inspection: &'a Inspection,
+    /// By how many heights this node lags; `None` if that is unknown.
+    pub(super) lag: Option<u64>,
+    pub(super) wakeup: &'a mut Wakeup,
+    pub(super) out: &'a mut Output,
 }
 
-fn refused(reason: impl Into<String>) -> AdminError {
-    AdminError::Refused { reason: reason.into() }
-}
-
-impl QuorumEngine {
+impl ChangeHandler<'_> {
     /// Handles an admin request.
-    pub(super) fn on_admin(&mut self, ticket: u64, admin: &Admin, out: &mut Output) {
-        let answer = match admin {
+    pub(super) fn on_admin(&mut self, ticket: u64, admin: &Admin) {
+        let reason = match admin {
             Admin::Change(MemberChange::Approve { change, .. }) => {
-                match self.approve(ticket, change, out) {
-                    Ok(()) => return,
-                    Err(reason) => reason,
+                match ChangeProposal::decode(change) {
+                    Ok(change_proposal) => return self.queue_request(ticket, change_proposal),
+                    Err(error) => error.to_string(),
                 }
             }
             Admin::Change(_) => {
@@ -144,211 +136,26 @@ impl QuorumEngine {
                     .into()
             }
         };
-        out.admin.push((ticket, Err(refused(answer))));
+        self.refuse(ticket, reason);
     }
 
-    /// Queues a request to approve a change. The request completes when the change takes effect.
-    fn approve(&mut self, ticket: u64, change: &[u8], out: &mut Output) -> Result<(), String> {
-        let change_proposal =
-            Arc::new(ChangeProposal::decode(change).map_err(|error| error.to_string())?);
-        if change_proposal.is_done(self.validators()) {
-            out.admin.push((ticket, Ok(())));
-            return Ok(());
-        }
-        if self.change_proposals.requests.len() >= REQUESTS_MAX {
-            // The oldest caller has probably given up. Any approval it gave remains valid.
-            let AdminRequest { ticket, .. } = self.change_proposals.requests.remove(0);
-            let reason =
-                "the change is still waiting for approvals, and newer admin requests have \
-                 displaced this request"
-                    .into();
-            out.admin.push((ticket, Err(AdminError::Unfinished { reason })));
-        }
-        let waits_until = Some(self.now + APPROVE_TIMEOUT);
-        self.change_proposals.requests.push(AdminRequest { ticket, change_proposal, waits_until });
-        self.poll_requests(out);
-        Ok(())
-    }
-
-    /// Returns the reason why this node cannot approve `change_proposal` now, if any.
-    fn blocker(&self, change_proposal: &ChangeProposal) -> Option<ApprovalBlocker> {
-        let Some(lag) = self.lag() else {
-            let reason = "this node does not know the heights of its peers yet";
-            return Some(ApprovalBlocker::Waits(reason.into()));
-        };
-        if let Err(problem) = self.may_approve(change_proposal) {
-            let height = self.mark.height;
-            return Some(match lag {
-                0 => ApprovalBlocker::Refused(problem),
-                lag => ApprovalBlocker::Waits(format!(
-                    "this node is at height {height} of {}, so its validator set may be out of \
-                     date: {problem}",
-                    height + lag
-                )),
-            });
-        }
-        if self.mark.is_changing() {
-            let reason = "another change is decided but has not taken effect yet";
-            return Some(ApprovalBlocker::Waits(reason.into()));
-        }
-        self.awaited(change_proposal).map(ApprovalBlocker::Waits)
-    }
-
-    /// Returns by how many heights this node lags, or `None` until a quorum has reported.
-    ///
-    /// Unreachable validators do not count: they may have been replaced at heights that this node
-    /// lacks.
-    pub(super) fn lag(&self) -> Option<u64> {
-        let height = |node| match node == self.node.number() {
-            true => Some(self.mark.height),
-            false => {
-                let peer = self.peers.get(&NodeId::new(node)).filter(|peer| peer.is_alive);
-                peer.and_then(|peer| peer.height)
-            }
-        };
-        let validators = self.validators();
-        let all = validators.validators().iter();
-        let report = all.filter_map(|known| Some((height(known.node)?, known)));
-        let power = report.clone().map(|(_, known)| known.power).sum();
-        let latest = self.highest_honest(report.map(|(height, known)| (height, known.node)));
-        latest
-            .filter(|_| validators.is_quorum(power, self.fault_model))
-            .map(|latest| latest.saturating_sub(self.mark.height))
-    }
-
-    /// Checks that the change is valid for the known validators and that this node can sign it.
-    pub(super) fn may_approve(&self, change_proposal: &ChangeProposal) -> Result<(), String> {
-        let base = &self.mark.next_validators;
-        let changed = base.change(&self.genesis.key_chain(), change_proposal.changes());
-        usable_keys::check_change(base, &changed.map_err(|error| error.to_string())?)?;
-        let known = base.get(self.node.number()).ok_or_else(|| {
-            format!("{} is not a validator: only validators can approve a change", self.node)
-        })?;
-        self.keys.of(&known.key).map(drop).ok_or_else(|| self.lacks_key())
-    }
-
-    /// Records the height reported by a non-validator.
-    pub(super) fn on_follower_status(&mut self, node: NodeId, height: u64, out: &mut Output) {
-        self.change_proposals.followers.insert(node, (self.now, height));
-        self.poll_requests(out);
-    }
-
-    /// Describes the first node added by `change_proposal` that is unreachable or not caught up.
-    fn awaited(&self, change_proposal: &ChangeProposal) -> Option<String> {
-        let mut added = change_proposal.changes().iter().filter_map(|change| match change {
-            ValidatorChange::Add { validator, .. } => Some(NodeId::new(validator.node)),
-            _ => None,
-        });
-        added.find_map(|node| match self.change_proposals.followers.get(&node) {
-            Some((at, height)) if self.now < *at + STATUS_AGE_MAX => {
-                (height.saturating_add(JOIN_LAG_MAX) < self.mark.height).then(|| {
-                    format!(
-                        "{node} is at height {height} of {} and must catch up first",
-                        self.mark.height
-                    )
-                })
-            }
-            _ => Some(format!(
-                "no contact with the joining node {node}: start it, and check its address \
-                 and its logs"
-            )),
-        })
-    }
-
-    /// Approves the pending admin requests whose preconditions are met.
-    fn poll_requests(&mut self, out: &mut Output) {
-        let mut waits = false;
-        for mut request in std::mem::take(&mut self.change_proposals.requests) {
-            let Some(until) = request.waits_until else {
-                self.change_proposals.requests.push(request);
-                continue;
-            };
-            let is_decided = request.change_proposal.is_done(&self.mark.next_validators);
-            let blocker = if is_decided { None } else { self.blocker(&request.change_proposal) };
-            let approved = match blocker {
-                Some(ApprovalBlocker::Waits(reason)) if self.now < until => {
-                    waits = true;
-                    out.delays.push((request.ticket, reason));
-                    self.change_proposals.requests.push(request);
-                    continue;
-                }
-                Some(ApprovalBlocker::Waits(reason) | ApprovalBlocker::Refused(reason)) => {
-                    Err(reason)
-                }
-                None if is_decided => Ok(()),
-                None => self.sign(&request.change_proposal, out),
-            };
-            match approved {
-                Ok(()) => {
-                    request.waits_until = None;
-                    out.delays.push((request.ticket, APPROVED.into()));
-                    self.change_proposals.requests.push(request);
-                }
-                Err(problem) => out.admin.push((request.ticket, Err(refused(problem)))),
-            }
-        }
-        if waits {
-            self.change_proposals.rebroadcast_interval = REBROADCAST_INTERVAL;
-            out.timers.push((APPROVE, Some(REBROADCAST_INTERVAL)));
-        }
-    }
-
-    /// Signs an approval and broadcasts it.
-    fn sign(
-        &mut self,
-        change_proposal: &Arc<ChangeProposal>,
-        out: &mut Output,
-    ) -> Result<(), String> {
-        let (base, node) = (&self.mark.next_validators, self.node.number());
-        let key = base.get(node).and_then(|known| self.keys.of(&known.key));
-        let key = key.ok_or_else(|| self.lacks_key())?;
-        let approval = change_proposal.approve(&self.chain, base.epoch(), node, key);
-        let approval = approval.map_err(|error| error.to_string())?;
-        self.add_approvals(self.node, change_proposal, vec![(node, approval)]);
-        self.change_proposals.rebroadcast_interval = REBROADCAST_INTERVAL;
-        self.broadcast_changes(out);
-        Ok(())
-    }
-
-    /// Stores verified approvals received from `from`. Only the approver knows which of its
-    /// approvals is the newest, so a relayed approval never evicts another.
-    fn add_approvals(
-        &mut self,
-        from: NodeId,
-        change_proposal: &Arc<ChangeProposal>,
-        approvals: Vec<(u64, Signature)>,
-    ) {
-        let digest = change_proposal.digest();
-        for (node, approval) in approvals {
-            if self.change_proposals.is_approved_by(node, &digest) {
-                continue;
-            }
-            if node == from.number() {
-                self.change_proposals.make_room_for(node);
-            }
-            let approved = self.change_proposals.approved.entry(node).or_default();
-            if approved.len() < APPROVALS_PER_VALIDATOR {
-                approved.push_back(digest);
-                let new = || Open {
-                    change_proposal: Arc::clone(change_proposal),
-                    approvals: BTreeMap::new(),
-                };
-                let open = self.change_proposals.open.entry(digest).or_insert_with(new);
-                open.approvals.insert(node, approval);
-            }
-        }
+    /// Records the height reported by a non-validator, which a pending change may add.
+    pub(super) fn on_follower_status(&mut self, node: NodeId, height: u64) {
+        self.state.preconditions.record_follower(node, height, self.view);
+        self.poll_requests();
     }
 
     /// Handles a change proposal and its approvals, received from a validator.
     pub(super) fn on_approvals(
         &mut self,
         from: NodeId,
-        (epoch, change_proposal): (u64, &[u8]),
+        epoch: u64,
+        change_proposal: &[u8],
         mut approvals: Vec<(u64, Signature)>,
-        out: &mut Output,
     ) {
-        let base = &self.mark.next_validators;
-        if epoch != base.epoch() || self.mark.is_changing() {
+        let view = self.view;
+        let base = &view.mark.next_validators;
+        if epoch != base.epoch() || view.mark.is_changing() {
             return;
         }
         let Ok(change_proposal) = ChangeProposal::decode(change_proposal).map(Arc::new) else {
@@ -358,184 +165,134 @@ impl QuorumEngine {
             return;
         }
         // Ignore this node's approvals from before a restart: its operator may have reconsidered.
-        approvals.retain(|(node, _)| *node != self.node.number());
-        let had = self.has_ready();
-        self.add_approvals(from, &change_proposal, approvals);
-        if !had && self.has_ready() {
-            self.change_proposals.rebroadcast_interval = REBROADCAST_INTERVAL;
-            self.broadcast_changes(out);
+        approvals.retain(|(node, _)| *node != view.node.number());
+        let had_approved = self.state.has_approved(view);
+        self.state.approvals.add(from, &change_proposal, approvals);
+        if !had_approved && self.state.has_approved(view) {
+            self.state.rebroadcast_interval = REBROADCAST_INTERVAL;
+            self.broadcast();
         }
     }
 
     /// Rebroadcasts open change proposals and retries pending admin requests.
-    pub(super) fn poll_changes(&mut self, out: &mut Output) {
-        self.broadcast_changes(out);
-        self.poll_requests(out);
+    pub(super) fn on_timer(&mut self) {
+        self.broadcast();
+        self.poll_requests();
     }
 
-    /// Broadcasts the open change proposals, and wakes the validators if one is ready to decide.
-    fn broadcast_changes(&mut self, out: &mut Output) {
-        let epoch = self.mark.next_validators.epoch();
-        for Open { change_proposal, approvals } in self.change_proposals.open.values() {
-            let report = message::approvals(&self.chain, epoch, change_proposal, approvals);
-            self.answer(self.others(), report, out);
-        }
-        if self.change_proposals.open.is_empty() {
-            return;
-        }
-        out.timers.push((APPROVE, Some(self.change_proposals.rebroadcast_interval)));
-        self.change_proposals.rebroadcast_interval =
-            (self.change_proposals.rebroadcast_interval * 2).min(REBROADCAST_INTERVAL_MAX);
-        if self.has_ready() {
-            self.wake(out);
-        }
-    }
-
-    /// Returns an undecided change proposal that `node` has approved.
-    pub(super) fn approved_by(&self, node: NodeId) -> Option<&ChangeProposal> {
-        let mut open = self.change_proposals.open.values();
-        let open = open.find(|open| open.approvals.contains_key(&node.number()))?;
-        Some(&open.change_proposal)
-    }
-
-    /// Returns whether a change proposal is ready to decide.
-    pub(super) fn has_ready(&self) -> bool {
-        self.ready().is_some()
-    }
-
-    /// Returns a change proposal that has a quorum of approvals and may be decided now.
-    fn ready(&self) -> Option<&Open> {
-        let validators = &self.mark.next_validators;
-        let power = |node: &u64| validators.get(*node).map_or(0, |known| known.power);
-        let mut open = self.change_proposals.open.values().filter(|_| !self.mark.is_changing());
-        open.find(|open| {
-            validators.is_quorum(open.approvals.keys().map(power).sum(), self.fault_model)
-        })
-    }
-
-    /// Proposes an approved change if this node is the proposer and has not yet proposed a batch.
-    pub(super) fn propose_change(&mut self, out: &mut Output) {
-        if self.own.is_some() || !self.may_propose() {
-            return;
-        }
-        let Some(Open { change_proposal, approvals }) = self.ready() else { return };
-        let approvals: Vec<_> = approvals.iter().map(|(node, it)| (*node, it.clone())).collect();
-        let body = change_proposal.body(&approvals).encode();
-        // If the core wants no value now, the change is proposed at a later height.
-        let _ = self.propose_body(Body::Members(body.into()), out);
-    }
-
-    /// Returns whether this node may vote for the change in `body`.
-    pub(super) fn may_change(&self, body: &[u8]) -> bool {
-        let validators = &self.mark.next_validators;
-        !self.mark.is_changing()
-            && ChangeProposal::decide(
-                (&self.chain, &self.genesis.key_chain()),
-                self.fault_model,
-                validators,
-                body,
-            )
-            .is_ok()
-    }
-
-    /// Returns the new validator set if the decided `body` is a validator change.
-    pub(super) fn changed_by(&self, body: &Body) -> Result<Option<ValidatorSet>, String> {
-        let Body::Members(bytes) = body else { return Ok(None) };
-        let body = MembersBody::decode(bytes).map_err(|error| error.to_string())?;
-        let changed = self.mark.next_validators.change(&self.genesis.key_chain(), &body.changes);
-        changed.map(Some).map_err(|error| error.to_string())
-    }
-
-    /// Updates the engine after a change is decided or takes effect. `before` is the previous epoch
-    /// of `next_validators`.
-    pub(super) fn members_changed(&mut self, before: u64, out: &mut Output) {
-        if self.mark.next_validators.epoch() != before {
-            self.learn_terms();
-            self.change_proposals.open.clear();
-            self.change_proposals.approved.clear();
-            out.timers.push((APPROVE, None));
-        }
-        if let Some(known) = self.validators().get(self.node.number()) {
-            let key = known.key.clone();
-            self.keys.sign_as(&key);
-        }
-        self.run_handshake(out);
-        self.report_members(out);
-        let lags = self.lag().is_none_or(|lag| lag > 0);
-        for mut request in std::mem::take(&mut self.change_proposals.requests) {
-            if request.change_proposal.is_done(self.validators()) {
-                out.admin.push((request.ticket, Ok(())));
-            } else if request.change_proposal.is_done(&self.mark.next_validators) {
-                self.change_proposals.requests.push(request);
+    /// Completes, retries or refuses each admin request after a change is decided or takes effect.
+    pub(super) fn on_members_changed(&mut self) {
+        let view = self.view;
+        let lags = self.lag.is_none_or(|lag| lag > 0);
+        for mut request in std::mem::take(&mut self.state.requests) {
+            if request.change_proposal.is_done(view.validators()) {
+                self.out.admin.push((request.ticket, Ok(())));
+            } else if request.change_proposal.is_done(&view.mark.next_validators) {
+                self.state.requests.push(request);
             } else if lags || request.waits_until.is_some() {
                 // The other change may predate this request, so evaluate the request again.
-                request.waits_until.get_or_insert(self.now + APPROVE_TIMEOUT);
-                out.timers.push((APPROVE, Some(REBROADCAST_INTERVAL)));
-                self.change_proposals.requests.push(request);
+                request.waits_until.get_or_insert(view.now + APPROVE_TIMEOUT);
+                self.out.timers.push((APPROVE, Some(REBROADCAST_INTERVAL)));
+                self.state.requests.push(request);
             } else {
                 let reason = "another change was decided first; check the members, and approve \
                      this change again if it is still needed";
-                out.admin.push((request.ticket, Err(refused(reason))));
+                self.refuse(request.ticket, reason.into());
             }
         }
     }
 
-    /// Reports the nodes that the host must reach: the validators of the next two heights.
-    pub(super) fn report_members(&self, out: &mut Output) {
-        let is_new = self.mark.height == 0 && self.voting_status.votes_from.is_none();
-        if is_new && self.knows(self.node) {
-            // This node may have lost its disk, and validators may have joined since the genesis.
-            // Keep the configured peers until that is known.
+    /// Queues a request to approve a change. The request completes when the change takes effect.
+    fn queue_request(&mut self, ticket: u64, change_proposal: ChangeProposal) {
+        if change_proposal.is_done(self.view.validators()) {
+            return self.out.admin.push((ticket, Ok(())));
+        }
+        if self.state.requests.len() >= REQUESTS_MAX {
+            // The oldest caller has probably given up. Any approval it gave remains valid.
+            let AdminRequest { ticket, .. } = self.state.requests.remove(0);
+            let reason =
+                "the change is still waiting for approvals, and newer admin requests have \
+                 displaced this request"
+                    .into();
+            self.out.admin.push((ticket, Err(AdminError::Unfinished { reason })));
+        }
+        self.state.requests.push(AdminRequest {
+            ticket,
+            change_proposal: Arc::new(change_proposal),
+            waits_until: Some(self.view.now + APPROVE_TIMEOUT),
+        });
+        self.poll_requests();
+    }
+
+    /// Approves the pending admin requests whose preconditions are met.
+    fn poll_requests(&mut self) {
+        let mut is_any_blocked = false;
+        for mut request in std::mem::take(&mut self.state.requests) {
+            let Some(until) = request.waits_until else {
+                self.state.requests.push(request);
+                continue;
+            };
+            match self.approve(&request.change_proposal) {
+                Ok(()) => {
+                    request.waits_until = None;
+                    self.out.delays.push((request.ticket, APPROVED.into()));
+                    self.state.requests.push(request);
+                }
+                Err(Blocker::Temporary(reason)) if self.view.now < until => {
+                    is_any_blocked = true;
+                    self.out.delays.push((request.ticket, reason));
+                    self.state.requests.push(request);
+                }
+                Err(Blocker::Temporary(reason) | Blocker::Permanent(reason)) => {
+                    self.refuse(request.ticket, reason);
+                }
+            }
+        }
+        if is_any_blocked {
+            self.state.rebroadcast_interval = REBROADCAST_INTERVAL;
+            self.out.timers.push((APPROVE, Some(REBROADCAST_INTERVAL)));
+        }
+    }
+
+    /// Signs an approval and broadcasts it, unless the change is already decided.
+    fn approve(&mut self, change_proposal: &Arc<ChangeProposal>) -> Result<(), Blocker> {
+        let view = self.view;
+        let (base, node) = (&view.mark.next_validators, view.node.number());
+        if change_proposal.is_done(base) {
+            return Ok(());
+        }
+        self.state.preconditions.check(change_proposal, self.lag, view, self.keys)?;
+        let key = own_key::find(base, view, self.keys);
+        let key = key.ok_or_else(|| Blocker::Permanent(own_key::missing(view)))?;
+        let approval = change_proposal.approve(&view.chain, base.epoch(), node, key);
+        let approval = approval.map_err(|error| Blocker::Permanent(error.to_string()))?;
+        self.state.approvals.add(view.node, change_proposal, vec![(node, approval)]);
+        self.state.rebroadcast_interval = REBROADCAST_INTERVAL;
+        self.broadcast();
+        Ok(())
+    }
+
+    /// Broadcasts the open change proposals, and wakes the validators if one is ready to decide.
+    fn broadcast(&mut self) {
+        let view = self.view;
+        if self.state.approvals.is_empty() {
             return;
         }
-        let mut addresses: BTreeMap<u64, String> = BTreeMap::new();
-        let read: Result<(), Malformed> = self.mark.changes.each(|decided| {
-            let change_proposal =
-                MembersBody::decode(decided.body).and_then(|body| ChangeProposal::of(&body));
-            // Only a change with a valid change proposal carries addresses.
-            addresses.extend(
-                change_proposal
-                    .into_iter()
-                    .flat_map(|(change_proposal, _)| change_proposal.addresses().to_vec()),
-            );
-            Ok(())
-        });
-        assert!(read.is_ok(), "changes are decoded before they are stored");
-        let member = |node: NodeId| Member {
-            node,
-            role: MemberRole::Voter,
-            address: addresses.get(&node.number()).cloned().unwrap_or_default(),
-        };
-        let members = self.all_validators().into_iter().map(member).collect();
-        out.members.push((self.mark.height, members));
-    }
-
-    /// Returns the error message for a missing signing key.
-    pub(super) fn lacks_key(&self) -> String {
-        format!(
-            "{} lacks the key registered for it at height {}: set key_file to the old key and \
-             next_key_file to the new key, restart, and keep both until this message disappears",
-            self.node,
-            self.next()
-        )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::engine::testing::Voter;
-
-    /// They may have been replaced at heights that this node lacks. The node would then consider
-    /// itself up to date forever.
-    #[test]
-    fn lag_ignores_unreachable_validators() {
-        let mut engine = Voter::new().engine;
-        for (are_there, lag) in [(true, Some(0)), (false, None)] {
-            for node in engine.others() {
-                let peer = engine.peers.entry(node).or_default();
-                (peer.height, peer.is_alive) = (Some(engine.mark.height), are_there);
-            }
-            assert_eq!(engine.lag(), lag);
+        let epoch = view.mark.next_validators.epoch();
+        for open in self.state.approvals.open() {
+            let message =
+                message::approvals(&view.chain, epoch, &open.change_proposal, &open.approvals);
+            send::large(view.others(), message, self.out);
         }
+        let interval = self.state.rebroadcast_interval;
+        self.out.timers.push((APPROVE, Some(interval)));
+        self.state.rebroadcast_interval = (interval * 2).min(REBROADCAST_INTERVAL_MAX);
+        if self.state.has_approved(view) {
+            self.wakeup.wake_all(view, self.out);
+        }
+    }
+
+    fn refuse(&mut self, ticket: u64, reason: String) {
+        self.out.admin.push((ticket, Err(AdminError::Refused { reason })));
     }
 }

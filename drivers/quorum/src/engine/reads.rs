@@ -5,79 +5,165 @@
 //! responses includes an honest member of the deciding quorum, so [the claims](super::claims) bound
 //! the decided height. The read waits until that height is decided locally. Reads write nothing.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_driver_api::{Output, ReadAnswer, ReadId};
-use quorate_replicator::NodeId;
-use quorate_replicator::planted;
+use quorate_replicator::{NodeId, planted};
 
-use super::QuorumEngine;
-use super::claims::Claims;
+use super::claims::claimed_by_enough;
+use super::send;
+use super::view::View;
 use crate::message;
 
 /// Maximum pending read queries. The host issues one at a time, and retries if it gets no answer.
 const QUERIES_MAX: usize = 256;
 
+/// The reads that wait for claims.
 #[derive(Debug)]
 pub(super) struct Reads {
     nonce: u64,
-    open: VecDeque<Open>,
+    queries: VecDeque<Query>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct Query {
     nonce: u64,
     id: ReadId,
-    claims: Claims,
+    /// The claimed height of each validator that has replied.
+    claims: BTreeMap<NodeId, u64>,
 }
 
 impl Reads {
     /// Starts the nonces at `seed`, so that they differ from those used before a restart.
     pub(super) const fn new(seed: u64) -> Self {
-        Self { nonce: seed, open: VecDeque::new() }
+        Self { nonce: seed, queries: VecDeque::new() }
     }
 
-    pub(super) fn claimed(&mut self, nonce: u64, from: NodeId, height: u64) {
-        if let Some(open) = self.open.iter_mut().find(|open| open.nonce == nonce) {
-            open.claims.entry(from).or_insert(height);
-        }
-    }
-}
-
-impl QuorumEngine {
-    pub(super) fn ask_to_read(&mut self, id: ReadId, out: &mut Output) {
-        self.reads.nonce = self.reads.nonce.wrapping_add(1);
-        let nonce = self.reads.nonce;
-        let mut claims = Claims::new();
-        if self.votes() {
-            claims.insert(self.node, self.claim());
-        }
-        if self.reads.open.len() >= QUERIES_MAX
-            && let Some(oldest) = self.reads.open.pop_front()
+    /// Asks the validators for their claims. `own_claim` is `None` if this node does not vote.
+    pub(super) fn start(
+        &mut self,
+        id: ReadId,
+        own_claim: Option<u64>,
+        view: &View,
+        out: &mut Output,
+    ) {
+        self.nonce = self.nonce.wrapping_add(1);
+        let mut claims = BTreeMap::new();
+        claims.extend(own_claim.map(|claim| (view.node, claim)));
+        if self.queries.len() >= QUERIES_MAX
+            && let Some(oldest) = self.queries.pop_front()
         {
             out.reads.push((oldest.id, ReadAnswer::Retry));
         }
-        self.reads.open.push_back(Open { nonce, id, claims });
-        let query = message::read(&self.chain, nonce);
-        self.send(self.others(), query, out);
+        self.queries.push_back(Query { nonce: self.nonce, id, claims });
+        send::urgent(view.others(), message::read(&view.chain, self.nonce), out);
+    }
+
+    /// Records a validator's first reply to a query.
+    pub(super) fn on_claim(&mut self, from: NodeId, nonce: u64, height: u64) {
+        if let Some(query) = self.queries.iter_mut().find(|query| query.nonce == nonce) {
+            query.claims.entry(from).or_insert(height);
+        }
     }
 
     /// Answers each pending read whose claims show that this node is up to date.
-    pub(super) fn answer_reads(&mut self, out: &mut Output) {
-        if self.reads.open.is_empty() {
-            return;
-        }
-        let model = self.fault_model;
-        let mut open = std::mem::take(&mut self.reads.open);
-        open.retain(|query| {
-            let is_quorum = |power| self.validators().is_quorum(power, model);
-            let knows = self.knows_newest(&query.claims, is_quorum);
-            planted!(ReadAlone, knows = true);
-            if knows {
-                out.reads.push((query.id, ReadAnswer::At(self.mark.height)));
+    pub(super) fn answer(&mut self, view: &View, out: &mut Output) {
+        self.queries.retain(|query| {
+            let is_up_to_date = query.is_up_to_date(view);
+            planted!(ReadAlone, is_up_to_date = true);
+            if is_up_to_date {
+                out.reads.push((query.id, ReadAnswer::At(view.mark.height)));
             }
-            !knows
+            !is_up_to_date
         });
-        self.reads.open = open;
+    }
+}
+
+impl Query {
+    /// Returns whether this node has every height that was decided when the claims were made.
+    ///
+    /// If not, this node has more heights to decide, or a claim is inflated and other claims are
+    /// still missing.
+    fn is_up_to_date(&self, view: &View) -> bool {
+        let claims = self.claims.iter().map(|(node, claim)| (*node, *claim));
+        let is_quorum = |power| view.validators().is_quorum(power, view.fault_model);
+        claimed_by_enough(view.validators(), claims, is_quorum)
+            .is_some_and(|claimed| claimed <= view.mark.height)
+    }
+}
+
+/// Replies to a peer's query, unless this node does not vote and therefore has no claim.
+pub(super) fn reply(to: NodeId, nonce: u64, own_claim: Option<u64>, view: &View, out: &mut Output) {
+    if let Some(claim) = own_claim {
+        send::urgent(vec![to], message::claim(&view.chain, nonce, claim), out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_certificate::FaultModel;
+
+    use super::*;
+    use crate::engine::testing::{genesis, sent, view};
+    use crate::message::PeerMessage;
+
+    const HERE: u64 = 7;
+
+    /// Starts a read on the first of five validators. The five decide the next height, and `next`
+    /// decide the one after it. Returns the read's answer after each claim, and finally after the
+    /// next height is decided.
+    fn answers(next: &[u64], claims: &[(u64, u64)]) -> Vec<Option<u64>> {
+        let set = |nodes: &[u64]| genesis(FaultModel::Crash, nodes.iter().copied());
+        let (mut view, mut out) = (view(&set(&[1, 2, 3, 4, 5]), 1), Output::default());
+        view.mark.height = HERE;
+        view.mark.next_validators = set(next).validators().clone();
+        let mut reads = Reads::new(1);
+        reads.start(ReadId(1), Some(HERE), &view, &mut out);
+        let [PeerMessage::Read { nonce }] = sent(&view, &mut out)[..] else { panic!("no query") };
+        let mut answer = |reads: &mut Reads, view: &View| {
+            reads.answer(view, &mut out);
+            out.reads.pop().map(|(_, answer)| match answer {
+                ReadAnswer::At(index) => index,
+                other => panic!("{other:?}"),
+            })
+        };
+        let mut answers = Vec::new();
+        for (node, claim) in claims {
+            reads.on_claim(NodeId::new(*node), nonce, *claim);
+            answers.push(answer(&mut reads, &view));
+        }
+        view.mark.height += 1;
+        view.mark.validators = view.mark.next_validators.clone();
+        answers.push(answer(&mut reads, &view));
+        answers
+    }
+
+    /// Node 6 replaces node 5. The new set may have decided a height that a quorum of the old set
+    /// does not know about.
+    #[test]
+    fn read_waits_for_new_validators_during_change() {
+        let (before, after) = ([1, 2, 3, 4, 5], [1, 2, 3, 4, 6]);
+        let late = [(2, HERE + 1), (5, HERE)];
+        assert_eq!(answers(&before, &late), [None, None, Some(HERE + 1)]);
+        assert_eq!(answers(&after, &late), [None; 3]);
+        // The validators that decided that height claim it.
+        let newest = HERE + 2;
+        assert_eq!(answers(&after, &[&late[..], &[(3, newest), (6, newest)]].concat()), [None; 5]);
+        let next = [&late[..], &[(3, HERE + 1)]].concat();
+        assert_eq!(answers(&after, &next), [None, None, None, Some(HERE + 1)]);
+    }
+
+    /// An idle cluster never reaches the inflated height.
+    #[test]
+    fn inflated_claim_does_not_block_read() {
+        let claims = [(4, HERE + 1), (2, HERE), (3, HERE)];
+        assert_eq!(answers(&[1, 2, 3, 4, 5], &claims), [None, None, Some(HERE), None]);
+    }
+
+    /// All responders may lag if other validators decided the last local height.
+    #[test]
+    fn read_index_is_never_below_local_height() {
+        let late = [(2, HERE - 1), (3, HERE - 2), (4, HERE - 2)];
+        assert_eq!(answers(&[1, 2, 3, 4, 5], &late), [None, Some(HERE), None, None]);
     }
 }

@@ -3,91 +3,109 @@
 use quorate_driver_api::EngineStatus;
 use quorate_replicator::{NodeId, PeerStatus, Role};
 
-use super::QuorumEngine;
+use super::catch_up::Peers;
+use super::members::MemberChanges;
+use super::view::View;
+use super::voting_status::VotingStatus;
+use crate::keys::Keys;
 
-impl QuorumEngine {
-    pub(super) fn explain(&self) -> EngineStatus {
-        let is_validator = self.is_validator();
-        let role = if is_validator { Role::Validator } else { Role::Learner };
-        let members = self.validators().validators().iter().map(|known| NodeId::new(known.node));
+/// The sources of a status report.
+pub(super) struct StatusReport<'a> {
+    pub(super) view: &'a View,
+    pub(super) keys: &'a Keys,
+    pub(super) peers: &'a Peers,
+    pub(super) voting_status: &'a VotingStatus,
+    pub(super) member_changes: &'a MemberChanges,
+    /// The round of the next height; 0 if that height has not started.
+    pub(super) round: u32,
+    pub(super) fault: Option<&'a str>,
+}
+
+impl StatusReport<'_> {
+    pub(super) fn build(&self) -> EngineStatus {
+        let view = self.view;
+        let role = if view.is_validator() { Role::Validator } else { Role::Learner };
+        let members = view.validators().validators().iter().map(|known| NodeId::new(known.node));
         EngineStatus {
-            term: self.next(),
-            proposer: Some(self.proposer_in(0)),
-            decided: self.mark.height,
+            term: view.next(),
+            proposer: Some(view.proposer_of(self.round)),
+            decided: view.mark.height,
             members: members.collect(),
-            peers: self.others().into_iter().map(|node| self.peer_status(node)).collect(),
-            reason: self.reason(is_validator),
+            peers: view.others().into_iter().map(|node| self.peer_status(node)).collect(),
+            reason: self.reason(),
             ..EngineStatus::new(role)
         }
     }
 
     fn peer_status(&self, node: NodeId) -> PeerStatus {
-        let mut status = PeerStatus::new(node);
-        if self.foreign.contains(&node) {
-            status.note =
-                "belongs to another cluster or has another genesis: compare the genesis files"
-                    .into();
-        }
-        if let Some(misbehaviour) = self.misbehaviour_of(node) {
-            status.note = misbehaviour;
-        }
-        if let Some(change_proposal) = self.approved_by(node).filter(|_| status.note.is_empty()) {
-            status.note = format!("approves: {change_proposal}");
-        }
-        let Some(peer) = self.peers.get(&node) else { return status };
-        status.last_contact = peer.last_contact.map(|at| self.now.saturating_sub(at));
-        status.matched = peer.height;
-        status.lag = peer.height.map(|height| self.mark.height.saturating_sub(height));
-        if peer.is_sent_snapshot && status.note.is_empty() {
-            status.note = "is receiving a snapshot".into();
-        }
+        let mut status = self.peers.progress_of(node, self.view);
+        status.note = self.note_on(node).unwrap_or_default();
         status
     }
 
-    /// Returns the reason why this node does not vote or is waiting for peers.
-    fn reason(&self, is_validator: bool) -> Option<String> {
-        if let Some(fault) = &self.fault {
-            return Some(fault.clone());
-        }
-        if !is_validator {
+    /// Returns the most important fact about a peer, apart from its progress.
+    fn note_on(&self, node: NodeId) -> Option<String> {
+        let mut evidence = self.voting_status.evidence().iter();
+        if let Some(evidence) = evidence.find(|known| known.validator() == node.number()) {
+            let (misbehaviour, height, round) =
+                (evidence.description(), evidence.height(), evidence.round());
             return Some(format!(
-                "this node is not a validator of height {}: it only applies decided batches",
-                self.next()
+                "{misbehaviour} at height {height}, round {round}: both signatures are kept; \
+                 replace its key or the node"
             ));
         }
-        if !self.votes() {
-            return Some(self.why_it_does_not_vote());
+        if self.peers.is_foreign(node) {
+            let note =
+                "belongs to another cluster or has another genesis: compare the genesis files";
+            return Some(note.into());
+        }
+        if let Some(change_proposal) = self.member_changes.approved_by(node) {
+            return Some(format!("approves: {change_proposal}"));
+        }
+        self.peers.is_receiving_snapshot(node).then(|| "is receiving a snapshot".into())
+    }
+
+    /// Returns the reason why this node does not vote or is waiting for peers.
+    fn reason(&self) -> Option<String> {
+        let Self { view, keys, round, .. } = *self;
+        if let Some(fault) = self.fault {
+            return Some(fault.into());
+        }
+        if !view.is_validator() {
+            return Some(format!(
+                "this node is not a validator of height {}: it only applies decided batches",
+                view.next()
+            ));
+        }
+        if !self.voting_status.votes(view, keys) {
+            return Some(self.voting_status.why_not_voting(view, keys));
         }
         if let Some(missing) = self.missing() {
             return Some(missing);
         }
-        let round = self.height.as_ref()?.round();
         (round > 1).then(|| {
             format!(
                 "height {} is in round {round}: too few validators answer, or they do not agree",
-                self.next()
+                view.next()
             )
         })
     }
 
     /// Names the unreachable validators if there is no quorum without them.
     fn missing(&self) -> Option<String> {
-        let validators = self.validators();
-        let is_there = |node: NodeId| {
-            node == self.node || self.peers.get(&node).is_some_and(|peer| peer.is_alive)
-        };
+        let (validators, fault_model) = (self.view.validators(), self.view.fault_model);
         let (mut power, mut silent) = (0, Vec::new());
         for known in validators.validators() {
             match NodeId::new(known.node) {
-                node if is_there(node) => power += known.power,
+                node if node == self.view.node || self.peers.is_alive(node) => power += known.power,
                 node => silent.push(node.to_string()),
             }
         }
-        if validators.is_quorum(power, self.fault_model) {
+        if validators.is_quorum(power, fault_model) {
             return None;
         }
         let total = validators.total_power();
-        let needed = total - self.fault_model.tolerates(total);
+        let needed = total - fault_model.tolerates(total);
         let have_one_each = total == validators.validators().len() as u64;
         Some(format!(
             "nothing can be decided: {needed} of {total} {} are needed; no contact with {}",

@@ -11,9 +11,12 @@ use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{Body, Recovered};
 
 use super::QuorumEngine;
+use super::view::View;
 use super::voting_status::VotingStatus;
+use crate::keys::Keys;
 use crate::mark::Mark;
 use crate::message::{self, PeerMessage};
+use crate::state_record::StateRecord;
 use crate::tendermint::signed_proposal_of;
 use crate::{QuorumConfig, Setup};
 
@@ -36,6 +39,32 @@ pub(super) fn genesis_with(
     Genesis::new([7; 16], model, Scheme::Ed25519, 500, validators).unwrap()
 }
 
+/// Returns the view of `node` before the first height.
+pub(super) fn view(genesis: &Genesis, node: u64) -> View {
+    let mark = Mark::genesis(genesis, &genesis.chain(0));
+    View::new(NodeId::new(node), genesis.clone(), 0, mark, [0; 32])
+}
+
+/// Returns the view of the first of four validators, of which one may be Byzantine.
+pub(super) fn first_of_four() -> View {
+    view(&genesis(FaultModel::Byzantine, 1..=4), 1)
+}
+
+/// Returns the keys of the node that has `view`.
+pub(super) fn keys(view: &View) -> Keys {
+    Keys::new(view.chain, Arc::new(key(view.node.number())), None, Arc::default())
+}
+
+pub(super) fn nodes<const N: usize>(numbers: [u64; N]) -> [NodeId; N] {
+    numbers.map(NodeId::new)
+}
+
+/// Removes the messages from `out` and decodes them.
+pub(super) fn sent(view: &View, out: &mut Output) -> Vec<PeerMessage> {
+    let sends = out.sends.drain(..);
+    sends.map(|send| PeerMessage::decode(&view.chain, &send.message).unwrap()).collect()
+}
+
 /// Returns the opening of a node with an empty directory and the genesis validators as members.
 pub(super) fn opening(genesis: &Genesis, node: u64) -> Opening {
     let validators = genesis.validators().validators().iter();
@@ -53,7 +82,7 @@ pub(super) fn opening(genesis: &Genesis, node: u64) -> Opening {
 pub(super) fn open(genesis: &Genesis, opening: Opening) -> QuorumEngine {
     let timing = QuorumConfig::default().check().unwrap();
     let setup = Setup::new(genesis.clone(), Arc::new(key(opening.node.number())));
-    QuorumEngine::open(timing, setup, opening, &mut Output::default()).unwrap()
+    super::opening::open(timing, setup, opening, &mut Output::default()).unwrap()
 }
 
 /// Returns the header of an empty batch that node 1 proposes at the next height.
@@ -98,12 +127,12 @@ impl Voter {
     pub(super) fn new() -> Self {
         let genesis = genesis(FaultModel::Byzantine, 1..=4);
         let mut engine = open(&genesis, opening(&genesis, 4));
-        engine.voting_status = VotingStatus::alone(1);
+        engine.voting_status = VotingStatus::new([4; 16], StateRecord::alone(1), &engine.view);
         Self { engine, out: Output::default() }
     }
 
     pub(super) fn step(&mut self, input: Input) {
-        let now = self.engine.now;
+        let now = self.engine.view.now;
         self.engine.step(now, input, &mut self.out);
         self.engine.settle(now, &mut self.out);
     }
@@ -114,13 +143,13 @@ impl Voter {
         (round, pol_round): (u32, Option<u32>),
         header: &Header,
     ) {
-        let (chain, proposer) = (self.engine.chain, u64::from(round) % 4 + 1);
+        let (chain, proposer) = (self.engine.view.chain, u64::from(round) % 4 + 1);
         let what = (header.height, round, pol_round, header.id());
         let consensus_message =
             signed_proposal_of((&chain, 0), what, proposer, &key(proposer)).unwrap();
         let head = header.encode().into();
         let message =
-            message::consensus(&chain, &consensus_message.note(), Some((&head, &Body::Empty)));
+            message::consensus(&chain, &consensus_message.encode(), Some((&head, &Body::Empty)));
         self.step(Input::Message { from: NodeId::new(proposer), message });
     }
 
@@ -134,7 +163,7 @@ impl Voter {
     /// Returns the rounds in which the validator cast a non-nil vote.
     pub(super) fn voted_in(&self) -> Vec<u32> {
         let voted = self.out.sends.iter().filter_map(|send| {
-            match PeerMessage::decode(&self.engine.chain, &send.message) {
+            match PeerMessage::decode(&self.engine.view.chain, &send.message) {
                 Ok(PeerMessage::Consensus(consensus_message, _)) => consensus_message.vote(),
                 _ => None,
             }

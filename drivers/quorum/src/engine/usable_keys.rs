@@ -42,10 +42,10 @@ mod tests {
 
     use super::*;
     use crate::config::QuorumConfig;
-    use crate::engine::QuorumEngine;
+    use crate::engine::members::check_valid;
     use crate::engine::testing::{genesis, key, open, opening};
-    use crate::engine::voting_status::VotingStatus;
     use crate::setup::Setup;
+    use crate::state_record::StateRecord;
 
     /// Values of the coordinate `y`.
     const NEUTRAL: u8 = 1;
@@ -74,7 +74,8 @@ mod tests {
             let (timing, opening) =
                 (QuorumConfig::default().check().unwrap(), opening(&genesis, 1));
             let setup = Setup::new(genesis, Arc::new(key(1)));
-            let opened = QuorumEngine::open(timing, setup, opening, &mut Output::default());
+            let opened =
+                crate::engine::opening::open(timing, setup, opening, &mut Output::default());
             let error = opened.map(drop).unwrap_err();
             assert!(error.contains("the key of n4 is unusable"), "{error}");
         }
@@ -84,15 +85,13 @@ mod tests {
     fn existing_cluster_with_an_unusable_key_restarts_and_changes_validators() {
         let genesis: Genesis = toml::from_str(&genesis_with_fourth(OFF_CURVE).to_toml()).unwrap();
         let mut restart = opening(&genesis, 1);
-        restart.log.state = Some(VotingStatus::default().encode(&genesis.chain(0)));
+        restart.log.state = Some(StateRecord::default().encode(&genesis.chain(0)));
         let founder = open(&genesis, restart);
         open(&genesis, opening(&genesis, 5));
         let add = ValidatorChange::add(&genesis.key_chain(), 5, 1, &key(5)).unwrap();
         for change in [add, ValidatorChange::Remove { node: 4 }] {
-            assert_eq!(
-                founder.may_approve(&ChangeProposal::new(vec![change], Vec::new()).unwrap()),
-                Ok(())
-            );
+            let change_proposal = ChangeProposal::new(vec![change], Vec::new()).unwrap();
+            assert_eq!(check_valid(&change_proposal, &founder.view, &founder.keys), Ok(()));
         }
     }
 
@@ -104,8 +103,8 @@ mod tests {
         let changes = vec![ValidatorChange::Add { validator: fourth_validator(NEUTRAL), proof }];
         genesis.validators().change(&genesis.key_chain(), &changes).unwrap();
         let engine = open(&genesis, opening(&genesis, 1));
-        let error =
-            engine.may_approve(&ChangeProposal::new(changes, Vec::new()).unwrap()).unwrap_err();
+        let change_proposal = ChangeProposal::new(changes, Vec::new()).unwrap();
+        let error = check_valid(&change_proposal, &engine.view, &engine.keys).unwrap_err();
         assert!(error.contains("the key of n4 is unusable"), "{error}");
     }
 }

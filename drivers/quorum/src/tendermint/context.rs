@@ -137,6 +137,16 @@ pub(super) struct Vote {
     pub(super) validator: Address,
 }
 
+impl Vote {
+    /// Returns the value that this vote commits to, if it is a non-nil precommit.
+    pub(super) const fn commitment(&self) -> Option<Id> {
+        match (self.kind, self.value) {
+            (core::VoteType::Precommit, NilOrVal::Val(id)) => Some(id),
+            _ => None,
+        }
+    }
+}
+
 impl core::Vote<Context> for Vote {
     fn height(&self) -> Height {
         self.height

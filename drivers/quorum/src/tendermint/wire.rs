@@ -1,7 +1,5 @@
 //! Encoding of votes, proposals and certificates for the wire and the journal.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use malachitebft_core_consensus::{Input, ProposedValue};
 use malachitebft_core_types as core;
@@ -57,13 +55,15 @@ pub(super) fn signed_proposal(chain: &ChainId, epoch: u64, proposal: &Proposal) 
 }
 
 impl WireMessage {
-    pub(super) fn encode(&self, to: &mut Writer) {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut to = Writer::default();
         match self {
             Self::Vote(vote) => encode_vote(to.u8(VOTE), vote),
             Self::Proposal(proposal) => encode_proposal(to.u8(PROPOSAL), proposal),
             Self::Polka(polka) => encode_polka(to.u8(POLKA), polka),
             Self::Rounds(rounds) => encode_rounds(to.u8(ROUNDS), rounds),
         }
+        to.finish()
     }
 
     pub(super) fn decode(from: &mut Reader<'_>) -> Result<Self, Malformed> {
@@ -74,6 +74,18 @@ impl WireMessage {
             ROUNDS => Self::Rounds(decode_rounds(from)?),
             _ => return Err(Malformed("unknown consensus message kind")),
         })
+    }
+
+    /// Returns the vote, or the votes in a polka or round certificate.
+    pub(super) fn votes(&self) -> Vec<SignedVote<Context>> {
+        // Votes do not depend on the proposer.
+        let context = Context { first: 0 };
+        match self {
+            Self::Vote(vote) => vec![vote.clone()],
+            Self::Proposal(_) => Vec::new(),
+            Self::Polka(polka) => polka.votes(&context).collect(),
+            Self::Rounds(rounds) => rounds.votes(&context).collect(),
+        }
     }
 }
 
@@ -140,11 +152,6 @@ pub(super) fn decode_note(note: &[u8]) -> Result<Input<Context>, Malformed> {
     };
     from.finish()?;
     Ok(input)
-}
-
-/// Decodes a journal record and encodes it again.
-pub(crate) fn round_trip_note(note: &[u8]) -> Option<Bytes> {
-    encode_note(&decode_note(note).ok()?)
 }
 
 fn encode_round(to: &mut Writer, round: Round) {
@@ -275,34 +282,4 @@ fn decode_rounds(from: &mut Reader<'_>) -> Result<RoundCertificate<Context>, Mal
         round_signatures.push(RoundSignature::new(kind, value, address, signature));
     }
     Ok(RoundCertificate { height, round, cert_type, round_signatures })
-}
-
-/// Packs the kind and round of a timeout into a timer id.
-pub(super) const fn timer(timeout: Timeout) -> u64 {
-    let kind = match timeout.kind {
-        TimeoutKind::Propose => 1,
-        TimeoutKind::Prevote => 2,
-        TimeoutKind::Precommit => 3,
-        TimeoutKind::Rebroadcast => 4,
-        TimeoutKind::FinalizeHeight(_) => 5,
-    };
-    let round = match timeout.round {
-        Round::Nil => u32::MAX,
-        Round::Some(round) => round,
-    };
-    kind << 32 | round as u64
-}
-
-/// Unpacks a timer id into a timeout.
-pub(super) fn timeout(timer: u64) -> Option<Timeout> {
-    let kind = match timer >> 32 {
-        1 => TimeoutKind::Propose,
-        2 => TimeoutKind::Prevote,
-        3 => TimeoutKind::Precommit,
-        4 => TimeoutKind::Rebroadcast,
-        5 => TimeoutKind::FinalizeHeight(Duration::ZERO),
-        _ => return None,
-    };
-    let round = u32::try_from(timer & u64::from(u32::MAX)).ok()?;
-    Some(Timeout::new(Round::new(round), kind))
 }

@@ -1,5 +1,5 @@
-//! Snapshot attestations. A node trusts a snapshot if enough validators to include an honest one
-//! have the same checkpoint.
+//! Serving of snapshots. A node trusts a snapshot if enough validators to include an honest one
+//! attest that they have the same checkpoint.
 //!
 //! ```text
 //!   lagging node --ask--> sender --compare--> peers: seal their latest checkpoints
@@ -20,19 +20,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_certificate::{
-    ChainId, FaultModel, Signature, VALIDATORS_MAX, ValidatorSet, checkpoint_bytes,
-};
-use quorate_driver_api::codec::{Malformed, Reader, Writer};
+use quorate_certificate::{FaultModel, Signature, ValidatorSet};
 use quorate_driver_api::{Now, Output};
 use quorate_replicator::NodeId;
-use quorate_replicator::planted;
 use quorate_storage::{Index, Seal};
 
-use super::QuorumEngine;
+use super::peers::Peers;
+use crate::engine::view::View;
+use crate::engine::{own_key, send};
+use crate::keys::Keys;
 use crate::mark::Mark;
-use crate::message;
-use crate::signature;
+use crate::{attestation, message};
 
 /// Minimum time without a decision before a group counts as idle.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
@@ -41,16 +39,152 @@ const IDLE_AFTER: Duration = Duration::from_secs(1);
 /// that keeps waking the group could make every node reread its whole state endlessly.
 const IDLE_FACTOR: u32 = 10;
 
-/// The state for serving peers that need a snapshot.
+/// The peers that need a snapshot, and the attestations collected for them.
+///
+/// In all methods, `checkpoint` is the mark of this node's latest stored checkpoint.
 #[derive(Debug, Default)]
-pub(super) struct Attestations {
-    lacking: BTreeSet<NodeId>,
+pub(super) struct Snapshots {
+    /// The peers that wait for a snapshot.
+    waiting: BTreeSet<NodeId>,
     /// When the sealing in progress started.
-    seals_since: Option<Now>,
+    sealing_since: Option<Now>,
     /// The duration of the last sealing.
-    took: Duration,
+    sealing_took: Duration,
     /// The checkpoint that was sealed last.
     sealed: Option<SealedCheckpoint>,
+}
+
+impl Snapshots {
+    /// Starts serving a snapshot to a node that needs heights trimmed from the log.
+    pub(super) fn request(
+        &mut self,
+        node: NodeId,
+        checkpoint: Option<&Mark>,
+        peers: &mut Peers,
+        view: &View,
+        out: &mut Output,
+    ) {
+        if !peers.is_receiving_snapshot(node) {
+            self.waiting.insert(node);
+            self.serve_waiting(checkpoint, peers, view, out);
+        }
+    }
+
+    /// Sends snapshots to the waiting nodes, or first seals a checkpoint and collects attestations.
+    pub(super) fn serve_waiting(
+        &mut self,
+        checkpoint: Option<&Mark>,
+        peers: &mut Peers,
+        view: &View,
+        out: &mut Output,
+    ) {
+        if self.waiting.is_empty() {
+            return;
+        }
+        self.seal(checkpoint, view, out);
+        if !self.send(checkpoint, peers, view, out) {
+            let to = view.others().into_iter().filter(|node| !self.waiting.contains(node));
+            send::urgent(to.collect(), message::compare(&view.chain), out);
+        }
+    }
+
+    /// Signs the seal that the host computed. Returns false if there is no seal, or if it is not
+    /// that of the latest checkpoint.
+    #[must_use]
+    pub(super) fn record_seal(
+        &mut self,
+        index: Index,
+        seal: Option<Seal>,
+        checkpoint: Option<&Mark>,
+        view: &View,
+        keys: &Keys,
+    ) -> bool {
+        if let Some(since) = self.sealing_since.take() {
+            self.sealing_took = view.now.saturating_sub(since);
+        }
+        let mark = checkpoint.filter(|mark| mark.height == index);
+        let Some((mark, seal)) = mark.zip(seal) else { return false };
+        let statement = attestation::statement(&view.chain, mark, &seal);
+        let key = own_key::find(&mark.validators, view, keys);
+        let own = key.and_then(|key| Some((view.node.number(), key.sign(&statement).ok()?)));
+        self.sealed = Some(SealedCheckpoint {
+            index,
+            validators: mark.validators.clone(),
+            statement,
+            attestations: own.into_iter().collect(),
+            checked: BTreeSet::new(),
+        });
+        true
+    }
+
+    /// Sends this node's attestation to a peer. The peer retries if the seal is not ready yet.
+    pub(super) fn attest(
+        &mut self,
+        to: NodeId,
+        checkpoint: Option<&Mark>,
+        view: &View,
+        out: &mut Output,
+    ) {
+        self.seal(checkpoint, view, out);
+        let Some(sealed) = &self.sealed else { return };
+        if let Some(signature) = sealed.attestations.get(&view.node.number()) {
+            send::urgent(vec![to], message::attest(&view.chain, sealed.index, signature), out);
+        }
+    }
+
+    /// Stores a validator's attestation. Returns whether it matches the sealed checkpoint.
+    #[must_use]
+    pub(super) fn record_attestation(
+        &mut self,
+        from: NodeId,
+        index: Index,
+        signature: Signature,
+        keys: &Keys,
+    ) -> bool {
+        let sealed = self.sealed.as_mut().filter(|sealed| sealed.index == index);
+        let Some(sealed) = sealed else { return false };
+        let Some(known) = sealed.validators.get(from.number()) else { return false };
+        // Check one signature per validator. An honest validator's first signature matches, and a
+        // Byzantine one could send wrong signatures endlessly.
+        let is_first = sealed.checked.insert(from.number());
+        let is_valid = is_first && keys.verify(&known.key, &sealed.statement, &signature);
+        if is_valid {
+            sealed.attestations.insert(from.number(), signature);
+        }
+        is_valid
+    }
+
+    /// Sends the latest checkpoint to all waiting nodes. Returns false if it lacks attestations.
+    pub(super) fn send(
+        &mut self,
+        checkpoint: Option<&Mark>,
+        peers: &mut Peers,
+        view: &View,
+        out: &mut Output,
+    ) -> bool {
+        let latest = checkpoint.map(|mark| mark.height);
+        let sealed = self.sealed.as_ref().filter(|sealed| Some(sealed.index) == latest);
+        let proof = sealed.and_then(|sealed| Some((sealed.index, sealed.proof(view.fault_model)?)));
+        let Some((index, proof)) = proof else { return false };
+        for node in std::mem::take(&mut self.waiting) {
+            peers.entry(node).is_receiving_snapshot = true;
+            out.snapshots.push((node, index, proof.clone()));
+        }
+        true
+    }
+
+    /// Asks the host to seal the checkpoint that the peers also have, unless it is already sealed.
+    fn seal(&mut self, checkpoint: Option<&Mark>, view: &View, out: &mut Output) {
+        let idle_after = IDLE_AFTER.max(self.sealing_took * IDLE_FACTOR);
+        let is_idle = view.has_applied_all() && view.now >= view.decided_at + idle_after;
+        let latest = checkpoint.map_or(0, |mark| mark.height);
+        let index = if is_idle { view.applied.0 } else { latest };
+        let is_sealed = self.sealed.as_ref().is_some_and(|sealed| sealed.index == index);
+        if index > 0 && !is_sealed && self.sealing_since.is_none() {
+            self.sealing_since = Some(view.now);
+            out.seal = Some(index);
+        }
+    }
 }
 
 /// A sealed local checkpoint and its attestations.
@@ -78,163 +212,24 @@ impl SealedCheckpoint {
             power += power_of(*node);
             chosen.push((*node, signature));
             if model.has_honest(power, self.validators.total_power()) {
-                return Some(encode(chosen.into_iter()));
+                return Some(attestation::encode(chosen.into_iter()));
             }
         }
         None
     }
 }
 
-/// Encodes the attestations that accompany a snapshot.
-pub(crate) fn encode<'a>(
-    attestations: impl ExactSizeIterator<Item = (u64, &'a Signature)>,
-) -> Bytes {
-    let mut to = Writer::default();
-    to.count(attestations.len());
-    for (node, signature) in attestations {
-        to.u64(node).bytes(signature.as_bytes());
-    }
-    to.finish()
-}
-
-/// Decodes the attestations that accompany a snapshot.
-pub(crate) fn decode(proof: &[u8]) -> Result<BTreeMap<u64, Signature>, Malformed> {
-    let mut from = Reader::new(proof);
-    let count = from.count(VALIDATORS_MAX, 8 + 4)?;
-    let attestations = (0..count).map(|_| Ok((from.u64()?, signature::read(&mut from)?))).collect();
-    from.finish()?;
-    attestations
-}
-
-/// Returns the bytes that a validator signs to attest a checkpoint with `mark` and `seal`.
-pub(crate) fn statement(chain: &ChainId, mark: &Mark, seal: &Seal) -> Vec<u8> {
-    let validators = [mark.validators.digest(), mark.next_validators.digest()];
-    checkpoint_bytes(chain, mark.height, &mark.value, &validators, seal)
-}
-
-impl QuorumEngine {
-    /// Starts serving a snapshot to a node that needs heights trimmed from the log.
-    pub(super) fn serve_snapshot(&mut self, node: NodeId, out: &mut Output) {
-        if self.peers.get(&node).is_none_or(|peer| !peer.is_sent_snapshot) {
-            self.attestation.lacking.insert(node);
-            self.serve_lacking(out);
-        }
-    }
-
-    /// Sends snapshots to the waiting nodes, or first seals a checkpoint and collects attestations.
-    pub(super) fn serve_lacking(&mut self, out: &mut Output) {
-        if self.attestation.lacking.is_empty() {
-            return;
-        }
-        self.seal(out);
-        if !self.send_snapshots(out) {
-            let has_one = |node: &NodeId| !self.attestation.lacking.contains(node);
-            let to = self.others().into_iter().filter(has_one).collect();
-            self.send(to, message::compare(&self.chain), out);
-        }
-    }
-
-    /// Asks the host to seal the checkpoint that the peers also have, unless it is already sealed.
-    fn seal(&mut self, out: &mut Output) {
-        let idle_after = IDLE_AFTER.max(self.attestation.took * IDLE_FACTOR);
-        let is_idle =
-            self.applied.0 == self.mark.height && self.now >= self.decided_at + idle_after;
-        let newest = self.checkpoint.as_ref().map_or(0, |mark| mark.height);
-        let index = if is_idle { self.applied.0 } else { newest };
-        let is_sealed =
-            self.attestation.sealed.as_ref().is_some_and(|sealed| sealed.index == index);
-        if index > 0 && !is_sealed && self.attestation.seals_since.is_none() {
-            self.attestation.seals_since = Some(self.now);
-            out.seal = Some(index);
-        }
-    }
-
-    /// Handles the seal that the host computed for a checkpoint.
-    pub(super) fn sealed(&mut self, index: Index, seal: Option<Seal>, out: &mut Output) {
-        if let Some(since) = self.attestation.seals_since.take() {
-            self.attestation.took = self.now.saturating_sub(since);
-        }
-        let mark = self.checkpoint.as_ref().filter(|mark| mark.height == index);
-        let Some((mark, seal)) = mark.zip(seal) else { return };
-        let (validators, statement) =
-            (mark.validators.clone(), statement(&self.chain, mark, &seal));
-        let key = validators.get(self.node.number()).and_then(|known| self.keys.of(&known.key));
-        let own = key.and_then(|key| key.sign(&statement).ok());
-        let attestations =
-            own.map(|signature| (self.node.number(), signature)).into_iter().collect();
-        let checked = BTreeSet::new();
-        self.attestation.sealed =
-            Some(SealedCheckpoint { index, validators, statement, attestations, checked });
-        self.serve_lacking(out);
-    }
-
-    /// Handles a request for an attestation. The peer retries if the seal is not ready yet.
-    pub(super) fn on_compare(&mut self, from: NodeId, out: &mut Output) {
-        self.seal(out);
-        let Some(sealed) = &self.attestation.sealed else { return };
-        if let Some(signature) = sealed.attestations.get(&self.node.number()) {
-            let attest = message::attest(&self.chain, sealed.index, signature);
-            self.send(vec![from], attest, out);
-        }
-    }
-
-    /// Handles a validator's attestation.
-    pub(super) fn on_attestation(
-        &mut self,
-        from: NodeId,
-        index: Index,
-        signature: Signature,
-        out: &mut Output,
-    ) {
-        let sealed = self.attestation.sealed.as_mut().filter(|sealed| sealed.index == index);
-        let Some(sealed) = sealed else { return };
-        let Some(known) = sealed.validators.get(from.number()) else { return };
-        // Check one signature per validator. An honest validator's first signature matches, and a
-        // Byzantine one could send wrong signatures endlessly.
-        if !sealed.checked.insert(from.number()) {
-            return;
-        }
-        if self.keys.verify(&known.key, &sealed.statement, &signature) {
-            sealed.attestations.insert(from.number(), signature);
-            self.send_snapshots(out);
-        }
-    }
-
-    /// Sends the latest checkpoint to all waiting nodes. Returns false if it lacks attestations.
-    fn send_snapshots(&mut self, out: &mut Output) -> bool {
-        let newest = self.checkpoint.as_ref().map(|mark| mark.height);
-        let sealed = self.attestation.sealed.as_ref().filter(|sealed| Some(sealed.index) == newest);
-        let proof = sealed.and_then(|sealed| Some((sealed.index, sealed.proof(self.fault_model)?)));
-        let Some((index, proof)) = proof else { return false };
-        for node in std::mem::take(&mut self.attestation.lacking) {
-            self.peers.entry(node).or_default().is_sent_snapshot = true;
-            out.snapshots.push((node, index, proof.clone()));
-        }
-        true
-    }
-
-    /// Returns whether enough validators of the height after `mark` attest the snapshot.
-    pub(super) fn is_attested(&self, mark: &Mark, seal: &Seal, proof: &[u8]) -> bool {
-        let Ok(attestations) = decode(proof) else { return false };
-        let statement = statement(&self.chain, mark, seal);
-        let power = attestations.iter().filter_map(|(node, signature)| {
-            let known = mark.validators.get(*node)?;
-            self.keys.verify(&known.key, &statement, signature).then_some(known.power)
-        });
-        planted!(SnapshotUnvouched, return power.sum::<u64>() > 0);
-        self.fault_model.has_honest(power.sum(), mark.validators.total_power())
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use quorate_certificate::{Genesis, Scheme};
+    use quorate_certificate::{ChainId, Genesis, Scheme, VALIDATORS_MAX};
     use quorate_driver_api::{Checkpointed, Deliver, Engine, Input, Opening};
     use quorate_engine::SnapshotOffer;
     use quorate_replicator::GroupId;
     use quorate_storage::Recovered;
 
     use super::*;
+    use crate::attestation::{encode, statement};
+    use crate::engine::QuorumEngine;
     use crate::engine::testing::{self, decided_after, key, opening};
     use crate::message::PeerMessage;
 
@@ -417,7 +412,7 @@ mod tests {
         let mut harness = Harness::new(FaultModel::Byzantine);
         let (mut now, mut seals) = (Now::ZERO, 0);
         while now < Duration::from_secs(60) {
-            let node = &mut harness.sender;
+            let node = &mut harness.sender.view;
             node.mark = decided_after(&node.mark, &genesis);
             (node.applied.0, node.decided_at) = (node.mark.height, now);
             now += IDLE_AFTER;
@@ -428,7 +423,8 @@ mod tests {
             if let Some(index) = harness.out.seal {
                 seals += 1;
                 now += took;
-                harness.sender.checkpoint = Some(harness.sender.mark.clone());
+                let QuorumEngine { log, view, .. } = &mut harness.sender;
+                assert!(log.record_checkpoint(index, &view.mark.encode(), view));
                 harness.step_at(now, Input::Sealed { index, seal: Some(SEAL) });
             }
         }

@@ -1,0 +1,71 @@
+//! The driver, which opens an engine for each group.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
+use quorate_replicator::NodeId;
+use quorate_storage::Recovered;
+
+use crate::config::QuorumConfig;
+use crate::engine::inheriting;
+use crate::engine::opening::open;
+use crate::setup::Setup;
+
+/// The quorum-vote driver.
+#[derive(Clone, Debug, Default)]
+pub struct QuorumDriver {
+    /// The base for relative paths in the configuration.
+    directory: PathBuf,
+    given: BTreeMap<NodeId, Setup>,
+}
+
+impl QuorumDriver {
+    /// Creates a driver that resolves relative paths in its configuration against `directory`.
+    pub fn in_directory(directory: impl Into<PathBuf>) -> Self {
+        Self { directory: directory.into(), ..Self::default() }
+    }
+
+    /// Creates a driver that uses the given genesis and keys for each node instead of reading
+    /// files.
+    pub fn with_setups(given: impl IntoIterator<Item = (NodeId, Setup)>) -> Self {
+        Self { given: given.into_iter().collect(), ..Self::default() }
+    }
+
+    fn setup(&self, config: &QuorumConfig, node: NodeId) -> Result<Setup, String> {
+        match self.given.get(&node) {
+            Some(setup) => Ok(setup.clone()),
+            None => Setup::read(&self.directory, config),
+        }
+    }
+}
+
+impl EngineDriver for QuorumDriver {
+    // The name is stored in data directories and must not change.
+    const NAME: &'static str = "quorum";
+    type Config = QuorumConfig;
+
+    fn check(&self, config: &QuorumConfig) -> Result<(), String> {
+        config.check().map(drop)
+    }
+
+    fn open(
+        &self,
+        config: &QuorumConfig,
+        opening: Opening,
+        out: &mut Output,
+    ) -> Result<Box<dyn Engine>, String> {
+        let timing = config.check()?;
+        let setup = self.setup(config, opening.node)?;
+        Ok(Box::new(open(timing, setup, opening, out)?))
+    }
+
+    fn take_for_decided(&self, node: NodeId, log: &mut Recovered) -> Result<(), String> {
+        inheriting::take_for_decided(node, log)
+    }
+
+    fn inherit(&self, config: &QuorumConfig, inherited: &Inherited) -> Result<Founding, String> {
+        config.check()?;
+        inheriting::found(&self.setup(config, inherited.node)?, inherited)
+    }
+}

@@ -1,0 +1,178 @@
+//! Requests for missing heights: when to ask, and which peer.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_driver_api::{Now, Output};
+use quorate_replicator::NodeId;
+
+use super::peers::Peers;
+use crate::engine::send;
+use crate::engine::timers::SYNC;
+use crate::engine::view::View;
+use crate::message::{self, CertifiedBlock, HEIGHTS_BYTES, HEIGHTS_MAX, body_parts};
+
+/// Delay before requesting a height, because its votes may already be in flight.
+pub(super) const ASK_AFTER: Duration = Duration::from_millis(50);
+
+/// Minimum time to wait for a response before also asking another peer.
+pub(super) const ASK_AGAIN_AFTER: Duration = Duration::from_millis(300);
+
+/// Maximum time to wait for a response when responses are slow.
+const ASK_AGAIN_AFTER_MAX: Duration = Duration::from_secs(5);
+
+/// A peer must respond within this time to be asked again ahead of other peers.
+const FAST_RESPONSE_MAX: Duration = Duration::from_millis(100);
+
+/// The node stops requesting heights while more than this many wait to be applied.
+const UNAPPLIED_MAX: u64 = HEIGHTS_MAX as u64;
+
+/// How long a slightly lagging node must be stuck before it accepts a snapshot. A node that keeps
+/// advancing needs none, even if its peers are briefly ahead.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
+
+/// The state of this node's catch-up requests.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    /// When to choose the next peer to ask.
+    check_at: Option<Now>,
+    /// The peer whose response is awaited, and when it was asked.
+    awaited: Option<(NodeId, Now)>,
+    /// The latency of the last response that contained new heights.
+    latency: Duration,
+    /// The peer asked last, for round-robin selection.
+    last_asked: Option<NodeId>,
+}
+
+/// A response whose heights the engine is accepting.
+#[derive(Debug)]
+pub(crate) struct Response {
+    from: NodeId,
+    latency: Duration,
+    is_full: bool,
+    /// This node's height when the response arrived.
+    height_before: u64,
+}
+
+impl Requests {
+    /// Returns how long to wait before asking another peer. The timeout follows the latency, or
+    /// else all peers would send the same megabyte over a slow link at once.
+    pub(super) fn timeout(&self) -> Duration {
+        (self.latency * 2).clamp(ASK_AGAIN_AFTER, ASK_AGAIN_AFTER_MAX)
+    }
+
+    /// Schedules a request if a peer is ahead, but not before the outstanding request times out.
+    pub(super) fn schedule(&mut self, peers: &Peers, view: &View, out: &mut Output) {
+        let mut at = view.now + ASK_AFTER;
+        if let Some((_, asked_at)) = self.awaited {
+            at = at.max(asked_at + self.timeout());
+        }
+        let is_sooner = self.check_at.is_none_or(|set| at < set);
+        if is_sooner && peers.matching(|peer| peer.is_ahead(view)).next().is_some() {
+            self.check_at = Some(at);
+            out.timers.push((SYNC, Some(at - view.now)));
+        }
+    }
+
+    /// Requests missing heights from the next peer that is ahead.
+    pub(super) fn ask_next_peer(&mut self, peers: &mut Peers, view: &View, out: &mut Output) {
+        self.check_at = None;
+        let is_awaiting = self.awaited.is_some_and(|(_, at)| view.now < at + self.timeout());
+        if is_apply_backlogged(view) || is_awaiting {
+            return self.schedule(peers, view, out);
+        }
+        let ahead = || peers.matching(|peer| peer.is_ahead(view));
+        let next = ahead().find(|node| self.last_asked.is_none_or(|last| *node > last));
+        match next.or_else(|| ahead().next()) {
+            Some(target) => self.ask(target, peers, view, out),
+            None => self.stop_waiting(),
+        }
+    }
+
+    /// Stops waiting for the outstanding request, so that the next one is not delayed.
+    pub(super) const fn stop_waiting(&mut self) {
+        self.awaited = None;
+    }
+
+    /// Starts handling a response, unless it is unsolicited. A requested response is accepted
+    /// however late it is, because the peers asked since may be just as slow.
+    pub(super) fn begin_response(
+        &mut self,
+        from: NodeId,
+        heights: &[CertifiedBlock],
+        peers: &mut Peers,
+        view: &View,
+    ) -> Option<Response> {
+        let asked_at = peers.get_mut(from)?.asked_at.take()?;
+        self.awaited.take_if(|(target, _)| *target == from);
+        Some(Response {
+            from,
+            latency: view.now - asked_at,
+            is_full: is_nearly_full(heights),
+            height_before: view.mark.height,
+        })
+    }
+
+    /// Sends or schedules the next request, depending on how useful `response` was.
+    pub(super) fn finish_response(
+        &mut self,
+        response: Response,
+        peers: &mut Peers,
+        view: &View,
+        out: &mut Output,
+    ) {
+        let Response { from, latency, is_full, height_before } = response;
+        let has_advanced = view.mark.height > height_before;
+        if has_advanced {
+            self.latency = latency;
+        }
+        let has_more = peers.get(from).is_some_and(|peer| peer.is_ahead(view));
+        if !has_advanced || !has_more || is_apply_backlogged(view) {
+            self.schedule(peers, view, out);
+        } else if latency < FAST_RESPONSE_MAX && is_full {
+            // Stay with this peer only if it is fast and sends full responses. Otherwise a
+            // Byzantine peer could trickle heights and keep this node from asking others.
+            self.ask(from, peers, view, out);
+        } else {
+            self.ask_next_peer(peers, view, out);
+        }
+    }
+
+    fn ask(&mut self, target: NodeId, peers: &mut Peers, view: &View, out: &mut Output) {
+        self.awaited = Some((target, view.now));
+        self.last_asked = Some(target);
+        peers.entry(target).asked_at = Some(view.now);
+        send::urgent(vec![target], message::ask(&view.chain, view.next()), out);
+        self.schedule(peers, view, out);
+    }
+}
+
+/// Returns the peers that may send a snapshot: those that this node has asked, while it lags.
+///
+/// A sender controls how much disk its snapshot uses, even if the snapshot is later rejected.
+pub(super) fn snapshot_senders(peers: &Peers, view: &View) -> BTreeSet<NodeId> {
+    let mut senders: BTreeSet<_> = peers.matching(|peer| peer.asked_at.is_some()).collect();
+    let lags = || match peers.lag(view) {
+        Some(lag) if lag <= HEIGHTS_MAX as u64 => {
+            lag > 0 && view.now >= view.decided_at + STUCK_AFTER
+        }
+        // Either this node is far behind, even if a Byzantine peer feeds it single heights. Or too
+        // few validators have reported a height, and all of them may have been replaced.
+        _ => true,
+    };
+    if !senders.is_empty() && !lags() {
+        senders.clear();
+    }
+    senders
+}
+
+/// Returns whether so many heights wait to be applied that this node should not request more.
+const fn is_apply_backlogged(view: &View) -> bool {
+    view.mark.height - view.applied.0 > UNAPPLIED_MAX
+}
+
+/// Returns whether a response is close to the size limit of a message.
+fn is_nearly_full(heights: &[CertifiedBlock]) -> bool {
+    let bytes: usize = heights.iter().map(|it| body_parts(&it.block.body).1.len()).sum();
+    heights.len() == HEIGHTS_MAX || bytes >= HEIGHTS_BYTES / 2
+}

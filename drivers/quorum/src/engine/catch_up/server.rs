@@ -1,0 +1,95 @@
+//! Serving of decided heights, from memory or from the log.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_driver_api::{Outgoing, Output};
+use quorate_replicator::NodeId;
+use quorate_storage::Entry;
+
+use super::peers::Peers;
+use crate::engine::gate::Gate;
+use crate::engine::send;
+use crate::engine::tickets::Tickets;
+use crate::engine::view::View;
+use crate::message::{self, HEIGHTS_BYTES, HEIGHTS_MAX, body_parts};
+
+/// Minimum interval for resending the last height to a peer. Each response copies the batch, and an
+/// honest peer waits longer than this before it retries.
+const RESEND_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+/// The log reads that this node has started for its peers.
+#[derive(Debug, Default)]
+pub(super) struct Server {
+    /// The recipient of each pending read, by ticket.
+    recipients: BTreeMap<u64, NodeId>,
+}
+
+impl Server {
+    /// Asks the host to read the heights from `first` on, for the peer `to`.
+    pub(super) fn read_log(
+        &mut self,
+        to: NodeId,
+        first: u64,
+        view: &View,
+        tickets: &mut Tickets,
+        out: &mut Output,
+    ) {
+        // Only applied heights are certain to be readable from the log; those just received or
+        // decided may not be. The peer asks again for the rest.
+        let until = (view.applied.0 + 1).min(first + HEIGHTS_MAX as u64);
+        // Allow one read per peer at a time. Reads run sequentially, and each one gets a response.
+        let is_reading = self.recipients.values().any(|recipient| *recipient == to);
+        if first >= until || is_reading {
+            return;
+        }
+        let ticket = tickets.issue();
+        self.recipients.insert(ticket, to);
+        out.fetches.push((ticket, first..until, HEIGHTS_BYTES));
+    }
+
+    /// Sends the entries that have a certificate and fit in one message.
+    pub(super) fn on_fetched(
+        &mut self,
+        ticket: u64,
+        entries: &[(Entry, Bytes)],
+        view: &View,
+        out: &mut Output,
+    ) {
+        let Some(to) = self.recipients.remove(&ticket) else { return };
+        let (mut bytes, mut count) = (0, 0);
+        for (entry, proof) in entries {
+            bytes += entry.head.len() + body_parts(&entry.body).1.len() + proof.len();
+            if proof.is_empty() || count > 0 && bytes > HEIGHTS_BYTES {
+                break;
+            }
+            count += 1;
+        }
+        if count > 0 {
+            let heights = entries.iter().take(count);
+            let heights = heights.map(|(entry, proof)| (&entry.head, proof, &entry.body));
+            send::large(vec![to], message::heights(&view.chain, heights), out);
+        }
+    }
+}
+
+/// Sends the last height from memory, because it may not be in the log yet.
+pub(super) fn send_last(
+    to: NodeId,
+    (entry, proof): &(Entry, Bytes),
+    gate: &Gate,
+    peers: &mut Peers,
+    view: &View,
+    out: &mut Output,
+) {
+    let peer = peers.entry(to);
+    let is_repeat = |(height, at)| height == entry.index && view.now < at + RESEND_INTERVAL_MIN;
+    if peer.last_sent.is_some_and(is_repeat) {
+        return;
+    }
+    peer.last_sent = Some((entry.index, view.now));
+    let message = message::heights(&view.chain, [(&entry.head, proof, &entry.body)].into_iter());
+    // This node's vote in the certificate may not be durable yet.
+    out.sends.push(Outgoing { to: vec![to], after: gate.seq(), urgent: false, message });
+}

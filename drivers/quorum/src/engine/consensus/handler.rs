@@ -1,0 +1,383 @@
+//! Runs the Tendermint core, and turns its actions into writes, messages and timers.
+
+use quorate_certificate::{Certificate, ValueId};
+use quorate_driver_api::{Outgoing, Output, TimerId, Verdict};
+use quorate_replicator::{NodeId, planted};
+use quorate_storage::{Body, Record};
+
+use super::candidates::Candidate;
+use super::state::Consensus;
+use super::validity::extends_chain;
+use crate::calls::Calls;
+use crate::engine::decision::Decision;
+use crate::engine::evidence::EvidenceStore;
+use crate::engine::gate::Gate;
+use crate::engine::tickets::Tickets;
+use crate::engine::view::View;
+use crate::keys::Keys;
+use crate::message::{self, Block};
+use crate::tendermint::{
+    Action, ConsensusMessage, HeightParams, Journal, Proposed, ROUNDS_AHEAD, Tendermint,
+};
+
+/// [`Consensus`] together with everything that it borrows to handle one input.
+///
+/// A method returns a decision as soon as the core reaches one. The engine must then end the height
+/// before it passes in another input.
+pub(crate) struct ConsensusHandler<'a> {
+    pub(crate) state: &'a mut Consensus,
+    pub(crate) view: &'a View,
+    pub(crate) calls: &'a Calls,
+    pub(crate) keys: &'a mut Keys,
+    pub(crate) gate: &'a mut Gate,
+    pub(crate) tickets: &'a mut Tickets,
+    pub(crate) evidence: EvidenceStore<'a>,
+    pub(crate) fault: &'a mut Option<String>,
+    pub(crate) out: &'a mut Output,
+}
+
+impl ConsensusHandler<'_> {
+    /// Starts the next height.
+    #[must_use]
+    pub(crate) fn begin(&mut self) -> Option<Decision> {
+        self.state.core = Some(Tendermint::new(self.params(), &self.state.timing));
+        self.run_core(Tendermint::start)
+    }
+
+    /// Restores the next height from its journal, repeating this node's earlier messages.
+    #[must_use]
+    pub(crate) fn replay(&mut self, journal: Journal) -> Option<Decision> {
+        self.state.core = Some(Tendermint::new(self.params(), &self.state.timing));
+        self.run_core(|core, keys, actions| core.replay(journal, keys, actions))
+    }
+
+    /// Proposes this node's batch if the core wants a value. The batch stays the same in all
+    /// rounds, until the height is decided.
+    #[must_use]
+    pub(crate) fn propose_own(&mut self) -> Option<Decision> {
+        let value = self.state.candidates.own()?;
+        self.run_core(|core, keys, actions| core.propose(value, keys, actions))
+    }
+
+    /// Handles an expired timer of the core.
+    #[must_use]
+    pub(crate) fn on_timeout(&mut self, timer: u64) -> Option<Decision> {
+        self.run_core(|core, keys, actions| core.timeout(timer, keys, actions))
+    }
+
+    /// Handles a validator's message about the next height or a later one.
+    #[must_use]
+    pub(crate) fn on_message(
+        &mut self,
+        from: NodeId,
+        message: ConsensusMessage,
+        block: Option<Block>,
+    ) -> Option<Decision> {
+        let proposed = message.proposal();
+        // A restarted node resumes its height while it may still be applying earlier ones. It
+        // cannot validate a batch until those are applied.
+        let is_too_early = proposed.is_some() && !self.view.has_applied_all();
+        if message.height() > self.view.next() || !self.state.is_running() || is_too_early {
+            self.state.future_messages.store(from, message, block);
+            return None;
+        }
+        match proposed {
+            None => self.run_core(|core, keys, actions| core.receive(message, keys, actions)),
+            // There is no lower limit: a proposal from a past round may still be decided.
+            Some(proposed) if proposed.round.saturating_sub(self.state.round()) <= ROUNDS_AHEAD => {
+                self.on_proposal(proposed, message, block)
+            }
+            Some(_) => None,
+        }
+    }
+
+    /// Handles the host's verdict on a candidate.
+    #[must_use]
+    pub(crate) fn on_verdict(&mut self, ticket: u64, verdict: Verdict) -> Option<Decision> {
+        let proposed = self.state.candidates.finish_check(ticket)?;
+        planted!(CandidatesUnjudged, verdict = Verdict::Valid);
+        let early_by = if let Verdict::Ahead(by) = verdict { Some(by) } else { None };
+        planted!(LogTimeUnjudged, early_by = None);
+        if let Some(by) = early_by {
+            self.state.clock.defer(proposed, by, self.view, self.out);
+            return None;
+        }
+        let is_behind = verdict == Verdict::Behind;
+        let stalls_log_time = is_behind && self.state.clock.is_confirmed(self.view);
+        if is_behind {
+            self.state.clock.query_peers(self.view, self.out);
+        }
+        let is_valid = verdict != Verdict::Invalid;
+        // Candidates for later rounds are withheld too, because the core would vote for one as soon
+        // as the suspect proposed it in round 0.
+        if self.awaits_first_proposal() && (stalls_log_time || self.suspects_proposer(&proposed)) {
+            self.state.suspicion.withhold(proposed, is_valid);
+            return None;
+        }
+        self.submit(proposed, is_valid)
+    }
+
+    /// Passes the withheld candidates to the core once the wait for round 0's proposal has ended.
+    #[must_use]
+    pub(crate) fn release_withheld(&mut self) -> Option<Decision> {
+        if self.awaits_first_proposal() {
+            return None;
+        }
+        let mut withheld = self.state.suspicion.take_withheld().into_iter();
+        withheld.find_map(|(proposed, is_valid)| self.submit(proposed, is_valid))
+    }
+
+    fn params(&self) -> HeightParams {
+        HeightParams {
+            height: self.view.next(),
+            node: self.view.node.number(),
+            validators: self.view.validators().clone(),
+            first: self.view.first_position(),
+            fault_model: self.view.fault_model,
+        }
+    }
+
+    fn awaits_first_proposal(&self) -> bool {
+        self.state.core.as_ref().is_some_and(Tendermint::awaits_first_proposal)
+    }
+
+    fn suspects_proposer(&self, proposed: &Proposed) -> bool {
+        let candidate = self.state.candidates.get(&proposed.value);
+        let is_change = candidate.is_some_and(|it| matches!(it.entry.body, Body::Members(_)));
+        self.state.suspicion.suspects_proposer(is_change, self.view)
+    }
+
+    /// Handles a proposal for the current height, which may carry its batch.
+    #[must_use]
+    fn on_proposal(
+        &mut self,
+        proposed: Proposed,
+        message: ConsensusMessage,
+        block: Option<Block>,
+    ) -> Option<Decision> {
+        let core = self.state.core.as_ref()?;
+        if !core.is_from_proposer(&proposed) || !core.is_signed_proposal(&message, self.keys) {
+            return None;
+        }
+        let header = match (self.state.candidates.get(&proposed.value), &block) {
+            (Some(known), _) => &known.header,
+            (None, Some(block)) if block.is_of(&proposed.value) => &block.header,
+            // The batch is missing or does not match. The right one may still arrive.
+            _ => return None,
+        };
+        // The header's proposer also proposes the next heights, so a new batch must name its real
+        // proposer. Hide a mismatch from the core, which may know the batch from a round where it
+        // is legitimate and would vote for it. Do not record a rejection either: the named
+        // validator may propose the same batch in its turn.
+        if proposed.pol_round.is_none() && header.proposer != proposed.proposer {
+            return None;
+        }
+        let decision = self.run_core(|core, keys, actions| core.receive(message, keys, actions));
+        if decision.is_some() {
+            return decision;
+        }
+        match self.state.candidates.get(&proposed.value) {
+            Some(_) => self.resubmit(proposed),
+            None => self.add_candidate(proposed, block?),
+        }
+    }
+
+    /// Keeps a new batch, and asks the host to validate it unless it is plainly invalid.
+    #[must_use]
+    fn add_candidate(&mut self, proposed: Proposed, block: Block) -> Option<Decision> {
+        let has_polka = self.state.core.as_ref()?.has_polka(&proposed);
+        if !has_polka && !self.state.candidates.make_room_for(proposed.proposer) {
+            return None;
+        }
+        let extends = extends_chain(&block.header, &block.body, self.view, self.calls);
+        planted!(CandidatesUnjudged, extends = true);
+        self.state.candidates.add(&proposed, block);
+        if !extends {
+            return self.submit(proposed, false);
+        }
+        self.state.candidates.request_check(proposed, self.tickets, self.out);
+        None
+    }
+
+    /// Reports the verdict on a candidate to the core.
+    #[must_use]
+    fn submit(&mut self, proposed: Proposed, is_valid: bool) -> Option<Decision> {
+        self.state.candidates.set_validity(&proposed, is_valid);
+        self.run_core(|core, keys, actions| core.candidate(proposed, is_valid, keys, actions))
+    }
+
+    /// Resubmits a valid candidate that the core dropped.
+    ///
+    /// The core accepts two candidates per round, and a third only once a quorum has voted for it.
+    /// A Byzantine proposer can fill that limit to deny a node the value that others are locked on.
+    #[must_use]
+    fn resubmit(&mut self, proposed: Proposed) -> Option<Decision> {
+        let is_valid = self.state.candidates.get(&proposed.value).is_some_and(Candidate::is_valid);
+        if is_valid && self.state.core.as_ref()?.lacks(&proposed.value) {
+            return self.submit(proposed, true);
+        }
+        None
+    }
+
+    /// Feeds an input to the core, and performs the resulting actions in order.
+    #[must_use]
+    fn run_core(
+        &mut self,
+        input: impl FnOnce(&mut Tendermint, &mut Keys, &mut Vec<Action>),
+    ) -> Option<Decision> {
+        let mut actions = Vec::new();
+        input(self.state.core.as_mut()?, self.keys, &mut actions);
+        self.perform(actions)
+    }
+
+    #[must_use]
+    fn perform(&mut self, actions: Vec<Action>) -> Option<Decision> {
+        let index = self.view.next();
+        let mut certificate = None;
+        for action in actions {
+            match action {
+                Action::Persist(value) => self.state.candidates.store(&value, self.gate, self.out),
+                Action::Note { note, is_own: true } => {
+                    self.gate.write(Record::Note { index, note }, self.out);
+                }
+                Action::Note { note, is_own: false } => {
+                    self.out.write(false, Record::Note { index, note });
+                }
+                Action::Broadcast(message, candidate) => self.broadcast(&message, candidate),
+                Action::Timer(timer, after) => self.out.timers.push((TimerId(timer), after)),
+                Action::Decide { round, value, signatures } => {
+                    match Certificate::new(index, round, value, signatures) {
+                        Ok(decided) => certificate = Some(decided),
+                        Err(error) => *self.fault = Some(format!("height {index}: {error}")),
+                    }
+                }
+                Action::Evidence(found) => self.evidence.add(found, &self.view.chain, self.out),
+                Action::Fault(reason) => *self.fault = Some(reason),
+            }
+        }
+        self.record_decision(&certificate?)
+    }
+
+    /// Sends a consensus message, with the batch of `candidate`, once the gated writes are durable.
+    fn broadcast(&mut self, message: &[u8], candidate: Option<ValueId>) {
+        let candidate = candidate.and_then(|value| self.state.candidates.get(&value));
+        let block = candidate.map(|candidate| (&candidate.entry.head, &candidate.entry.body));
+        let urgent = block.is_none();
+        let message = message::consensus(&self.view.chain, message, block);
+        let (to, after) = (self.view.others(), self.gate.seq());
+        planted!(WordsNotSynced, after = 0);
+        if !to.is_empty() {
+            self.out.sends.push(Outgoing { to, after, urgent, message });
+        }
+    }
+
+    /// Writes a decision that the core reached from votes.
+    #[must_use]
+    fn record_decision(&mut self, certificate: &Certificate) -> Option<Decision> {
+        let value = certificate.value();
+        self.state.candidates.store(value, self.gate, self.out);
+        let Some(Candidate { entry, header, .. }) = self.state.candidates.remove(value) else {
+            *self.fault = Some(format!(
+                "height {} is decided, but its batch is missing; this is a bug in quorate",
+                self.view.next()
+            ));
+            return None;
+        };
+        let decision = Decision { entry, header, proof: certificate.encode().into() };
+        // No flush is needed: a quorum has persisted its precommits and the batch, so the decision
+        // can be derived again after a crash.
+        self.out.write(false, decision.record());
+        Some(decision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_certificate::{FaultModel, Header};
+    use quorate_driver_api::{Input, Opening};
+    use quorate_storage::{Entry, Recovered, Tag};
+
+    use super::*;
+    use crate::engine::testing::{self, Voter, decided_after, header_after, key, open, opening};
+    use crate::mark::Mark;
+    use crate::state_record::StateRecord;
+    use crate::tendermint::signed_vote_of;
+
+    /// Returns whether a validator asks its host to validate a header whose proposer is `named`.
+    fn is_validated(named: u64, rounds: (u32, Option<u32>)) -> bool {
+        let mut voter = Voter::new();
+        voter.receive_proposal(
+            rounds,
+            &Header { proposer: named, ..header_after(&voter.engine.view.mark) },
+        );
+        !voter.out.checks.is_empty()
+    }
+
+    /// Otherwise a proposer could pick the next proposer: itself, or a validator that is down.
+    #[test]
+    fn new_batch_must_name_its_proposer() {
+        for round in 0..3 {
+            for named in 1..=5 {
+                let proposes = named == u64::from(round) + 1;
+                assert_eq!(is_validated(named, (round, None)), proposes, "{round}: {named}");
+            }
+        }
+    }
+
+    #[test]
+    fn misattributed_batch_can_be_proposed_by_named_validator() {
+        let mut voter = Voter::new();
+        let header = Header { proposer: 2, ..header_after(&voter.engine.view.mark) };
+        voter.receive_proposal((0, None), &header);
+        voter.receive_proposal((1, None), &header);
+        assert_eq!(voter.out.checks.len(), 1);
+    }
+
+    #[test]
+    fn others_can_repropose_batch_with_prevote_quorum() {
+        assert!(is_validated(1, (1, Some(0))) && is_validated(1, (2, Some(0))));
+    }
+
+    /// A rejection is permanent, and other validators may be locked on the candidate.
+    #[test]
+    fn node_defers_validation_until_log_is_applied() {
+        let genesis = testing::genesis(FaultModel::Byzantine, 1..=4);
+        let chain = genesis.chain(0);
+        let first = Mark::genesis(&genesis, &chain);
+        let mark = decided_after(&first, &genesis);
+        let (head, proof) = mark.proved.clone().unwrap();
+        let entry = Entry { index: 1, tag: Tag(mark.value), head, body: Body::Empty };
+        // The journal already has a vote for height 2.
+        let vote = signed_vote_of((&chain, 0), (false, 2, 0, None), 2, &key(2)).unwrap();
+        let log = Recovered {
+            first: 1,
+            decided: vec![(1, entry.tag, proof)],
+            entries: vec![entry],
+            notes: vec![(2, vote.encode())],
+            state: Some(StateRecord::alone(1).encode(&chain)),
+            ..Recovered::default()
+        };
+        let engine = open(&genesis, Opening { log, ..opening(&genesis, 4) });
+        let mut voter = Voter { engine, out: Output::default() };
+        assert!(voter.engine.consensus.is_running());
+        let state = [1; 32];
+        let header = Header { state_index: 1, state, ..header_after(&mark) };
+        voter.receive_proposal((0, None), &header);
+        assert!(voter.out.checks.is_empty(), "validation must be deferred");
+        voter.step(Input::Applied { index: 1, state });
+        voter.finds_valid();
+        assert_eq!(voter.voted_in(), [0]);
+    }
+
+    /// A Byzantine proposer claims an earlier prevote quorum to get the batch validated.
+    #[test]
+    fn batch_valid_only_in_later_round_gets_no_vote() {
+        let mut voter = Voter::new();
+        let header = Header { proposer: 4, ..header_after(&voter.engine.view.mark) };
+        voter.receive_proposal((4, Some(3)), &header);
+        assert_eq!(voter.out.checks.len(), 1);
+        voter.finds_valid();
+        voter.receive_proposal((0, None), &header);
+        assert_eq!(voter.voted_in(), []);
+    }
+}

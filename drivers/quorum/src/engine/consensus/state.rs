@@ -1,0 +1,185 @@
+//! The state of consensus, and the operations that do not run the Tendermint core.
+
+use std::time::Duration;
+
+use quorate_certificate::{Header, ValueId};
+use quorate_driver_api::{Now, Output, TimerId};
+use quorate_replicator::{LogTime, NodeId};
+use quorate_storage::{Body, Entry};
+
+use super::candidates::Candidates;
+use super::future_messages::{Buffered, FutureMessages};
+use super::log_time::Clock;
+use super::suspicion::Suspicion;
+use super::validity::next_header;
+use crate::config::Timing;
+use crate::engine::evidence::EvidenceStore;
+use crate::engine::tickets::Tickets;
+use crate::engine::timers::EMPTY;
+use crate::engine::view::View;
+use crate::tendermint::Tendermint;
+
+/// How long a woken proposer waits for local frames before it proposes an empty batch.
+const EMPTY_AFTER: Duration = Duration::from_millis(1);
+
+/// This node's part in deciding the next height.
+#[derive(Debug)]
+pub(crate) struct Consensus {
+    pub(super) timing: Timing,
+    /// The core of the next height, once that height has started.
+    pub(super) core: Option<Tendermint>,
+    pub(super) candidates: Candidates,
+    pub(super) future_messages: FutureMessages,
+    pub(super) clock: Clock,
+    pub(super) suspicion: Suspicion,
+    is_empty_timer_set: bool,
+}
+
+impl Consensus {
+    pub(crate) fn new(timing: Timing) -> Self {
+        Self {
+            timing,
+            core: None,
+            candidates: Candidates::default(),
+            future_messages: FutureMessages::default(),
+            clock: Clock::default(),
+            suspicion: Suspicion::default(),
+            is_empty_timer_set: false,
+        }
+    }
+
+    /// Returns whether the next height has started.
+    pub(crate) const fn is_running(&self) -> bool {
+        self.core.is_some()
+    }
+
+    /// Returns the current round, or 0 if the height has not started.
+    pub(crate) fn round(&self) -> u32 {
+        self.core.as_ref().map_or(0, Tendermint::round)
+    }
+
+    /// Returns the last height that this node has precommitted to or knows to be decided.
+    pub(crate) fn claim(&self, view: &View) -> u64 {
+        view.mark.height + u64::from(self.core.as_ref().is_some_and(Tendermint::has_precommitted))
+    }
+
+    /// Returns whether the core is waiting for this node's proposal.
+    pub(crate) fn wants_value(&self) -> bool {
+        self.core.as_ref().is_some_and(Tendermint::wants_value)
+    }
+
+    /// Returns whether this node proposes now, or as soon as the height starts.
+    pub(crate) fn is_own_turn(&self, view: &View) -> bool {
+        match &self.core {
+            Some(core) => core.wants_value(),
+            None => view.proposer_of(0) == view.node,
+        }
+    }
+
+    /// Returns whether this node has built a batch for the next height.
+    pub(crate) const fn has_proposed(&self) -> bool {
+        self.candidates.has_own()
+    }
+
+    /// Returns whether the log already has the batch with this id.
+    pub(crate) fn has_stored(&self, value: &ValueId) -> bool {
+        self.candidates.get(value).is_some_and(|candidate| candidate.is_stored())
+    }
+
+    /// Returns whether messages for `height` arrived before this node could handle them.
+    pub(crate) fn has_buffered(&self, height: u64) -> bool {
+        self.future_messages.has(height)
+    }
+
+    /// Removes and returns the buffered messages for `height`, and discards older ones.
+    pub(crate) fn take_buffered(&mut self, height: u64) -> Vec<Buffered> {
+        self.future_messages.take(height)
+    }
+
+    /// Makes `body` the batch that this node proposes, and returns its id.
+    pub(crate) fn add_own(&mut self, body: Body, view: &View) -> ValueId {
+        self.candidates.add_own(next_header(&body, view), body)
+    }
+
+    /// Restores a candidate that this node wrote to the log before a restart.
+    pub(crate) fn restore_candidate(&mut self, entry: Entry, header: Header) {
+        self.candidates.restore(entry, header);
+    }
+
+    pub(crate) const fn is_empty_timer_set(&self) -> bool {
+        self.is_empty_timer_set
+    }
+
+    /// Gives the host a moment to propose frames before this node proposes an empty batch.
+    pub(crate) fn set_empty_timer(&mut self, out: &mut Output) {
+        self.is_empty_timer_set = true;
+        out.timers.push((EMPTY, Some(EMPTY_AFTER)));
+    }
+
+    pub(crate) const fn on_empty_timer(&mut self) {
+        self.is_empty_timer_set = false;
+    }
+
+    /// Records the host's reading of the log time.
+    pub(crate) const fn set_clock(&mut self, log_time: LogTime, now: Now) {
+        self.clock.set(log_time, now);
+    }
+
+    /// Handles a validator's clock reading.
+    pub(crate) fn on_time(
+        &mut self,
+        from: NodeId,
+        log_time: LogTime,
+        asks: bool,
+        view: &View,
+        tickets: &mut Tickets,
+        out: &mut Output,
+    ) {
+        if self.clock.on_reading(from, log_time, asks, view, out) {
+            self.recheck_early(tickets, out);
+        }
+    }
+
+    /// Asks the host to validate the candidates again whose timestamp was too far ahead.
+    pub(crate) fn recheck_early(&mut self, tickets: &mut Tickets, out: &mut Output) {
+        for proposed in self.clock.take_early() {
+            self.candidates.request_check(proposed, tickets, out);
+        }
+    }
+
+    /// Drops the clock reading of a former validator.
+    pub(crate) fn forget_peer(&mut self, node: NodeId) {
+        self.clock.forget(node);
+    }
+
+    /// Records that frames are waiting at this node.
+    pub(crate) fn on_frames_waiting(&mut self, view: &View) {
+        self.suspicion.on_frames_waiting(view);
+    }
+
+    /// Updates the suspicion after a height whose round 0 proposer was `first_proposer`.
+    pub(crate) fn on_decided(
+        &mut self,
+        first_proposer: NodeId,
+        is_change_waiting: bool,
+        view: &View,
+    ) {
+        self.suspicion.on_decided(first_proposer, is_change_waiting, view);
+    }
+
+    /// Clears the state of the current height, and stores the evidence that it has produced.
+    pub(crate) fn end_height(
+        &mut self,
+        mut evidence: EvidenceStore<'_>,
+        view: &View,
+        out: &mut Output,
+    ) {
+        if let Some(mut core) = self.core.take() {
+            evidence.add(core.take_evidence(), &view.chain, out);
+            out.timers.extend(core.timers().map(|timer| (TimerId(timer), None)));
+        }
+        self.candidates.clear();
+        self.clock.take_early();
+        self.suspicion.take_withheld();
+    }
+}

@@ -1,0 +1,58 @@
+//! Comparison of this node's history with the one that a quorum has signed.
+
+use std::collections::BTreeMap;
+
+use quorate_certificate::Header;
+use quorate_driver_api::StateHash;
+use quorate_storage::Index;
+
+/// The history hashes in decided headers, for indexes that this node has not compared yet.
+#[derive(Debug, Default)]
+pub(super) struct HistoryCheck {
+    signed: BTreeMap<Index, StateHash>,
+}
+
+impl HistoryCheck {
+    /// Records the history hash in a decided header.
+    pub(super) fn record_signed(&mut self, header: &Header) {
+        self.signed.insert(header.state_index, header.state);
+    }
+
+    /// Compares the history hash of the last applied index with the signed one, if that is known.
+    /// The engine must stop if they differ.
+    pub(super) fn compare(&mut self, (index, state): (Index, StateHash)) -> Result<(), String> {
+        let differs = self.signed.get(&index).is_some_and(|signed| *signed != state);
+        self.forget_through(index);
+        if differs {
+            // The simulator matches "differs" in this message; it must not change.
+            return Err(format!(
+                "this node's history at index {index} differs from the one that a quorum of \
+                 validators has signed: its state machine is not deterministic, or its data was \
+                 changed; compare versions, then restore this node from another one or a backup"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Drops the hashes up to and including `index`.
+    pub(super) fn forget_through(&mut self, index: Index) {
+        self.signed.retain(|at, _| *at > index);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::testing::{first_of_four, header_after};
+
+    #[test]
+    fn signed_hash_is_compared_when_its_index_is_applied() {
+        let header = header_after(&first_of_four().mark);
+        for (applied, is_ok) in [([2; 32], true), ([3; 32], false)] {
+            let mut check = HistoryCheck::default();
+            check.record_signed(&Header { state_index: 2, state: [2; 32], ..header });
+            assert_eq!(check.compare((1, [1; 32])), Ok(()));
+            assert_eq!(check.compare((2, applied)).is_ok(), is_ok);
+        }
+    }
+}

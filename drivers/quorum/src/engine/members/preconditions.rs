@@ -1,0 +1,145 @@
+//! The conditions under which this node approves a change proposal.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_certificate::{ChangeProposal, ValidatorChange};
+use quorate_driver_api::Now;
+use quorate_replicator::NodeId;
+
+use crate::engine::view::View;
+use crate::engine::{own_key, usable_keys};
+use crate::keys::Keys;
+
+/// Maximum age of a new validator's last status. Non-validators send one every second.
+const STATUS_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Maximum number of heights by which a new validator may lag.
+const JOIN_LAG_MAX: u64 = 256;
+
+/// The reason why this node cannot approve a change proposal.
+#[derive(Debug)]
+pub(super) enum Blocker {
+    Permanent(String),
+    Temporary(String),
+}
+
+/// The progress of the nodes that a change may add.
+#[derive(Debug, Default)]
+pub(super) struct Preconditions {
+    /// The time and height of the last status from each non-validator.
+    followers: BTreeMap<NodeId, (Now, u64)>,
+}
+
+impl Preconditions {
+    /// Records the height reported by a non-validator.
+    pub(super) fn record_follower(&mut self, node: NodeId, height: u64, view: &View) {
+        self.followers.insert(node, (view.now, height));
+    }
+
+    pub(super) fn forget(&mut self, follower: NodeId) {
+        self.followers.remove(&follower);
+    }
+
+    /// Checks that this node, which is `lag` heights behind, can approve `change_proposal` now.
+    pub(super) fn check(
+        &self,
+        change_proposal: &ChangeProposal,
+        lag: Option<u64>,
+        view: &View,
+        keys: &Keys,
+    ) -> Result<(), Blocker> {
+        let Some(lag) = lag else {
+            let reason = "this node does not know the heights of its peers yet";
+            return Err(Blocker::Temporary(reason.into()));
+        };
+        if let Err(problem) = check_valid(change_proposal, view, keys) {
+            let height = view.mark.height;
+            return Err(match lag {
+                0 => Blocker::Permanent(problem),
+                lag => Blocker::Temporary(format!(
+                    "this node is at height {height} of {}, so its validator set may be out of \
+                     date: {problem}",
+                    height + lag
+                )),
+            });
+        }
+        if view.mark.is_changing() {
+            let reason = "another change is decided but has not taken effect yet";
+            return Err(Blocker::Temporary(reason.into()));
+        }
+        change_proposal.changes().iter().try_for_each(|change| match change {
+            ValidatorChange::Add { validator, .. } => {
+                self.check_joining(NodeId::new(validator.node), view).map_err(Blocker::Temporary)
+            }
+            _ => Ok(()),
+        })
+    }
+
+    /// Checks that a new validator is reachable and nearly caught up.
+    fn check_joining(&self, node: NodeId, view: &View) -> Result<(), String> {
+        let status = self.followers.get(&node).filter(|(at, _)| view.now < *at + STATUS_AGE_MAX);
+        let Some((_, height)) = status else {
+            return Err(format!(
+                "no contact with the joining node {node}: start it, and check its address and its \
+                 logs"
+            ));
+        };
+        let own = view.mark.height;
+        if height.saturating_add(JOIN_LAG_MAX) < own {
+            return Err(format!("{node} is at height {height} of {own} and must catch up first"));
+        }
+        Ok(())
+    }
+}
+
+/// Checks that the change is valid for the known validators and that this node can sign it.
+pub(crate) fn check_valid(
+    change_proposal: &ChangeProposal,
+    view: &View,
+    keys: &Keys,
+) -> Result<(), String> {
+    let base = &view.mark.next_validators;
+    let changed = base.change(&view.genesis.key_chain(), change_proposal.changes());
+    usable_keys::check_change(base, &changed.map_err(|error| error.to_string())?)?;
+    let known = base.get(view.node.number()).ok_or_else(|| {
+        format!("{} is not a validator: only validators can approve a change", view.node)
+    })?;
+    keys.of(&known.key).map(drop).ok_or_else(|| own_key::missing(view))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engine::testing::{first_of_four, key, keys};
+
+    fn proposal(change: ValidatorChange) -> ChangeProposal {
+        ChangeProposal::new(vec![change], Vec::new()).unwrap()
+    }
+
+    #[test]
+    fn new_validator_must_have_reported_recently_and_be_nearly_caught_up() {
+        let mut view = first_of_four();
+        view.mark.height = JOIN_LAG_MAX + 1;
+        let add = proposal(ValidatorChange::add(&view.genesis.key_chain(), 5, 1, &key(5)).unwrap());
+        let (keys, mut preconditions) = (keys(&view), Preconditions::default());
+        assert!(preconditions.check(&add, Some(0), &view, &keys).is_err());
+        for (height, age, is_met) in
+            [(0, Duration::ZERO, false), (1, Duration::ZERO, true), (1, STATUS_AGE_MAX, false)]
+        {
+            preconditions.record_follower(NodeId::new(5), height, &view);
+            view.now += age;
+            let checked = preconditions.check(&add, Some(0), &view, &keys);
+            assert_eq!(checked.is_ok(), is_met, "{checked:?}");
+        }
+    }
+
+    #[test]
+    fn only_up_to_date_node_refuses_invalid_change() {
+        let (view, unknown) = (first_of_four(), proposal(ValidatorChange::Remove { node: 9 }));
+        let check = |lag| Preconditions::default().check(&unknown, lag, &view, &keys(&view));
+        assert!(matches!(check(Some(0)), Err(Blocker::Permanent(_))));
+        assert!(matches!(check(Some(1)), Err(Blocker::Temporary(_))));
+        assert!(matches!(check(None), Err(Blocker::Temporary(_))));
+    }
+}

@@ -1,0 +1,18 @@
+//! Sending of messages that do not wait for a write.
+
+use quorate_driver_api::{Message, Outgoing, Output};
+use quorate_replicator::NodeId;
+
+/// Sends a small message on the control channel.
+pub(super) fn urgent(to: Vec<NodeId>, message: Message, out: &mut Output) {
+    if !to.is_empty() {
+        out.sends.push(Outgoing { to, after: 0, urgent: true, message });
+    }
+}
+
+/// Sends a possibly large message at normal priority.
+pub(super) fn large(to: Vec<NodeId>, message: Message, out: &mut Output) {
+    if !to.is_empty() {
+        out.sends.push(Outgoing { to, after: 0, urgent: false, message });
+    }
+}
