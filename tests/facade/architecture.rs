@@ -1,5 +1,7 @@
 //! Dependencies between crates run one way, and the smallest build stays small.
 
+mod import_cycles;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 

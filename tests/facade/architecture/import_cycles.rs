@@ -1,0 +1,209 @@
+//! The files of a crate do not import each other in a cycle, so they can be read in order.
+//!
+//! Parent and child modules count like any two files. An import through a re-export counts for the
+//! file that defines the item. Test code, glob imports and paths inside macros are ignored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use cargo_metadata::MetadataCommand;
+use syn::visit::{self, Visit};
+use syn::{Attribute, Expr, ExprLit, ItemFn, ItemImpl, ItemMod, ItemUse, Lit, UseTree, Visibility};
+
+/// The segments of a Rust path. The crate root is the empty path.
+type Segments = Vec<String>;
+
+/// The names that one file declares and uses.
+#[derive(Default)]
+struct Module {
+    file: PathBuf,
+    /// The child modules that have a file, each with its `#[path]` attribute.
+    children: BTreeMap<String, Option<String>>,
+    /// The path behind each name that a `use` brings into scope.
+    imports: BTreeMap<String, Segments>,
+    /// Every path that the file depends on. A re-export alone is no dependency.
+    mentions: BTreeSet<Segments>,
+}
+
+impl Module {
+    fn import(&mut self, mut path: Segments, tree: &UseTree, is_private: bool) {
+        let (item, name) = match tree {
+            UseTree::Path(it) => {
+                path.push(it.ident.to_string());
+                return self.import(path, &it.tree, is_private);
+            }
+            UseTree::Group(group) => {
+                return group.items.iter().for_each(|it| self.import(path.clone(), it, is_private));
+            }
+            UseTree::Glob(_) => return,
+            UseTree::Name(it) => (&it.ident, None),
+            UseTree::Rename(it) => (&it.ident, Some(it.rename.to_string())),
+        };
+        if item != "self" {
+            path.push(item.to_string());
+        }
+        let name = name.unwrap_or_else(|| path[path.len() - 1].clone());
+        if is_private {
+            self.mentions.insert(path.clone());
+        }
+        // `use foo::foo` must not hide `foo` from its own path.
+        if name != path[0] {
+            self.imports.insert(name, path);
+        }
+    }
+}
+
+fn is_test(attributes: &[Attribute]) -> bool {
+    let mut conditions = attributes.iter().filter(|it| it.path().is_ident("cfg"));
+    conditions.any(|it| it.parse_args::<syn::Ident>().is_ok_and(|name| name == "test"))
+}
+
+fn path_attribute(attributes: &[Attribute]) -> Option<String> {
+    let attribute = attributes.iter().find(|it| it.path().is_ident("path"))?;
+    match &attribute.meta.require_name_value().ok()?.value {
+        Expr::Lit(ExprLit { lit: Lit::Str(path), .. }) => Some(path.value()),
+        _ => None,
+    }
+}
+
+impl Visit<'_> for Module {
+    fn visit_item_mod(&mut self, item: &ItemMod) {
+        if item.content.is_none() && !is_test(&item.attrs) {
+            self.children.insert(item.ident.to_string(), path_attribute(&item.attrs));
+        }
+    }
+
+    fn visit_item_use(&mut self, item: &ItemUse) {
+        if !is_test(&item.attrs) {
+            self.import(Vec::new(), &item.tree, matches!(item.vis, Visibility::Inherited));
+        }
+    }
+
+    fn visit_item_fn(&mut self, item: &ItemFn) {
+        if !is_test(&item.attrs) {
+            visit::visit_item_fn(self, item);
+        }
+    }
+
+    fn visit_item_impl(&mut self, item: &ItemImpl) {
+        if !is_test(&item.attrs) {
+            visit::visit_item_impl(self, item);
+        }
+    }
+
+    // `pub(in path)` imports nothing.
+    fn visit_visibility(&mut self, _: &Visibility) {}
+
+    fn visit_path(&mut self, path: &syn::Path) {
+        self.mentions.insert(path.segments.iter().map(|it| it.ident.to_string()).collect());
+        visit::visit_path(self, path);
+    }
+}
+
+/// The modules of a crate, by their paths.
+#[derive(Default)]
+struct Crate(BTreeMap<Segments, Module>);
+
+impl Crate {
+    fn read(&mut self, path: Segments, file: PathBuf) {
+        let text = fs::read_to_string(&file).unwrap_or_else(|error| panic!("{file:?}: {error}"));
+        let syntax = syn::parse_file(&text).unwrap_or_else(|error| panic!("{file:?}: {error}"));
+        let owns_directory = path.is_empty() || file.ends_with("mod.rs");
+        let directory =
+            if owns_directory { file.with_file_name("") } else { file.with_extension("") };
+        let mut module = Module { file, ..Module::default() };
+        module.visit_file(&syntax);
+        for (child, attribute) in &module.children {
+            let flat = directory.join(format!("{child}.rs"));
+            let file = match attribute {
+                Some(relative) => module.file.with_file_name(relative),
+                None if flat.exists() => flat,
+                None => directory.join(child).join("mod.rs"),
+            };
+            self.read([&path[..], std::slice::from_ref(child)].concat(), file);
+        }
+        self.0.insert(path, module);
+    }
+
+    /// Returns the module that defines the item at `path` as seen from `from`. Returns `None` for
+    /// local items and those of other crates.
+    fn resolve(&self, from: &[String], path: &[String]) -> Option<Segments> {
+        let mut at = from.to_vec();
+        for (position, segment) in path.iter().enumerate() {
+            let module = &self.0[&at];
+            let (is_last, imported) = (position + 1 == path.len(), module.imports.get(segment));
+            match (segment.as_str(), imported) {
+                ("crate", _) => at.clear(),
+                ("super", _) => drop(at.pop()),
+                ("self", _) => {}
+                // A lone name is a value or a type, even if a child module has the same name.
+                _ if module.children.contains_key(segment) && !(is_last && position == 0) => {
+                    at.push(segment.clone());
+                }
+                (_, Some(imported)) => {
+                    return self.resolve(&at, &[imported, &path[position + 1..]].concat());
+                }
+                (_, None) => break,
+            }
+        }
+        (at != from).then_some(at)
+    }
+
+    /// Returns the files in or between cycles, each with its imports among them.
+    fn cycles(&self) -> BTreeMap<&Path, BTreeSet<&Path>> {
+        let mut edges = BTreeSet::new();
+        for (path, module) in &self.0 {
+            let targets = module.mentions.iter().filter_map(|it| self.resolve(path, it));
+            edges.extend(targets.map(|target| (&*module.file, &*self.0[&target].file)));
+        }
+        // Peel off files that import nothing or that nothing imports, until only cycles remain.
+        loop {
+            let (sources, targets): (BTreeSet<_>, BTreeSet<_>) = edges.iter().copied().unzip();
+            let before = edges.len();
+            edges.retain(|(from, to)| from != to && targets.contains(from) && sources.contains(to));
+            if edges.len() == before {
+                break;
+            }
+        }
+        let mut cycles = BTreeMap::<_, BTreeSet<_>>::new();
+        for (from, to) in edges {
+            cycles.entry(from).or_default().insert(to);
+        }
+        cycles
+    }
+}
+
+#[test]
+fn files_of_a_crate_form_no_import_cycle() {
+    let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");
+    let targets = metadata.packages.iter().flat_map(|package| &package.targets);
+    let mut report = String::new();
+    for target in targets.filter(|it| it.is_lib() || it.is_bin() || it.is_bench()) {
+        let mut modules = Crate::default();
+        modules.read(Vec::new(), target.src_path.clone().into());
+        for (file, imported) in modules.cycles() {
+            report += &format!("{} imports {imported:?}\n", file.display());
+        }
+    }
+    assert!(report.is_empty(), "move the item that both files need to its own file:\n{report}");
+}
+
+#[test]
+fn cycles_are_found_through_parents_and_re_exports() {
+    let cycle_size = |a: &str, b: &str| {
+        let directory = tempfile::tempdir().unwrap();
+        let root = "mod a; mod b; pub use a::A; pub struct Root; fn run() { b::run() }";
+        for (name, text) in [("lib.rs", root), ("a.rs", a), ("b.rs", b)] {
+            fs::write(directory.path().join(name), text).unwrap();
+        }
+        let mut modules = Crate::default();
+        modules.read(Vec::new(), directory.path().join("lib.rs"));
+        modules.cycles().len()
+    };
+    assert_eq!(cycle_size("", "use crate::A;"), 0);
+    assert_eq!(cycle_size("use crate::b::{self, B};", "use crate::A;"), 2);
+    assert_eq!(cycle_size("fn f() { super::b::run() }", "struct B(Vec<crate::a::A>);"), 2);
+    assert_eq!(cycle_size("use super::Root;", "use crate::A;"), 3);
+    assert_eq!(cycle_size("#[cfg(test)] mod tests { use crate::b::B; }", "use crate::A;"), 0);
+}
