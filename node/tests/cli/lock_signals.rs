@@ -26,11 +26,6 @@ const SIGNALS: [Signal; 7] = [
 const RUNS: &str = "echo $$ >&2; while [ -d cluster ]; do sleep 0.1; done";
 
 fn lock_run(cluster: &Cluster, ttl: &str, script: &str) -> Process {
-    // Background jobs of a shell ignore these signals. With a handler, children get the default.
-    for signal in [Signal::INT, Signal::QUIT] {
-        let always = Arc::new(true.into());
-        signal_hook::flag::register_conditional_default(signal.as_raw(), always).unwrap();
-    }
     let mut without_core_dumps = Command::new("sh");
     without_core_dumps.args(["-c", "ulimit -c 0; exec \"$0\" \"$@\""]);
     let arguments = ["lock", "run", "acme/jobs", "a", "--ttl", ttl, "--", "sh", "-c", script];

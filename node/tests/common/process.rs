@@ -6,9 +6,9 @@ use std::net::UdpSocket;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::sync::{Arc, LazyLock, Once};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -17,6 +17,18 @@ use super::{Ended, TestDir};
 
 /// Longer than anything takes on a machine that is busy with other tests.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Children inherit the signals that `nohup` or a shell's background job ignores. Once this process
+/// has a handler for them, children start with the default action instead.
+fn stop_inheriting_ignored_signals() {
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        for signal in [Signal::HUP, Signal::INT, Signal::QUIT] {
+            let always = Arc::new(true.into());
+            signal_hook::flag::register_conditional_default(signal.as_raw(), always).unwrap();
+        }
+    });
+}
 
 /// A process that is killed on drop, even if the test fails.
 pub(crate) struct Process {
@@ -32,6 +44,7 @@ impl Process {
 
     /// Like `spawn`, with standard output redirected to `out`.
     pub(crate) fn spawn_into(out: impl Into<Stdio>, mut command: Command) -> Self {
+        stop_inheriting_ignored_signals();
         let mut child = command.stdout(out).stderr(Stdio::piped()).spawn().unwrap();
         let stderr = BufReader::new(child.stderr.take().unwrap());
         let (tell, lines) = mpsc::channel();
