@@ -119,6 +119,24 @@ impl EngineLoop {
     /// output, which the caller must drain.
     pub(crate) fn settle(&mut self, now: Now, durable: Seq, sends: &mut Vec<Sent>) -> &mut Output {
         self.engine.settle(now, &mut self.out);
+        // A turn settles several times, mostly with nothing to move.
+        if !self.out.sends.is_empty() || !self.sends.is_empty() {
+            self.release_sends(durable, sends);
+        }
+        if !self.out.deliveries.is_empty() {
+            self.deliveries.extend(self.out.deliveries.drain(..));
+        }
+        for (id, after) in self.out.timers.drain(..) {
+            match after {
+                Some(after) => self.timers.insert(id, now + after),
+                None => self.timers.remove(&id),
+            };
+        }
+        self.checks.append(&mut self.out.checks);
+        &mut self.out
+    }
+
+    fn release_sends(&mut self, durable: Seq, sends: &mut Vec<Sent>) {
         self.sends.extend(self.out.sends.drain(..));
         planted!(HeldSendsGoEarly, durable = self.out.last_seq());
         let mut held = VecDeque::new();
@@ -131,15 +149,6 @@ impl EngineLoop {
             }
         }
         self.sends = held;
-        self.deliveries.extend(self.out.deliveries.drain(..));
-        for (id, after) in self.out.timers.drain(..) {
-            match after {
-                Some(after) => self.timers.insert(id, now + after),
-                None => self.timers.remove(&id),
-            };
-        }
-        self.checks.append(&mut self.out.checks);
-        &mut self.out
     }
 
     /// Takes the next delivery, if its write is `durable`.

@@ -76,6 +76,9 @@ impl<C: Responders> ResponderTable<C> {
 
     /// Pairs each result with its responder, in the order of completion.
     pub(crate) fn flush(&mut self, answers: &mut Vec<Answer<C>>) {
+        if self.completed.is_empty() {
+            return;
+        }
         answers.extend(self.completed.drain(..).map(|completion| {
             let id = completion.responder();
             self.free.push(id);
