@@ -186,8 +186,10 @@ enum LogItem {
     Batch(BodyKind),
 }
 
-/// Verifies the trimmed validator changes and then the decided batches, passing them to `each`.
-/// Verifies the stored evidence last.
+/// Verifies a group's stored history, passing each verified batch to `each`.
+///
+/// Checks the validator changes that precede the retained log, then the decided batches, and then
+/// the stored evidence.
 fn walk(
     data_dir: &Path,
     genesis: &Genesis,

@@ -89,8 +89,8 @@ pub fn check_start(config: &Config) -> Result<(), NodeError> {
     let (node, members) = (NodeId::new(config.node.id), config.node.members());
     match config.transport.kind.as_str() {
         "none" if members.iter().any(|member| *member != node) => {
-            let problem = "names other nodes, and transport.kind is none, so they are \
-                           unreachable; set it to \"quic\", or list only this node";
+            let problem = "lists other nodes, but transport.kind is none; set transport.kind to \
+                           \"quic\", or list only this node";
             Err(config.problem_with("node.founders", problem).into())
         }
         #[cfg(feature = "quic")]

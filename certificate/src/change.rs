@@ -152,7 +152,7 @@ pub enum ChangeError {
         /// The affected node.
         node: u64,
     },
-    /// A new key lacks a valid signature by itself or by the key that it replaces.
+    /// A new key lacks a valid self-signature, or a valid signature from the key it replaces.
     #[error(
         "the new key of node {node} lacks a valid signature; both the new key and the key that it \
          replaces, if any, must sign it"

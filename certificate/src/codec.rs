@@ -17,7 +17,7 @@ impl Malformed {
     }
 }
 
-/// Writes a layout.
+/// Encodes fields in a fixed little-endian layout.
 #[derive(Debug, Default)]
 pub(crate) struct Writer(Vec<u8>);
 
@@ -62,7 +62,7 @@ impl Writer {
     }
 }
 
-/// Reads a layout from untrusted bytes.
+/// Decodes fields in a fixed little-endian layout from untrusted bytes.
 #[derive(Debug)]
 pub(crate) struct Reader<'a> {
     what: &'static str,

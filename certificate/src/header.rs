@@ -10,11 +10,11 @@ pub type ValueId = [u8; 32];
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[allow(clippy::exhaustive_enums)]
 pub enum BodyKind {
-    /// Nothing.
+    /// An empty batch.
     Empty,
-    /// Frames.
+    /// A batch of frames.
     Frames,
-    /// A change of the validators.
+    /// A validator change.
     Members,
 }
 

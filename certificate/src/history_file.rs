@@ -54,7 +54,7 @@ impl<W: Write> HistoryWriter<W> {
         Ok(writer)
     }
 
-    /// Adds a change of the validators from before the first batch.
+    /// Appends a validator change that precedes the file's first batch.
     ///
     /// # Errors
     ///

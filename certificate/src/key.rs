@@ -318,10 +318,10 @@ impl TryFrom<String> for PublicKey {
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let (scheme, digits) = text
             .split_once(':')
-            .ok_or("a key is written as SCHEME:DIGITS, as in ed25519:0a1b..")?;
+            .ok_or("expected a key of the form SCHEME:HEX, as in ed25519:0a1b...")?;
         let scheme: Scheme = scheme.parse()?;
         let bytes = from_hex(digits)
-            .ok_or("a key has lower-case hexadecimal digits after its scheme, two for each byte")?;
+            .ok_or("expected pairs of lower-case hexadecimal digits after the scheme of the key")?;
         Self::from_bytes(scheme, &bytes).map_err(|error| error.to_string())
     }
 }
@@ -458,7 +458,7 @@ mod tests {
     #[test]
     fn malformed_public_key_is_rejected_with_reason() {
         for (text, word) in [
-            ("ed25519", "SCHEME:DIGITS"),
+            ("ed25519", "SCHEME:HEX"),
             ("rsa:00", "expected `ed25519`"),
             ("ed25519:0G", "hexadecimal"),
             ("ed25519:00", "have 32 bytes, not 1"),

@@ -31,7 +31,7 @@ pub(crate) fn decode_all<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T,
     if decoder.rest.is_empty() { Ok(value) } else { Err(Mismatch) }
 }
 
-/// The body is not a value of the expected type. It has no details, which would quote the peer.
+/// The body is not a value of the expected type. Carries no details, to avoid echoing peer input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the body is not of the expected type")]
 pub(crate) struct Mismatch;

@@ -41,7 +41,7 @@ impl Feed {
                     return protocol::decode(&body).map_err(|malformed| malformed.to_string());
                 }
                 Received::Height(_) => {
-                    return Err("received a height on a lane without proofs".into());
+                    return Err("received a batch proof that was not requested".into());
                 }
                 Received::Part => {}
             }

@@ -23,7 +23,7 @@ struct Newest {
     bytes: usize,
 }
 
-/// A height as the node sent it.
+/// A batch's header and certificate, as received from the node.
 #[derive(Debug)]
 pub(crate) struct ReportedHeight {
     pub(crate) height: Height,

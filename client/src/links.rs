@@ -20,7 +20,8 @@ use tokio::time::Instant;
 
 use crate::link::Link;
 
-/// Delay before the next node is dialled in parallel, or a node that is not serving is accepted.
+/// Delay before the client dials the next node in parallel. After the last node, the client waits
+/// this long before it falls back to a node that is not serving.
 const STAGGER: Duration = Duration::from_millis(250);
 
 /// Timeout from the first packet to the first status. A silent node must not stop the client from
@@ -53,7 +54,7 @@ pub(crate) enum ConnectionState {
 }
 
 impl ConnectionState {
-    /// Returns the health that a node has `reported`, unless the client has no link to it.
+    /// Returns `reported` while the client is connected, and the connection's health otherwise.
     pub(crate) fn health(&self, reported: Health) -> Health {
         match self {
             Self::Linked(_) => reported,
@@ -442,7 +443,7 @@ async fn outcome(
 struct Dialler {
     quic: Arc<QuicClient>,
     nodes: BTreeMap<NodeId, String>,
-    /// Nodes that reported an accept that they could not prove.
+    /// Nodes that reported a frame as accepted but could not prove it.
     distrusted: BTreeSet<NodeId>,
     /// The number of groups, from the configuration or the first connected node. It never changes,
     /// and determines the group of each frame.

@@ -82,7 +82,7 @@ impl Proofs {
             Ok::<_, String>(Batch { height, frames })
         });
         if let Err(problem) = made.await {
-            tracing::warn!(%group, index, "sending an accept without a proof: {problem}");
+            tracing::warn!(%group, index, "replying to a proposal without a proof: {problem}");
         }
         cell
     }

@@ -46,7 +46,8 @@ const HEIGHT: u8 = 2;
 /// Number of sent heights that a node remembers per lane. An older one is sent again if needed.
 pub(crate) const SENT_HEIGHTS_MAX: usize = 256;
 
-/// The same limit in bytes. With 100 validators and long signatures, a height has several 100 KB.
+/// Maximum total size of the heights remembered per lane. With 100 validators and long signatures,
+/// one height takes several hundred KB.
 pub(crate) const SENT_HEIGHT_BYTES_MAX: usize = 16 << 20;
 
 /// Maximum size of a request body.
@@ -123,7 +124,7 @@ pub(crate) enum Request {
         group: GroupId,
         to: NodeId,
     },
-    /// Like [`Request::Propose`], but an accept carries a proof.
+    /// Like [`Request::Propose`], but the answer for an accepted frame carries a proof.
     ProposeProven(Frame),
     /// Like [`Request::ProposeMany`], but each accept carries a proof.
     ProposeManyProven(Vec<Frame>),

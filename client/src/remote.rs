@@ -73,7 +73,7 @@ struct Call {
     deadline: Instant,
     /// A node may have read an attempt whose answer was lost.
     may_have_been_read: bool,
-    /// Nodes that reported an accept without a proof.
+    /// Nodes that reported a frame as accepted without a proof.
     unproven: BTreeSet<NodeId>,
 }
 
@@ -137,7 +137,7 @@ impl Remote {
 
     /// Sends a request until a node answers with a `T`, or until the deadline.
     ///
-    /// This is compiled for each type of answer, so it leaves all but decoding to other methods.
+    /// Only the decoding happens here, because this method is compiled once per answer type.
     async fn ask<T: DeserializeOwned>(
         &self,
         call: &mut Call,

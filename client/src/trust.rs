@@ -114,8 +114,9 @@ impl Trust {
         let proof =
             FrameProof::decode_with(path, &frame.payload).map_err(|error| error.to_string())?;
         let reported = link.calls.heights().get(position.group, position.index);
-        let reported =
-            reported.ok_or_else(|| "the node did not send the frame's height".to_owned())?;
+        let reported = reported.ok_or_else(|| {
+            "the node did not send the signed header of the frame's batch".to_owned()
+        })?;
         let verified = reported
             .verified
             .get_or_try_init(|| self.verify_height(&reported, link, within))
@@ -159,8 +160,8 @@ impl Trust {
             self.learn(group, link, within).await?;
             if self.of(group, |it| it.history.changed()) < known.height {
                 return Err(format!(
-                    "{} cannot prove a validator change of {group} at {known}; `quorate audit` \
-                     prints the changes in lines that begin with \"change\"",
+                    "{} cannot prove a validator change of {group} at {known}; compare it with \
+                     the \"change\" lines in the output of `quorate audit`",
                     link.node
                 ));
             }

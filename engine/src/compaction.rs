@@ -160,7 +160,7 @@ impl Compaction {
         self.begins_piece = false;
     }
 
-    /// Returns the pieces of the log up to the last applied batch.
+    /// Returns the index ranges that track log retention, up to the last applied batch.
     pub(crate) fn pieces(&self) -> Vec<Piece> {
         self.pieces.iter().copied().collect()
     }
@@ -205,7 +205,7 @@ impl Compaction {
     /// still needed.
     pub(crate) fn finish(&mut self, index: Index, now: Now) -> (Running, Index) {
         let running = self.running.take().expect("a checkpoint is running");
-        assert_eq!(running.index, index, "the stored checkpoint is the running one");
+        assert_eq!(running.index, index, "finished a checkpoint that was not in progress");
         self.stored = index;
         // A node that cannot keep up takes every second or fourth checkpoint, as do all equally
         // slow nodes.

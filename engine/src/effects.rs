@@ -32,8 +32,8 @@ pub struct Effects<C: Responders> {
     pub fetches: Vec<Fetch>,
     /// A checkpoint to store. The core requests no other until `HostCore::checkpointed` is called.
     pub checkpoint: Option<CheckpointJob>,
-    /// The index of the newest checkpoint, to be sealed. Report the seal with `Input::Sealed`
-    /// before storing another checkpoint.
+    /// Requests the seal (content hash) of the newest checkpoint, at this index. Report it with
+    /// `Input::Sealed` before storing another checkpoint.
     pub seal: Option<Index>,
     /// Stored checkpoints to stream: the receiver, the index, and engine metadata for the receiver.
     pub snapshots: Vec<(NodeId, Index, Bytes)>,

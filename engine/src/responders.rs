@@ -98,7 +98,7 @@ impl<C: Responders> ResponderTable<C> {
                 (Some(Responder::Admin(to)), Completion::Admin(_, result)) => {
                     Answer::Admin(to, result)
                 }
-                _ => unreachable!("a call completes once, with a result of its own kind"),
+                _ => unreachable!("a call completes once, with the matching result type"),
             }
         }));
     }

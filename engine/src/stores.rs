@@ -198,8 +198,8 @@ fn directory_error(directory: &str, error: &dyn std::fmt::Display) -> OpenError 
 }
 
 impl CheckpointJob {
-    /// Converts the job into a write for a checkpoint store. `log_watermark` is a durable block of
-    /// the log.
+    /// Converts the job into a write for a checkpoint store. `log_watermark` is the number of a
+    /// log block that is known to be durable.
     ///
     /// This reads all pairs, so do not call it on the thread that applies batches.
     pub fn into_write(self, log_watermark: u64) -> CheckpointWrite {

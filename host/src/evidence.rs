@@ -11,7 +11,7 @@ const WARNINGS_MAX: usize = 256;
 /// Warns once about each accused member, so that a Byzantine node cannot flood the log.
 #[derive(Debug, Default)]
 pub(crate) struct EvidenceLog {
-    /// `None` stands for all evidence that the driver does not describe.
+    /// The members already warned about. Evidence that the driver cannot decode counts as `None`.
     accused: BTreeSet<Option<NodeId>>,
 }
 

@@ -25,7 +25,7 @@ pub(crate) struct Files {
     directory: DataDir,
 }
 
-/// The log as the engine thread uses it.
+/// The engine thread's handle to the log.
 #[derive(Debug)]
 pub(crate) enum LogSide {
     /// Written and synced by a thread of its own.

@@ -17,8 +17,8 @@ use crate::command::{Command, ForGroup};
 use crate::inbox::{Activity, Inbox};
 use crate::waiters::Waiters;
 
-/// The longest real time for which a busy node stops the clock. Work that never ends, or that
-/// itself waits for a timer, then runs into the test's timeouts and does not hang it.
+/// How long, in real time, a busy node may keep a test's paused clock from advancing. With this
+/// limit, work that never ends or that waits for a timer makes the test time out instead of hang.
 const HOLD_MAX: Duration = Duration::from_secs(30);
 
 /// The engine thread's link to the runtime's time.

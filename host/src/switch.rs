@@ -148,7 +148,7 @@ pub enum SwitchError {
         driver: String,
     },
     /// The node runs in memory, so it has no stored data.
-    #[error("durability is memory: nothing is stored that another driver could take over")]
+    #[error("durability is memory: there is no stored data to convert to another driver")]
     InMemory,
     /// The backup path cannot be used.
     #[error("backup {path}: {problem}")]

@@ -70,7 +70,7 @@ impl FromStr for Address {
         let (host, port) = text.rsplit_once(':').ok_or_else(|| wrong("it has no port"))?;
         let port = port.parse().map_err(|_| wrong("its port is not a number from 1 to 65535"))?;
         if port == 0 {
-            return Err(wrong("others cannot reach port 0"));
+            return Err(wrong("other nodes cannot connect to port 0"));
         }
         let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
         let is_host = match bracketed {
@@ -127,7 +127,7 @@ mod tests {
         for (text, fragment) in [
             ("host", "it has no port"),
             (":7410", "neither a name nor an IP address"),
-            ("host:0", "others cannot reach port 0"),
+            ("host:0", "other nodes cannot connect to port 0"),
             ("host:65536", "not a number from 1 to 65535"),
             ("::1:7410", "must be in brackets"),
             ("[host]:7410", "neither a name nor an IP address"),

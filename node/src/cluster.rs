@@ -31,7 +31,7 @@ use crate::exit::Failure;
 use crate::founding::{Founding, GENESIS_FILE, QUORUM, read_genesis};
 use crate::output_file;
 
-/// The description of the cluster. Existing clusters rely on the file names here; keep them.
+/// The file that describes the cluster. Existing clusters depend on these file names.
 const CLUSTER_FILE: &str = "cluster.toml";
 
 /// The TLS certificate of the authority, also in the directory of each node and client.

@@ -10,10 +10,7 @@ use crate::{Position, Proof};
 /// `Accept` and `Reject` are agreed by the cluster and are the same on all nodes. `Timeout` and
 /// `Undecided` only describe this node's knowledge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(
-    clippy::exhaustive_enums,
-    reason = "the four values of the contract; every caller must handle each"
-)]
+#[allow(clippy::exhaustive_enums, reason = "callers must handle all four outcomes")]
 pub enum Decision {
     /// Committed, and applied on the answering node in log order.
     Accept(Commit),
@@ -65,7 +62,7 @@ impl Eq for Commit {}
 
 /// The state machine's reply to an accepted frame, including refusals such as a failed compare.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::exhaustive_enums, reason = "a reply is known or not")]
+#[allow(clippy::exhaustive_enums, reason = "a reply is either retained or not")]
 pub enum Reply {
     /// The bytes of the reply.
     Known(Bytes),

@@ -79,7 +79,9 @@ pub enum ProposeError {
     },
     /// The session is not open, has ended, or has settled this serial. This attempt had no effect,
     /// but an earlier attempt of the same frame may have been decided and forgotten.
-    #[error("the session is not open here or has settled this serial; open a new session")]
+    #[error(
+        "the session is not open, or this serial number is already settled; open a new session"
+    )]
     SessionEnded,
     /// A remote client could not reach any node.
     #[error("no node could be reached, and nothing was submitted: {problem}")]
@@ -179,7 +181,9 @@ pub enum ReadError {
         reason: String,
     },
     /// The decision is no longer retained: the session has ended or has settled the serial.
-    #[error("the session has ended or has settled this serial; its decision is not kept any more")]
+    #[error(
+        "the result is no longer stored: the session has ended, or this serial number is settled"
+    )]
     Forgotten,
     /// A remote client could not reach any node.
     #[error("no node could be reached: {problem}")]

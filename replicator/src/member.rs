@@ -20,7 +20,7 @@ pub struct Member {
 /// The role of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[allow(clippy::exhaustive_enums, reason = "a member counts in a quorum or it does not")]
+#[allow(clippy::exhaustive_enums, reason = "a member either votes or does not")]
 pub enum MemberRole {
     /// Votes, and counts in every quorum.
     Voter,

@@ -432,7 +432,7 @@ impl HandoverState {
     }
 }
 
-/// Dropped with the subscription, which ends the stream.
+/// The handler that feeds a stream. Dropping it, as the subscription does, ends the stream.
 #[derive(Debug)]
 struct StreamHandler(Arc<Handover>);
 

@@ -10,7 +10,7 @@ use crate::{GroupId, LogTime, NodeId};
 /// Whether accepted frames survive a power loss. Reported with all measurements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-#[allow(clippy::exhaustive_enums, reason = "a write is on stable storage or it is not")]
+#[allow(clippy::exhaustive_enums, reason = "there is no third level of durability")]
 pub enum Durability {
     /// Frames are on the stable storage of a quorum (or the only node) before they are
     /// acknowledged.
@@ -138,13 +138,13 @@ pub struct GroupStatus {
     pub term: u64,
     /// The leader, if known.
     pub leader: Option<NodeId>,
-    /// The last batch that this node knows to be decided.
+    /// The index of the last batch that this node knows to be decided.
     pub committed: u64,
-    /// The last batch applied on this node.
+    /// The index of the last batch applied on this node.
     pub applied: u64,
-    /// The oldest batch in the log.
+    /// The index of the oldest batch in the log.
     pub log_first: u64,
-    /// The last batch of the newest durable checkpoint; 0 if there is none.
+    /// The index of the newest durable checkpoint; 0 if there is none.
     pub checkpoint: u64,
     /// The log time of the last applied batch.
     pub log_time: LogTime,

@@ -97,7 +97,7 @@ impl<T: Transport + ?Sized> TransportExt for T {}
 
 /// A class of messages. Channels are independent, so that one class never blocks another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[allow(clippy::exhaustive_enums, reason = "a transport must provide each of them")]
+#[allow(clippy::exhaustive_enums, reason = "a transport must handle every channel")]
 pub enum Channel {
     /// Votes and heartbeats: small and urgent.
     Control,

@@ -71,7 +71,7 @@ impl ChangeList {
     pub(crate) fn push(&mut self, change: Change) {
         assert!(
             self.newest_revision() <= change.revision,
-            "changes are put on the list in the order of their revisions"
+            "changes must be appended in revision order"
         );
         if self.list.capacity() == 0 {
             // Most namespaces are small and idle, so avoid the default initial capacity of four.

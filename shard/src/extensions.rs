@@ -6,7 +6,7 @@ use crate::layout::TABLE_MAX;
 use crate::rules::RuleBook;
 use crate::{Extension, KINDS_FREE_FROM, Refusal, TABLES_FREE_FROM, envelope};
 
-/// Extensions by their kinds and tables.
+/// The registered extensions, looked up by operation kind or table number.
 #[derive(Debug)]
 pub(crate) struct Extensions {
     list: Vec<Arc<dyn Extension>>,
@@ -16,7 +16,7 @@ pub(crate) struct Extensions {
 impl Extensions {
     pub(crate) fn new(list: Vec<Arc<dyn Extension>>, rules: RuleBook) -> Self {
         for (index, one) in list.iter().enumerate() {
-            assert!(!one.kinds().is_empty(), "{} has no kind of operation", one.name());
+            assert!(!one.kinds().is_empty(), "{} declares no operation kinds", one.name());
             assert!(
                 !uses_reserved_numbers(one.as_ref()),
                 "{} uses numbers reserved for built-in services; applications take kinds from \

@@ -120,7 +120,7 @@ impl Journal {
 
     /// Records that change `number` was added to the change list.
     pub(crate) fn put_change(&mut self, shard: &Arc<Shard>, number: u64, change: &mut Change) {
-        assert!(!change.mark.in_checkpoint(), "a change is put on the list once");
+        assert!(!change.mark.in_checkpoint(), "a new change must not already be in a checkpoint");
         let mut mark = Mark { slot: 0, generation: self.generation };
         mark.slot = self.changes.insert(ChangeEntry {
             shard: Arc::clone(shard),

@@ -35,7 +35,7 @@ const END: u8 = 0;
 const HEAD: u8 = 0;
 const CHANGES: u8 = 255;
 
-/// The largest number of an extension's table.
+/// The highest table number that an extension may use.
 pub(crate) const TABLE_MAX: u8 = 250;
 
 pub(crate) fn format_pair() -> Pair {

@@ -237,7 +237,7 @@ impl Oracle {
         Some(other)
     }
 
-    /// Returns whether any caller has received an accept for this frame.
+    /// Returns whether any caller has received `Accept` for this frame.
     pub(crate) fn is_acknowledged(&self, id: FrameId) -> bool {
         self.acknowledged.contains_key(&id)
     }
@@ -461,7 +461,7 @@ impl Oracle {
                 }
                 Some(given) if given != position => {
                     return violation(format!(
-                        "{id} was acknowledged at {position} and is at {given}"
+                        "{id} was acknowledged at {position} but applied at {given}"
                     ));
                 }
                 Some(_) => {}

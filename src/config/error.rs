@@ -44,7 +44,7 @@ pub enum ConfigError {
     },
     /// An environment variable looks like a misspelt setting.
     #[error(
-        "environment variable {variable} sets nothing; did you mean {}? all variables: {}",
+        "environment variable {variable} is unknown; did you mean {}? known variables: {}",
         nearest(.variable, .known), .known.join(", ")
     )]
     UnknownVariable {

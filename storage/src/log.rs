@@ -631,9 +631,9 @@ impl Log {
 
     /// Does one step of background work, and returns whether more remains.
     ///
-    /// Prepares the next segment, releases unneeded segments, and copies forward records that pin
-    /// too many. Call this when there is nothing to commit. In [`Health::Full`], every call tries
-    /// again to allocate a segment.
+    /// Prepares the next segment, releases unneeded segments, and relocates live records that keep
+    /// too many segments in use. Call this when there is nothing to commit. In [`Health::Full`],
+    /// every call tries again to allocate a segment.
     ///
     /// # Errors
     ///

@@ -148,7 +148,7 @@ fn a_mistake_in_the_environment_names_the_variable() {
         ),
         (
             ("QUORATE_DATA_DIR", "/tmp"),
-            "environment variable QUORATE_DATA_DIR sets nothing; did you mean QUORATE_NODE_DATA_DIR?",
+            "environment variable QUORATE_DATA_DIR is unknown; did you mean QUORATE_NODE_DATA_DIR?",
         ),
     ];
     for (variable, expected) in cases {

@@ -106,7 +106,7 @@ impl Handler for Collector {
             .collect();
         if state.fail_at.is_some_and(|count| state.got.len() + mutations.len() >= count) {
             // The subscription cases match this text, so it must not change.
-            return Err(HandlerError::new("the collector has had enough"));
+            return Err(HandlerError::new("the collector failed on purpose"));
         }
         state.got.extend(mutations);
         Ok(())

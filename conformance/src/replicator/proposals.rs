@@ -33,7 +33,7 @@ pub async fn accepted_means_applied<F: ReplicatorFactory>(factory: &F) {
         assert_eq!(
             commit.reply,
             Reply::Known(reply(serial, &payload)),
-            "{}: an accept carries the state machine's reply",
+            "{}: Accept must carry the state machine's reply",
             fixture.case
         );
         assert!(
@@ -201,7 +201,7 @@ pub async fn a_reused_id_is_rejected<F: ReplicatorFactory>(factory: &F) {
             fixture.case
         );
         let again = fixture.accept(node, fixture.frame(session, 1, "first")).await;
-        assert_eq!(again, first, "{}: the first decision of an id stays", fixture.case);
+        assert_eq!(again, first, "{}: the first decision for an id must be final", fixture.case);
     }
     fixture.close().await;
 }

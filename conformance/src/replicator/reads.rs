@@ -59,7 +59,7 @@ pub async fn a_decision_can_be_asked_for<F: ReplicatorFactory>(factory: &F) {
         }
         assert!(
             answers.iter().all(|answer| *answer == answers[0]),
-            "{}: all nodes answer the same about a frame: {answers:?}",
+            "{}: all nodes must report the same decision for a frame: {answers:?}",
             fixture.case
         );
         answers.swap_remove(0)

@@ -99,9 +99,12 @@ pub async fn an_unknown_outcome_is_resumed_under_its_id<F: ReplicatorFactory>(fa
         let clause = fixture.clause("a proposal of a session returns by its deadline");
         attempt = match within(&clause, waited).await {
             Err(SessionError::Unknown { attempt, .. }) => *attempt,
-            other => panic!("{}: without a decision it is Unknown; got: {other:?}", fixture.case),
+            other => panic!(
+                "{}: an undecided proposal must return Unknown; got: {other:?}",
+                fixture.case
+            ),
         };
-        assert_eq!(attempt.frame().id, id, "{}: an attempt keeps its id", fixture.case);
+        assert_eq!(attempt.frame().id, id, "{}: a retry must keep its frame id", fixture.case);
     }
     fixture.cluster.stall(0, false).await;
     let again = attempt.clone();
@@ -121,7 +124,7 @@ pub async fn an_unknown_outcome_is_resumed_under_its_id<F: ReplicatorFactory>(fa
     fixture.accept(0, Frame::close_session(session.id(), fixture.shard.clone())).await;
     match session.resume(again, WAIT).await {
         Err(SessionError::Unknown { attempt, error: Some(ProposeError::SessionEnded) }) => {
-            assert_eq!(attempt.frame().id, id, "{}: an attempt keeps its id", fixture.case);
+            assert_eq!(attempt.frame().id, id, "{}: a retry must keep its frame id", fixture.case);
         }
         other => panic!(
             "{}: an attempt that may have happened is never given a new id, so it stays Unknown; \
@@ -160,7 +163,7 @@ pub async fn an_abandoned_attempt_is_resumed_by_its_clone<F: ReplicatorFactory>(
     let commit = commit.unwrap_or_else(|error| panic!("{}: resumed: {error}", fixture.case));
     assert!(
         fixture.journals.holds(id, commit.position),
-        "{}: a clone is resumed under the id that the dropped proposal had",
+        "{}: a resumed clone must keep the id of the dropped proposal",
         fixture.case
     );
     let fourth = session.propose(&fixture.shard, "fourth", WAIT).await;

@@ -100,7 +100,7 @@ pub async fn scopes_hold_what_they_name<F: ReplicatorFactory>(factory: &F) {
             got.sort();
             assert!(
                 got == expected,
-                "{}: the scope {scope:?} holds the frames that it names and no others; it gave {} \
+                "{}: the scope {scope:?} must deliver exactly its frames; got {} \
                  of {}",
                 fixture.case,
                 got.len(),
@@ -133,7 +133,7 @@ async fn fails_at<F: ReplicatorFactory>(factory: &F, from: Cursor, frame: usize)
         panic!("{}: a handler's error ends its subscription as Failed; got: {end:?}", fixture.case)
     };
     assert!(
-        error.contains("the collector has had enough"),
+        error.contains("the collector failed on purpose"),
         "{}: the end carries the handler's error message; got: {error}",
         fixture.case
     );
@@ -211,7 +211,7 @@ pub async fn a_stalled_handler_blocks_nobody<F: ReplicatorFactory>(factory: &F) 
         let frames = (first..first + 100)
             .map(|serial| Frame { settled: first, ..fixture.frame(session, serial, "x") })
             .collect();
-        let clause = fixture.clause("a stalled handler holds up no proposal");
+        let clause = fixture.clause("a stalled handler must not block proposals");
         let decisions = within(&clause, fixture.node(0).propose_many(frames, WAIT)).await;
         assert!(decisions.is_ok(), "{clause}: {decisions:?}");
     }

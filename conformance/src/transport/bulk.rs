@@ -97,7 +97,7 @@ pub async fn bulk_source_failure_reaches_the_sender<F: TransportFactory>(factory
     assert_eq!(
         store.finished.load(Ordering::Acquire),
         0,
-        "{}: a body that was not read whole is never finished",
+        "{}: a partly read body must not be finished",
         fixture.case
     );
     fixture.close().await;
@@ -109,7 +109,8 @@ pub async fn bulk_to_an_unknown_peer_is_refused<F: TransportFactory>(factory: &F
     let unknown_peer = NodeId::new(u64::MAX);
     let sending =
         fixture.transports[0].send_bulk(unknown_peer, Store::new(10).offer(), Source::of(10));
-    let result = within(&fixture.clause("send_bulk to an unknown peer returns"), sending).await;
+    let result =
+        within(&fixture.clause("send_bulk to an unknown peer must not hang"), sending).await;
     assert_eq!(
         result,
         Err(BulkError::UnknownPeer(unknown_peer)),
@@ -354,7 +355,7 @@ impl Store {
                 store.note("`from` of an offer is the real sender");
             }
             if offer != store.offer() {
-                store.note("an offer arrives as it was made, and the same at each attempt");
+                store.note("an offer must arrive unchanged on every attempt");
             }
             Ok(Box::new(Sink { store: Arc::clone(&store) }))
         });

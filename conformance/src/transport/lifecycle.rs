@@ -73,7 +73,7 @@ pub async fn a_cut_link_comes_back<F: TransportFactory>(factory: &F) {
             match fixture.transports[0].send(b, channel, Bytes::from_static(b"into the cut")) {
                 Ok(()) | Err(SendError::QueueFull) => {}
                 Err(error) => {
-                    panic!("{}: an unreachable peer is still a peer; got: {error}", fixture.case)
+                    panic!("{}: send must accept an unreachable peer; got: {error}", fixture.case)
                 }
             }
         }
@@ -129,12 +129,12 @@ pub async fn nothing_arrives_twice_over_a_cut<F: TransportFactory>(factory: &F) 
     assert_eq!(
         once.len(),
         numbers.len(),
-        "{}: a message arrives at most once, over reconnects too",
+        "{}: a message must arrive at most once, even across reconnects",
         fixture.case
     );
     assert!(
         numbers.is_sorted(),
-        "{}: messages of a channel keep their order over reconnects",
+        "{}: a channel must preserve message order across reconnects",
         fixture.case
     );
     fixture.close().await;
@@ -165,7 +165,7 @@ pub async fn a_closed_transport_is_closed<F: TransportFactory>(factory: &F) {
     assert_eq!(
         Arc::strong_count(&fixture.recorders[1]),
         1,
-        "{}: after close nothing holds the receiver any more",
+        "{}: close must drop the receiver",
         fixture.case
     );
 
@@ -174,7 +174,9 @@ pub async fn a_closed_transport_is_closed<F: TransportFactory>(factory: &F) {
     eventually(&lost, || fixture.state(0, 1) != Some(PeerState::Connected)).await;
     match fixture.transports[0].send(b, Channel::Control, Bytes::from_static(b"anyone?")) {
         Ok(()) | Err(SendError::QueueFull) => {}
-        Err(error) => panic!("{}: a peer that is gone is still a peer; got: {error}", fixture.case),
+        Err(error) => {
+            panic!("{}: send must accept a disconnected peer; got: {error}", fixture.case)
+        }
     }
     // The other nodes keep working.
     fixture.send(0, 2, Channel::Control, numbered(0, 8)).await;
@@ -182,7 +184,7 @@ pub async fn a_closed_transport_is_closed<F: TransportFactory>(factory: &F) {
     assert_eq!(
         fixture.recorders[1].calls(),
         calls,
-        "{}: nothing is received after close returned",
+        "{}: no message may arrive after close returns",
         fixture.case
     );
     fixture.close().await;

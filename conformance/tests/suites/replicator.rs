@@ -37,7 +37,7 @@ const PLANTED: &[(Fault, &str)] = &[
     (Fault::SwapsFramesForSubscribers, "in the order of positions"),
     (Fault::RepeatsTheFrameAtTheCursor, "exactly the frames after its cursor"),
     (Fault::SkipsAFrameAfterTheCursor, "every accepted frame in scope reaches the subscriber"),
-    (Fault::GivesEveryScopeEverything, "the frames that it names and no others"),
+    (Fault::GivesEveryScopeEverything, "must deliver exactly its frames"),
     (Fault::CountsTheFailedBatchAsHandled, "covers the handled frames, but not the failed ones"),
     (Fault::SubscribesAnywhere, "refused as Ahead"),
     (Fault::AnswersAfterClose, "answers Closed"),

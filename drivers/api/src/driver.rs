@@ -36,7 +36,7 @@ pub struct Opening {
 pub struct Checkpointed {
     /// The last index in the checkpoint.
     pub index: Index,
-    /// The engine's mark in the checkpoint.
+    /// The engine's opaque metadata, stored with the checkpoint.
     pub mark: Bytes,
     /// Hash of the history up to `index`.
     pub state: StateHash,
@@ -60,7 +60,7 @@ pub struct Inherited {
 /// The initial stored data of an engine that [inherits](Inherited) another driver's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Founding {
-    /// The engine's mark for the checkpoint at the inherited index.
+    /// The engine's opaque metadata, stored with the checkpoint at the inherited index.
     pub mark: Bytes,
     /// The [`Record::State`](quorate_storage::Record::State) in a log that begins after that index.
     pub state: Option<Bytes>,

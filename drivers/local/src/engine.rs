@@ -75,9 +75,8 @@ impl LocalEngine {
             }
             if entry.index != last + 1 || entry.tag != Tag::ZERO {
                 return Err(format!(
-                    "the log goes from index {last} to {} {:?}, which this driver never writes; \
-                     the log belongs to another driver, or an entry is missing: run `quorate \
-                     verify`",
+                    "unexpected log entry at index {} ({:?}) after index {last}: the log belongs \
+                     to another driver, or an entry is missing; run `quorate verify`",
                     entry.index, entry.tag
                 ));
             }

@@ -17,11 +17,11 @@ use crate::state_record::StateRecord;
 pub fn changes_in(genesis: &Genesis, group: u32, mark: &[u8]) -> Result<Vec<[Bytes; 3]>, String> {
     let describe = |error| match error {
         MarkError::Malformed(Malformed(problem)) => {
-            format!("the mark of the checkpoint: {problem}")
+            format!("invalid checkpoint metadata: {problem}")
         }
-        MarkError::Change(error) => format!("the mark of the checkpoint: {error}"),
+        MarkError::Change(error) => format!("invalid checkpoint metadata: {error}"),
         MarkError::Validators => {
-            "the validators in the checkpoint's mark do not match its changes".to_owned()
+            "the checkpoint's validator set does not match its validator changes".to_owned()
         }
     };
     let mark = Mark::decode(&genesis.chain(group), mark);

@@ -37,7 +37,7 @@ pub(super) struct Waiters {
 }
 
 impl Waiters {
-    /// Counts a frame against its sender, and makes `slot` of `call` its waiter.
+    /// Adds a frame to its sender's load. The frame's result goes to `slot` of `call`.
     pub(super) fn track(
         &mut self,
         hashed: HashedFrame,

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The burst allowed after a pause, as time at the full rate. It keeps late wake-ups from costing
-/// bandwidth.
+/// How much unused time a sender may make up for with a burst, so that a late wake-up does not
+/// reduce throughput.
 const SLACK: Duration = Duration::from_millis(20);
 
 /// A rate limiter that all transfers share.

@@ -249,7 +249,7 @@ fn state_failure(error: std::io::Error) -> Failure {
 
 fn unusable_state(directory: &Path, error: &std::io::Error) -> Failure {
     Failure::data(format!(
-        "cannot keep the progress of the import in {}: {error}; --state selects another directory",
+        "cannot save the progress of the import in {}: {error}; choose a directory with --state",
         directory.display()
     ))
 }

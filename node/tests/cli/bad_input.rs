@@ -80,7 +80,7 @@ fn a_wrong_configuration_is_refused_before_anything_happens() {
     refused(
         &Ended::of(command),
         2,
-        &["QUORATE_DATA_DIR sets nothing; did you mean QUORATE_NODE_DATA_DIR?"],
+        &["QUORATE_DATA_DIR is unknown; did you mean QUORATE_NODE_DATA_DIR?"],
     );
     refused(&run(&["import"]), 2, &["<FILE>"]);
     refused(&run(&["import", "f", "--rate", "0"]), 2, &["--rate"]);
@@ -119,7 +119,7 @@ fn config_check_finds_what_opening_would() {
         2,
         &[
             "node.founders = [1, 2, 3] (file ",
-            "q.toml:4) names other nodes, and transport.kind is none",
+            "q.toml:4) lists other nodes, but transport.kind is none",
         ],
     );
     refused(

@@ -64,8 +64,8 @@ impl Ticket {
         lock(&self.state).may_commit()
     }
 
-    /// Takes a new id in place of `ended`. Returns false, and keeps the id, if the frame may have
-    /// been committed under it.
+    /// Replaces the id `ended`, whose session has ended. Returns `false` and keeps the id if the
+    /// frame may already be committed with it.
     pub(super) fn renew(&self, ended: FrameId) -> io::Result<bool> {
         let mut state = lock(&self.state);
         if state.id != ended {

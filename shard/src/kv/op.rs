@@ -49,7 +49,7 @@ pub enum Op<'a> {
     },
     /// Executes several compares, reads and writes atomically.
     Transaction(Transaction<'a>),
-    /// Removes the first keys that begin with a prefix.
+    /// Removes up to `keys_max` keys with a prefix, in key order.
     DeletePrefix {
         /// The prefix; an empty one means all keys of the namespace.
         prefix: &'a [u8],

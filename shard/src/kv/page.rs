@@ -192,7 +192,7 @@ pub struct Page {
     pub next: Option<PageToken>,
 }
 
-/// Keys of several namespaces, by namespace and key.
+/// A page of entries from several namespaces, sorted by namespace and then by key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct OrgPage {

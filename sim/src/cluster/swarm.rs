@@ -15,8 +15,8 @@ pub(super) const CONVERGENCE_TIMEOUTS: u32 = 10;
 /// The fault phase ends after this many messages.
 const MESSAGES_MAX: u64 = 15_000;
 
-/// The fault phase also ends after this many frames. Otherwise a few runs with long lists would
-/// take most of the time, and find fewer bugs than many short runs.
+/// The fault phase also ends after this many frames. Otherwise a few runs that propose in bulk
+/// would take most of the time, and find fewer bugs than many short runs.
 const FRAMES_MAX: u64 = 8_000;
 
 /// The frame limit for runs with large frames, chosen to give a similar run time.

@@ -46,7 +46,7 @@ pub(super) type Observations = Arc<Mutex<Vec<Observation>>>;
 /// Opens nodes with observed engines, hiding the driver's type.
 pub(super) trait Opens: fmt::Debug {
     /// Opens a node that records its engine's actions in `observations`. For a Byzantine node,
-    /// `lies` is its index among the processes that share its id.
+    /// which runs as several processes with one id, `lies` is the index of this process.
     fn open(
         &self,
         start_params: StartParams<'_>,

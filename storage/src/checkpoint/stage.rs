@@ -159,7 +159,7 @@ impl Staged {
     }
 }
 
-/// The file of a stage. Removed on drop unless `is_kept` is set.
+/// The file of a staged snapshot. Removed on drop unless `is_kept` is set.
 #[derive(Debug)]
 pub(super) struct StageFile {
     pub(super) disk: Arc<dyn Disk>,

@@ -16,7 +16,7 @@ pub struct Summary {
 /// The count and digest of a set of key-value pairs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Tally {
-    /// How many pairs there are.
+    /// The number of pairs.
     pub pairs: u64,
     /// The sum of BLAKE3(key length, key, value) over all pairs, modulo 2^256.
     pub digest: [u8; 32],

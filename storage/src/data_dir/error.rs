@@ -103,7 +103,7 @@ pub enum DataDirError {
     /// The state belongs to another state machine, or to one with additional components.
     #[error(
         "the data directory belongs to state machine `{found}`, but this program has `{wanted}`: \
-         open it with the program that wrote it, which can also check it and switch its driver"
+         use the program that wrote it to open it, verify it or switch its driver"
     )]
     OtherMachine {
         /// The state machine in the manifest.

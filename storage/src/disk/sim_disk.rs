@@ -65,7 +65,7 @@ struct Sim {
     stable_names: BTreeMap<String, u64>,
     dirs: BTreeSet<String>,
     stable_dirs: BTreeSet<String>,
-    /// Changes of names since their directory was synced, in order.
+    /// Directory entry changes that are not yet synced, in order.
     changes: Vec<NameChange>,
     locks: BTreeSet<String>,
     next_file: u64,
@@ -232,7 +232,7 @@ impl SimDisk {
         self.sim().out_of_files = out_of_files;
     }
 
-    /// The sum of the lengths of all files that have a name.
+    /// Returns the total size of all files, excluding unlinked ones.
     pub fn used(&self) -> u64 {
         self.sim().used()
     }

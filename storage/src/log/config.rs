@@ -72,18 +72,18 @@ impl LogConfig {
             ));
         }
         if self.spares == 0 {
-            return Err("spares is 0: keep at least one, the reserve for a full disk".to_owned());
+            return Err("spares is 0: choose at least 1, as a reserve for a full disk".to_owned());
         }
         if self.block_bytes_max < 4096 || self.block_bytes_max as u64 > bytes / 2 {
             return Err(format!(
-                "block_bytes_max is {}: choose from 4096 to half of segment_bytes, {}",
+                "block_bytes_max is {}: choose from 4096 to {} (half of segment_bytes)",
                 self.block_bytes_max,
                 bytes / 2
             ));
         }
         if self.queue_bytes_max < 2 * self.block_bytes_max {
             return Err(format!(
-                "queue_bytes_max is {}: choose at least twice block_bytes_max, {}",
+                "queue_bytes_max is {}: choose at least {} (twice block_bytes_max)",
                 self.queue_bytes_max,
                 2 * self.block_bytes_max
             ));

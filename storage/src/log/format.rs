@@ -137,7 +137,7 @@ pub(super) struct BlockHeader {
     pub(super) lsn: u64,
     /// The oldest segment that was needed when this was written. Older ones may be missing.
     pub(super) oldest: u64,
-    /// Checksum of the block before.
+    /// Checksum of the previous block.
     pub(super) chain: u32,
     /// The checksum of this header, which becomes `chain` in the next block.
     pub(super) crc: u32,
@@ -468,7 +468,7 @@ pub(super) fn run_at(seed: u32, bytes: &[u8]) -> Option<&[u8]> {
     (crc(seed, &[&header[..4], body]) == u32_at(header, 4)).then_some(body)
 }
 
-/// The header of a run of these records.
+/// Returns the run header for `records`: their length and checksum.
 fn run_head(seed: u32, records: &[u8]) -> [u8; RUN_HEADER] {
     let mut head = [0; RUN_HEADER];
     head[..4].copy_from_slice(&(records.len() as u32).to_le_bytes());
@@ -477,7 +477,7 @@ fn run_head(seed: u32, records: &[u8]) -> [u8; RUN_HEADER] {
     head
 }
 
-/// The header of a run of these records, and the checksum for a block that has no other run.
+/// Returns the run header for `records`, and the checksum for a block that has no other run.
 pub(super) fn run_seal(seed: u32, records: &[u8]) -> ([u8; RUN_HEADER], u32) {
     let head = run_head(seed, records);
     (head, crc(seed, &[&head]))

@@ -5,7 +5,7 @@ use super::format::{
 };
 use crate::Group;
 
-/// A block to which checksums are added.
+/// The contents of a block, before its checksums are computed.
 #[derive(Clone, Copy, Debug)]
 pub struct Block<'a> {
     /// 0 for a data block, 1 for a segment head, any other value for a close block.

@@ -54,7 +54,7 @@ struct Slot {
 struct Extra {
     /// The remaining bytes of the tag.
     tag: [u8; 24],
-    /// Where the decision is.
+    /// The location of the decision record.
     decide: Loc,
     /// Whether the decision has a proof.
     proof: bool,
@@ -67,7 +67,7 @@ struct Extra {
 pub(super) struct Found {
     pub(super) put: Loc,
     pub(super) tag: Tag,
-    /// Where its proof is, if it is decided with one.
+    /// The location of the entry's proof, if its decision has one.
     pub(super) proof: Option<Loc>,
 }
 

@@ -24,7 +24,7 @@ pub struct LogQueue {
     record_bytes_max: usize,
     segment_bytes: u64,
     batches: VecDeque<Batch>,
-    /// Bytes of the batches.
+    /// The total size of the queued batches, in bytes.
     queued: usize,
     /// Bytes taken by the feed and not yet durable. [`LogFeed::note`] deducts blocked groups.
     taken: usize,
@@ -100,7 +100,7 @@ impl LogQueue {
         self.batches.is_empty()
     }
 
-    /// Whether there is nothing to do for a writer.
+    /// Returns whether the writer has no work.
     pub(super) fn is_idle(&self) -> bool {
         self.is_empty() && !self.is_overloaded
     }

@@ -19,7 +19,7 @@ pub struct LogReader {
     shared: Arc<Shared>,
 }
 
-/// Where the bytes of a run are.
+/// The source from which a run is read.
 #[derive(Debug)]
 enum Source {
     Memory(Bytes),
@@ -192,12 +192,12 @@ impl LogReader {
         Ok(Bytes::from(bytes).slice(RUN_HEADER..len))
     }
 
-    /// The first index of a group that is kept; 1 in a new log.
+    /// Returns the group's first retained index, which is 1 in a new log.
     pub fn first(&self, group: Group) -> Index {
         self.shared.state().groups.get(&group).map_or(1, |log| log.first())
     }
 
-    /// The last index of a group that has an entry; one below [`first`](Self::first) if none has.
+    /// Returns the index of the group's last entry, or [`first`](Self::first) - 1 if it has none.
     pub fn last(&self, group: Group) -> Index {
         self.shared.state().groups.get(&group).map_or(0, |log| log.last())
     }

@@ -516,7 +516,11 @@ impl Scan<'_> {
             }
             let at_start = end.offset == SECTOR as u64;
             if (header.kind == BlockKind::Head) != at_start {
-                return Err(self.corrupt(end.offset, None, "the head of the segment is misplaced"));
+                return Err(self.corrupt(
+                    end.offset,
+                    None,
+                    "the head block is missing or misplaced",
+                ));
             }
             // A later head repeats known group state, so only its notes matter. It has all notes or
             // none. If it has them, it may be the only copy: their segments may be released, and

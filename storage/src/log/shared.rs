@@ -97,7 +97,7 @@ impl Cache {
         free
     }
 
-    /// The records of the run that holds a record.
+    /// Returns all records of the run that contains `loc`.
     pub(super) fn run(&self, loc: Loc) -> Option<Bytes> {
         let at = (loc.segment, loc.run);
         let after = self.chunks.partition_point(|chunk| (chunk.segment, chunk.offset) <= at);

@@ -125,7 +125,7 @@ pub enum FaultsError {
 
 /// Whether and when a message arrives. Times refer to the caller's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(clippy::exhaustive_enums, reason = "a message arrives never, once or twice")]
+#[allow(clippy::exhaustive_enums, reason = "a message is lost, delivered or duplicated")]
 pub enum Fate {
     /// The message is lost.
     Lost,

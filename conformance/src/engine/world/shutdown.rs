@@ -56,7 +56,7 @@ impl<F: EngineFactory> World<'_, F> {
                     number,
                     format_args!(
                         "every decided entry is delivered at every node, but after {patience:?} \
-                         this node has {} of {}; {} wait for their write",
+                         this node has applied {} of {}; {} deliveries are waiting for a log write",
                         running.applied,
                         self.last_delivered(),
                         running.deliveries.len()

@@ -12,7 +12,7 @@ use crate::engine::factory::EngineFactory;
 impl<F: EngineFactory> World<'_, F> {
     pub(super) fn schedule(&mut self, after: Duration, event: Event) {
         let grains = (self.now + after).as_nanos().div_ceil(GRAIN.as_nanos());
-        let at = GRAIN * u32::try_from(grains).expect("no run takes that long");
+        let at = GRAIN * u32::try_from(grains).expect("virtual time fits in u32 grains");
         self.scheduled += 1;
         self.events.insert((at.max(self.now), self.scheduled), event);
     }

@@ -68,8 +68,8 @@ pub(super) fn knows_all(view: &View, claim: Result<u64, String>) -> Result<(), S
     let all = names(set);
     if !view.is_validator() {
         return Err(format!(
-            "{node} is not a validator, and may lack decisions of the validators ({all}); switch \
-             a validator that forms a quorum by itself"
+            "{node} is not a validator, and may lack batches decided by the validators ({all}); \
+             run the switch on a validator that forms a quorum by itself"
         ));
     }
     let claim = claim?;

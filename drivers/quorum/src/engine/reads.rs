@@ -39,7 +39,8 @@ impl Reads {
         Self { nonce: seed, queries: VecDeque::new() }
     }
 
-    /// Asks the validators for their claims. `own_claim` is `None` if this node does not vote.
+    /// Asks each validator for the last height that it precommitted to. `own_claim` is this node's
+    /// height, or `None` if it does not vote.
     pub(super) fn start(
         &mut self,
         id: ReadId,

@@ -50,7 +50,7 @@ impl StatusReport<'_> {
             let (misbehaviour, height, round) =
                 (evidence.description(), evidence.height(), evidence.round());
             return Some(format!(
-                "{misbehaviour} at height {height}, round {round}: both signatures are kept; \
+                "{misbehaviour} at height {height}, round {round}: both signatures are stored; \
                  replace its key or the node"
             ));
         }
@@ -73,7 +73,7 @@ impl StatusReport<'_> {
         }
         if !view.is_validator() {
             return Some(format!(
-                "this node is not a validator of height {}: it only applies decided batches",
+                "this node is not a validator at height {}: it only applies decided batches",
                 view.next()
             ));
         }

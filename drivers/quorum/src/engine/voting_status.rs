@@ -211,8 +211,8 @@ impl VotingStatus {
         }
         match self.record.votes_from {
             Some(from) => format!(
-                "this node's disk was lost: it votes from height {from} on, where it cannot have \
-                 voted before"
+                "this node's disk was lost: it votes from height {from} onwards, because it may \
+                 have already voted at earlier heights"
             ),
             None if view.others().is_empty() => format!(
                 "{} began this cluster alone, but its data directory is new. Other nodes may have \

@@ -24,8 +24,8 @@ const SUSPECT_AFTER: Duration = Duration::from_secs(1);
 /// Minimum number of heights decided during the wait. One may already have been in progress.
 const HEIGHTS: u64 = 3;
 
-/// A wait ends after this long without a report. The host reports waiting frames every 100 ms, and
-/// at the deadline of a forwarded copy.
+/// Work no longer counts as waiting after this long without a report. The host reports waiting
+/// frames every 100 ms, and at the deadline of a forwarded copy.
 const FORGET_AFTER: Duration = Duration::from_secs(2);
 
 /// The work that waits for the proposer, and the candidates that this node withholds from the core.

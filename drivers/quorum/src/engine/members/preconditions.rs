@@ -58,8 +58,8 @@ impl Preconditions {
             return Err(match lag {
                 0 => Blocker::Permanent(problem),
                 lag => Blocker::Temporary(format!(
-                    "this node is at height {height} of {}, so its validator set may be out of \
-                     date: {problem}",
+                    "this node is at height {height} and its peers are at {}, so its validator set \
+                     may be out of date: {problem}",
                     height + lag
                 )),
             });
@@ -87,7 +87,7 @@ impl Preconditions {
         };
         let own = view.mark.height;
         if height.saturating_add(JOIN_LAG_MAX) < own {
-            return Err(format!("{node} is at height {height} of {own} and must catch up first"));
+            return Err(format!("{node} is at height {height} and must first catch up to {own}"));
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::engine::claims::claimed_by_enough;
 use crate::engine::view::View;
 use crate::message::Answer;
 
-/// The answers about this node's directory, weighted by the voting power in one validator set.
+/// The peers' replies to this node's `Hello`, weighted by voting power in one validator set.
 pub(super) struct Tally<'a> {
     answers: &'a BTreeMap<NodeId, Answer>,
     validators: &'a ValidatorSet,
