@@ -46,7 +46,7 @@ pub struct DataDirInfo {
     pub node: NodeId,
     /// The number of groups.
     pub groups: u32,
-    /// The [`StateMachine::name`] of the stored state; empty if an early version wrote it.
+    /// The name of the state machine that stored the state; empty if an early version wrote it.
     pub machine: String,
 }
 

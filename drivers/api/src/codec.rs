@@ -196,7 +196,9 @@ mod tests {
 
     const ENCODED: &[u8] = b"\x07\x01\x02\0\0\0\x03\0\0\0\0\0\0\0\x02\0hi\x03\0\0\0abc";
 
-    fn decode(bytes: &[u8]) -> Result<(u8, bool, u32, u64, String, &[u8]), Malformed> {
+    type Fields<'a> = (u8, bool, u32, u64, String, &'a [u8]);
+
+    fn decode(bytes: &[u8]) -> Result<Fields<'_>, Malformed> {
         let mut from = Reader::new(bytes);
         let fields =
             (from.u8()?, from.bool()?, from.u32()?, from.u64()?, from.text(2)?, from.bytes(3)?);
