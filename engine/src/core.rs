@@ -50,7 +50,8 @@ use crate::responders::{ResponderTable, Responders};
 use crate::state::GroupState;
 use crate::status::Status;
 use crate::stopped::Stopped;
-use crate::subscriptions::{SubscriptionEndReason, Subscriptions};
+use crate::subscription_output::SubscriptionEndReason;
+use crate::subscriptions::Subscriptions;
 
 pub use inheritance::{HandOver, HandOverError, Inheritance};
 

@@ -9,7 +9,7 @@ use quorate_storage::Index;
 
 use crate::peer_set::MemberList;
 use crate::responders::{Answer, Responders};
-use crate::subscriptions::{Chunk, SubscriptionEndReason, SubscriptionId};
+use crate::subscription_output::{Chunk, SubscriptionEndReason, SubscriptionId};
 use crate::wire::Packet;
 
 /// Actions that a host core requests from its shell.

@@ -55,6 +55,7 @@ mod state;
 mod status;
 mod stopped;
 mod stores;
+mod subscription_output;
 mod subscriptions;
 #[cfg(test)]
 mod testing;
@@ -82,5 +83,5 @@ pub use snapshot::{
 pub use start::{Start, StoredCheckpoint};
 pub use state::checkpoint_position;
 pub use stores::{GroupStores, RecoveredCheckpoint, Stores, StoresConfig};
-pub use subscriptions::{Chunk, SubscriptionEndReason, SubscriptionId};
+pub use subscription_output::{Chunk, SubscriptionEndReason, SubscriptionId};
 pub use wire::{Forward, Packet, PacketError, Refusal, Refused};

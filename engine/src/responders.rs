@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use quorate_replicator::{AdminError, Decision, Position, ProposeError, ReadError, SubscribeError};
 
 use crate::completion::{Completion, ResponderId};
-use crate::subscriptions::SubscriptionId;
+use crate::subscription_output::SubscriptionId;
 
 /// The handles through which a shell receives answers, such as channel senders or, in a simulator,
 /// numbers. The core stores each handle and returns it exactly once.

@@ -4,7 +4,6 @@
 //! keeps only a cursor for a stalled subscriber. When it resumes, it is served from the recent
 //! batches in memory or from the log.
 
-mod output;
 mod retained;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -16,8 +15,8 @@ use quorate_storage::{Entry, Index};
 
 use crate::effects::{Fetch, FetchFor, Fetched};
 use crate::hashed_frame::cost;
+use crate::subscription_output::{Chunk, SubscriptionEndReason, SubscriptionId};
 
-pub use output::{Chunk, SubscriptionEndReason, SubscriptionId};
 pub(crate) use retained::Retained;
 
 /// Maximum number of frames per chunk.

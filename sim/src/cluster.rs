@@ -58,7 +58,7 @@ use invariants::Invariants;
 use machine::Machine;
 use network::Network;
 use operator::Operator;
-use quorum::Votes;
+use quorum::votes::Votes;
 pub use quorum::{Control, QuorumSubject, Scenario};
 pub use report::{Changed, ClusterReport};
 use streams::Streams;

@@ -10,7 +10,8 @@ use crate::effects::Effects;
 use crate::hashed_frame::HashedFrame;
 use crate::reads::{ReadKind, Waiting};
 use crate::responders::{Answer, Responder, Responders};
-use crate::subscriptions::{Retained, SubscriptionId};
+use crate::subscription_output::SubscriptionId;
+use crate::subscriptions::Retained;
 
 impl<C: Responders> HostCore<C> {
     /// Proposes one frame, to be answered by `deadline`.

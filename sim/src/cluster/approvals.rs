@@ -15,7 +15,7 @@ use quorate_replicator::{AdminError, MemberChange, NodeId};
 
 use super::Cluster;
 use super::change_proposals::PendingChange;
-use super::quorum::Votes;
+use super::quorum::votes::Votes;
 use super::swarm::MS;
 use crate::violation::{Checked, violation};
 

@@ -8,7 +8,7 @@ use quorate_replicator::{Frame, NodeId, Role, SessionId, ShardKey};
 use super::Cluster;
 use super::calls::Probe;
 use super::event::Event;
-use super::quorum::Votes;
+use super::quorum::votes::Votes;
 use super::swarm::{CONVERGENCE_TIMEOUTS, MS};
 use crate::node::Node;
 use crate::state_dump::dump_state;

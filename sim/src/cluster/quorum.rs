@@ -1,12 +1,12 @@
 //! Simulation of the quorum driver: per-seed configuration and Byzantine scenarios.
 
-mod byzantine;
+pub(super) mod byzantine;
 mod counterfeit;
 mod forgery;
 mod genesis;
 mod keyring;
 mod scenario;
-mod votes;
+pub(super) mod votes;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU64;
@@ -19,12 +19,12 @@ use quorate_replicator::NodeId;
 use super::subject::{Crash, Group, Subject};
 use super::swarm::{Kind, MS, Swarm};
 use super::watched::Opener;
-pub(super) use byzantine::{ByzantineConfig, ByzantineEngine};
+use byzantine::ByzantineConfig;
 pub(super) use genesis::DRIFT_MS;
 use genesis::genesis;
 pub(super) use keyring::Keyring;
 pub use scenario::{Control, Scenario};
-pub(super) use votes::Votes;
+use votes::Votes;
 use votes::VotesConfig;
 
 /// The maximum number of nodes in a run that changes validators.

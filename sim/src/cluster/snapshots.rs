@@ -9,7 +9,7 @@ use quorate_storage::Index;
 
 use super::Cluster;
 use super::event::Event;
-use super::quorum::Votes;
+use super::quorum::votes::Votes;
 use super::streams::Stream;
 use super::swarm::MS;
 use crate::node::{GROUP, untouched};

@@ -3,7 +3,7 @@
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_storage::Tag;
 
-use super::quorum::Votes;
+use super::quorum::votes::Votes;
 use super::swarm::Swarm;
 use super::watched::{Opener, Opens};
 

@@ -16,7 +16,7 @@ use quorate_replicator::{
 };
 use quorate_storage::{Body, Entry, Index, Record, Seq, SimDisk};
 
-use super::quorum::{ByzantineConfig, ByzantineEngine};
+use super::quorum::byzantine::{ByzantineConfig, ByzantineEngine};
 use crate::node::{CLUSTER, Node, StartParams, machine};
 
 /// An observed action of an engine.

@@ -12,7 +12,7 @@ use quorate_replicator::{
 use super::Cluster;
 use super::calls::{Caller, DecisionQuery, Read};
 use super::event::Event;
-use super::quorum::Votes;
+use super::quorum::votes::Votes;
 use super::swarm::MS;
 use crate::client::refuses_all;
 use crate::node::{GROUP, NodeEvent};
