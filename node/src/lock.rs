@@ -81,7 +81,10 @@ async fn execute(
 /// Converts the error of acquiring or releasing a lock.
 fn failure(kv: &Kv, error: LockError) -> Failure {
     match error {
-        LockError::Unanswered(_)
+        LockError::Unanswered(Some(cause)) => {
+            Failure::service(format!("the outcome is unknown: {cause}; {}", status_hint(kv)))
+        }
+        LockError::Unanswered(None)
         | LockError::Kv(KvError::Session(SessionError::Unknown { .. })) => {
             Failure::service(format!("not decided in time: {}; then try again", status_hint(kv)))
         }
@@ -245,5 +248,23 @@ async fn release(kv: &Kv, locks: &Locks, arguments: &LockReleaseArgs) -> Result<
             Err(Failure { exit: Exit::Problems, message })
         }
         Err(error) => Err(failure(kv, error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::{Config, Node, ProposeError};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn unknown_outcome_names_its_cause() {
+        let node = Node::open(Config::in_memory()).await.unwrap();
+        let cause = ProposeError::StorageFull;
+        let Failure { exit, message } =
+            failure(node.kv(), LockError::Unanswered(Some(cause.clone())));
+        assert_eq!(exit, Exit::Service);
+        assert!(message.contains(&cause.to_string()), "{message}");
+        node.close().await.unwrap();
     }
 }
