@@ -55,6 +55,10 @@ use crate::exit::{Exit, Failure};
 use crate::target::TargetSpec;
 use crate::within::Within;
 
+/// A node allocates on one thread and frees on another, which mimalloc does faster than glibc.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Raises the open file limit to its maximum. Each group keeps a checkpoint open, and the default
 /// limit is often 1,024.
 fn raise_open_file_limit() {
