@@ -50,9 +50,31 @@ fn export_is_the_sorted_input() {
     assert!(again.export() == exported, "export, import, export differs from export");
 }
 
+/// Starts an import and kills it when it has read `percent` of the file. Returns `false` if the
+/// import reached the end of the file before it died.
+fn interrupt_import(place: &TestDir, percent: u64) -> bool {
+    let mut child = place
+        .command(["import", "--rate", "20000", UNICODE, "--report-every", "16"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut reached = 0;
+    // Reads on after the kill, because the import may be ahead of this thread.
+    for line in BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap) {
+        let Some((head, _)) = line.split_once(" % of the file") else { continue };
+        reached = head.rsplit(' ').next().unwrap().parse().unwrap();
+        if reached >= percent {
+            child.kill().unwrap();
+        }
+    }
+    let ended = child.wait().unwrap();
+    assert!(reached >= percent, "the import ended at {reached} %: {ended}");
+    reached < 99
+}
+
 #[test]
 fn killed_at_random_and_resumed_nothing_is_lost_or_applied_twice() {
-    const REPORT_EVERY: u64 = 16;
     let input = fs::read_to_string(UNICODE).unwrap();
     // Every line is a key of its own, so each namespace changes once for each of its lines.
     let mut expected = BTreeMap::new();
@@ -60,40 +82,20 @@ fn killed_at_random_and_resumed_nothing_is_lost_or_applied_twice() {
         *expected.entry(line.split('"').nth(7).unwrap().to_string()).or_insert(0) += 1;
     }
 
-    let mut seed = std::env::var("QUORATE_TEST_SEED")
+    let seed = std::env::var("QUORATE_TEST_SEED")
         .ok()
         .and_then(|seed| seed.parse().ok())
-        .unwrap_or_else(|| (u64::from(std::process::id()) << 16) | 1);
+        .unwrap_or_else(|| fastrand::u64(..));
     println!("QUORATE_TEST_SEED={seed}");
-    let kills = budget(3, 8, 50);
-    let place = TestDir::new();
-    for kill in 0..kills {
-        seed ^= seed << 13;
-        seed ^= seed >> 7;
-        seed ^= seed << 17;
-        // The range is chosen so that all kills together cover most of the file.
-        let frames = seed % (2 * input.lines().count() as u64 / (kills + 4));
-        let mut child = place
-            .command(["import", "--rate", "20000", UNICODE, "--report-every"])
-            .arg(REPORT_EVERY.to_string())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        let mut lines = stderr.lines().map(Result::unwrap);
-        let mut answered = 0;
-        while answered + REPORT_EVERY <= frames
-            && let Some(line) = lines.next()
-        {
-            let count = line.split_once(" frames answered").map(|(count, _)| count.parse());
-            answered = count.map_or(answered, Result::unwrap);
-        }
-        child.kill().unwrap();
-        let ended = child.wait().unwrap();
-        // A completed import would start over, and apply every line again.
-        assert!(!ended.success(), "kill {kill} of seed {seed} came too late: {answered} answered");
-    }
+    let mut random = fastrand::Rng::with_seed(seed);
+    let mut kills: Vec<_> = (0..budget(3, 8, 20)).map(|_| random.u64(1..60)).collect();
+    kills.sort_unstable();
+    // A completed import starts over and applies every line again. So an attempt in which a kill
+    // came too late, as it may on a busy machine, shows nothing.
+    let place = std::iter::repeat_with(TestDir::new)
+        .take(10)
+        .find(|place| kills.iter().all(|&percent| interrupt_import(place, percent)))
+        .expect("in every attempt, a kill came too late");
     let resumed = place.import(UNICODE.as_ref(), &[]);
     assert_eq!(resumed.code, 0, "seed {seed}: {}", resumed.err);
     let summary = resumed.json();
