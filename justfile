@@ -14,11 +14,11 @@ fix:
 
 # Simulate `count` seeds: local, raft or quorum.
 seeds count="1000" from="0" driver="local":
-    cargo run --release -p quorate-sim -- --driver {{driver}} --seeds {{count}} --from {{from}}
+    cargo run --profile sim -p quorate-sim -- --driver {{driver}} --seeds {{count}} --from {{from}}
 
 # Replay one seed and print what happens.
 seed number driver="local":
-    cargo run --release -p quorate-sim -- --driver {{driver}} --seed {{number}} --trace
+    cargo run --profile sim -p quorate-sim -- --driver {{driver}} --seed {{number}} --trace
 
 # Fuzz one target, or list the targets.
 fuzz target="" seconds="60":

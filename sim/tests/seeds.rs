@@ -14,8 +14,8 @@ fn budget(short: u64) -> u64 {
 fn run_local(seed: u64) -> quorate_sim::Report {
     run(seed, &mut |_| {}).unwrap_or_else(|violation| {
         panic!(
-            "seed {seed}: {violation}\nreplay it: cargo run --release -p quorate-sim -- --seed \
-             {seed} --trace"
+            "seed {seed}: {violation}\nreplay it: cargo run --profile sim -p quorate-sim -- \
+             --seed {seed} --trace"
         )
     })
 }
@@ -23,8 +23,8 @@ fn run_local(seed: u64) -> quorate_sim::Report {
 fn run_raft(seed: u64) -> ClusterReport {
     run_cluster(&RaftSubject, seed, None).unwrap_or_else(|violation| {
         panic!(
-            "seed {seed}: {violation}\nreplay it: cargo run --release -p quorate-sim -- --driver \
-             raft --seed {seed} --trace"
+            "seed {seed}: {violation}\nreplay it: cargo run --profile sim -p quorate-sim -- \
+             --driver raft --seed {seed} --trace"
         )
     })
 }
@@ -123,8 +123,8 @@ fn run_quorum(scenario: Scenario, seed: u64) -> ClusterReport {
     let name = scenario.name();
     run_cluster(&QuorumSubject::new(Some(scenario)), seed, None).unwrap_or_else(|violation| {
         panic!(
-            "{name}, seed {seed}: {violation}\nreplay it: cargo run --release -p quorate-sim -- \
-             --driver quorum --scenario {name} --seed {seed} --trace"
+            "{name}, seed {seed}: {violation}\nreplay it: cargo run --profile sim -p quorate-sim \
+             -- --driver quorum --scenario {name} --seed {seed} --trace"
         )
     })
 }

@@ -11,7 +11,7 @@ quorate() {
 
 cargo() {
     case "$*" in
-        "run --release -- "*) shift 3; quorate "$@" ;;
+        "run -- "*) shift 2; quorate "$@" ;;
         "test "* | "install "*) ;;
         *) return 2 ;;
     esac

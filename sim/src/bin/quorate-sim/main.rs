@@ -160,7 +160,7 @@ fn main() -> ExitCode {
                     bar.suspend(|| {
                         println!("{replay_args}: VIOLATION: {violation}");
                         println!(
-                            "replay it: cargo run --release -p quorate-sim -- --driver {name} \
+                            "replay it: cargo run --profile sim -p quorate-sim -- --driver {name} \
                              {replay_args} --trace"
                         );
                     });
