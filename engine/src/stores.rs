@@ -4,28 +4,21 @@
 //! steps.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_replicator::{CheckpointPairs, CheckpointReader, OpenError, Pair, RestoreError};
 use quorate_storage::{
     CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, DataDir,
-    DataDirError, DataMode, Disk, Group, Identity, Log, LogConfig, LogError, Pin, Recovered,
-    Summary, Tally, shell_word,
+    DataDirError, DataMode, Disk, Group, Identity, Log, LogConfig, LogError, PairReader, Pin,
+    Recovered, Summary, shell_word,
 };
 
 use crate::effects::CheckpointJob;
 use crate::start::StoredCheckpoint;
 
-/// How many pairs of a checkpoint are read at a time.
-const RESTORE_PAIRS: usize = 4096;
-
 /// Minimum size of each group's checkpoint page cache.
 const CACHE_BYTES_MIN: usize = 64 << 10;
-
-/// How many bytes of a checkpoint are read at a time.
-const RESTORE_BYTES: usize = 1 << 20;
 
 /// How the stores of a node are opened.
 #[derive(Clone, Debug)]
@@ -224,8 +217,8 @@ impl CheckpointJob {
 #[derive(Debug)]
 pub struct RecoveredCheckpoint {
     meta: CheckpointMeta,
-    machine: PairReader,
-    host: PairReader,
+    machine: CheckedPairs,
+    host: CheckedPairs,
 }
 
 impl RecoveredCheckpoint {
@@ -233,8 +226,8 @@ impl RecoveredCheckpoint {
     pub fn new(pin: Pin) -> Self {
         Self {
             meta: pin.meta().clone(),
-            machine: PairReader::new(pin.clone(), Pin::read_machine, pin.summary().machine),
-            host: PairReader::new(pin.clone(), Pin::read_host, pin.summary().host),
+            machine: CheckedPairs(PairReader::machine(&pin)),
+            host: CheckedPairs(PairReader::host(&pin)),
         }
     }
 
@@ -252,51 +245,45 @@ impl RecoveredCheckpoint {
     }
 }
 
-type ReadPairs =
-    fn(&Pin, Bound<&[u8]>, usize, usize) -> Result<Vec<(Bytes, Bytes)>, CheckpointError>;
-
-/// Reads the pairs of one table in chunks.
+/// The pairs of one table, which end with an error unless they match the checkpoint's digest.
 #[derive(Debug)]
-struct PairReader {
-    pin: Pin,
-    read: ReadPairs,
-    /// Pairs that were read but not yet returned.
-    waiting: std::vec::IntoIter<(Bytes, Bytes)>,
-    last: Option<Bytes>,
-    /// The tally of the pairs read so far, and the expected tally of the whole table.
-    tally: Tally,
-    whole: Tally,
-}
+struct CheckedPairs(PairReader);
 
-impl PairReader {
-    fn new(pin: Pin, read: ReadPairs, whole: Tally) -> Self {
-        let waiting = Vec::new().into_iter();
-        Self { pin, read, waiting, last: None, tally: Tally::default(), whole }
+impl CheckedPairs {
+    fn check_digest(&mut self) -> Result<(), RestoreError> {
+        if self.0.is_intact() {
+            return Ok(());
+        }
+        // The simulator matches "is damaged", so that text must not change.
+        Err(RestoreError::new(
+            "the checkpoint is damaged: its pairs do not match its digests; restore this node from \
+             another one or from a backup",
+        ))
     }
 }
 
-impl CheckpointReader for PairReader {
+impl CheckpointReader for CheckedPairs {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError> {
-        if let Some(pair) = self.waiting.next() {
-            return Ok(Some(pair));
+        match self.0.next_pair().map_err(unreadable)? {
+            // A machine may keep a pair, which must not keep a whole chunk alive.
+            Some((key, value)) => {
+                Ok(Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))))
+            }
+            None => self.check_digest().map(|()| None),
         }
-        let from = self.last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let pairs = (self.read)(&self.pin, from, RESTORE_PAIRS, RESTORE_BYTES)
-            .map_err(|error| RestoreError::new(error.to_string()))?;
-        pairs.iter().for_each(|(key, value)| self.tally.add(key, value));
-        if pairs.is_empty() {
-            // Page checksums are not verified on reads, so compare the digests.
-            return match self.tally == self.whole {
-                true => Ok(None),
-                // The simulator matches "is damaged", so that text must not change.
-                false => Err(RestoreError::new(
-                    "the checkpoint is damaged: its pairs do not match its digests; restore \
-                     this node from another one or from a backup",
-                )),
-            };
-        }
-        self.last = pairs.last().map(|(key, _)| key.clone());
-        self.waiting = pairs.into_iter();
-        Ok(self.waiting.next())
     }
+
+    fn visit_pairs(
+        &mut self,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), RestoreError>,
+    ) -> Result<(), RestoreError> {
+        while let Some((key, value)) = self.0.next_pair().map_err(unreadable)? {
+            visit(key, value)?;
+        }
+        self.check_digest()
+    }
+}
+
+fn unreadable(error: CheckpointError) -> RestoreError {
+    RestoreError::new(error.to_string())
 }

@@ -180,6 +180,26 @@ pub trait CheckpointReader {
     ///
     /// The stored checkpoint cannot be read. The caller should propagate the error.
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError>;
+
+    /// Calls `visit` with the key and value of each remaining pair.
+    ///
+    /// For a machine that copies the pairs anyway, this saves the allocations of
+    /// [`next`](Self::next).
+    ///
+    /// # Errors
+    ///
+    /// The first error of `visit`, or as [`next`](Self::next). Corruption may be reported only
+    /// after the last pair.
+    #[allow(clippy::type_complexity, reason = "an alias would only hide the closure's signature")]
+    fn visit_pairs(
+        &mut self,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), RestoreError>,
+    ) -> Result<(), RestoreError> {
+        while let Some((key, value)) = self.next()? {
+            visit(&key, &value)?;
+        }
+        Ok(())
+    }
 }
 
 /// One committed batch as a state machine sees it.

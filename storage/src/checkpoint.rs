@@ -23,6 +23,7 @@ mod file;
 mod first_error;
 mod meta;
 mod pin;
+mod reader;
 mod seal;
 mod stage;
 mod summary;
@@ -36,6 +37,7 @@ pub use error::CheckpointError;
 pub use file::CheckpointMode;
 pub use meta::CheckpointMeta;
 pub use pin::Pin;
+pub use reader::PairReader;
 pub use seal::Seal;
 pub use stage::{Stage, Staged};
 pub use summary::{Summary, Tally};
@@ -228,8 +230,8 @@ impl CheckpointStore {
             what: what.to_owned(),
         };
         let Some(pin) = self.pin()? else { return Ok(Summary::default()) };
-        let found = catch_corruption(&self.paths.file, || pin.recount())?;
-        if found != pin.summary() {
+        let summary = pin.summary();
+        if !catch_corruption(&self.paths.file, || reader::matches_summary(&pin))? {
             return Err(damaged("its pairs do not match its digests"));
         }
         drop(pin);
@@ -238,7 +240,7 @@ impl CheckpointStore {
             return Err(CheckpointError::Pinned);
         };
         match catch_corruption(&self.paths.file, || Ok(database.check_integrity()))? {
-            Ok(true) => Ok(found),
+            Ok(true) => Ok(summary),
             Ok(false) => Err(damaged("its pages failed the integrity check")),
             Err(error) => Err(self.first_error.fault("check a checkpoint", error)),
         }

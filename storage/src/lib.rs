@@ -25,7 +25,7 @@ mod shell;
 
 pub use checkpoint::{
     Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite,
-    Pin, Seal, Stage, Staged, Summary, Tally,
+    PairReader, Pin, Seal, Stage, Staged, Summary, Tally,
 };
 pub use data_dir::{CHECKPOINT_DIR, DataDir, DataDirError, DataMode, Hex, Identity};
 pub use disk::{Disk, DiskFile, MemoryDisk, OpenMode, RealDisk, SECTOR_BYTES};

@@ -1,5 +1,8 @@
 //! An incremental digest of a set of pairs.
 
+/// A pair up to this size is copied and hashed in one call, which is cheaper than three updates.
+const GATHERED_BYTES_MAX: usize = 256;
+
 /// The sum of the hashes of all pairs in a table, modulo 2^256. Order does not matter and removed
 /// pairs are subtracted, so an update hashes only the changed pairs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,8 +27,13 @@ impl Digest {
     }
 
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) {
+        self.merge(pair(key, value));
+    }
+
+    /// Adds the pairs of another digest.
+    pub(super) fn merge(&mut self, other: Self) {
         let mut carry = false;
-        for (limb, more) in self.limbs.iter_mut().zip(pair(key, value).limbs) {
+        for (limb, more) in self.limbs.iter_mut().zip(other.limbs) {
             let (sum, over) = limb.overflowing_add(more);
             let (sum, over_again) = sum.overflowing_add(u64::from(carry));
             *limb = sum;
@@ -46,11 +54,18 @@ impl Digest {
 
 /// The length of the key comes first, so that no two pairs hash the same bytes.
 fn pair(key: &[u8], value: &[u8]) -> Digest {
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&(key.len() as u64).to_le_bytes());
-    hasher.update(key);
-    hasher.update(value);
-    Digest::from_bytes(*hasher.finalize().as_bytes())
+    let length = (key.len() as u64).to_le_bytes();
+    let (key_end, end) = (length.len() + key.len(), length.len() + key.len() + value.len());
+    let hash = if end <= GATHERED_BYTES_MAX {
+        let mut bytes = [0; GATHERED_BYTES_MAX];
+        bytes[..length.len()].copy_from_slice(&length);
+        bytes[length.len()..key_end].copy_from_slice(key);
+        bytes[key_end..end].copy_from_slice(value);
+        blake3::hash(&bytes[..end])
+    } else {
+        blake3::Hasher::new().update(&length).update(key).update(value).finalize()
+    };
+    Digest::from_bytes(*hash.as_bytes())
 }
 
 #[cfg(test)]
@@ -72,6 +87,15 @@ mod tests {
         other.subtract(b"gone", b"y");
         assert_eq!(one, other);
         assert_eq!(Digest::from_bytes(one.to_bytes()), one);
+    }
+
+    #[test]
+    fn small_and_large_pairs_are_hashed_alike() {
+        for length in 0..2 * GATHERED_BYTES_MAX {
+            let value = vec![7; length];
+            let whole = [&3_u64.to_le_bytes()[..], b"key", &value].concat();
+            assert_eq!(pair(b"key", &value).to_bytes(), *blake3::hash(&whole).as_bytes());
+        }
     }
 
     #[test]

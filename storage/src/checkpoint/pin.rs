@@ -4,19 +4,22 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use redb::{ReadOnlyTable, ReadableDatabase};
+use redb::{AccessGuard, ReadOnlyTable, ReadableDatabase};
 
 use super::database::Database;
 use super::error::CheckpointError;
 use super::first_error::FirstError;
 use super::meta::{CheckpointMeta, decode_meta};
 use super::seal::{PairsHash, Seal, seal};
-use super::summary::{Summary, Tally};
+use super::summary::Summary;
 use super::tables::{HOST, MACHINE, META, META_KEY};
 
-/// The limits of one read while the pairs are recounted.
-const VERIFY_PAIRS: usize = 10_000;
-const VERIFY_BYTES: usize = 4 << 20;
+/// One of the two tables of pairs.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Table {
+    Machine,
+    Host,
+}
 
 /// An immutable view of a checkpoint. Cheap to clone, and usable from any thread.
 ///
@@ -95,7 +98,7 @@ impl Pin {
         pairs_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, CheckpointError> {
-        self.read(&self.inner.machine, from, pairs_max, bytes_max)
+        self.read(Table::Machine, from, pairs_max, bytes_max)
     }
 
     /// Like [`read_machine`](Self::read_machine), for the host's pairs.
@@ -109,7 +112,7 @@ impl Pin {
         pairs_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, CheckpointError> {
-        self.read(&self.inner.host, from, pairs_max, bytes_max)
+        self.read(Table::Host, from, pairs_max, bytes_max)
     }
 
     /// Visits every pair of the state machine in key order, without copying.
@@ -118,7 +121,7 @@ impl Pin {
     ///
     /// As [`read_machine`](Self::read_machine).
     pub fn scan_machine(&self, visit: impl FnMut(&[u8], &[u8])) -> Result<(), CheckpointError> {
-        self.scan(&self.inner.machine, visit)
+        self.scan(Table::Machine, visit)
     }
 
     /// Like [`scan_machine`](Self::scan_machine), for the host's pairs.
@@ -127,7 +130,7 @@ impl Pin {
     ///
     /// As [`read_machine`](Self::read_machine).
     pub fn scan_host(&self, visit: impl FnMut(&[u8], &[u8])) -> Result<(), CheckpointError> {
-        self.scan(&self.inner.host, visit)
+        self.scan(Table::Host, visit)
     }
 
     /// Computes the seal. Scans all pairs, so do not call this on a latency-sensitive thread.
@@ -142,76 +145,67 @@ impl Pin {
         Ok(seal(&self.inner.meta, machine, host))
     }
 
-    /// Computes the summary from the stored pairs.
-    pub(super) fn recount(&self) -> Result<Summary, CheckpointError> {
-        Ok(Summary {
-            machine: add_up(|from| self.read_machine(from, VERIFY_PAIRS, VERIFY_BYTES))?,
-            host: add_up(|from| self.read_host(from, VERIFY_PAIRS, VERIFY_BYTES))?,
-        })
-    }
-
     fn scan(
         &self,
-        table: &ReadOnlyTable<&'static [u8], &'static [u8]>,
+        table: Table,
         mut visit: impl FnMut(&[u8], &[u8]),
     ) -> Result<(), CheckpointError> {
-        let first_error = &self.inner.first_error;
-        first_error.check()?;
-        first_error.run("read a checkpoint", || {
-            for pair in table.range::<&[u8]>(..)? {
-                let (key, value) = pair?;
-                visit(key.value(), value.value());
-            }
-            Ok(())
+        self.visit(table, Bound::Unbounded, |key, value| {
+            visit(key, value);
+            true
         })
     }
 
     fn read(
         &self,
-        table: &ReadOnlyTable<&'static [u8], &'static [u8]>,
+        table: Table,
         from: Bound<&[u8]>,
         pairs_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, CheckpointError> {
+        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        self.visit(table, from, |key, value| {
+            bytes += key.len() + value.len();
+            pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+            pairs.len() < pairs_max && bytes < bytes_max
+        })?;
+        Ok(pairs)
+    }
+
+    /// Visits the pairs of a table in key order, starting at `from`, until `visit` returns `false`.
+    pub(super) fn visit(
+        &self,
+        table: Table,
+        from: Bound<&[u8]>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<(), CheckpointError> {
+        let table = match table {
+            Table::Machine => &self.inner.machine,
+            Table::Host => &self.inner.host,
+        };
         let first_error = &self.inner.first_error;
         first_error.check()?;
         first_error.run("read a checkpoint", || {
-            let (mut pairs, mut bytes) = (Vec::<(Bytes, Bytes)>::new(), 0);
+            let mut last: Option<AccessGuard<'_, &[u8]>> = None;
             for pair in table.range::<&[u8]>((from, Bound::Unbounded))? {
-                let full = pairs.len() >= pairs_max || bytes >= bytes_max;
-                if full && !pairs.is_empty() {
-                    break;
-                }
                 let (key, value) = pair?;
-                let (key, value) = (key.value(), value.value());
                 // Corrupt pages can yield keys in any order. A reader that resumes from the last
                 // key would then never finish.
-                let rises = match (pairs.last(), from) {
-                    (Some((last, _)), _) => key > &**last,
-                    (None, Bound::Excluded(last)) => key > last,
-                    (None, Bound::Included(first)) => key >= first,
+                let rises = match (&last, from) {
+                    (Some(last), _) => key.value() > last.value(),
+                    (None, Bound::Excluded(last)) => key.value() > last,
+                    (None, Bound::Included(first)) => key.value() >= first,
                     (None, Bound::Unbounded) => true,
                 };
                 if !rises {
                     return Err(redb::Error::Corrupted("its keys are not in order".to_owned()));
                 }
-                bytes += key.len() + value.len();
-                pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                if !visit(key.value(), value.value()) {
+                    break;
+                }
+                last = Some(key);
             }
-            Ok(pairs)
+            Ok(())
         })
-    }
-}
-
-fn add_up(
-    read: impl Fn(Bound<&[u8]>) -> Result<Vec<(Bytes, Bytes)>, CheckpointError>,
-) -> Result<Tally, CheckpointError> {
-    let mut tally = Tally::default();
-    let mut last: Option<Bytes> = None;
-    loop {
-        let pairs = read(last.as_deref().map_or(Bound::Unbounded, Bound::Excluded))?;
-        let Some((key, _)) = pairs.last() else { return Ok(tally) };
-        last = Some(key.clone());
-        pairs.iter().for_each(|(key, value)| tally.add(key, value));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_storage::{
     CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, Disk, Fault,
-    Group, Keep, MemoryDisk, Pin, RealDisk, SimDisk, Staged,
+    Group, Keep, MemoryDisk, PairReader, Pin, RealDisk, SimDisk, Staged,
 };
 
 const CACHE_BYTES: usize = 1 << 20;
@@ -114,6 +114,33 @@ fn checkpoints_survive_reopening_on_each_disk() {
         );
         check(&mut read_only.unwrap(), 5);
     }
+}
+
+/// The table spans several chunks, and is large enough to be hashed by a second thread.
+#[test]
+fn reader_returns_a_large_table_in_order_and_detects_a_bit_flip() {
+    const PAIRS: u64 = 25_000;
+    let value = |number: u64| Bytes::from(format!("value {number:030}"));
+    let disk = SimDisk::new(1);
+    let machine_pairs = (0..PAIRS).map(|number| (key(number), Some(value(number)))).collect();
+    let write = CheckpointWrite { meta: meta(1), machine_pairs, host_pairs: Vec::new() };
+    open(&sim(&disk)).unwrap().write(write).unwrap();
+    let read = || {
+        let mut reader = PairReader::machine(&open(&sim(&disk)).unwrap().pin().unwrap().unwrap());
+        for number in 0..PAIRS {
+            assert_eq!(reader.next_pair().unwrap().unwrap().0, key(number));
+        }
+        assert_eq!(reader.next_pair().unwrap(), None);
+        reader.is_intact()
+    };
+    assert!(read());
+
+    let (path, flipped) = ("checkpoint/g0.redb", value(PAIRS / 2));
+    let file = &disk.files()[path];
+    for (at, _) in file.windows(flipped.len()).enumerate().filter(|(_, bytes)| **bytes == flipped) {
+        disk.flip_bits(path, at as u64, 1);
+    }
+    assert!(!read());
 }
 
 #[test]
