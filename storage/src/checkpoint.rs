@@ -22,6 +22,7 @@ mod error;
 mod file;
 mod first_error;
 mod meta;
+mod order;
 mod pin;
 mod reader;
 mod seal;

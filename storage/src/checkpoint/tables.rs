@@ -1,12 +1,11 @@
 //! The tables of a checkpoint file, and the transactions that write them.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use redb::{Durability, TableDefinition, WriteTransaction};
 
 use super::digest::Digest;
 use super::meta::{CheckpointMeta, encode_meta};
+use super::order::last_by_key;
 use super::summary::{Summary, Tally};
 
 /// Changed keys with their new values, or `None` for a deletion. The last change of a key wins.
@@ -46,11 +45,9 @@ pub(super) fn put_pairs(
     changes: &Changes,
     tally: &mut Tally,
 ) -> Result<(), redb::Error> {
-    let sorted: BTreeMap<&Bytes, &Option<Bytes>> =
-        changes.iter().map(|(key, value)| (key, value)).collect();
     let mut digest = Digest::from_bytes(tally.digest);
     let mut table = transaction.open_table(table)?;
-    for (key, value) in &sorted {
+    for (key, value) in last_by_key(changes) {
         let old = match value {
             Some(value) => {
                 digest.add(key, value);
