@@ -75,7 +75,7 @@ impl Default for HostConfig {
             trim_on_low_space: true,
             log_time_drift_max: core.log_time_drift_max,
             log: LogConfig::default(),
-            checkpoint_cache_bytes: 64 << 20,
+            checkpoint_cache_bytes: 8 << 20,
             disk: None,
         }
     }
