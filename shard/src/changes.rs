@@ -7,21 +7,50 @@ use crate::limits::CHANGE_BYTES;
 use crate::mark::Mark;
 use crate::row::{Row, RowView};
 
+/// What a write left at its key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Written {
+    Put(Row),
+    Removed(Key),
+}
+
+impl Written {
+    pub(crate) fn key(&self) -> &[u8] {
+        match self {
+            Self::Put(row) => row.key(),
+            Self::Removed(key) => key.as_slice(),
+        }
+    }
+
+    pub(crate) fn row(&self) -> Option<&Row> {
+        match self {
+            Self::Put(row) => Some(row),
+            Self::Removed(_) => None,
+        }
+    }
+
+    /// Returns the stored bytes of the row, which are empty for a removal.
+    pub(crate) fn stored(&self) -> &[u8] {
+        self.row().map_or(&[], Row::stored)
+    }
+}
+
 /// One write to a watched table.
 #[derive(Clone, Debug)]
 pub(crate) struct Change {
     pub(crate) revision: u64,
     pub(crate) table: u8,
-    pub(crate) key: Key,
-    /// The written row, or `None` if the row was removed.
-    pub(crate) row: Option<Row>,
+    pub(crate) written: Written,
     pub(crate) mark: Mark,
 }
 
 impl Change {
     pub(crate) fn cost(&self) -> u64 {
-        let row = self.row.as_ref().map_or(0, Row::len);
-        CHANGE_BYTES + (self.key.len() + row) as u64
+        let bytes = match &self.written {
+            Written::Put(row) => row.len(),
+            Written::Removed(key) => key.as_slice().len(),
+        };
+        CHANGE_BYTES + bytes as u64
     }
 }
 
@@ -79,6 +108,11 @@ impl ChangeList {
         }
         self.bytes += change.cost();
         self.list.push_back(change);
+    }
+
+    /// Frees the spare capacity.
+    pub(crate) fn shrink_to_fit(&mut self) {
+        self.list.shrink_to_fit();
     }
 
     /// Drops the oldest change.

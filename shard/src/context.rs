@@ -1,12 +1,11 @@
 //! An extension's access to a shard during one operation.
 
-use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use quorate_replicator::{LogTime, Outcomes, ShardKey};
 
-use crate::changes::Change;
+use crate::changes::{Change, Written};
 use crate::core::{Core, Write};
 use crate::deadline::Deadline;
 use crate::fingerprint::Fingerprint;
@@ -14,7 +13,8 @@ use crate::key::{Key, prefix_end};
 use crate::limits::{ANSWER_BYTES_FREE, BATCH_REPLY_BYTES_MAX, KEY_BYTES_MAX};
 use crate::mark::Mark;
 use crate::row::{HEADER_BYTES, Row, RowView};
-use crate::shard::{Cell, Shard, State, row_cost};
+use crate::rows::Cell;
+use crate::shard::{Shard, State, row_cost};
 use crate::{Refusal, Table};
 
 /// One operation on one shard: reads and writes of the extension's own tables.
@@ -84,7 +84,7 @@ impl<'a> ShardContext<'a> {
         to: Bound<&[u8]>,
     ) -> impl DoubleEndedIterator<Item = (&[u8], RowView<'_>)> {
         self.check(table);
-        self.state.range(table, from, to).map(|(key, row)| (key.as_slice(), row.view()))
+        self.state.range(table, from, to).map(|row| (row.key(), row.view()))
     }
 
     /// Writes the concatenation of `parts` as a row, with an optional deadline.
@@ -125,7 +125,7 @@ impl<'a> ShardContext<'a> {
         let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let found = self.state.range(table, Bound::Included(prefix), to);
         let mut keys: Vec<Key> =
-            found.map(|(key, _)| key.clone()).take(max.saturating_add(1)).collect();
+            found.map(|row| row.key().into()).take(max.saturating_add(1)).collect();
         let more = keys.len() > max;
         keys.truncate(max);
         for key in &keys {
@@ -134,7 +134,7 @@ impl<'a> ShardContext<'a> {
         (keys.len(), more)
     }
 
-    /// Reads a row and keeps, replaces or removes it, with a single lookup.
+    /// Reads a row and keeps, replaces or removes it. Replacing takes a single lookup.
     ///
     /// # Errors
     ///
@@ -152,60 +152,39 @@ impl<'a> ShardContext<'a> {
         // Data takes priority over history: all change lists can be evicted to make room.
         let history = core.histories.bytes();
         let room = core.limits.state_bytes_max.saturating_add(history).saturating_sub(core.bytes);
-        let full = Refusal::StateFull { limit: core.limits.state_bytes_max };
+        let limit = core.limits.state_bytes_max;
         let rows = self.state.rows_mut(table);
-        let write = match rows.entry(Key::from(key)) {
-            Entry::Vacant(entry) => {
-                match decide(None, &mut NewRow { bytes: &mut core.scratch })? {
-                    Update::Keep | Update::Remove => return Ok(()),
-                    Update::Put if key.len() > KEY_BYTES_MAX => {
-                        return Err(Refusal::KeyTooLarge { bytes: key.len() as u64 });
-                    }
-                    Update::Put => {}
-                }
-                let row = Row::new(&core.scratch);
-                let cost = row_cost(entry.key(), &row);
-                // For a new shard, `room` already accounts for the namespace's own charge.
-                if cost > room {
-                    return Err(full);
-                }
-                let mut mark = Mark::NEW;
-                core.journal.put_row(&mut mark, self.shard, table, entry.key(), &row);
-                let key = entry.key().clone();
-                entry.insert(Cell { row: row.clone(), mark });
-                Write { table, key, before: None, after: Some(row) }
+        let cell = rows.get_mut(key);
+        let before = cell.as_ref().map(|cell| &cell.row);
+        let write = match decide(before.map(Row::view), &mut NewRow { bytes: &mut core.scratch })? {
+            Update::Keep => return Ok(()),
+            Update::Remove => {
+                let Some(Cell { row, mark }) = rows.remove(key) else { return Ok(()) };
+                core.journal.remove_row(mark, self.shard, table, key);
+                Write { table, before: Some(row), after: Written::Removed(key.into()) }
             }
-            Entry::Occupied(mut entry) => {
-                let before = &entry.get().row;
-                match decide(Some(before.view()), &mut NewRow { bytes: &mut core.scratch })? {
-                    Update::Keep => return Ok(()),
-                    Update::Put => {
-                        let row = Row::new(&core.scratch);
-                        let (cost, freed) =
-                            (row_cost(entry.key(), &row), row_cost(entry.key(), before));
-                        if cost > freed && cost - freed > room {
-                            return Err(full);
-                        }
-                        let key = entry.key().clone();
-                        let cell = entry.get_mut();
-                        core.journal.put_row(&mut cell.mark, self.shard, table, &key, &row);
-                        let before = std::mem::replace(&mut cell.row, row.clone());
-                        Write { table, key, before: Some(before), after: Some(row) }
-                    }
-                    Update::Remove => {
-                        let (key, cell) = entry.remove_entry();
-                        core.journal.remove_row(cell.mark, self.shard, table, key.clone());
-                        if rows.is_empty() {
-                            // An empty map may retain a tree node. Free it to keep idle namespaces
-                            // small.
-                            *rows = Default::default();
-                        }
-                        Write { table, key, before: Some(cell.row), after: None }
-                    }
+            Update::Put if key.len() > KEY_BYTES_MAX => {
+                return Err(Refusal::KeyTooLarge { bytes: key.len() as u64 });
+            }
+            Update::Put => {
+                let row = Row::new(key, &core.scratch);
+                // For a new shard, `room` already accounts for the namespace's own charge.
+                if row_cost(&row).saturating_sub(before.map_or(0, row_cost)) > room {
+                    return Err(Refusal::StateFull { limit });
                 }
+                let before = if let Some(cell) = cell {
+                    core.journal.put_row(&mut cell.mark, self.shard, table, &row);
+                    Some(std::mem::replace(&mut cell.row, row.clone()))
+                } else {
+                    let mut mark = Mark::NEW;
+                    core.journal.put_row(&mut mark, self.shard, table, &row);
+                    rows.insert(Cell { row: row.clone(), mark });
+                    None
+                };
+                Write { table, before, after: Written::Put(row) }
             }
         };
-        self.account(&write);
+        self.account(table, write.before.as_ref(), write.after.row());
         self.core.writes.push(write);
         Ok(())
     }
@@ -269,13 +248,13 @@ impl<'a> ShardContext<'a> {
         let mut writes = std::mem::take(&mut core.writes);
         let history = state.changes.bytes();
         for write in writes.drain(..) {
-            let Write { table, key, after, .. } = write;
+            let Write { table, after, .. } = write;
             fingerprint.write(&[table]);
-            fingerprint.write(key.as_slice());
-            fingerprint.write(after.as_ref().map_or(&[], Row::stored_slice));
+            fingerprint.write(after.key());
+            fingerprint.write(after.stored());
             if self.tables.iter().any(|own| own.number == table && own.watched) {
                 let revision = state.revision;
-                let mut change = Change { revision, table, key, row: after, mark: Mark::NEW };
+                let mut change = Change { revision, table, written: after, mark: Mark::NEW };
                 core.journal.put_change(self.shard, state.changes.next_number(), &mut change);
                 state.bytes += change.cost();
                 core.bytes += change.cost();
@@ -306,50 +285,42 @@ impl<'a> ShardContext<'a> {
     /// Undoes everything that the operation wrote.
     pub(crate) fn roll_back(mut self) {
         self.core.limits.state_bytes_max = self.state_bytes_max;
-        while let Some(Write { table, key, before, after }) = self.core.writes.pop() {
-            let rows = self.state.rows_mut(table);
-            match &before {
-                Some(row) => {
-                    let cell = rows
-                        .entry(key.clone())
-                        .or_insert_with(|| Cell { row: row.clone(), mark: Mark::NEW });
-                    self.core.journal.put_row(&mut cell.mark, self.shard, table, &key, row);
+        while let Some(Write { table, before, after }) = self.core.writes.pop() {
+            let (rows, journal) = (self.state.rows_mut(table), &mut self.core.journal);
+            match (&before, rows.get_mut(after.key())) {
+                (Some(row), Some(cell)) => {
+                    journal.put_row(&mut cell.mark, self.shard, table, row);
                     cell.row = row.clone();
                 }
-                None => {
-                    let cell = rows.remove(&key).expect("it was written by this operation");
-                    self.core.journal.remove_row(cell.mark, self.shard, table, key.clone());
+                (Some(row), None) => {
+                    let mut mark = Mark::NEW;
+                    journal.put_row(&mut mark, self.shard, table, row);
+                    rows.insert(Cell { row: row.clone(), mark });
+                }
+                (None, _) => {
+                    let cell = rows.remove(after.key()).expect("it was written by this operation");
+                    journal.remove_row(cell.mark, self.shard, table, after.key());
                 }
             }
-            self.account(&Write { table, key, before: after, after: before });
+            self.account(table, after.row(), before.as_ref());
         }
     }
 
     /// Updates the byte counts and the deadline index for one write.
-    fn account(&mut self, write: &Write) {
-        let mut deadline = |row: &Row, insert: bool| {
-            if let Some(at) = row.deadline() {
-                let key = write.key.clone();
-                let shard = self.shard.key().clone();
-                let deadline = Deadline { at, shard, table: write.table, key };
-                let changed = if insert {
-                    self.core.deadlines.insert(deadline)
-                } else {
-                    self.core.deadlines.remove(&deadline)
-                };
-                assert!(changed || !insert, "a row has one deadline");
-            }
+    fn account(&mut self, table: u8, before: Option<&Row>, after: Option<&Row>) {
+        let deadline = |row: &Row| {
+            let at = row.deadline()?;
+            Some(Deadline { at, shard: self.shard.key().clone(), table, key: row.key().into() })
         };
-        if let Some(row) = &write.before {
-            deadline(row, false);
-            self.state.bytes -= row_cost(&write.key, row);
-            self.core.bytes -= row_cost(&write.key, row);
+        if let Some(deadline) = before.and_then(deadline) {
+            self.core.deadlines.remove(&deadline);
         }
-        if let Some(row) = &write.after {
-            deadline(row, true);
-            self.state.bytes += row_cost(&write.key, row);
-            self.core.bytes += row_cost(&write.key, row);
+        if let Some(deadline) = after.and_then(deadline) {
+            assert!(self.core.deadlines.insert(deadline), "a row has one deadline");
         }
+        let (freed, cost) = (before.map_or(0, row_cost), after.map_or(0, row_cost));
+        self.state.bytes = self.state.bytes - freed + cost;
+        self.core.bytes = self.core.bytes - freed + cost;
     }
 
     fn check(&self, table: u8) {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use crate::Limits;
+use crate::changes::Written;
 use crate::deadline::Deadline;
 use crate::histories::Histories;
 use crate::journal::Journal;
-use crate::key::Key;
 use crate::row::Row;
 
 /// State that spans all shards of a machine, owned by the apply thread.
@@ -33,9 +33,8 @@ pub(crate) struct Core {
 #[derive(Debug)]
 pub(crate) struct Write {
     pub(crate) table: u8,
-    pub(crate) key: Key,
     pub(crate) before: Option<Row>,
-    pub(crate) after: Option<Row>,
+    pub(crate) after: Written,
 }
 
 impl Core {

@@ -18,6 +18,19 @@ pub(crate) struct Histories {
 }
 
 impl Histories {
+    /// Finds the change lists of restored shards. This is fastest if the shards are in order.
+    pub(crate) fn restored(shards: &[Arc<Shard>]) -> Self {
+        let (mut bytes, mut listed) = (0, Vec::new());
+        for shard in shards {
+            let list = shard.state.read().unwrap_or_else(PoisonError::into_inner).changes.bytes();
+            if list > 0 {
+                bytes += list;
+                listed.push(ByName(Arc::clone(shard)));
+            }
+        }
+        Self { bytes, shards: BTreeSet::from_iter(listed) }
+    }
+
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }

@@ -35,7 +35,6 @@ pub(crate) struct Journal {
 #[derive(Debug)]
 struct RowEntry {
     shard: Arc<Shard>,
-    key: Key,
     row: Row,
     table: u8,
     /// The last checkpoint holds the key, and it was not removed since.
@@ -82,22 +81,14 @@ impl Journal {
         std::mem::replace(self, Self::of(next))
     }
 
-    /// Records that `key` was set to `row`.
-    pub(crate) fn put_row(
-        &mut self,
-        mark: &mut Mark,
-        shard: &Arc<Shard>,
-        table: u8,
-        key: &Key,
-        row: &Row,
-    ) {
+    /// Records that `row` was written.
+    pub(crate) fn put_row(&mut self, mark: &mut Mark, shard: &Arc<Shard>, table: u8, row: &Row) {
         if mark.generation == self.generation {
             self.rows.get_mut(mark.slot).row = row.clone();
             return;
         }
         let slot = self.rows.insert(RowEntry {
             shard: Arc::clone(shard),
-            key: key.clone(),
             row: row.clone(),
             table,
             in_checkpoint: mark.in_checkpoint(),
@@ -106,7 +97,7 @@ impl Journal {
     }
 
     /// Records the removal of the row with this mark.
-    pub(crate) fn remove_row(&mut self, mark: Mark, shard: &Arc<Shard>, table: u8, key: Key) {
+    pub(crate) fn remove_row(&mut self, mark: Mark, shard: &Arc<Shard>, table: u8, key: &[u8]) {
         let in_checkpoint = if mark.generation == self.generation {
             self.rows.remove(mark.slot).in_checkpoint
         } else {
@@ -114,7 +105,7 @@ impl Journal {
         };
         planted!(ChangeNotStored, in_checkpoint = false);
         if in_checkpoint {
-            self.removed.insert(Removed::Row { shard: Arc::clone(shard), table, key });
+            self.removed.insert(Removed::Row { shard: Arc::clone(shard), table, key: key.into() });
         }
     }
 
@@ -161,8 +152,8 @@ impl Journal {
             }
         });
         let rows = self.rows.into_iter().map(|entry| {
-            let key = layout::row_key(entry.shard.key(), entry.table, entry.key.as_slice());
-            Pair::put(key, entry.row.stored())
+            let key = layout::row_key(entry.shard.key(), entry.table, entry.row.key());
+            Pair::put(key, entry.row.into_stored())
         });
         let changes = self.changes.into_iter().map(|entry| {
             let key = layout::change_key(entry.shard.key(), entry.number);

@@ -1,6 +1,5 @@
-//! Table keys, stored inline when short.
+//! Keys that are kept apart from their rows, inline when short.
 
-use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
@@ -10,9 +9,6 @@ const INLINE_BYTES: usize = 22;
 
 /// A key, ordered by its bytes. Keys are always copied from the frame, so that a short key does not
 /// keep a whole batch's buffer alive.
-///
-/// Short keys are stored inline, so a lookup touches only the tree's nodes. Memory accesses
-/// dominate the cost of a lookup in a large table.
 #[derive(Clone)]
 pub(crate) enum Key {
     Inline { length: u8, bytes: [u8; INLINE_BYTES] },
@@ -26,10 +22,6 @@ impl Key {
             Self::Shared(bytes) => bytes,
         }
     }
-
-    pub(crate) fn len(&self) -> usize {
-        self.as_slice().len()
-    }
 }
 
 impl From<&[u8]> for Key {
@@ -41,13 +33,6 @@ impl From<&[u8]> for Key {
         } else {
             Self::Shared(key.into())
         }
-    }
-}
-
-// Tables are searched by a plain slice, so the order must be that of the slice.
-impl Borrow<[u8]> for Key {
-    fn borrow(&self) -> &[u8] {
-        self.as_slice()
     }
 }
 

@@ -18,9 +18,7 @@
 use quorate_replicator::{Pair, RestoreError, ShardKey};
 
 use crate::changes::Change;
-use crate::key::Key;
-use crate::mark::Mark;
-use crate::row::{HEADER_BYTES, Row};
+use crate::row::HEADER_BYTES;
 use crate::shard::Head;
 
 /// The format version that this crate writes, and the newest that it reads.
@@ -62,7 +60,7 @@ pub(crate) fn is_in_org(key: &[u8], org: &str) -> bool {
 }
 
 /// Returns the prefix of all keys of a shard, with capacity for `more` bytes.
-fn shard_start(shard: &ShardKey, more: usize) -> Vec<u8> {
+pub(crate) fn shard_start(shard: &ShardKey, more: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(shard.as_str().len() + 3 + more);
     bytes.push(SHARDS);
     bytes.extend_from_slice(shard.org().as_bytes());
@@ -105,10 +103,16 @@ pub(crate) fn change_key(shard: &ShardKey, number: u64) -> Vec<u8> {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CheckpointKey<'a> {
     Format,
-    Head { shard: ShardKey },
-    Row { shard: ShardKey, table: u8, key: &'a [u8] },
-    Change { shard: ShardKey, number: u64 },
+    Shard { shard: ShardKey, part: Part<'a> },
     StateLimit,
+}
+
+/// What a key names within its shard.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Part<'a> {
+    Head,
+    Row { table: u8, key: &'a [u8] },
+    Change { number: u64 },
 }
 
 pub(crate) fn read_key(key: &[u8]) -> Result<CheckpointKey<'_>, RestoreError> {
@@ -132,13 +136,17 @@ fn parse_key(key: &[u8]) -> Option<CheckpointKey<'_>> {
     let (org, rest) = split_name(rest)?;
     let (namespace, rest) = split_name(rest)?;
     let shard = ShardKey::new(org, namespace).ok()?;
+    Some(CheckpointKey::Shard { shard, part: parse_part(rest)? })
+}
+
+/// Parses the bytes that follow the [prefix of a shard](shard_start).
+pub(crate) fn parse_part(rest: &[u8]) -> Option<Part<'_>> {
     match rest {
-        [HEAD] => Some(CheckpointKey::Head { shard }),
-        [CHANGES, number @ ..] => Some(CheckpointKey::Change {
-            shard,
-            number: u64::from_be_bytes(number.try_into().ok()?),
-        }),
-        [table @ 1..=TABLE_MAX, key @ ..] => Some(CheckpointKey::Row { shard, table: *table, key }),
+        [HEAD] => Some(Part::Head),
+        [CHANGES, number @ ..] => {
+            Some(Part::Change { number: u64::from_be_bytes(number.try_into().ok()?) })
+        }
+        [table @ 1..=TABLE_MAX, key @ ..] => Some(Part::Row { table: *table, key }),
         _ => None,
     }
 }
@@ -179,8 +187,7 @@ pub(crate) fn decode_head(value: &[u8]) -> Option<Head> {
 
 /// revision u64 | table u8 | key length u16 | key | row, empty if it was removed.
 pub(crate) fn encode_change(change: &Change) -> Vec<u8> {
-    let key = change.key.as_slice();
-    let row = change.row.as_ref().map_or(&[][..], Row::stored_slice);
+    let (key, row) = (change.written.key(), change.written.stored());
     let length = u16::try_from(key.len()).expect("checked when the row was written");
     let mut bytes = Vec::with_capacity(11 + key.len() + row.len());
     bytes.extend_from_slice(&change.revision.to_le_bytes());
@@ -191,42 +198,50 @@ pub(crate) fn encode_change(change: &Change) -> Vec<u8> {
     bytes
 }
 
-pub(crate) fn decode_change(value: &[u8]) -> Option<Change> {
+/// A change that borrows from its checkpoint value.
+#[derive(Debug)]
+pub(crate) struct StoredChange<'a> {
+    pub(crate) revision: u64,
+    pub(crate) table: u8,
+    pub(crate) key: &'a [u8],
+    /// The stored bytes of the row, or `None` if it was removed.
+    pub(crate) row: Option<&'a [u8]>,
+}
+
+pub(crate) fn decode_change(value: &[u8]) -> Option<StoredChange<'_>> {
     let (revision, rest) = value.split_first_chunk::<8>()?;
     let (table, rest) = rest.split_first()?;
     let (length, rest) = rest.split_first_chunk::<2>()?;
     let (key, row) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)))?;
     let row = match row {
         [] => None,
-        row if row.len() >= HEADER_BYTES => Some(Row::new(row)),
+        row if row.len() >= HEADER_BYTES => Some(row),
         _ => return None,
     };
     let revision = u64::from_le_bytes(*revision);
-    Some(Change { revision, table: *table, key: Key::from(key), row, mark: Mark::RESTORED })
+    Some(StoredChange { revision, table: *table, key, row })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::changes::Written;
+    use crate::mark::Mark;
+    use crate::row::Row;
 
     #[test]
     fn keys_round_trip_and_sort_by_shard_table_and_key() {
         let mut keys = Vec::new();
         for (org, namespace) in [("a", "b"), ("a", "b!"), ("a!", "a"), ("b", "a")] {
             let shard = ShardKey::new(org, namespace).unwrap();
-            keys.push((head_key(&shard), CheckpointKey::Head { shard: shard.clone() }));
+            let of_shard = |part| CheckpointKey::Shard { shard: shard.clone(), part };
+            keys.push((head_key(&shard), of_shard(Part::Head)));
             for key in [&b""[..], b"\0", b"\0\xff", b"a", b"\xff"] {
-                let parsed = CheckpointKey::Row { shard: shard.clone(), table: 1, key };
+                let parsed = of_shard(Part::Row { table: 1, key });
                 keys.push((row_key(&shard, 1, key), parsed));
             }
-            keys.push((
-                change_key(&shard, 255),
-                CheckpointKey::Change { shard: shard.clone(), number: 255 },
-            ));
-            keys.push((
-                change_key(&shard, 256),
-                CheckpointKey::Change { shard: shard.clone(), number: 256 },
-            ));
+            keys.push((change_key(&shard, 255), of_shard(Part::Change { number: 255 })));
+            keys.push((change_key(&shard, 256), of_shard(Part::Change { number: 256 })));
             keys.iter().for_each(|(key, _)| assert!(*key < shard_end(&shard)));
         }
         keys.push((STATE_LIMIT_KEY.to_vec(), CheckpointKey::StateLimit));
@@ -250,15 +265,15 @@ mod tests {
 
     #[test]
     fn changes_and_heads_round_trip_and_reject_truncation() {
-        let row = Row::new(b"\x07\0\0\0\0\0\0\0value");
-        for row in [None, Some(row)] {
-            let key = Key::from(&b"key"[..]);
-            let change = Change { revision: 9, table: 3, key, row, mark: Mark::NEW };
+        let row = Row::new(b"key", b"\x07\0\0\0\0\0\0\0value");
+        for written in [Written::Removed(row.key().into()), Written::Put(row)] {
+            let change = Change { revision: 9, table: 3, written, mark: Mark::NEW };
+            let row = change.written.row().map(Row::stored);
             let bytes = encode_change(&change);
             let read = decode_change(&bytes).unwrap();
             assert_eq!(
-                (read.revision, read.table, &read.key, &read.row),
-                (change.revision, change.table, &change.key, &change.row)
+                (read.revision, read.table, read.key, read.row),
+                (change.revision, change.table, change.written.key(), row)
             );
             assert!((0..14).all(|end| decode_change(&bytes[..end]).is_none()));
         }

@@ -144,6 +144,7 @@ mod mark;
 mod refusal;
 mod restore;
 mod row;
+mod rows;
 mod rules;
 mod rules_version;
 mod shard;

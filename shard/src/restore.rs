@@ -2,18 +2,23 @@
 //!
 //! The simulator matches "is damaged" in the errors of this module; keep that fragment.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use quorate_replicator::{CheckpointReader, RestoreError, ShardKey};
 
 use crate::Limits;
-use crate::changes::ChangeList;
+use crate::changes::{Change, ChangeList, Written};
 use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::extensions::Extensions;
-use crate::key::Key;
-use crate::layout::{self, CheckpointKey};
+use crate::histories::Histories;
+use crate::layout::{self, CheckpointKey, Part, StoredChange};
+use crate::limits::KEY_BYTES_MAX;
 use crate::mark::Mark;
 use crate::row::{HEADER_BYTES, Row};
-use crate::shard::{Cell, Shard, ShardView, State, row_cost};
+use crate::rows::{Cell, RowsLoader};
+use crate::shard::{Shard, ShardView, State, row_cost};
 use crate::world::World;
 
 /// Rebuilds the state from a checkpoint, validating all data before relying on it.
@@ -22,57 +27,98 @@ pub(crate) fn restore(
     limits: Limits,
     extensions: &Extensions,
 ) -> Result<(Core, World), RestoreError> {
-    let mut core = Core::new(limits);
-    let world = World::new();
-    let mut restoring = None;
-    let mut has_format = false;
-    while let Some((key, value)) = reader.next()? {
-        match layout::read_key(&key)? {
-            CheckpointKey::Format => {
-                layout::check_format(&value)?;
-                has_format = true;
+    let mut restoring = RestoringMachine {
+        extensions,
+        has_format: false,
+        core: Core::new(limits),
+        deadlines: Vec::new(),
+        shards: Vec::new(),
+        current: None,
+    };
+    reader.visit_pairs(&mut |key, value| restoring.pair(key, value))?;
+    restoring.finish_shard()?;
+    let RestoringMachine { mut core, deadlines, shards, .. } = restoring;
+    core.deadlines = BTreeSet::from_iter(deadlines);
+    core.histories = Histories::restored(&shards);
+    Ok((core, World::restored(&shards)))
+}
+
+/// A machine being restored. Its indexes are built at the end, which is faster than item by item.
+struct RestoringMachine<'a> {
+    extensions: &'a Extensions,
+    has_format: bool,
+    core: Core,
+    deadlines: Vec<Deadline>,
+    /// The complete shards, in order.
+    shards: Vec<Arc<Shard>>,
+    current: Option<RestoringShard<'a>>,
+}
+
+impl RestoringMachine<'_> {
+    fn pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), RestoreError> {
+        // Most pairs continue the current shard, whose name need not be parsed again.
+        if let Some(shard) = &mut self.current {
+            match key.strip_prefix(&shard.prefix[..]).and_then(layout::parse_part) {
+                Some(Part::Row { table, key }) => {
+                    return shard.row(table, key, value, &mut self.deadlines);
+                }
+                Some(Part::Change { number }) => return shard.change(number, value),
+                Some(Part::Head) | None => {}
             }
-            _ if !has_format => {
+        }
+        match layout::read_key(key)? {
+            CheckpointKey::Format => {
+                layout::check_format(value)?;
+                self.has_format = true;
+            }
+            _ if !self.has_format => {
                 return Err(RestoreError::new("it does not begin with its format version"));
             }
-            CheckpointKey::Head { shard } => {
-                if let Some(done) = restoring.replace(Restoring::new(shard, &value, extensions)?) {
-                    done.finish(&mut core, &world)?;
+            CheckpointKey::Shard { shard, part } => {
+                let follows = self.current.as_ref().is_none_or(|current| current.shard < shard);
+                if part != Part::Head || !follows {
+                    return Err(damaged("head", &shard));
                 }
-            }
-            CheckpointKey::Row { shard, table, key } => {
-                Restoring::of(&mut restoring, &shard)?.row(table, key, &value, &mut core)?;
-            }
-            CheckpointKey::Change { shard, number } => {
-                Restoring::of(&mut restoring, &shard)?.change(number, &value)?;
+                let next = RestoringShard::new(shard, value, self.extensions)?;
+                self.finish_shard()?;
+                self.current = Some(next);
             }
             CheckpointKey::StateLimit => {
-                let bytes_max = (&*value).try_into().map_err(|_| {
+                let bytes_max = value.try_into().map_err(|_| {
                     RestoreError::new(
                         "the state limit is damaged; restore this node from another one or from a \
                          backup",
                     )
                 })?;
-                core.limits.state_bytes_max = u64::from_le_bytes(bytes_max);
+                self.core.limits.state_bytes_max = u64::from_le_bytes(bytes_max);
             }
         }
+        Ok(())
     }
-    if let Some(done) = restoring {
-        done.finish(&mut core, &world)?;
+
+    fn finish_shard(&mut self) -> Result<(), RestoreError> {
+        if let Some(current) = self.current.take() {
+            self.core.bytes += current.state.bytes;
+            self.shards.push(current.finish()?);
+        }
+        Ok(())
     }
-    Ok((core, world))
 }
 
 /// A shard being restored. Its head, rows and changes are contiguous in the checkpoint.
-struct Restoring<'a> {
+struct RestoringShard<'a> {
     shard: ShardKey,
+    /// The prefix of all its keys in the checkpoint.
+    prefix: Vec<u8>,
     state: State,
+    /// The table whose rows are being read, which `state` lacks until it is complete.
+    table: Option<(u8, RowsLoader)>,
     /// The byte count in the head, which the restored data must match.
     bytes: u64,
     extensions: &'a Extensions,
 }
 
-impl<'a> Restoring<'a> {
+impl<'a> RestoringShard<'a> {
     fn new(
         shard: ShardKey,
         value: &[u8],
@@ -86,15 +132,8 @@ impl<'a> Restoring<'a> {
         state.revision = head.revision;
         state.mark = Mark::RESTORED;
         state.changes = ChangeList::restored(head.first_change, head.compacted);
-        Ok(Self { shard, state, bytes: head.bytes, extensions })
-    }
-
-    fn of<'b>(
-        restoring: &'b mut Option<Self>,
-        shard: &ShardKey,
-    ) -> Result<&'b mut Self, RestoreError> {
-        let found = restoring.as_mut().filter(|restoring| restoring.shard == *shard);
-        found.ok_or_else(|| damaged("head", shard))
+        let prefix = layout::shard_start(&shard, 0);
+        Ok(Self { shard, prefix, state, table: None, bytes: head.bytes, extensions })
     }
 
     fn row(
@@ -102,30 +141,54 @@ impl<'a> Restoring<'a> {
         table: u8,
         key: &[u8],
         value: &[u8],
-        core: &mut Core,
+        deadlines: &mut Vec<Deadline>,
     ) -> Result<(), RestoreError> {
         self.check(table, key, value)?;
-        let (key, row) = (Key::from(key), Row::new(value));
-        self.state.bytes += row_cost(&key, &row);
-        if let Some(at) = row.deadline() {
-            let (shard, key) = (self.shard.clone(), key.clone());
-            core.deadlines.insert(Deadline { at, shard, table, key });
+        if self.table.as_ref().is_some_and(|(current, _)| *current != table) {
+            self.finish_table();
         }
-        self.state.rows_mut(table).insert(key, Cell { row, mark: Mark::RESTORED });
+        // A complete table must not continue.
+        if key.len() > KEY_BYTES_MAX || self.state.rows(table).is_some() {
+            return Err(damaged("row", &self.shard));
+        }
+        let row = Row::new(key, value);
+        self.state.bytes += row_cost(&row);
+        if let Some(at) = row.deadline() {
+            deadlines.push(Deadline { at, shard: self.shard.clone(), table, key: key.into() });
+        }
+        let (_, loader) = self.table.get_or_insert_with(|| (table, RowsLoader::default()));
+        if !loader.push(Cell { row, mark: Mark::RESTORED }) {
+            return Err(damaged("row", &self.shard));
+        }
         Ok(())
     }
 
-    fn change(&mut self, number: u64, value: &[u8]) -> Result<(), RestoreError> {
-        let change = layout::decode_change(value).ok_or_else(|| damaged("change", &self.shard))?;
-        if let Some(row) = &change.row {
-            self.check(change.table, change.key.as_slice(), row.stored_slice())?;
+    fn finish_table(&mut self) {
+        if let Some((table, loader)) = self.table.take() {
+            *self.state.rows_mut(table) = loader.finish();
         }
+    }
+
+    fn change(&mut self, number: u64, value: &[u8]) -> Result<(), RestoreError> {
+        self.finish_table();
+        let StoredChange { revision, table, key, row } =
+            layout::decode_change(value).ok_or_else(|| damaged("change", &self.shard))?;
+        let written = match (row, self.state.row(table, key)) {
+            (None, _) => Written::Removed(key.into()),
+            // A current value shares its memory with the row, as it did before the checkpoint.
+            (Some(stored), Some(row)) if row.stored() == stored => Written::Put(row.clone()),
+            (Some(stored), _) => {
+                self.check(table, key, stored)?;
+                Written::Put(Row::new(key, stored))
+            }
+        };
         let in_order = number == self.state.changes.next_number()
-            && change.revision >= self.state.changes.newest_revision()
-            && change.revision <= self.state.revision;
+            && revision >= self.state.changes.newest_revision()
+            && revision <= self.state.revision;
         if !in_order {
             return Err(damaged("change list", &self.shard));
         }
+        let change = Change { revision, table, written, mark: Mark::RESTORED };
         self.state.bytes += change.cost();
         self.state.changes.push(change);
         Ok(())
@@ -149,7 +212,8 @@ impl<'a> Restoring<'a> {
         })
     }
 
-    fn finish(self, core: &mut Core, world: &World) -> Result<(), RestoreError> {
+    fn finish(mut self) -> Result<Arc<Shard>, RestoreError> {
+        self.finish_table();
         if self.state.bytes != self.bytes {
             return Err(damaged("row count", &self.shard));
         }
@@ -160,12 +224,8 @@ impl<'a> Restoring<'a> {
                 self.shard
             ))
         })?;
-        core.bytes += self.bytes;
-        let history = self.state.changes.bytes();
-        let shard = Shard::new(self.shard, self.state);
-        core.histories.changed(&shard, 0, history);
-        world.insert(shard);
-        Ok(())
+        self.state.changes.shrink_to_fit();
+        Ok(Shard::new(self.shard, self.state))
     }
 }
 

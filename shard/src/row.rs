@@ -1,16 +1,23 @@
 //! Table rows: immutable, shared bytes.
+//!
+//! ```text
+//! key length u16 | key | deadline u64 LE | the extension's bytes
+//!                        '---- as stored in a checkpoint ------'
+//! ```
 
 use std::fmt;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use quorate_replicator::LogTime;
 
 /// Size of the row header, which holds the deadline or zero for none. Deadlines are at least one
 /// millisecond after genesis, so zero is unambiguous.
 pub(crate) const HEADER_BYTES: usize = 8;
 
-/// A stored row: one allocation shared by the table, journal, change list and checkpoint.
+const KEY_LENGTH_BYTES: usize = size_of::<u16>();
+
+/// A row with its key: one allocation shared by the table, journal, change list and checkpoint.
 ///
 /// Rows are always copied from the frame. A slice would let the smallest value keep its whole batch
 /// alive, perhaps a mebibyte, which would break byte accounting. The copy is cheaper than passing
@@ -19,19 +26,36 @@ pub(crate) const HEADER_BYTES: usize = 8;
 pub(crate) struct Row(Arc<[u8]>);
 
 impl Row {
-    /// Creates a row from a header followed by the extension's bytes.
-    pub(crate) fn new(bytes: &[u8]) -> Self {
-        assert!(bytes.len() >= HEADER_BYTES, "a row begins with its deadline");
-        Self(bytes.into())
+    /// Creates a row. `stored` is a header followed by the extension's bytes.
+    pub(crate) fn new(key: &[u8], stored: &[u8]) -> Self {
+        assert!(stored.len() >= HEADER_BYTES, "a row begins with its deadline");
+        let key_length = u16::try_from(key.len()).expect("callers check the length of a key");
+        // An iterator of known length fills the `Arc` in place, without a temporary vector.
+        let size = KEY_LENGTH_BYTES + key.len() + stored.len();
+        let mut shared: Arc<[u8]> = std::iter::repeat_n(0, size).collect();
+        let bytes = Arc::get_mut(&mut shared).expect("it was just created");
+        let (start, rest) = bytes.split_at_mut(KEY_LENGTH_BYTES);
+        start.copy_from_slice(&key_length.to_le_bytes());
+        rest[..key.len()].copy_from_slice(key);
+        rest[key.len()..].copy_from_slice(stored);
+        Self(shared)
     }
 
-    /// Returns the bytes including the header, for the checkpoint, without copying.
-    pub(crate) fn stored(&self) -> Bytes {
-        Bytes::from_owner(Arc::clone(&self.0))
+    pub(crate) fn key(&self) -> &[u8] {
+        &self.0[KEY_LENGTH_BYTES..self.key_end()]
     }
 
-    pub(crate) fn stored_slice(&self) -> &[u8] {
-        &self.0
+    /// Returns the header and the extension's bytes.
+    pub(crate) fn stored(&self) -> &[u8] {
+        &self.0[self.key_end()..]
+    }
+
+    /// Like [`stored`](Self::stored), as an owned handle that copies nothing.
+    pub(crate) fn into_stored(self) -> Bytes {
+        let key_end = self.key_end();
+        let mut bytes = Bytes::from_owner(self.0);
+        bytes.advance(key_end);
+        bytes
     }
 
     pub(crate) fn view(&self) -> RowView<'_> {
@@ -39,16 +63,20 @@ impl Row {
     }
 
     pub(crate) fn deadline(&self) -> Option<LogTime> {
-        let header = self.0.first_chunk::<HEADER_BYTES>().expect("validated on creation");
+        let header = self.stored().first_chunk::<HEADER_BYTES>().expect("validated on creation");
         match u64::from_le_bytes(*header) {
             0 => None,
             ms => Some(LogTime::from_ms(ms)),
         }
     }
 
-    /// Returns the stored size, excluding the per-row overhead charge.
+    /// Returns the size of the key and the stored bytes, excluding the per-row overhead charge.
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.0.len() - KEY_LENGTH_BYTES
+    }
+
+    fn key_end(&self) -> usize {
+        KEY_LENGTH_BYTES + usize::from(u16::from_le_bytes([self.0[0], self.0[1]]))
     }
 }
 
@@ -72,13 +100,15 @@ pub struct RowView<'a> {
 impl<'a> RowView<'a> {
     /// Returns the bytes that the extension wrote.
     pub fn bytes(self) -> &'a [u8] {
-        &self.row.0[HEADER_BYTES..]
+        &self.row.stored()[HEADER_BYTES..]
     }
 
     /// Returns the extension's bytes as an owned handle, which copies nothing and keeps only this
     /// row alive.
     pub fn to_bytes(self) -> Bytes {
-        self.row.stored().slice(HEADER_BYTES..)
+        let mut bytes = self.row.clone().into_stored();
+        bytes.advance(HEADER_BYTES);
+        bytes
     }
 
     /// Returns the row's deadline, if any.

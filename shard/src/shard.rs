@@ -1,6 +1,5 @@
 //! One namespace's state.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Bound;
 use std::sync::{Arc, RwLock};
@@ -8,10 +7,10 @@ use std::sync::{Arc, RwLock};
 use quorate_replicator::ShardKey;
 
 use crate::changes::{ChangeList, ChangeView};
-use crate::key::Key;
 use crate::limits::{DEADLINE_BYTES, NAMESPACE_BYTES, ROW_BYTES};
 use crate::mark::Mark;
 use crate::row::{Row, RowView};
+use crate::rows::Rows;
 use crate::rules_version;
 
 /// One namespace's state behind a lock. A shard has no task, file or timer of its own.
@@ -47,15 +46,6 @@ pub(crate) struct State {
     /// Bytes charged for the shard.
     pub(crate) bytes: u64,
     pub(crate) changes: ChangeList,
-    pub(crate) mark: Mark,
-}
-
-pub(crate) type Rows = BTreeMap<Key, Cell>;
-
-/// A row in its table.
-#[derive(Debug)]
-pub(crate) struct Cell {
-    pub(crate) row: Row,
     pub(crate) mark: Mark,
 }
 
@@ -97,14 +87,14 @@ impl State {
         let index = self.tables.iter().position(|(number, _)| *number == table);
         let index = index.unwrap_or_else(|| {
             self.tables.reserve_exact(1);
-            self.tables.push((table, Rows::new()));
+            self.tables.push((table, Rows::default()));
             self.tables.len() - 1
         });
         &mut self.tables[index].1
     }
 
     pub(crate) fn row(&self, table: u8, key: &[u8]) -> Option<&Row> {
-        self.rows(table)?.get(key).map(|cell| &cell.row)
+        self.rows(table)?.get(key)
     }
 
     /// Returns a table's rows in a range, in key order.
@@ -113,28 +103,15 @@ impl State {
         table: u8,
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
-    ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a Row)> + use<'a> {
-        // `BTreeMap::range` panics on an inverted range, which callers may pass.
-        let empty = match (from, to) {
-            (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
-            (Bound::Excluded(from), Bound::Excluded(to)) => from >= to,
-            (
-                Bound::Included(from) | Bound::Excluded(from),
-                Bound::Included(to) | Bound::Excluded(to),
-            ) => from > to,
-        };
-        let rows = self.rows(table).filter(|_| !empty);
-        rows.map(|rows| rows.range::<[u8], _>((from, to)))
-            .into_iter()
-            .flatten()
-            .map(|(key, cell)| (key, &cell.row))
+    ) -> impl DoubleEndedIterator<Item = &'a Row> + use<'a> {
+        self.rows(table).and_then(|rows| rows.range(from, to)).into_iter().flatten()
     }
 }
 
 /// Returns the bytes charged for a row.
-pub(crate) fn row_cost(key: &Key, row: &Row) -> u64 {
+pub(crate) fn row_cost(row: &Row) -> u64 {
     let deadline = if row.deadline().is_some() { DEADLINE_BYTES } else { 0 };
-    ROW_BYTES + deadline + (key.len() + row.len()) as u64
+    ROW_BYTES + deadline + row.len() as u64
 }
 
 /// A consistent, read-only view of a shard between two operations.
@@ -181,7 +158,7 @@ impl<'a> ShardView<'a> {
         from: Bound<&[u8]>,
         to: Bound<&[u8]>,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], RowView<'a>)> + use<'a> {
-        self.state.range(table, from, to).map(|(key, row)| (key.as_slice(), row.view()))
+        self.state.range(table, from, to).map(|row| (row.key(), row.view()))
     }
 
     /// Returns the changes to a watched table from revision `from` on, in order.
@@ -196,8 +173,8 @@ impl<'a> ShardView<'a> {
         let changes = self.state.changes.since(from)?;
         Some(changes.filter(move |change| change.table == table).map(|change| ChangeView {
             revision: change.revision,
-            key: change.key.as_slice(),
-            row: change.row.as_ref().map(Row::view),
+            key: change.written.key(),
+            row: change.written.row().map(Row::view),
         }))
     }
 

@@ -29,6 +29,16 @@ impl World {
         }
     }
 
+    /// Creates a world from shards with distinct keys. This is fastest if they are in order.
+    pub(crate) fn restored(shards: &[Arc<Shard>]) -> Self {
+        let by_name = DashMap::with_capacity(shards.len());
+        for shard in shards {
+            by_name.insert(shard.key().clone(), Arc::clone(shard));
+        }
+        let names = shards.iter().map(|shard| shard.key().clone()).collect();
+        Self { shards: by_name, names: RwLock::new(names), bytes: AtomicU64::new(0) }
+    }
+
     pub(crate) fn shard(&self, key: &ShardKey) -> Option<Arc<Shard>> {
         self.shards.get(key).map(|shard| Arc::clone(&shard))
     }

@@ -13,7 +13,7 @@ use crate::kv::page::{
     Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, OrgStart, Page, PageToken, Scan,
 };
 use crate::kv::row::KvRow;
-use crate::layout::{self, CheckpointKey};
+use crate::layout::{self, CheckpointKey, Part};
 use crate::limits::{PAGE_KEYS_MAX, PAGE_NAMESPACES_MAX};
 use crate::row::{HEADER_BYTES, Row};
 use crate::shard::Head;
@@ -190,7 +190,9 @@ impl PinnedKv {
             return Ok(None);
         }
         match layout::read_key(&key) {
-            Ok(CheckpointKey::Head { shard }) => Ok(Some((shard, decode_head(&value)?))),
+            Ok(CheckpointKey::Shard { shard, part: Part::Head }) => {
+                Ok(Some((shard, decode_head(&value)?)))
+            }
             _ => Err(damaged()),
         }
     }
@@ -210,7 +212,7 @@ fn entry(key: Bytes, value: &[u8]) -> Result<Entry, ReadError> {
     if !value.get(HEADER_BYTES..).is_some_and(KvRow::fits) {
         return Err(damaged());
     }
-    Ok(Entry::of(key, Row::new(value).view()))
+    Ok(Entry::of(key, Row::new(&[], value).view()))
 }
 
 fn decode_head(value: &[u8]) -> Result<Head, ReadError> {

@@ -4,7 +4,7 @@
 //! created u64 LE | modified u64 LE | value
 //! ```
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 
 use crate::row::RowView;
 
@@ -30,7 +30,9 @@ impl<'a> KvRow<'a> {
     }
 
     pub(crate) fn to_value(self) -> Bytes {
-        self.row.to_bytes().slice(HEAD_BYTES..)
+        let mut bytes = self.row.to_bytes();
+        bytes.advance(HEAD_BYTES);
+        bytes
     }
 
     /// Returns whether `bytes` is long enough for a KV row. A checkpoint may hold invalid rows.

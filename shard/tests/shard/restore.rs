@@ -2,9 +2,9 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_replicator::{Bytes, StateMachine};
+use quorate_replicator::{Bytes, CheckpointReader, RestoreError, StateMachine};
 use quorate_shard::Shards;
-use quorate_shard::kv::{Op, Reply, Scan};
+use quorate_shard::kv::{Changes, Op, Reply, Scan};
 
 use crate::support::{Harness, shard};
 
@@ -100,6 +100,40 @@ fn corrupt_checkpoint_is_refused_and_changes_nothing() {
         assert_eq!((harness.shards.state_bytes(), harness.machine.next_deadline()), state);
         assert_eq!(harness.shards.kv().revision(&shard("acme/orders")).unwrap(), 2);
     }
+}
+
+#[test]
+fn checkpoint_with_pairs_out_of_order_is_refused() {
+    struct Listed(std::vec::IntoIter<(Bytes, Bytes)>);
+    impl CheckpointReader for Listed {
+        fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError> {
+            Ok(self.0.next())
+        }
+    }
+    let mut harness = small();
+    let pairs: Vec<_> = harness.store.0.clone().into_iter().collect();
+    // The format, the first shard with a head, two rows and two changes, and the second shard.
+    let orders: [&[usize]; 4] = [
+        &[0, 1, 3, 2, 4, 5],
+        &[0, 1, 2, 4, 3, 5],
+        &[0, 1, 2, 3, 4, 5, 1, 2, 3, 4, 5],
+        &[0, 6, 7, 8, 1, 2, 3, 4, 5],
+    ];
+    for order in orders {
+        let listed: Vec<_> = order.iter().map(|index| pairs[*index].clone()).collect();
+        let error = harness.machine.restore(&mut Listed(listed.into_iter())).unwrap_err();
+        assert!(error.to_string().contains("acme/orders is damaged"), "{order:?}: {error}");
+    }
+}
+
+#[test]
+fn restored_change_shares_its_memory_with_the_current_row() {
+    let kv = small().restored(Shards::builder()).shards.kv();
+    let row = kv.get(&shard("acme/users"), b"c").unwrap().entry.unwrap();
+    let Ok(Changes::Changes { changes, .. }) = kv.changes(&shard("acme/users"), 1, b"", 1) else {
+        panic!("the change list is restored");
+    };
+    assert_eq!(changes[0].entry.as_ref().unwrap().value.as_ptr(), row.value.as_ptr());
 }
 
 #[test]

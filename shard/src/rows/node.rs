@@ -1,0 +1,276 @@
+//! The nodes of the tree, and how they split and merge.
+
+use std::ops::Bound;
+
+use super::sorted::{Keyed, Sorted, common_length};
+use crate::key::Key;
+use crate::mark::Mark;
+use crate::row::Row;
+
+/// A node with more rows or children is split. The hints of a full node take four cache lines.
+/// Unit tests use small nodes, so that few rows make a deep tree.
+pub(super) const NODE_MAX: usize = if cfg!(test) { 8 } else { 64 };
+
+/// A node that shrinks below this size is merged with a neighbour.
+const NODE_MIN: usize = NODE_MAX / 4;
+
+/// A row in its table.
+#[derive(Debug)]
+pub(crate) struct Cell {
+    pub(crate) row: Row,
+    pub(crate) mark: Mark,
+}
+
+impl Keyed for Cell {
+    fn key(&self) -> &[u8] {
+        self.row.key()
+    }
+}
+
+/// A subtree. All its leaves have the same depth, and only a root leaf may be empty.
+#[derive(Debug)]
+pub(super) enum Node {
+    Leaf(Sorted<Cell>),
+    Branch(Box<Branch>),
+}
+
+/// At least two children. Separator `i` is greater than all keys of child `i`, and not greater than
+/// any key of child `i + 1`.
+#[derive(Debug)]
+pub(super) struct Branch {
+    separators: Sorted<Key>,
+    children: Vec<Node>,
+}
+
+impl Default for Node {
+    fn default() -> Self {
+        Self::Leaf(Sorted::new(Vec::new()))
+    }
+}
+
+impl Node {
+    /// Replaces this node with a branch whose children are this node and `right`.
+    fn add_level(&mut self, separator: Key, right: Self) {
+        let children = vec![std::mem::take(self), right];
+        *self =
+            Self::Branch(Box::new(Branch { separators: Sorted::new(vec![separator]), children }));
+    }
+
+    /// Returns the number of rows or children.
+    fn len(&self) -> usize {
+        match self {
+            Self::Leaf(cells) => cells.items().len(),
+            Self::Branch(branch) => branch.children.len(),
+        }
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Cell> {
+        match self {
+            Self::Leaf(cells) => cells.search(key).ok().map(|index| &cells.items()[index]),
+            Self::Branch(branch) => branch.children[branch.child_of(key)].get(key),
+        }
+    }
+
+    pub(super) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Cell> {
+        match self {
+            Self::Leaf(cells) => cells.search(key).ok().map(|index| cells.item_mut(index)),
+            Self::Branch(branch) => {
+                let index = branch.child_of(key);
+                branch.children[index].get_mut(key)
+            }
+        }
+    }
+
+    /// Returns the first row within a lower bound, and the rows after it in the same leaf.
+    pub(super) fn first_cells(&self, from: Bound<&[u8]>) -> Option<&[Cell]> {
+        match self {
+            Self::Leaf(cells) => {
+                let start = match from {
+                    Bound::Included(key) => cells.search(key).unwrap_or_else(|index| index),
+                    Bound::Excluded(key) => index_after(cells, key),
+                    Bound::Unbounded => 0,
+                };
+                Some(&cells.items()[start..]).filter(|cells| !cells.is_empty())
+            }
+            Self::Branch(branch) => {
+                let first = match from {
+                    Bound::Included(key) | Bound::Excluded(key) => branch.child_of(key),
+                    Bound::Unbounded => 0,
+                };
+                branch.children[first..].iter().find_map(|child| child.first_cells(from))
+            }
+        }
+    }
+
+    /// Returns the last row within an upper bound, and the rows before it in the same leaf.
+    pub(super) fn last_cells(&self, to: Bound<&[u8]>) -> Option<&[Cell]> {
+        match self {
+            Self::Leaf(cells) => {
+                let end = match to {
+                    Bound::Included(key) => index_after(cells, key),
+                    Bound::Excluded(key) => cells.search(key).unwrap_or_else(|index| index),
+                    Bound::Unbounded => cells.items().len(),
+                };
+                Some(&cells.items()[..end]).filter(|cells| !cells.is_empty())
+            }
+            Self::Branch(branch) => {
+                let last = match to {
+                    Bound::Included(key) | Bound::Excluded(key) => branch.child_of(key),
+                    Bound::Unbounded => branch.children.len() - 1,
+                };
+                branch.children[..=last].iter().rev().find_map(|child| child.last_cells(to))
+            }
+        }
+    }
+
+    /// Inserts a row with a new key. The node may become too large.
+    pub(super) fn insert(&mut self, cell: Cell) {
+        match self {
+            Self::Leaf(cells) => {
+                let index = cells.search(cell.key()).expect_err("the key is new");
+                cells.insert(index, cell);
+            }
+            Self::Branch(branch) => {
+                let index = branch.child_of(cell.key());
+                branch.children[index].insert(cell);
+                branch.split_if_full(index);
+            }
+        }
+    }
+
+    /// Appends a leaf whose keys follow all others. The node may become too large.
+    pub(super) fn append(&mut self, leaf: Sorted<Cell>) {
+        match self {
+            Self::Leaf(cells) if cells.items().is_empty() => *cells = leaf,
+            Self::Leaf(cells) => {
+                let separator = separator(cells, &leaf);
+                self.add_level(separator, Self::Leaf(leaf));
+            }
+            Self::Branch(branch) => {
+                let last = branch.children.len() - 1;
+                if let Self::Leaf(cells) = &branch.children[last] {
+                    branch.insert_after(last, separator(cells, &leaf), Self::Leaf(leaf));
+                } else {
+                    branch.children[last].append(leaf);
+                    branch.split_if_full(last);
+                }
+            }
+        }
+    }
+
+    /// Removes a row. The node may become too small.
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Cell> {
+        match self {
+            Self::Leaf(cells) => cells.search(key).ok().map(|index| cells.remove(index)),
+            Self::Branch(branch) => {
+                let index = branch.child_of(key);
+                let cell = branch.children[index].remove(key)?;
+                branch.merge_if_small(index);
+                Some(cell)
+            }
+        }
+    }
+
+    /// Adds a level above a root that is too large, or removes a root that has a single child.
+    pub(super) fn rebalance_root(&mut self) {
+        if self.len() > NODE_MAX {
+            let (separator, right) = self.split();
+            self.add_level(separator, right);
+        } else if let Self::Branch(branch) = self
+            && let [child] = &mut branch.children[..]
+        {
+            *self = std::mem::take(child);
+        }
+    }
+
+    /// Moves the upper half into a new node, and returns it with its separator.
+    fn split(&mut self) -> (Key, Self) {
+        let half = self.len() / 2;
+        match self {
+            Self::Leaf(cells) => {
+                let right = cells.split_off(half);
+                (separator(cells, &right), Self::Leaf(right))
+            }
+            Self::Branch(branch) => {
+                let separators = branch.separators.split_off(half);
+                let right = Branch { separators, children: branch.children.split_off(half) };
+                branch.children.shrink_to_fit();
+                (branch.separators.remove(half - 1), Self::Branch(Box::new(right)))
+            }
+        }
+    }
+
+    /// Takes over the contents of the right neighbour. The node may become too large.
+    fn merge(&mut self, separator: Key, right: Self) {
+        match (self, right) {
+            (Self::Leaf(left), Self::Leaf(mut right)) => {
+                let mut cells = left.take();
+                cells.extend(right.take());
+                *left = Sorted::new(cells);
+            }
+            (Self::Branch(left), Self::Branch(mut right)) => {
+                let mut separators = left.separators.take();
+                separators.push(separator);
+                separators.extend(right.separators.take());
+                left.separators = Sorted::new(separators);
+                left.children.append(&mut right.children);
+            }
+            _ => unreachable!("all leaves have the same depth"),
+        }
+    }
+
+    /// Checks the sizes of all nodes below this one, and returns the height.
+    #[cfg(test)]
+    pub(super) fn checked_height(&self) -> usize {
+        assert!(self.len() <= NODE_MAX);
+        let Self::Branch(branch) = self else { return 1 };
+        assert!(branch.children.len() >= 2);
+        assert_eq!(branch.children.len(), branch.separators.items().len() + 1);
+        let height = branch.children[0].checked_height();
+        for child in &branch.children {
+            assert!(child.len() > 0);
+            assert_eq!(child.checked_height(), height);
+        }
+        height + 1
+    }
+}
+
+impl Branch {
+    /// Returns the index of the child in which `key` belongs.
+    fn child_of(&self, key: &[u8]) -> usize {
+        index_after(&self.separators, key)
+    }
+
+    fn insert_after(&mut self, index: usize, separator: Key, child: Node) {
+        self.separators.insert(index, separator);
+        self.children.insert(index + 1, child);
+    }
+
+    fn split_if_full(&mut self, index: usize) {
+        if self.children[index].len() > NODE_MAX {
+            let (separator, right) = self.children[index].split();
+            self.insert_after(index, separator, right);
+        }
+    }
+
+    fn merge_if_small(&mut self, index: usize) {
+        if self.children[index].len() < NODE_MIN {
+            let left = index.saturating_sub(1);
+            let (separator, right) = (self.separators.remove(left), self.children.remove(left + 1));
+            self.children[left].merge(separator, right);
+            self.split_if_full(left);
+        }
+    }
+}
+
+/// Returns the index of the first item whose key is greater than `key`.
+fn index_after<T: Keyed>(list: &Sorted<T>, key: &[u8]) -> usize {
+    list.search(key).map_or_else(|index| index, |index| index + 1)
+}
+
+/// Returns the shortest separator of two adjacent leaves.
+fn separator(left: &Sorted<Cell>, right: &Sorted<Cell>) -> Key {
+    let below = left.items().last().expect("only a root leaf is empty").key();
+    let above = right.items()[0].key();
+    Key::from(&above[..=common_length(below, above)])
+}
