@@ -127,6 +127,7 @@ pub mod envelope;
 pub mod kv;
 pub mod limits;
 
+mod answer;
 mod builder;
 mod changes;
 mod context;

@@ -10,6 +10,7 @@ use quorate_replicator::{
     RestoreError, StateMachine,
 };
 
+use crate::answer::AnswerBuffer;
 use crate::context::ShardContext;
 use crate::core::Core;
 use crate::deadline::Deadline;
@@ -33,13 +34,14 @@ pub struct ShardMachine {
     world: Arc<World>,
     core: Core,
     extensions: Arc<Extensions>,
+    answer: AnswerBuffer,
 }
 
 impl ShardMachine {
     pub(crate) fn new(shards: Shards, core: Core, extensions: Arc<Extensions>) -> Self {
         let world = Arc::new(World::new());
         let world_index = shards.add(Arc::clone(&world));
-        Self { shards, world_index, world, core, extensions }
+        Self { shards, world_index, world, core, extensions, answer: AnswerBuffer::default() }
     }
 
     /// Handles up to `DUE_MAX` due deadlines.
@@ -76,15 +78,7 @@ impl ShardMachine {
         {
             let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
             for frame in run {
-                apply_frame(
-                    &frame.frame.payload,
-                    &self.extensions,
-                    &mut self.core,
-                    &shard,
-                    &mut state,
-                    now,
-                    outcomes,
-                );
+                self.apply_frame(&frame.frame.payload, &shard, &mut state, now, outcomes);
             }
             if state.revision == 0 {
                 // No operation changed the shard, so do not create the namespace.
@@ -95,40 +89,39 @@ impl ShardMachine {
             self.world.insert(shard);
         }
     }
-}
 
-/// Applies one operation, and answers it.
-fn apply_frame(
-    payload: &[u8],
-    extensions: &Extensions,
-    core: &mut Core,
-    shard: &Arc<Shard>,
-    state: &mut State,
-    now: LogTime,
-    outcomes: &mut Outcomes,
-) {
-    let (extension, kind, body) = match extensions.of_op(payload) {
-        Ok(found) => found,
-        Err(refusal) => return outcomes.answer(envelope::encode_refusal(&refusal)),
-    };
-    // A namespace is charged from its first revision on, and that charge must fit within the limit.
-    let charge = if state.revision == 0 { state.bytes } else { 0 };
-    core.bytes += charge;
-    let mut context = ShardContext::new(core, shard, state, extension.tables(), now);
-    let mut answer = Vec::with_capacity(ANSWER_BYTES);
-    envelope::begin_answer(&mut answer);
-    let applied = extension.apply(kind, body, &mut context, &mut answer);
-    match applied.and_then(|()| context.charge_reply(answer.len())) {
-        Ok(()) => commit(context, answer.into(), outcomes),
-        Err(refusal) => {
-            let answer = envelope::encode_refusal(&refusal);
-            planted!(RefusedKept, return commit(context, answer, outcomes));
-            context.roll_back();
-            outcomes.answer(answer);
+    /// Applies one operation, and answers it.
+    fn apply_frame(
+        &mut self,
+        payload: &[u8],
+        shard: &Arc<Shard>,
+        state: &mut State,
+        now: LogTime,
+        outcomes: &mut Outcomes,
+    ) {
+        let (extension, kind, body) = match self.extensions.of_op(payload) {
+            Ok(found) => found,
+            Err(refusal) => return outcomes.answer(envelope::encode_refusal(&refusal)),
+        };
+        let core = &mut self.core;
+        // A namespace is charged from its first revision on, and that charge must fit within the limit.
+        let charge = if state.revision == 0 { state.bytes } else { 0 };
+        core.bytes += charge;
+        let mut context = ShardContext::new(core, shard, state, extension.tables(), now);
+        let answer = self.answer.begin();
+        let applied = extension.apply(kind, body, &mut context, answer);
+        match applied.and_then(|()| context.charge_reply(answer.len())) {
+            Ok(()) => commit(context, self.answer.finish(), outcomes),
+            Err(refusal) => {
+                let answer = envelope::encode_refusal(&refusal);
+                planted!(RefusedKept, return commit(context, answer, outcomes));
+                context.roll_back();
+                outcomes.answer(answer);
+            }
         }
-    }
-    if state.revision == 0 {
-        core.bytes -= charge;
+        if state.revision == 0 {
+            core.bytes -= charge;
+        }
     }
 }
 
@@ -141,9 +134,6 @@ fn commit(context: ShardContext<'_>, answer: Bytes, outcomes: &mut Outcomes) {
 /// Refusal reason for activating an unregistered rules version, which no node should propose.
 /// This text is hashed into the history and must not change.
 const NOT_REGISTERED: &str = "rules of this version are not registered";
-
-/// Capacity for a typical reply: a header, a tag and two numbers.
-const ANSWER_BYTES: usize = 24;
 
 impl StateMachine for ShardMachine {
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {

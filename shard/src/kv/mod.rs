@@ -30,6 +30,7 @@ mod local;
 mod op;
 mod page;
 mod pinned;
+mod plain_put;
 mod reads;
 mod reply;
 mod results;

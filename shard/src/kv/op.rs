@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::Bytes as ByteString;
 
 use crate::envelope::{self, Bounded};
+use crate::kv::plain_put;
 use crate::limits::{DELETE_PREFIX_MAX, KEY_BYTES_MAX, TRANSACTION_OPS_MAX};
 use crate::{Refusal, kv::kind};
 
@@ -196,6 +197,7 @@ impl<'a> Op<'a> {
 
     pub(crate) fn decode_body(kind: u16, body: &'a [u8]) -> Result<Self, Refusal> {
         let op = match kind {
+            kind::PUT if let Some((key, value)) = plain_put::decode(body) => Self::put(key, value),
             kind::PUT => {
                 let (key, value, ttl_ms, condition): (Borrowed<'a>, Borrowed<'a>, _, _) =
                     envelope::decode_body(body)?;

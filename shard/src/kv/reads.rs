@@ -312,11 +312,18 @@ impl Applied {
     /// Waits until the applied state is as fresh as `options` requires.
     async fn refresh(&self, shard: &ShardKey, options: ReadOptions) -> Result<(), KvReadError> {
         let ReadOptions { consistency, at_least, within } = options;
+        // Most reads name no revision, and need neither the clock nor the shard's revision.
+        if at_least == 0 {
+            if consistency == Consistency::Local {
+                self.joined.check(&*self.replicator, Some(shard))?;
+            } else {
+                self.replicator.read_barrier(shard, consistency, within).await?;
+            }
+            return Ok(());
+        }
         let deadline = Instant::now().checked_add(within);
         if consistency != Consistency::Local {
             self.replicator.read_barrier(shard, consistency, within).await?;
-        } else if at_least == 0 {
-            self.joined.check(&*self.replicator, Some(shard))?;
         }
         self.reach(shard, at_least, deadline).await
     }
