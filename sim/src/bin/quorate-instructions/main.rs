@@ -1,0 +1,103 @@
+//! `quorate-instructions`: small, deterministic workloads for `.ci/instructions`.
+//!
+//! Each workload runs host cores with the key-value store on one thread. Callgrind counts the
+//! instructions inside [`counted`], and the program prints the number of operations to divide by.
+
+mod cores;
+
+use clap::{Parser, ValueEnum};
+use quorate_driver_local::{Local, LocalConfig};
+use quorate_driver_raft::{RaftConfig, RaftDriver};
+use quorate_replicator::{Frame, FrameId, SessionId, ShardKey};
+use quorate_shard::kv::Op;
+
+use cores::Cores;
+
+/// The allocator of `quorate`. Unlike that of the system, it is the same on every machine.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// The number of keys in the store. The workloads overwrite them.
+const KEYS: u64 = 1000;
+
+const VALUE: [u8; 64] = [7; 64];
+
+/// Runs a workload, and prints its number of operations.
+#[derive(Debug, Parser)]
+struct Arguments {
+    driver: Driver,
+    workload: Workload,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Driver {
+    /// One core.
+    Local,
+    /// Three cores.
+    Raft,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Workload {
+    /// A turn of each core without any input.
+    Idle,
+    /// A put that has a round to itself.
+    Put,
+    /// A put in a round of 1,000.
+    Frame,
+}
+
+fn main() {
+    let Arguments { driver, workload } = Arguments::parse();
+    let mut cores = match driver {
+        Driver::Local => Cores::open(&Local, &LocalConfig::default(), 1),
+        Driver::Raft => Cores::open(&RaftDriver, &RaftConfig::default(), 3),
+    };
+    let mut client = Client::open(&mut cores);
+    cores.decide(client.puts(KEYS));
+    let (rounds, frames) = match workload {
+        Workload::Idle => (1000, 0),
+        Workload::Put => (1000, 1),
+        Workload::Frame => (10, 1000),
+    };
+    counted(&mut cores, (0..rounds).map(|_| client.puts(frames)).collect());
+    println!("{}", rounds * frames.max(1));
+}
+
+/// Decides the frames of each round. `.ci/instructions` finds this function by its name.
+#[inline(never)]
+fn counted(cores: &mut Cores, rounds: Vec<Vec<Frame>>) {
+    for frames in rounds {
+        cores.decide(frames);
+    }
+}
+
+/// Numbers the frames of one session.
+#[derive(Debug)]
+struct Client {
+    shard: ShardKey,
+    session: SessionId,
+    serial: u64,
+}
+
+impl Client {
+    fn open(cores: &mut Cores) -> Self {
+        let shard = ShardKey::new("org", "ns").expect("the shard key is valid");
+        let session = SessionId::new([1; 16]);
+        cores.decide(vec![Frame::open_session(session, shard.clone())]);
+        Self { shard, session, serial: 1 }
+    }
+
+    /// Returns the next `count` puts, which settle all earlier ones.
+    fn puts(&mut self, count: u64) -> Vec<Frame> {
+        let settled = self.serial;
+        self.serial += count;
+        let put = |serial| {
+            let id = FrameId { session: self.session, serial };
+            let key = format!("{:012}", serial % KEYS);
+            let payload = Op::put(key.as_bytes(), &VALUE).encode();
+            Frame { settled, ..Frame::new(id, self.shard.clone(), payload) }
+        };
+        (settled..self.serial).map(put).collect()
+    }
+}
