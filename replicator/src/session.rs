@@ -92,9 +92,9 @@ impl Session {
         payload: impl Into<Bytes>,
         valid_until: Option<LogTime>,
     ) -> Attempt {
-        let ticket = Ticket::new(Arc::clone(&self.pool), self.replicator.group(shard));
+        let (ticket, id) = Ticket::new(Arc::clone(&self.pool), self.replicator.group(shard));
         Attempt {
-            frame: Frame { valid_until, ..Frame::new(ticket.id(), shard.clone(), payload.into()) },
+            frame: Frame { valid_until, ..Frame::new(id, shard.clone(), payload.into()) },
             ticket: Arc::new(ticket),
             health: None,
         }
@@ -118,8 +118,9 @@ impl Session {
         let now = Instant::now();
         // If the deadline overflows, wait for one day.
         let deadline = now.checked_add(within).unwrap_or(now + Duration::from_secs(24 * 60 * 60));
+        let mut started_at = Some(now);
         loop {
-            let error = match self.submit(&mut attempt, deadline).await {
+            let error = match self.submit(&mut attempt, started_at.take(), deadline).await {
                 Ok(Decision::Accept(commit)) => return Ok(commit),
                 Ok(Decision::Reject(rejection)) => return Err(SessionError::Rejected(rejection)),
                 Ok(Decision::Timeout | Decision::Undecided) => {
@@ -138,10 +139,12 @@ impl Session {
         }
     }
 
-    /// Proposes the frame once, after opening its session if necessary.
+    /// Proposes the frame once, after opening its session if necessary. `now` is the current time,
+    /// if the caller has just read it.
     async fn submit(
         &self,
         attempt: &mut Attempt,
+        now: Option<Instant>,
         deadline: Instant,
     ) -> Result<Decision, ProposeError> {
         let Attempt { frame, ticket, .. } = attempt;
@@ -161,9 +164,15 @@ impl Session {
             proposal.end(false);
             return Err(error);
         }
-        let left = deadline.saturating_duration_since(Instant::now());
+        // Opening and signing take time.
+        let now = now.filter(|_| !proposal.start.needs_opening && proposal.signer.is_none());
+        let left = deadline.saturating_duration_since(now.unwrap_or_else(Instant::now));
         let outcome = self.replicator.propose(frame.clone(), left).await;
-        proposal.end(outcome.as_ref().err().is_none_or(ProposeError::may_commit));
+        match &outcome {
+            Ok(Decision::Accept(_) | Decision::Reject(_)) => proposal.end_decided(),
+            Ok(Decision::Timeout | Decision::Undecided) => proposal.end(true),
+            Err(error) => proposal.end(error.may_commit()),
+        }
         outcome
     }
 

@@ -229,6 +229,21 @@ async fn open_attempt_does_not_block_settling_in_other_groups() {
 }
 
 #[tokio::test]
+async fn kept_clone_of_a_decided_attempt_can_be_evicted() {
+    let session = Session::new(FakeReplicator::new(Group::default())).unwrap();
+    let shard = shard();
+    let mut kept = Vec::new();
+    for _ in 0..64 {
+        let attempt = session.begin(&shard, "a", None);
+        session.resume(attempt.clone(), TIMEOUT).await.unwrap();
+        kept.push(attempt);
+        (1..limits::SESSION_UNSETTLED_MAX).for_each(|_| drop(session.begin(&shard, "b", None)));
+    }
+    let next = session.begin(&shard, "c", None);
+    assert_eq!(next.frame().id.session, kept[0].frame().id.session);
+}
+
+#[tokio::test]
 async fn error_does_not_suggest_resuming_after_the_session_ended() {
     let group = FakeReplicator::new(Group::default());
     let session = Session::new(Arc::clone(&group) as _).unwrap();

@@ -50,14 +50,11 @@ impl TicketState {
 }
 
 impl Ticket {
-    pub(super) fn new(pool: Arc<Mutex<Pool>>, group: GroupId) -> Self {
+    /// Returns a ticket for a new id, and that id.
+    pub(super) fn new(pool: Arc<Mutex<Pool>>, group: GroupId) -> (Self, FrameId) {
         let (id, signer) = lock(&pool).assign(group);
         let state = Mutex::new(TicketState { id, signer, running: 0, submitted: false });
-        Self { pool, group, state }
-    }
-
-    pub(super) fn id(&self) -> FrameId {
-        lock(&self.state).id
+        (Self { pool, group, state }, id)
     }
 
     pub(super) fn may_commit(&self) -> bool {
@@ -83,42 +80,60 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let id = self.id();
+        let id = self.state.get_mut().unwrap_or_else(PoisonError::into_inner).id;
         lock(&self.pool).set(self.group, id, SerialState::Finished);
     }
 }
 
 impl fmt::Debug for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Ticket").field(&self.id()).finish()
+        f.debug_tuple("Ticket").field(&lock(&self.state).id).finish()
     }
 }
 
 /// A proposal in progress. While it exists, the attempt keeps its id.
 pub(super) struct Proposal<'a> {
-    ticket: &'a Ticket,
+    ticket: &'a Arc<Ticket>,
     pub(super) id: FrameId,
     pub(super) signer: Option<Arc<Signer>>,
     pub(super) start: Start,
     /// True from the start, because a cancelled proposal may have reached the log.
     submitted: bool,
+    /// Whether the ticket is dropped right after this proposal, and so needs no update.
+    is_last: bool,
 }
 
 impl<'a> Proposal<'a> {
-    pub(super) fn begin(ticket: &'a Ticket) -> Self {
+    pub(super) fn begin(ticket: &'a Arc<Ticket>) -> Self {
         let mut state = lock(&ticket.state);
         state.running += 1;
         let start = lock(&ticket.pool).start(ticket.group, state.id);
-        Self { ticket, id: state.id, signer: state.signer.clone(), start, submitted: true }
+        Self {
+            ticket,
+            id: state.id,
+            signer: state.signer.clone(),
+            start,
+            submitted: true,
+            is_last: false,
+        }
     }
 
     pub(super) fn end(mut self, submitted: bool) {
         self.submitted = submitted;
     }
+
+    /// Ends the proposal with a final decision. The caller must drop its attempt next.
+    pub(super) fn end_decided(mut self) {
+        // Only a clone of the attempt could still use the ticket.
+        self.is_last = Arc::strong_count(self.ticket) == 1;
+    }
 }
 
 impl Drop for Proposal<'_> {
     fn drop(&mut self) {
+        if self.is_last {
+            return;
+        }
         let mut state = lock(&self.ticket.state);
         state.running -= 1;
         state.submitted |= self.submitted;

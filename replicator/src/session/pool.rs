@@ -51,7 +51,9 @@ impl Pool {
     pub(super) fn assign(&mut self, group: GroupId) -> (FrameId, Option<Arc<Signer>>) {
         // If no session can be created, the group refuses the frame as overloaded.
         let at = self.find_room(group).unwrap_or(0);
-        self.sessions[..=at].rotate_right(1);
+        if at > 0 {
+            self.sessions[..=at].rotate_right(1);
+        }
         let session = &mut self.sessions[0];
         let serial = session.next_serial;
         session.next_serial += 1;

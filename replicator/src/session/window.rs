@@ -42,10 +42,18 @@ impl Window {
 
     /// Sets the state of `serial`, unless it is settled.
     pub(super) fn set(&mut self, serial: u64, state: SerialState) {
-        if let Ok(at) = self.0.binary_search_by_key(&serial, |slot| slot.serial) {
+        if let Some(at) = self.find(serial) {
             self.0[at].state = state;
         }
         while self.0.pop_front_if(|slot| slot.state == SerialState::Finished).is_some() {}
+    }
+
+    fn find(&self, serial: u64) -> Option<usize> {
+        // Serials are consecutive, unless the session has also used other groups.
+        let distance = usize::try_from(serial.checked_sub(self.oldest()?)?).ok();
+        distance
+            .filter(|at| self.0.get(*at).is_some_and(|slot| slot.serial == serial))
+            .or_else(|| self.0.binary_search_by_key(&serial, |slot| slot.serial).ok())
     }
 
     /// Settles the oldest serial if its attempt is idle. Returns whether the window has room.
@@ -60,6 +68,14 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn serial_is_found_whether_or_not_gaps_precede_it() {
+        let mut window = Window::default();
+        [4, 5, 7, 8, 20].into_iter().for_each(|serial| window.push(serial));
+        let found = [3, 4, 5, 6, 7, 8, 20, 21].map(|serial| window.find(serial));
+        assert_eq!(found, [None, Some(0), Some(1), None, Some(2), Some(3), Some(4), None]);
+    }
 
     #[test]
     fn running_serial_is_never_evicted() {
