@@ -33,6 +33,7 @@ impl Admission {
     }
 
     /// Checks the frames of a local call, given the `load` of all local callers.
+    #[inline]
     pub(crate) fn check_local(
         &self,
         frames: &[HashedFrame],
@@ -96,6 +97,7 @@ impl Admission {
     }
 
     /// Checks the limits that apply to local and forwarded frames alike.
+    #[inline]
     fn check_limits(
         &self,
         frames: &[HashedFrame],
@@ -106,33 +108,19 @@ impl Admission {
             return Err(ProposeError::StorageFull);
         }
         if frames.len() > PROPOSE_MANY_MAX {
-            return Err(ProposeError::TooLarge {
-                what: "list of frames".into(),
-                size: frames.len(),
-                limit: PROPOSE_MANY_MAX,
-            });
+            return Err(too_large("list of frames", frames.len(), PROPOSE_MANY_MAX));
         }
-        if let Err(reason) = check_signed_runs(frames) {
-            return Err(ProposeError::Invalid { reason });
+        if frames.iter().any(|hashed| hashed.frame.signed.is_some()) {
+            check_signed_runs(frames).map_err(|reason| ProposeError::Invalid { reason })?;
         }
         let Load { frames: waiting, mut bytes } = load;
         for HashedFrame { frame, .. } in frames {
             let (size, limit) = (frame.payload.len(), self.config.frame_bytes_max);
             if size > limit {
-                return Err(ProposeError::TooLarge {
-                    what: "payload in bytes".into(),
-                    size,
-                    limit,
-                });
+                return Err(too_large("payload in bytes", size, limit));
             }
             if frame.settled > frame.id.serial {
-                return Err(ProposeError::Invalid {
-                    reason: format!(
-                        "the frame settles serials below {}, including its own serial {}; settle \
-                         only serials that have been answered",
-                        frame.settled, frame.id.serial
-                    ),
-                });
+                return Err(settles_itself(frame));
             }
             bytes += cost(frame);
         }
@@ -151,6 +139,7 @@ impl Admission {
     ///
     /// The oldest open serial of a session always fits, even within a list. The check runs on
     /// admission, because a frame can no longer be refused once it is forwarded.
+    #[inline]
     fn check_session_capacity(
         &self,
         frames: &[HashedFrame],
@@ -171,6 +160,21 @@ impl Admission {
     fn serves(&self, frame: &Frame) -> bool {
         GroupId::of(&frame.shard, self.config.groups) == self.config.group
     }
+}
+
+#[cold]
+fn too_large(what: &'static str, size: usize, limit: usize) -> ProposeError {
+    ProposeError::TooLarge { what: what.into(), size, limit }
+}
+
+#[cold]
+fn settles_itself(frame: &Frame) -> ProposeError {
+    let reason = format!(
+        "the frame settles serials below {}, including its own serial {}; settle only serials that \
+         have been answered",
+        frame.settled, frame.id.serial
+    );
+    ProposeError::Invalid { reason }
 }
 
 /// Checks that each signed run in `frames` is complete and fits in a batch.

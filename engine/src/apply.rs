@@ -60,8 +60,9 @@ pub(crate) fn apply(
     let frames = decisions.len();
     let had_released = pool.has_released();
     if !waiters.is_empty() {
-        for (waiter, decision) in waiters.into_iter().zip(decisions) {
-            pool.answer(waiter, decision, completed);
+        let frames = waiters.into_iter().zip(state.last_batch_frames());
+        for ((waiter, frame), decision) in frames.zip(decisions) {
+            pool.answer(waiter, frame, decision, completed);
         }
     } else if had_released {
         for ((id, hash), decision) in state.last_batch_frames().zip(&decisions) {

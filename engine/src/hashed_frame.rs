@@ -20,6 +20,7 @@ impl From<Frame> for HashedFrame {
 }
 
 /// Returns how much a frame counts against the byte limits.
+#[inline]
 pub(crate) fn cost(frame: &Frame) -> usize {
     frame.cost() + frame.signed.as_ref().map_or(0, |signed| signed.size())
 }

@@ -16,6 +16,7 @@ pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
 /// # Errors
 ///
 /// Returns the panic message if `work` panics.
+#[inline]
 pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| panic_message(&*panic).to_owned())
 }

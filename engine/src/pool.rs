@@ -62,11 +62,12 @@ struct PlacedBatch {
 
 impl Pool {
     /// Returns the number of frames that await a decision.
-    pub(crate) fn frames(&self) -> usize {
+    pub(crate) const fn frames(&self) -> usize {
         self.waiters.loads.frames()
     }
 
     /// Returns the load from node `from`, or from local callers if `None`.
+    #[inline]
     pub(crate) fn load(&self, from: Option<NodeId>) -> Load {
         self.waiters.loads.of(from)
     }
@@ -77,6 +78,7 @@ impl Pool {
     }
 
     /// Adds a call with one frame.
+    #[inline]
     pub(crate) fn add_one(&mut self, frame: HashedFrame, responder: ResponderId, deadline: Now) {
         let call = self.waiters.calls.one(responder, deadline);
         self.idle.push_back(self.waiters.track(frame, None, call, 0));
@@ -90,6 +92,7 @@ impl Pool {
         deadline: Now,
     ) {
         let call = self.waiters.calls.many(responder, frames.len(), deadline);
+        self.idle.reserve(frames.len());
         for (slot, frame) in (0..).zip(frames) {
             self.idle.push_back(self.waiters.track(frame, None, call, slot));
         }
@@ -115,7 +118,9 @@ impl Pool {
 
     /// Moves the copies to the idle queue when this node becomes the proposer.
     pub(crate) fn adopt_copies(&mut self) {
-        self.idle.extend(self.copies.drain());
+        if !self.copies.is_empty() {
+            self.idle.extend(self.copies.drain());
+        }
     }
 
     /// Sets other nodes' idle frames aside as copies until this node proposes again.
@@ -153,33 +158,38 @@ impl Pool {
         &mut self,
         mut is_harmful: impl FnMut(&Frame, bool) -> bool,
     ) -> Vec<Pending> {
-        let mut batch = Vec::with_capacity(self.idle.len().min(BATCH_FRAMES_MAX));
-        let (mut bytes, mut runs) = (0, 0);
-        while let Some(next) = self.idle.front() {
-            let length = next.frame().run().min(self.idle.len());
+        let mut batch = Vec::new();
+        // The first `chosen` idle frames belong to the batch. Frames are large, so they move last.
+        let (mut chosen, mut bytes, mut runs) = (0, 0, 0);
+        while let Some(next) = self.idle.get(chosen) {
+            let length = next.frame().run().min(self.idle.len() - chosen);
             let signed = usize::from(next.frame().signed.is_some());
-            let run = || self.idle.iter().take(length);
-            let cost: usize = run().map(|pending| cost(pending.frame())).sum();
-            if batch.len() + length > BATCH_FRAMES_MAX
+            let rest = || (chosen + 1..chosen + length).map(|position| &self.idle[position]);
+            let cost = cost(next.frame()) + rest().map(|it| cost(it.frame())).sum::<usize>();
+            let frames = batch.len() + chosen;
+            if frames + length > BATCH_FRAMES_MAX
                 || runs + signed > BATCH_RUNS_MAX
-                || (!batch.is_empty() && bytes + cost > BATCH_BYTES_MAX)
+                || (frames > 0 && bytes + cost > BATCH_BYTES_MAX)
             {
                 break;
             }
+            let is_wanted = |it: &Pending| self.waiters.is_wanted(it);
             let mut is_refused = |it: &Pending| is_harmful(it.frame(), it.from.is_some());
-            let is_wanted =
-                run().any(|pending| self.waiters.is_wanted(pending)) && !run().any(&mut is_refused);
-            if is_wanted {
-                bytes += cost;
-                runs += signed;
+            if (is_wanted(next) || rest().any(is_wanted))
+                && !(is_refused(next) || rest().any(is_refused))
+            {
+                (chosen, bytes, runs) = (chosen + length, bytes + cost, runs + signed);
+            } else {
+                batch.extend(self.idle.drain(..std::mem::take(&mut chosen)));
+                self.idle.drain(..length).for_each(|pending| self.waiters.forget(&pending));
             }
-            for _ in 0..length {
-                let next = self.idle.pop_front().expect("the whole run is queued");
-                match is_wanted {
-                    true => batch.push(next),
-                    false => self.waiters.forget(&next),
-                }
-            }
+        }
+        if chosen > 0 && chosen == self.idle.len() && batch.is_empty() {
+            // The queue's buffer becomes the batch. The next batch is likely to be as large.
+            return std::mem::replace(&mut self.idle, VecDeque::with_capacity(chosen)).into();
+        }
+        if chosen > 0 {
+            batch.extend(self.idle.drain(..chosen));
         }
         batch
     }
@@ -289,7 +299,7 @@ impl Pool {
     /// Returns whether every frame is the only one of its call and was never forwarded or released.
     pub(crate) fn is_fresh_and_single(&self, pending: &[Pending]) -> bool {
         pending.iter().all(|it| {
-            it.waiter.released.is_none() && self.waiters.calls.frames(it.waiter.call) == Some(1)
+            !it.waiter.is_released && self.waiters.calls.frames(it.waiter.call) == Some(1)
         })
     }
 
@@ -306,7 +316,7 @@ impl Pool {
     /// Fails the calls whose frames are all idle and were never forwarded or released.
     pub(crate) fn refuse_idle(&mut self, error: &ProposeError, completed: &mut Vec<Completion>) {
         let mut fresh: BTreeMap<CallId, usize> = BTreeMap::new();
-        for pending in self.idle.iter().filter(|pending| pending.waiter.released.is_none()) {
+        for pending in self.idle.iter().filter(|pending| !pending.waiter.is_released) {
             *fresh.entry(pending.waiter.call).or_default() += 1;
         }
         for (call, count) in fresh {
@@ -334,15 +344,17 @@ impl Pool {
     }
 
     /// Answers a frame that was delivered in its placed batch.
+    #[inline]
     pub(crate) fn answer(
         &mut self,
         waiter: Waiter,
+        (id, hash): (FrameId, PayloadHash),
         answer: Result<Decision, ProposeError>,
         completed: &mut Vec<Completion>,
     ) {
-        match waiter.released {
-            Some((id, hash)) => self.answer_released(id, hash, &answer, completed),
-            None => self.waiters.calls.answer(waiter.call, waiter.slot, answer, completed),
+        match waiter.is_released {
+            true => self.answer_released(id, hash, &answer, completed),
+            false => self.waiters.calls.answer(waiter.call, waiter.slot, answer, completed),
         }
     }
 
@@ -366,7 +378,13 @@ impl Pool {
 
     /// Times out the calls whose deadline has passed, and drops their frames. Returns the number of
     /// local calls among them.
+    #[inline]
     pub(crate) fn expire(&mut self, now: Now, completed: &mut Vec<Completion>) -> usize {
+        if self.waiters.calls.may_expire(now) { self.time_out(now, completed) } else { 0 }
+    }
+
+    #[cold]
+    fn time_out(&mut self, now: Now, completed: &mut Vec<Completion>) -> usize {
         let before = completed.len();
         if self.waiters.calls.expire(now, completed) > 0 {
             self.copies.note_expired(&self.waiters);
@@ -405,7 +423,7 @@ impl Pool {
         completed: &mut Vec<Completion>,
     ) {
         for Pending { waiter, .. } in std::mem::take(&mut self.idle) {
-            if waiter.released.is_none() {
+            if !waiter.is_released {
                 self.waiters.calls.answer(waiter.call, waiter.slot, Err(error(false)), completed);
             }
         }
@@ -428,6 +446,22 @@ mod tests {
         pool.add_one(frame(3), ResponderId(3), LATER);
         assert!(pool.deliver(placed(1, 2)).is_none());
         assert_eq!(serials(&pool.take_batch(|_, _| false)), [1, 2, 3]);
+    }
+
+    #[test]
+    fn batch_keeps_its_order_around_dropped_frames() {
+        let mut pool = pool_with(1..=6);
+        let batch = pool.take_batch(|frame, _| [1, 4].contains(&frame.id.serial));
+        assert_eq!((serials(&batch), pool.frames(), pool.has_idle()), (vec![2, 3, 5, 6], 4, false));
+    }
+
+    #[test]
+    fn dropped_frames_leave_room_in_a_full_batch() {
+        let last = BATCH_FRAMES_MAX as u32 + 2;
+        let mut pool = pool_with(1..=last);
+        let batch = pool.take_batch(|frame, _| frame.id.serial == 2);
+        assert_eq!(batch.len(), BATCH_FRAMES_MAX);
+        assert_eq!(serials(&pool.take_batch(|_, _| false)), [u64::from(last)]);
     }
 
     #[test]

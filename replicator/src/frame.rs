@@ -53,16 +53,19 @@ impl Frame {
 
     /// Returns the size that counts against byte limits: payload, shard key and overhead, but not
     /// the signature.
+    #[inline]
     pub fn cost(&self) -> usize {
         self.payload.len() + self.shard.as_str().len() + FRAME_OVERHEAD_BYTES
     }
 
     /// Returns how many frames, starting with this one, are decided together or not at all.
+    #[inline]
     pub fn run(&self) -> usize {
         self.signed.as_ref().map_or(1, |signed| (signed.frames as usize).max(1))
     }
 
     /// Returns the role of this frame, which its serial determines.
+    #[inline]
     pub fn role(&self) -> FrameRole {
         match self.id.serial {
             FrameId::OPEN => FrameRole::OpenSession,

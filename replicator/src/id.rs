@@ -74,6 +74,7 @@ impl GroupId {
     /// # Panics
     ///
     /// Panics if `groups` is zero.
+    #[inline]
     pub fn of(shard: &ShardKey, groups: u32) -> Self {
         assert!(groups > 0, "a cluster has at least one group");
         // Most clusters have one group, and need no hash for it.

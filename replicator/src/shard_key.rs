@@ -68,6 +68,7 @@ impl ShardKey {
     }
 
     /// `org/namespace`.
+    #[inline]
     pub fn as_str(&self) -> &str {
         &self.text
     }
@@ -93,6 +94,7 @@ fn check(part: &'static str, name: &str, bytes_max: usize) -> Result<(), NameErr
 }
 
 impl PartialEq for ShardKey {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.text, &other.text) || self.text == other.text
     }

@@ -20,7 +20,6 @@ pub(super) struct Calls {
     /// A lower bound on all deadlines. It is recomputed only when reached, so a call that is
     /// answered in time causes no scan.
     earliest: Option<Now>,
-    waiting: usize,
 }
 
 #[derive(Debug)]
@@ -38,31 +37,34 @@ struct Call {
 #[derive(Debug)]
 enum Responder {
     One(ResponderId),
-    Many {
-        responder: ResponderId,
-        decisions: Vec<Option<Decision>>,
-        left: usize,
-        error: Option<ProposeError>,
-    },
+    /// Boxed, so that the slots of single frames stay small.
+    Many(Box<Many>),
     /// Frames forwarded by another node, which learns their outcome by applying them.
     Remote {
         left: usize,
     },
 }
 
+/// The answers that a call with several frames has collected.
+#[derive(Debug)]
+struct Many {
+    responder: ResponderId,
+    decisions: Vec<Option<Decision>>,
+    left: usize,
+    error: Option<ProposeError>,
+}
+
 impl Calls {
     /// Adds a call with one frame.
+    #[inline]
     pub(super) fn one(&mut self, responder: ResponderId, deadline: Now) -> CallId {
         self.insert(Call { deadline, responder: Responder::One(responder) })
     }
 
     /// Adds a call with several frames.
     pub(super) fn many(&mut self, responder: ResponderId, frames: usize, deadline: Now) -> CallId {
-        let decisions = vec![None; frames];
-        self.insert(Call {
-            deadline,
-            responder: Responder::Many { responder, decisions, left: frames, error: None },
-        })
+        let many = Many { responder, decisions: vec![None; frames], left: frames, error: None };
+        self.insert(Call { deadline, responder: Responder::Many(Box::new(many)) })
     }
 
     /// Adds a call for frames that another node forwarded.
@@ -70,10 +72,11 @@ impl Calls {
         self.insert(Call { deadline, responder: Responder::Remote { left: frames } })
     }
 
+    #[inline]
     fn insert(&mut self, call: Call) -> CallId {
-        self.earliest =
-            Some(self.earliest.map_or(call.deadline, |earliest| earliest.min(call.deadline)));
-        self.waiting += 1;
+        if self.earliest.is_none_or(|earliest| call.deadline < earliest) {
+            self.earliest = Some(call.deadline);
+        }
         let position = self.free.pop().unwrap_or_else(|| {
             self.slots.push(Slot { generation: 0, call: None });
             u32::try_from(self.slots.len() - 1).expect("bounded by the frames in flight")
@@ -85,6 +88,7 @@ impl Calls {
     }
 
     /// Returns whether the call is still pending.
+    #[inline]
     pub(super) fn waits(&self, id: CallId) -> bool {
         let slot = &self.slots[id.position as usize];
         slot.generation == id.generation && slot.call.is_some()
@@ -101,7 +105,7 @@ impl Calls {
         let call = self.slots[id.position as usize].call.as_ref().filter(|_| self.waits(id))?;
         match &call.responder {
             Responder::One(_) => Some(1),
-            Responder::Many { decisions, .. } => Some(decisions.len()),
+            Responder::Many(many) => Some(many.decisions.len()),
             Responder::Remote { .. } => None,
         }
     }
@@ -125,6 +129,7 @@ impl Calls {
     }
 
     /// Answers frame `slot` of a call; the call ends with its last frame.
+    #[inline]
     pub(super) fn answer(
         &mut self,
         id: CallId,
@@ -132,27 +137,23 @@ impl Calls {
         answer: Result<Decision, ProposeError>,
         completed: &mut Vec<Completion>,
     ) {
-        if !self.waits(id) {
-            return;
-        }
-        let call = self.slots[id.position as usize].call.as_mut().expect("the call is pending");
-        let (left, rest) = match &mut call.responder {
-            Responder::One(_) => (&mut 1, Some(answer)),
-            Responder::Many { decisions, left, error, .. } => {
-                match answer {
-                    Ok(decision) => decisions[slot as usize] = Some(decision),
-                    Err(ProposeError::SessionEnded) => *error = Some(ProposeError::SessionEnded),
-                    Err(problem) => {
-                        error.get_or_insert(problem);
-                    }
-                }
-                (left, None)
+        let Slot { generation, call } = &mut self.slots[id.position as usize];
+        let Some(call) = call.as_mut().filter(|_| *generation == id.generation) else { return };
+        let left = match &mut call.responder {
+            Responder::One(responder) => {
+                completed.push(Completion::Propose(*responder, answer));
+                self.take(id.position);
+                return;
             }
-            Responder::Remote { left } => (left, None),
+            Responder::Many(many) => {
+                many.record(slot, answer);
+                &mut many.left
+            }
+            Responder::Remote { left } => left,
         };
         *left -= 1;
         if *left == 0 {
-            completed.extend(self.take(id.position).finish(rest));
+            completed.extend(self.take(id.position).finish(None));
         }
     }
 
@@ -183,11 +184,14 @@ impl Calls {
         }
     }
 
-    /// Times out the calls whose deadline has passed, and returns their number.
+    /// Returns whether a deadline may have passed.
+    #[inline]
+    pub(super) fn may_expire(&self, now: Now) -> bool {
+        self.earliest.is_some_and(|earliest| earliest <= now)
+    }
+
+    /// Times out the calls whose deadline has passed, and returns their number. Scans all calls.
     pub(super) fn expire(&mut self, now: Now, completed: &mut Vec<Completion>) -> usize {
-        if self.earliest.is_none_or(|earliest| earliest > now) {
-            return 0;
-        }
         let mut earliest: Option<Now> = None;
         let mut ended = 0;
         for position in 0..self.slots.len() {
@@ -207,7 +211,7 @@ impl Calls {
 
     /// Returns when to call [`expire`](Self::expire) next.
     pub(super) const fn earliest(&self) -> Option<Now> {
-        if self.waiting == 0 { None } else { self.earliest }
+        if self.free.len() == self.slots.len() { None } else { self.earliest }
     }
 
     /// Ends all calls with the same error.
@@ -220,12 +224,24 @@ impl Calls {
         }
     }
 
+    #[inline]
     fn take(&mut self, position: u32) -> Call {
         let slot = &mut self.slots[position as usize];
         slot.generation = slot.generation.wrapping_add(1);
         self.free.push(position);
-        self.waiting -= 1;
         slot.call.take().expect("only pending calls are removed")
+    }
+}
+
+impl Many {
+    fn record(&mut self, slot: u32, answer: Result<Decision, ProposeError>) {
+        match answer {
+            Ok(decision) => self.decisions[slot as usize] = Some(decision),
+            Err(ProposeError::SessionEnded) => self.error = Some(ProposeError::SessionEnded),
+            Err(problem) => {
+                self.error.get_or_insert(problem);
+            }
+        }
     }
 }
 
@@ -237,7 +253,8 @@ impl Call {
             Responder::One(responder) => {
                 Completion::Propose(responder, rest.expect("one frame has one answer"))
             }
-            Responder::Many { responder, decisions, error, .. } => {
+            Responder::Many(many) => {
+                let Many { responder, decisions, error, .. } = *many;
                 let none_is_decided = decisions.iter().all(Option::is_none);
                 let error = match (error, rest) {
                     (Some(ProposeError::SessionEnded), _) => Some(ProposeError::SessionEnded),

@@ -31,16 +31,17 @@ impl Copies {
         waiters: &mut Waiters,
     ) -> CallId {
         let until = waiters.calls.deadline(call).unwrap_or(now);
-        let mut frames = VecDeque::from(frames);
+        let mut frames = frames.into_iter();
         let mut holder = call;
-        while let Some(next) = frames.front() {
+        while let Some(next) = frames.as_slice().first() {
             let length = next.frame.run().min(frames.len());
-            let run: Vec<_> = frames.drain(..length).collect();
-            let held: Option<Vec<_>> =
-                run.iter().map(|hashed| waiters.prolong_existing(hashed, until)).collect();
+            let held = frames.as_slice()[..length]
+                .iter()
+                .try_fold(holder, |_, hashed| waiters.prolong_existing(hashed, until));
+            let run = frames.by_ref().take(length);
             if let Some(held) = held {
-                run.iter().for_each(|_| waiters.calls.drop_remote(call));
-                holder = held.last().copied().unwrap_or(holder);
+                run.for_each(|_| waiters.calls.drop_remote(call));
+                holder = held;
                 continue;
             }
             holder = call;
@@ -61,6 +62,10 @@ impl Copies {
     /// Takes all copies, oldest first.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = Pending> {
         self.queue.drain(..).map(|(_, pending)| pending)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
     }
 
     /// Returns when the oldest copy arrived.

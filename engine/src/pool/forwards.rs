@@ -105,7 +105,8 @@ impl Forwards {
         completed: &mut Vec<Completion>,
     ) {
         let Some(refused) = self.queue.iter().find(|it| it.number == number) else { return };
-        let frames: Vec<_> = refused.frames.iter().filter_map(|it| it.waiter.released).collect();
+        let released = refused.frames.iter().filter(|it| it.waiter.is_released);
+        let frames: Vec<_> = released.map(|it| (it.frame().id, it.hashed.hash)).collect();
         let (only, answer) = (Some(number), Err(error.clone()));
         for frame in frames {
             if waiters.answer_released(frame, only, &answer, completed, |it| self.count_down(it)) {

@@ -22,14 +22,17 @@ pub(super) struct Loads {
     local: Load,
     /// Holds only the nodes that have frames in the pool.
     others: BTreeMap<NodeId, Load>,
+    /// The number of frames from all senders.
+    frames: usize,
 }
 
 impl Loads {
     /// Returns the number of frames from all senders.
-    pub(super) fn frames(&self) -> usize {
-        self.local.frames + self.others.values().map(|load| load.frames).sum::<usize>()
+    pub(super) const fn frames(&self) -> usize {
+        self.frames
     }
 
+    #[inline]
     pub(super) fn of(&self, from: Option<NodeId>) -> Load {
         match from {
             None => self.local,
@@ -37,6 +40,7 @@ impl Loads {
         }
     }
 
+    #[inline]
     pub(super) fn add(&mut self, frame: &Frame, from: Option<NodeId>) {
         let load = match from {
             None => &mut self.local,
@@ -44,15 +48,22 @@ impl Loads {
         };
         load.frames += 1;
         load.bytes += cost(frame);
+        self.frames += 1;
     }
 
+    #[inline]
     pub(super) fn remove(&mut self, frame: &Frame, from: Option<NodeId>) {
-        let bytes = cost(frame);
-        let Some(node) = from else {
-            self.local.frames -= 1;
-            self.local.bytes -= bytes;
-            return;
-        };
+        self.frames -= 1;
+        match from {
+            None => {
+                self.local.frames -= 1;
+                self.local.bytes -= cost(frame);
+            }
+            Some(node) => self.remove_remote(node, cost(frame)),
+        }
+    }
+
+    fn remove_remote(&mut self, node: NodeId, bytes: usize) {
         let load = self.others.get_mut(&node).expect("pending frames are counted");
         load.frames -= 1;
         load.bytes -= bytes;

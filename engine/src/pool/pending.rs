@@ -1,10 +1,9 @@
 //! A frame in the pool.
 
-use quorate_replicator::{Frame, FrameId, NodeId};
+use quorate_replicator::{Frame, NodeId};
 
 use super::calls::CallId;
 use crate::hashed_frame::HashedFrame;
-use crate::history::PayloadHash;
 
 /// A frame in the pool, with its waiter.
 #[derive(Clone, Debug)]
@@ -26,6 +25,6 @@ impl Pending {
 pub(crate) struct Waiter {
     pub(super) call: CallId,
     pub(super) slot: u32,
-    /// The frame's key among the released frames, if it was forwarded or its batch was released.
-    pub(super) released: Option<(FrameId, PayloadHash)>,
+    /// Whether the frame was forwarded or its batch was released.
+    pub(super) is_released: bool,
 }

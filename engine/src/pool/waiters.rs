@@ -3,6 +3,7 @@
 //! A frame is *released* once another node may get it decided: it was forwarded, it is a copy, or
 //! the engine gave up its batch. It may then arrive in any batch, so it is recognized by its id.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 
 use quorate_driver_api::Now;
@@ -32,12 +33,14 @@ struct Released {
 pub(super) struct Waiters {
     pub(super) calls: Calls,
     pub(super) loads: Loads,
-    /// Undelivered frames that are released, with all their waiters.
-    released: HashMap<FrameId, Vec<Released>>,
+    /// Undelivered frames that are released, with all their waiters. Uses a randomly seeded hash,
+    /// because clients choose the ids.
+    released: HashMap<FrameId, Vec<Released>, foldhash::fast::RandomState>,
 }
 
 impl Waiters {
     /// Adds a frame to its sender's load. The frame's result goes to `slot` of `call`.
+    #[inline]
     pub(super) fn track(
         &mut self,
         hashed: HashedFrame,
@@ -46,10 +49,11 @@ impl Waiters {
         slot: u32,
     ) -> Pending {
         self.loads.add(&hashed.frame, from);
-        Pending { hashed, waiter: Waiter { call, slot, released: None }, from }
+        Pending { hashed, waiter: Waiter { call, slot, is_released: false }, from }
     }
 
     /// Subtracts a frame that leaves the pool from its sender's load.
+    #[inline]
     pub(super) fn forget(&mut self, pending: &Pending) {
         self.loads.remove(pending.frame(), pending.from);
     }
@@ -60,6 +64,9 @@ impl Waiters {
         mut queue: VecDeque<T>,
         pending: impl Fn(&T) -> &Pending,
     ) -> VecDeque<T> {
+        if queue.iter().all(|it| self.is_wanted(pending(it))) {
+            return queue;
+        }
         let mut wanted = VecDeque::with_capacity(queue.len());
         while let Some(next) = queue.front() {
             let length = pending(next).frame().run().min(queue.len());
@@ -75,9 +82,10 @@ impl Waiters {
     }
 
     /// Returns whether a call still waits for the frame and the frame has not been delivered.
+    #[inline]
     pub(super) fn is_wanted(&self, pending: &Pending) -> bool {
         let waiter = &pending.waiter;
-        waiter.released.is_none_or(|(id, _)| self.released.contains_key(&id))
+        (!waiter.is_released || self.is_released(pending.frame().id))
             && self.calls.waits(waiter.call)
     }
 
@@ -93,10 +101,10 @@ impl Waiters {
 
     /// Releases a frame, unless it was released before.
     pub(super) fn release(&mut self, pending: &mut Pending) {
-        if pending.waiter.released.is_none() {
+        if !pending.waiter.is_released {
             let (id, hash) = (pending.hashed.frame.id, pending.hashed.hash);
             let Waiter { call, slot, .. } = pending.waiter;
-            pending.waiter.released = Some((id, hash));
+            pending.waiter.is_released = true;
             let released = Released { hash, call, slot, forwarded: None, is_skipped: false };
             self.released.entry(id).or_default().push(released);
         }
@@ -107,7 +115,7 @@ impl Waiters {
     pub(super) fn forward(&mut self, pending: &mut Pending, number: u64) -> bool {
         let Pending { hashed, waiter, .. } = pending;
         let (id, hash, Waiter { call, slot, .. }) = (hashed.frame.id, hashed.hash, *waiter);
-        if waiter.released.is_some() && !self.released.contains_key(&id) {
+        if waiter.is_released && !self.released.contains_key(&id) {
             return false;
         }
         let waiting = self.released.entry(id).or_default();
@@ -117,7 +125,7 @@ impl Waiters {
             None => {
                 let forwarded = Some(number);
                 waiting.push(Released { hash, call, slot, forwarded, is_skipped: false });
-                waiter.released = Some((id, hash));
+                waiter.is_released = true;
             }
         }
         true
@@ -149,20 +157,25 @@ impl Waiters {
         completed: &mut Vec<Completion>,
         mut on_answered: impl FnMut(u64),
     ) -> bool {
-        let Some(waiting) = self.released.get_mut(&id) else { return false };
+        let Entry::Occupied(mut entry) = self.released.entry(id) else { return false };
+        let waiting = entry.get_mut();
         let ends = |it: &mut Released| it.hash == hash && (only.is_none() || it.forwarded == only);
         for released in waiting.extract_if(.., ends) {
             // An ended session no longer records whether a skipped batch decided the frame.
             let is_unknown =
                 released.is_skipped && matches!(answer, Err(ProposeError::SessionEnded));
-            let answer = if is_unknown { Ok(Decision::Timeout) } else { answer.clone() };
-            self.calls.answer(released.call, released.slot, answer, completed);
+            if self.calls.is_remote(released.call) {
+                self.calls.drop_remote(released.call);
+            } else {
+                let answer = if is_unknown { Ok(Decision::Timeout) } else { answer.clone() };
+                self.calls.answer(released.call, released.slot, answer, completed);
+            }
             if let Some(number) = released.forwarded {
                 on_answered(number);
             }
         }
         if waiting.is_empty() {
-            self.released.remove(&id);
+            entry.remove();
         }
         true
     }
