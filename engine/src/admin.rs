@@ -45,6 +45,12 @@ impl Administration {
         }
     }
 
+    /// Returns whether any request is pending. Otherwise there is nothing to route or to expire.
+    #[inline]
+    pub(crate) fn has_requests(&self) -> bool {
+        !self.requests.is_empty()
+    }
+
     /// Adds a request of a local caller. The next call of [`route`](Self::route) starts it.
     pub(crate) fn add(
         &mut self,

@@ -41,17 +41,24 @@ impl Checkpoints {
     /// Begins a checkpoint if one is due, and puts the work for the shell into `job`.
     ///
     /// A checkpoint that is not stored finishes at once. This returns its input for the engine.
+    #[inline]
     pub(crate) fn begin_if_due(
         &mut self,
         now: Now,
         state: &mut GroupState,
         job: &mut Option<CheckpointJob>,
     ) -> Option<Input> {
-        let index = state.applied();
-        if !self.schedule.is_due(index, now) {
-            return None;
-        }
-        let history = state.history_hash().history;
+        if self.schedule.is_due(state.applied(), now) { self.begin(now, state, job) } else { None }
+    }
+
+    #[cold]
+    fn begin(
+        &mut self,
+        now: Now,
+        state: &mut GroupState,
+        job: &mut Option<CheckpointJob>,
+    ) -> Option<Input> {
+        let (index, history) = (state.applied(), state.history_hash().history);
         let StateCheckpoint { words, own, machine, host } = state.begin_checkpoint();
         let mark = self.mark.clone();
         self.schedule.begin(Running { index, mark: mark.clone(), state: history }, now);

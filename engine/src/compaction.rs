@@ -51,6 +51,8 @@ pub(crate) struct Compaction {
     frames_since: bool,
     /// A checkpoint is due when the total weight of all batches crosses a multiple of this.
     step: u64,
+    /// A checkpoint is also due when the log time in milliseconds crosses a multiple of this.
+    time_step: u64,
     /// Whether the last applied batch crossed a checkpoint boundary.
     is_at_step: bool,
     /// The index of the checkpoint whose seal the engine requested.
@@ -111,6 +113,7 @@ impl Compaction {
             weight_since: 0,
             frames_since: false,
             step: power_of_two(policy.log_bytes),
+            time_step: power_of_two(u64::try_from(policy.interval.as_millis()).unwrap_or(u64::MAX)),
             is_at_step: false,
             wanted: None,
             reclaim_below: None,
@@ -134,10 +137,9 @@ impl Compaction {
     /// Records an applied batch, which advanced the group's extent from `from` to `to`.
     pub(crate) fn applied(&mut self, index: Index, from: Extent, to: Extent, now: Now) {
         let passes = |from: u64, to: u64, step: u64| from / step != to / step;
-        let interval = u64::try_from(self.policy.interval.as_millis()).unwrap_or(u64::MAX);
         // Skip a time-based checkpoint shortly after a size-based one.
-        let is_time = now.saturating_sub(self.begun_at) >= self.policy.interval / 2
-            && passes(from.log_time.as_ms(), to.log_time.as_ms(), power_of_two(interval));
+        let is_time = passes(from.log_time.as_ms(), to.log_time.as_ms(), self.time_step)
+            && now.saturating_sub(self.begun_at) >= self.policy.interval / 2;
         let weight = |extent: Extent, index: Index| extent.bytes + index * ENTRY_BYTES;
         let (from_weight, to_weight) = (weight(from, index - 1), weight(to, index));
         self.is_at_step = is_time || passes(from_weight, to_weight, self.step);
@@ -173,12 +175,14 @@ impl Compaction {
 
     /// Takes the latest seal request, unless a checkpoint is being stored. Returns its index, and
     /// whether a checkpoint exists there.
+    #[inline]
     pub(crate) fn take_wanted(&mut self) -> Option<(Index, bool)> {
         let index = self.wanted.take_if(|_| self.running.is_none())?;
         Some((index, self.stores() && index > 0 && index == self.stored))
     }
 
     /// Returns whether a checkpoint is due. Call this after each batch.
+    #[inline]
     pub(crate) fn is_due(&self, applied: Index, now: Now) -> bool {
         let may_begin = self.running.is_none() && applied > self.stored;
         let is_wanted = self.wanted == Some(applied);
@@ -188,6 +192,7 @@ impl Compaction {
 
     /// Returns when an idle group takes a checkpoint. Entries without frames do not trigger one, so
     /// an unused group has no checkpoint file.
+    #[inline]
     pub(crate) fn wake_at(&self, applied: Index) -> Option<Now> {
         (self.running.is_none() && applied > self.stored && self.frames_since)
             .then(|| self.applied_at.max(self.begun_at).saturating_add(self.policy.interval))
@@ -240,6 +245,7 @@ impl Compaction {
 
     /// Returns how far the stored checkpoint lets a pending reclaim trim the log, and completes the
     /// reclaim unless it waits for a newer checkpoint.
+    #[inline]
     pub(crate) fn advance_reclaim(&mut self) -> Option<Index> {
         let below = self.reclaim_below?.min(self.stored + 1);
         if !self.reclaim_needs_checkpoint() {

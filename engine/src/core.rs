@@ -26,7 +26,7 @@ mod reports;
 mod requests;
 
 use bytes::Bytes;
-use quorate_driver_api::{Deliver, Input, Now, Placed};
+use quorate_driver_api::{Deliver, Demand, Input, Now, Placed};
 use quorate_replicator::Event;
 use quorate_storage::{Entry, Seq};
 
@@ -116,7 +116,9 @@ impl<C: Responders> HostCore<C> {
     fn run(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
         self.expire_calls(now);
         self.engine.run_timers(now);
-        self.route_admin_requests(now, effects);
+        if self.admin.has_requests() {
+            self.route_admin_requests(now, effects);
+        }
         let mut frames_left = APPLY_FRAMES_PER_TURN;
         loop {
             self.feed_engine(now);
@@ -134,7 +136,7 @@ impl<C: Responders> HostCore<C> {
                 break;
             }
         }
-        if self.log.is_readable() {
+        if !self.subscriptions.is_empty() && self.log.is_readable() {
             self.subscriptions.serve(
                 self.state.position(),
                 &mut effects.chunks,
@@ -151,10 +153,13 @@ impl<C: Responders> HostCore<C> {
     fn expire_calls(&mut self, now: Now) {
         let completed = &mut self.responders.completed;
         self.status.count_timeouts(self.pool.expire(now, completed));
-        self.admin.expire(now, completed);
+        if self.admin.has_requests() {
+            self.admin.expire(now, completed);
+        }
         self.reads.expire(now, completed);
     }
 
+    #[cold]
     fn route_admin_requests(&mut self, now: Now, effects: &mut Effects<C>) {
         for command in self.admin.route(now, self.status.proposer()) {
             match command {
@@ -195,16 +200,27 @@ impl<C: Responders> HostCore<C> {
     /// Settles the engine, and hands each kind of output to its part or to the shell.
     fn collect_output(&mut self, now: Now, effects: &mut Effects<C>) {
         let out = self.engine.settle(now, self.log.durable(), &mut effects.sends);
-        out.writes.iter().for_each(|write| self.log.issued(write));
-        effects.writes.append(&mut out.writes);
+        if !out.writes.is_empty() {
+            out.writes.iter().for_each(|write| self.log.issued(write));
+            effects.writes.append(&mut out.writes);
+        }
+        if !out.reads.is_empty() {
+            out.reads.drain(..).for_each(|(id, answer)| self.reads.answered(now, id, answer));
+        }
+        if !out.is_empty() {
+            self.collect_rare_output(now, effects);
+        }
+    }
+
+    /// Hands out the kinds of output that plain writes and reads do not cause.
+    #[cold]
+    fn collect_rare_output(&mut self, now: Now, effects: &mut Effects<C>) {
+        let out = self.engine.output();
         if let Some(log_time) = out.clock.take() {
             self.clock.correct(log_time, now);
         }
         for (ticket, range, bytes_max) in out.fetches.drain(..) {
             effects.fetches.push(Fetch { reader: FetchFor::Engine(ticket), range, bytes_max });
-        }
-        for (id, answer) in out.reads.drain(..) {
-            self.reads.answered(now, id, answer);
         }
         effects.snapshots.append(&mut out.snapshots);
         if let Some(index) = out.seal.take() {
@@ -319,9 +335,10 @@ impl<C: Responders> HostCore<C> {
 
     /// Checks the candidates that are ready for it. Returns whether there were any.
     fn check_candidates(&mut self, now: Now) -> bool {
-        self.engine.run_checks(now, self.state.applied(), |entry| {
-            candidate::verdict(now, entry, &self.state, &self.admission, &self.clock)
-        })
+        self.engine.has_checks()
+            && self.engine.run_checks(now, self.state.applied(), |entry| {
+                candidate::verdict(now, entry, &self.state, &self.admission, &self.clock)
+            })
     }
 
     fn checkpoint(&mut self, now: Now, effects: &mut Effects<C>) {
@@ -362,19 +379,21 @@ impl<C: Responders> HostCore<C> {
         if self.status.is_stopped() {
             return None;
         }
-        let demand = self.engine.get().demand();
-        let checkpoint = self.checkpoints.schedule.wake_at(self.state.applied());
-        let times = [
-            self.engine.wake_at(),
-            self.pool.wake_at(),
-            self.forwarder.wake_at(now, &demand, &self.pool),
-            self.batcher.wake_at(now, &demand, &self.pool, &self.state, &self.clock),
-            self.reads.wake_at(),
-            checkpoint.filter(|_| !self.log.is_installing()),
-            self.admin.wake_at(),
-            self.status.wake_at(),
-        ];
-        times.into_iter().fold(None, sooner)
+        // Only frames and deadlines depend on the demand, which an engine may allocate.
+        let needs_demand = Forwarder::has_work(&self.pool) || self.state.next_deadline().is_some();
+        let demand = if needs_demand { self.engine.get().demand() } else { Demand::Nowhere };
+        let mut at = sooner(self.engine.wake_at(), self.status.wake_at());
+        at = sooner(at, self.pool.wake_at());
+        at = sooner(at, self.forwarder.wake_at(now, &demand, &self.pool));
+        at = sooner(at, self.batcher.wake_at(now, &demand, &self.pool, &self.state, &self.clock));
+        at = sooner(at, self.reads.wake_at());
+        if !self.log.is_installing() {
+            at = sooner(at, self.checkpoints.schedule.wake_at(self.state.applied()));
+        }
+        if self.admin.has_requests() {
+            at = sooner(at, self.admin.wake_at());
+        }
+        at
     }
 
     /// Releases the spare memory of an idle group. A node may have thousands of idle groups.

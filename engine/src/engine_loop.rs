@@ -1,15 +1,16 @@
 //! Drives the engine: queues its inputs, runs its timers, and holds back the output that must wait.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use quorate_driver_api::{
-    Deliver, Delivery, Engine, Input, Message, Now, Outgoing, Output, Placed, TimerId, Verdict,
+    Deliver, Delivery, Engine, Input, Message, Now, Outgoing, Output, Placed, Verdict,
 };
 use quorate_replicator::NodeId;
 use quorate_replicator::planted;
 use quorate_storage::{Body, Entry, Index, Seq};
 
 use crate::effects::Sent;
+use crate::timers::Timers;
 use crate::wire::Packet;
 
 #[derive(Debug)]
@@ -19,9 +20,9 @@ pub(crate) struct EngineLoop {
     /// Inputs queued since the last turn. The core steps the engine only during a turn, where
     /// panics are caught.
     inputs: VecDeque<Input>,
-    timers: BTreeMap<TimerId, Now>,
+    timers: Timers,
     /// Sends and deliveries that wait for a write (R2).
-    sends: VecDeque<Outgoing>,
+    sends: Vec<Outgoing>,
     deliveries: VecDeque<Delivery>,
     /// Candidates whose predecessors are not all applied (R10).
     checks: Vec<(u64, Entry)>,
@@ -36,8 +37,8 @@ impl EngineLoop {
             engine,
             out,
             inputs: VecDeque::new(),
-            timers: BTreeMap::new(),
-            sends: VecDeque::new(),
+            timers: Timers::new(),
+            sends: Vec::new(),
             deliveries: VecDeque::new(),
             checks: Vec::new(),
             stopped_peers: BTreeSet::new(),
@@ -79,28 +80,26 @@ impl EngineLoop {
     }
 
     /// Passes an input to the engine, ahead of the queued ones. Call this only during a turn.
+    #[inline]
     pub(crate) fn step(&mut self, now: Now, input: Input) {
         self.engine.step(now, input, &mut self.out);
     }
 
+    #[inline]
     pub(crate) fn run_inputs(&mut self, now: Now) {
         while let Some(input) = self.inputs.pop_front() {
             self.step(now, input);
         }
     }
 
+    #[inline]
     pub(crate) fn run_timers(&mut self, now: Now) {
-        let due: Vec<_> =
-            self.timers.iter().filter(|(_, at)| **at <= now).map(|(id, _)| *id).collect();
-        for id in due {
-            self.timers.remove(&id);
-            self.step(now, Input::Timer(id));
-        }
+        self.timers.expire(now, |id| self.engine.step(now, Input::Timer(id), &mut self.out));
     }
 
     /// Returns when the next timer expires.
-    pub(crate) fn wake_at(&self) -> Option<Now> {
-        self.timers.values().min().copied()
+    pub(crate) const fn wake_at(&self) -> Option<Now> {
+        self.timers.earliest()
     }
 
     /// See [`Engine::propose`].
@@ -117,6 +116,7 @@ impl EngineLoop {
     ///
     /// Keeps the other messages, and the deliveries, timers and checks. Returns the remaining
     /// output, which the caller must drain.
+    #[inline]
     pub(crate) fn settle(&mut self, now: Now, durable: Seq, sends: &mut Vec<Sent>) -> &mut Output {
         self.engine.settle(now, &mut self.out);
         // A turn settles several times, mostly with nothing to move.
@@ -126,32 +126,31 @@ impl EngineLoop {
         if !self.out.deliveries.is_empty() {
             self.deliveries.extend(self.out.deliveries.drain(..));
         }
-        for (id, after) in self.out.timers.drain(..) {
-            match after {
-                Some(after) => self.timers.insert(id, now + after),
-                None => self.timers.remove(&id),
-            };
+        if !self.out.timers.is_empty() {
+            self.timers.update(now, &mut self.out.timers);
         }
-        self.checks.append(&mut self.out.checks);
+        if !self.out.checks.is_empty() {
+            self.checks.append(&mut self.out.checks);
+        }
+        &mut self.out
+    }
+
+    /// Returns the output that remains after [`settle`](Self::settle).
+    pub(crate) const fn output(&mut self) -> &mut Output {
         &mut self.out
     }
 
     fn release_sends(&mut self, durable: Seq, sends: &mut Vec<Sent>) {
-        self.sends.extend(self.out.sends.drain(..));
+        self.sends.append(&mut self.out.sends);
         planted!(HeldSendsGoEarly, durable = self.out.last_seq());
-        let mut held = VecDeque::new();
-        for send in self.sends.drain(..) {
-            if send.after <= durable {
-                let Outgoing { to, urgent, message, .. } = send;
-                sends.push(Sent { to, urgent, packet: Packet::Engine(message) });
-            } else {
-                held.push_back(send);
-            }
+        for send in self.sends.extract_if(.., |send| send.after <= durable) {
+            let Outgoing { to, urgent, message, .. } = send;
+            sends.push(Sent { to, urgent, packet: Packet::Engine(message) });
         }
-        self.sends = held;
     }
 
     /// Takes the next delivery, if its write is `durable`.
+    #[inline]
     pub(crate) fn next_delivery(&mut self, durable: Seq) -> Option<Deliver> {
         planted!(DeliveredEarly, durable = self.out.last_seq());
         self.deliveries.pop_front_if(|next| next.after <= durable).map(|next| next.what)
@@ -159,6 +158,10 @@ impl EngineLoop {
 
     pub(crate) fn has_deliveries(&self) -> bool {
         !self.deliveries.is_empty()
+    }
+
+    pub(crate) const fn has_checks(&self) -> bool {
+        !self.checks.is_empty()
     }
 
     /// Answers the checks of candidates whose predecessors are all applied. `verdict` judges a
@@ -182,7 +185,7 @@ impl EngineLoop {
     /// Drops the pending inputs, timers, sends and deliveries.
     pub(crate) fn cancel(&mut self) {
         self.inputs.clear();
-        self.timers.clear();
+        self.timers = Timers::new();
         self.sends.clear();
         self.deliveries.clear();
     }

@@ -59,6 +59,7 @@ mod subscription_output;
 mod subscriptions;
 #[cfg(test)]
 mod testing;
+mod timers;
 mod wire;
 
 pub use backlog::Backlog;

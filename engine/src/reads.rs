@@ -77,10 +77,12 @@ impl Reads {
     }
 
     /// Starts a read index request if one is due, and returns its id.
+    #[inline]
     pub(crate) fn next_request(&mut self, now: Now) -> Option<ReadId> {
-        if !self.are_due(now) {
-            return None;
-        }
+        self.are_due(now).then(|| self.request(now))
+    }
+
+    fn request(&mut self, now: Now) -> ReadId {
         if self.in_flight.len() >= IN_FLIGHT_MAX
             && let Some(oldest) = self.in_flight.pop_front()
         {
@@ -96,15 +98,17 @@ impl Reads {
             at: now,
             waiting: std::mem::take(&mut self.waiting),
         });
-        Some(id)
+        id
     }
 
     /// Returns whether a request is due.
+    #[inline]
     pub(crate) fn are_due(&self, now: Now) -> bool {
         self.next_request_at().is_some_and(|at| at <= now)
     }
 
     /// Returns when the next request is due.
+    #[inline]
     fn next_request_at(&self) -> Option<Now> {
         if self.waiting.is_empty() && self.in_flight.is_empty() {
             return None;
@@ -120,8 +124,8 @@ impl Reads {
         };
         let asked_at = self.in_flight[position].at;
         // The answer also covers the reads of all earlier requests.
-        let waiting =
-            self.in_flight.drain(..=position).flat_map(|in_flight| in_flight.waiting).collect();
+        let mut waiting = std::mem::take(&mut self.in_flight[0].waiting);
+        self.in_flight.drain(..=position).for_each(|mut later| waiting.append(&mut later.waiting));
         match answer {
             ReadAnswer::At(index) => self.confirmed.push((index, ReadGroup { asked_at, waiting })),
             #[expect(deprecated, reason = "engines may still give this answer")]
@@ -141,10 +145,14 @@ impl Reads {
     }
 
     /// Answers the reads whose index is applied.
+    #[inline]
     pub(crate) fn serve(&mut self, state: &GroupState, completed: &mut Vec<Completion>) {
-        if self.count == 0 {
-            return;
+        if self.count > 0 {
+            self.serve_confirmed(state, completed);
         }
+    }
+
+    fn serve_confirmed(&mut self, state: &GroupState, completed: &mut Vec<Completion>) {
         let applied = state.applied();
         planted!(ReadAtApplied, applied = Index::MAX);
         for (_, reads) in self.confirmed.extract_if(.., |(index, _)| *index <= applied) {
@@ -155,10 +163,15 @@ impl Reads {
     }
 
     /// Fails the reads whose deadline has passed.
+    #[inline]
     pub(crate) fn expire(&mut self, now: Now, completed: &mut Vec<Completion>) {
-        if self.earliest.is_none_or(|at| at > now) {
-            return;
+        if self.earliest.is_some_and(|at| at <= now) {
+            self.time_out(now, completed);
         }
+    }
+
+    #[cold]
+    fn time_out(&mut self, now: Now, completed: &mut Vec<Completion>) {
         let before = completed.len();
         for list in self.lists() {
             completed
@@ -178,6 +191,7 @@ impl Reads {
     }
 
     /// Returns the time of the next request or deadline.
+    #[inline]
     pub(crate) fn wake_at(&self) -> Option<Now> {
         if self.count == 0 {
             return None;

@@ -91,6 +91,7 @@ impl Status {
 
     /// Reads the engine's proposer, and its status if that is due. Returns whether the proposer has
     /// changed.
+    #[inline]
     pub(crate) fn refresh(
         &mut self,
         now: Now,
@@ -113,25 +114,31 @@ impl Status {
 
     /// Reports the replica as ready once it knows a proposer and has applied all batches that it
     /// knows to be decided. Call this only while no delivery is pending.
+    #[inline]
     pub(crate) fn check_ready(&mut self, applied: Index, events: &mut Vec<Event>) {
+        if self.has_been_ready {
+            return;
+        }
         // A newly added learner knows of no decided batch yet, and has not caught up.
         let is_new = self.engine.role == Role::Learner && applied == 0;
         let has_caught_up = !is_new && applied >= self.engine.decided;
-        if !self.has_been_ready && self.proposer.is_some() && has_caught_up {
+        if self.proposer.is_some() && has_caught_up {
             self.has_been_ready = true;
             events.push(Event::Ready { group: self.group });
         }
     }
 
     /// Returns when a stale engine status must be read again.
+    #[inline]
     pub(crate) fn wake_at(&self) -> Option<Now> {
         self.is_stale.then(|| self.read_at + STATUS_INTERVAL)
     }
 
-    /// Returns this node's view of the group, without the fields for the log and the pool.
-    pub(crate) fn view(&self, state: &GroupState) -> GroupStatus {
-        let engine = self.engine.clone();
-        let mut status = GroupStatus::new(self.group, engine.role);
+    /// Writes this node's view of the group to `status`, except the fields for log and pool.
+    pub(crate) fn write_view(&self, state: &GroupState, status: &mut GroupStatus) {
+        let engine = &self.engine;
+        status.group = self.group;
+        status.role = engine.role;
         status.term = engine.term;
         status.leader = self.proposer;
         // The cached engine status may be stale, but every applied index was decided.
@@ -139,22 +146,28 @@ impl Status {
         status.applied = state.applied();
         status.log_time = state.log_time();
         status.history = state.history_hash().history;
-        status.members = engine.members;
-        status.learners = engine.learners;
-        status.peers = engine.peers;
-        status.reason = engine.reason;
+        // These rarely change, and comparing them costs less than copying them.
+        if status.members != engine.members || status.learners != engine.learners {
+            status.members.clone_from(&engine.members);
+            status.learners.clone_from(&engine.learners);
+        }
+        if status.peers != engine.peers {
+            status.peers.clone_from(&engine.peers);
+        }
+        status.reason.clone_from(&engine.reason);
         status.accepted = self.accepted;
         status.rejected = self.rejected;
         status.timeouts = self.timeouts;
         status.sessions = state.sessions() as u64;
-        status
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quorate_replicator::PeerStatus;
+
     use super::*;
-    use crate::testing::{Recorder, node};
+    use crate::testing::{Recorder, node, state_at};
 
     #[test]
     fn replica_becomes_ready_once_with_a_proposer_and_all_decided_batches() {
@@ -171,6 +184,29 @@ mod tests {
             events,
             [Event::Leader { group, leader: Some(node(2)) }, Event::Ready { group }]
         );
+    }
+
+    #[test]
+    fn view_overwrites_an_older_one() {
+        let (group, state, mut engine) = (GroupId::new(0), state_at(1), Recorder::new().0.status);
+        let write = |engine: &EngineStatus, view: &mut GroupStatus| {
+            Status::new(group, node(1), "test", engine.clone(), Now::ZERO).write_view(&state, view);
+        };
+        let mut view = GroupStatus::new(GroupId::new(1), Role::Leader);
+        let changes: [fn(&mut EngineStatus); 5] = [
+            |engine| engine.members.push(node(1)),
+            |engine| engine.learners.push(node(2)),
+            |engine| engine.peers.push(PeerStatus::new(node(2))),
+            |engine| engine.reason = Some("no leader".into()),
+            |engine| *engine = EngineStatus::new(Role::Learner),
+        ];
+        for change in changes {
+            change(&mut engine);
+            write(&engine, &mut view);
+            assert_eq!((view.group, view.role, &view.reason), (group, engine.role, &engine.reason));
+            assert_eq!((&view.members, &view.learners), (&engine.members, &engine.learners));
+            assert_eq!(view.peers, engine.peers);
+        }
     }
 
     #[test]

@@ -77,6 +77,11 @@ impl Subscriptions {
         self.subscribers.len()
     }
 
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.subscribers.is_empty()
+    }
+
     /// Adds a subscription, unless the frames after `from` are unavailable.
     pub(crate) fn add(
         &mut self,

@@ -61,10 +61,52 @@ impl Output {
     ///
     /// With `flush`, the write must become durable soon. Otherwise it may wait for the next write
     /// that requests a flush.
+    #[inline]
     pub fn write(&mut self, flush: bool, record: Record) -> Seq {
         self.last_seq += 1;
         self.writes.push(LogWrite { seq: self.last_seq, flush, record });
         self.last_seq
+    }
+
+    /// Returns whether the output holds no request.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        // Names every field, so that a new one cannot be forgotten.
+        let Self {
+            writes,
+            sends,
+            deliveries,
+            timers,
+            checks,
+            clock,
+            fetches,
+            reads,
+            snapshots,
+            seal,
+            released,
+            admin,
+            delays,
+            members,
+            evidence,
+            fault,
+            last_seq: _,
+        } = self;
+        writes.is_empty()
+            && sends.is_empty()
+            && deliveries.is_empty()
+            && timers.is_empty()
+            && checks.is_empty()
+            && clock.is_none()
+            && fetches.is_empty()
+            && reads.is_empty()
+            && snapshots.is_empty()
+            && seal.is_none()
+            && released.is_empty()
+            && admin.is_empty()
+            && delays.is_empty()
+            && members.is_empty()
+            && evidence.is_empty()
+            && fault.is_none()
     }
 
     /// Releases the memory left over from a large turn. The host calls this on a drained output.
@@ -73,6 +115,7 @@ impl Output {
     }
 
     /// Returns the sequence number of the last write across all turns, or 0 if there is none.
+    #[inline]
     pub fn last_seq(&self) -> Seq {
         self.last_seq
     }

@@ -75,6 +75,11 @@ impl AdminRequests {
         Self { next_ticket: seed / 2 + 1, local: BTreeMap::new(), forwarded: BTreeMap::new() }
     }
 
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.local.is_empty() && self.forwarded.is_empty()
+    }
+
     const fn ticket(&mut self) -> u64 {
         let ticket = self.next_ticket;
         self.next_ticket += 1;

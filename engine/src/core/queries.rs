@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_driver_api::Inspector;
-use quorate_replicator::{DecidedBatch, GroupStatus, Position};
+use quorate_replicator::{DecidedBatch, GroupStatus, Position, Role};
 use quorate_storage::Index;
 
 use super::HostCore;
@@ -34,11 +34,19 @@ impl<C: Responders> HostCore<C> {
 
     /// Returns this node's view of the group.
     pub fn status(&self) -> GroupStatus {
-        let mut status = self.status.view(&self.state);
+        let mut status = GroupStatus::new(self.status.group, Role::Follower);
+        self.update_status(&mut status);
+        status
+    }
+
+    /// Overwrites `status` with the result of [`status`](Self::status), and reuses its memory.
+    ///
+    /// This suits a shell that publishes the status after every turn.
+    pub fn update_status(&self, status: &mut GroupStatus) {
+        self.status.write_view(&self.state, status);
         status.log_first = self.log.first();
         status.checkpoint = self.checkpoints.on_disk();
         status.in_flight = self.pool.frames() as u64;
-        status
     }
 
     /// Returns the cause if a fault has stopped the group.

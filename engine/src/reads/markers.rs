@@ -28,7 +28,9 @@ impl Markers {
 
     /// Uses a newly placed batch as the marker of all reads that need one.
     pub(crate) fn mark(&mut self, placed: Placed) {
-        self.marked.extend(self.unmarked.drain(..).map(|reads| (placed, reads)));
+        if self.are_wanted() {
+            self.marked.extend(self.unmarked.drain(..).map(|reads| (placed, reads)));
+        }
     }
 
     /// Requeues the reads whose marker matches `is_lost`, so that they get a new marker.
@@ -39,6 +41,9 @@ impl Markers {
 
     /// Moves the reads whose marker is the applied batch to `confirmed`.
     pub(super) fn applied(&mut self, applied: Placed, confirmed: &mut Vec<(Index, ReadGroup)>) {
+        if self.marked.is_empty() {
+            return;
+        }
         let marked = self.marked.extract_if(.., |(placed, _)| *placed == applied);
         confirmed.extend(marked.map(|(placed, reads)| (placed.index, reads)));
         self.release(|placed| placed.index == applied.index);
