@@ -7,14 +7,17 @@
 //! shows medians, and ratios computed within each turn. See `benches/peers` for a comparison with
 //! other Raft implementations.
 
+#[path = "../common/clients.rs"]
 mod clients;
+#[path = "../common/cluster.rs"]
 mod cluster;
+#[path = "../common/contest.rs"]
 mod contest;
-#[path = "../propose/counting_disk.rs"]
+#[path = "../common/counting_disk.rs"]
 mod counting_disk;
 mod idle;
 mod machine;
-#[path = "../propose/meter.rs"]
+#[path = "../common/meter.rs"]
 mod meter;
 mod suite;
 

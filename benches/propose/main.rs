@@ -10,9 +10,13 @@
 
 mod bare;
 mod client;
+#[path = "../common/counting_disk.rs"]
 mod counting_disk;
+#[path = "../common/keys.rs"]
 mod keys;
+#[path = "../common/machine.rs"]
 mod machine;
+#[path = "../common/meter.rs"]
 mod meter;
 mod table;
 

@@ -4,19 +4,19 @@
 //!
 //! The rows and most source files are shared with `benches/clusters`.
 
-#[path = "../../clusters/clients.rs"]
+#[path = "../../common/clients.rs"]
 mod clients;
-#[path = "../../clusters/cluster.rs"]
+#[path = "../../common/cluster.rs"]
 mod cluster;
-#[path = "../../clusters/contest.rs"]
+#[path = "../../common/contest.rs"]
 mod contest;
-#[path = "../../propose/counting_disk.rs"]
+#[path = "../../common/counting_disk.rs"]
 mod counting_disk;
 #[path = "../../clusters/idle.rs"]
 mod idle;
 #[path = "../../clusters/machine.rs"]
 mod machine;
-#[path = "../../propose/meter.rs"]
+#[path = "../../common/meter.rs"]
 mod meter;
 mod openraft_cluster;
 mod openraft_store;
