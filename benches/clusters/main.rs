@@ -5,22 +5,14 @@
 //!
 //! Systems take turns on each workload, so that background load affects them equally. The table
 //! shows medians, and ratios computed within each turn. See `benches/peers` for a comparison with
-//! other Raft implementations.
+//! other systems.
 
-#[path = "../common/clients.rs"]
-mod clients;
-#[path = "../common/cluster.rs"]
-mod cluster;
-#[path = "../common/contest.rs"]
-mod contest;
-#[path = "../common/counting_disk.rs"]
-mod counting_disk;
+#[path = "../common/mod.rs"]
+mod common;
 mod idle;
-mod machine;
-#[path = "../common/meter.rs"]
-mod meter;
 mod suite;
+mod table;
 
 fn main() {
-    suite::run(|_, _| None);
+    suite::run();
 }

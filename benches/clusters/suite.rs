@@ -1,29 +1,32 @@
 //! All rows, in the order in which they are measured.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_certificate::Scheme;
 use quorate_replicator::Durability;
 use tokio::runtime::Runtime;
 
-use crate::clients::{BYTES, Call, Clients};
-use crate::cluster::{Cluster, Kind};
-use crate::contest::{self, Entrant};
-use crate::idle;
+use crate::common::clients::Call;
+use crate::common::cluster::{Cluster, Kind, Spec, target_directory};
+use crate::common::contest::{self, Schedule};
+use crate::common::keys::BYTES;
+use crate::{idle, table};
+
+const SCHEDULE: Schedule = Schedule { turns: 9, time: Duration::from_millis(400) };
 
 /// A workload.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Work {
-    pub(crate) call: Call,
+struct Work {
+    call: Call,
     /// Clients, each with one call in flight.
-    pub(crate) clients: usize,
-    pub(crate) durability: Durability,
-    pub(crate) target_node: TargetNode,
+    clients: usize,
+    durability: Durability,
+    target_node: TargetNode,
 }
 
 /// The node that clients call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TargetNode {
+enum TargetNode {
     Leader,
     Follower,
     /// The leaders of this many groups.
@@ -62,9 +65,9 @@ const ROWS: [(Call, usize, Durability, TargetNode); 23] = {
     ]
 };
 
-/// Measures the rows whose names contain the first command-line argument, including the system that
-/// `peer` opens for each. An optional second argument selects a single system by name.
-pub(crate) fn run(mut peer: impl FnMut(&Runtime, Work) -> Option<Entrant>) {
+/// Measures the rows whose names contain the first command-line argument. An optional second
+/// argument selects a single system by name.
+pub(crate) fn run() {
     let mut arguments = std::env::args().skip(1).filter(|argument| !argument.starts_with('-'));
     let (only, alone) = (arguments.next(), arguments.next());
     let wanted = |id: &str| only.as_deref().is_none_or(|only| id.contains(only));
@@ -73,7 +76,7 @@ pub(crate) fn run(mut peer: impl FnMut(&Runtime, Work) -> Option<Entrant>) {
         .enable_time()
         .build()
         .expect("threads can be started");
-    contest::print_head();
+    table::print_head();
     for (call, clients, durability, target_node) in ROWS {
         let work = Work { call, clients, durability, target_node };
         let at = match target_node {
@@ -84,7 +87,7 @@ pub(crate) fn run(mut peer: impl FnMut(&Runtime, Work) -> Option<Entrant>) {
         let id =
             format!("{call} at={at} in_flight={clients} durability={durability} bytes={BYTES}");
         if wanted(&id) {
-            row(&runtime, &id, work, alone.as_deref(), &mut peer);
+            row(&runtime, &id, work, alone.as_deref());
         }
     }
     for groups in idle::GROUPS {
@@ -95,13 +98,7 @@ pub(crate) fn run(mut peer: impl FnMut(&Runtime, Work) -> Option<Entrant>) {
     }
 }
 
-fn row(
-    runtime: &Runtime,
-    id: &str,
-    work: Work,
-    alone: Option<&str>,
-    peer: impl FnOnce(&Runtime, Work) -> Option<Entrant>,
-) {
+fn row(runtime: &Runtime, id: &str, work: Work, alone: Option<&str>) {
     let wanted = |name: &str| alone.is_none_or(|alone| alone == name);
     let Work { call, clients, durability, target_node } = work;
     let groups = if let TargetNode::Groups(groups) = target_node { groups } else { 1 };
@@ -125,19 +122,13 @@ fn row(
     }
     let (mut entrants, mut clusters) = (Vec::new(), Vec::new());
     for (name, kind, groups) in opened.into_iter().filter(|(name, ..)| wanted(name)) {
-        let cluster = runtime.block_on(Cluster::open(kind, durability, groups));
-        let targets = cluster.targets(usize::from(target_node == TargetNode::Follower));
-        let load = Box::new(runtime.block_on(Clients::open(&targets, clients, call)));
-        let disk = (durability == Durability::Disk).then(|| Arc::clone(&cluster.disks[0]));
-        let per_round = (clients * call.count()) as u64;
-        let decided = Some(Box::new(cluster.decided()) as Box<dyn Fn() -> u64>);
-        entrants.push(Entrant { name, per_round, load, disk, decided });
+        let spec = Spec { groups, ..Spec::new(kind, durability) };
+        let cluster = runtime.block_on(Cluster::open(spec, &target_directory()));
+        let after = usize::from(target_node == TargetNode::Follower);
+        entrants.push(runtime.block_on(cluster.entrant(name, after, clients, call)));
         clusters.push(cluster);
     }
-    if wanted("openraft") {
-        entrants.extend(peer(runtime, work));
-    }
-    contest::measure(runtime, id, entrants);
+    table::print(id, &contest::measure(runtime, SCHEDULE, entrants));
     for cluster in clusters {
         runtime.block_on(cluster.close());
     }

@@ -4,16 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_replicator::{
     Consistency, Decision, Frame, FrameId, ProposeError, Replicator, SessionId, ShardKey, Signer,
 };
 use tokio::task::JoinSet;
 
-use crate::contest::{Load, Running};
-
-/// Length of a payload.
-pub(crate) const BYTES: usize = 64;
+use super::contest::{Load, Running};
+use super::machine::{Machine, Payloads};
 
 /// The timeout for each call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,7 +57,7 @@ struct Client {
     session: SessionId,
     signer: Option<Signer>,
     serial: u64,
-    payload: Bytes,
+    payloads: Payloads,
     call: Call,
 }
 
@@ -68,11 +65,13 @@ impl Clients {
     /// Opens `count` clients with their sessions, assigned to `targets` round-robin.
     pub(crate) async fn open(
         targets: &[(Arc<dyn Replicator>, ShardKey)],
+        machine: Machine,
         count: usize,
         call: Call,
     ) -> Self {
         let mut opening = JoinSet::new();
-        for (replicator, shard) in targets.iter().cycle().take(count).cloned() {
+        for (client, (replicator, shard)) in (0..).zip(targets.iter().cycle().take(count).cloned())
+        {
             opening.spawn(async move {
                 let signer = replicator.signer().expect("the system has a random source");
                 let session = match &signer {
@@ -88,11 +87,21 @@ impl Clients {
                     };
                     accepted(replicator.propose(open, CALL_TIMEOUT).await);
                 }
-                let payload = vec![7; BYTES].into();
-                Client { replicator, shard, session, signer, serial: 1, payload, call }
+                let payloads = Payloads::new(machine, client);
+                Client { replicator, shard, session, signer, serial: 1, payloads, call }
             });
         }
         Self(opening.join_all().await)
+    }
+
+    /// Closes the unsigned sessions, so that they do not affect the next benchmark of the cluster.
+    pub(crate) async fn close_sessions(self) {
+        let mut closing = JoinSet::new();
+        for Client { replicator, shard, session, .. } in self.0 {
+            let close = Frame::close_session(session, shard);
+            closing.spawn(async move { accepted(replicator.propose(close, CALL_TIMEOUT).await) });
+        }
+        closing.join_all().await;
     }
 }
 
@@ -150,7 +159,7 @@ impl Client {
     fn frame(&mut self, settled: u64) -> Frame {
         let id = FrameId { session: self.session, serial: self.serial };
         self.serial += 1;
-        Frame { settled, ..Frame::new(id, self.shard.clone(), self.payload.clone()) }
+        Frame { settled, ..Frame::new(id, self.shard.clone(), self.payloads.next()) }
     }
 }
 

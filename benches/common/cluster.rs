@@ -1,5 +1,6 @@
-//! In-process clusters over the memory transport, with the default configuration.
+//! In-process clusters with the default configuration.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +12,13 @@ use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
     ClusterId, Driver, Durability, Env, GroupId, MonotonicClock, NodeId, Replicator, ShardKey,
 };
-use quorate_transport_memory::MemoryHub;
 use tempfile::TempDir;
 
-use crate::counting_disk::CountingDisk;
-use crate::machine::Counter;
+use super::clients::{Call, Clients};
+use super::contest::Entrant;
+use super::counting_disk::CountingDisk;
+use super::machine::Machine;
+use super::network::Network;
 
 /// How many nodes a Raft cluster has.
 pub(crate) const NODES: u64 = 3;
@@ -43,21 +46,46 @@ pub(crate) enum Kind {
     Local,
 }
 
+/// The parameters of a cluster.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Spec {
+    pub(crate) kind: Kind,
+    pub(crate) network: Network,
+    pub(crate) durability: Durability,
+    pub(crate) machine: Machine,
+    pub(crate) groups: u32,
+}
+
+impl Spec {
+    /// Returns the parameters of one group of counters, connected in memory.
+    pub(crate) fn new(kind: Kind, durability: Durability) -> Self {
+        let network = if kind == Kind::Local { Network::None } else { Network::Memory };
+        Self { kind, network, durability, machine: Machine::Counter, groups: 1 }
+    }
+}
+
+/// Returns Cargo's target directory. Unlike the system's temporary directory, it is on a disk.
+pub(crate) fn target_directory() -> PathBuf {
+    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+    std::fs::create_dir_all(&target).expect("a directory for the data");
+    target.into()
+}
+
 /// A running cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) disks: Vec<Arc<CountingDisk>>,
     nodes: Vec<Arc<dyn Replicator>>,
-    groups: u32,
+    spec: Spec,
     _directory: TempDir,
 }
 
 impl Cluster {
-    /// Opens all nodes and waits until they agree on a leader for every group.
-    pub(crate) async fn open(kind: Kind, durability: Durability, groups: u32) -> Self {
-        let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
-        std::fs::create_dir_all(&target).expect("a directory for the data");
-        let directory = tempfile::tempdir_in(target).expect("a directory for the data");
+    /// Opens all nodes in a temporary directory below `parent`, and waits until they agree on a
+    /// leader for every group.
+    pub(crate) async fn open(spec: Spec, parent: &Path) -> Self {
+        let Spec { kind, network, durability, machine, groups } = spec;
+        let directory = tempfile::tempdir_in(parent).expect("a directory for the data");
         let members: Vec<_> = match kind {
             Kind::Raft => (1..=NODES).map(NodeId::new).collect(),
             Kind::Quorum(_) | Kind::SignedFrames | Kind::OneDown => {
@@ -71,8 +99,7 @@ impl Cluster {
             Kind::OneDown => voting(Scheme::Ed25519, &members, |genesis| genesis),
             Kind::Raft | Kind::Local => QuorumDriver::default(),
         };
-        let hub = MemoryHub::new(1);
-        hub.expect(members.iter().copied());
+        let mut transports = network.connect(ClusterId::new(CLUSTER), &members);
         let (mut nodes, mut disks) = (Vec::new(), Vec::new());
         for node in &members {
             let path = directory.path().join(node.to_string());
@@ -85,14 +112,13 @@ impl Cluster {
             let mut env = Env::new(*node, path, clock, node.number());
             env.members.clone_from(&members);
             env.durability = durability;
-            let machine = Box::<Counter>::default();
+            env.transport = transports.remove(node);
+            let machine = machine.make();
             let opened = match kind {
                 Kind::Raft => {
-                    env.transport = Some(hub.connect(*node));
                     Hosted::new(RaftDriver, config).open(RaftConfig::default(), env, machine).await
                 }
                 Kind::Quorum(_) | Kind::SignedFrames | Kind::OneDown => {
-                    env.transport = Some(hub.connect(*node));
                     let hosted = Hosted::new(voting.clone(), config);
                     hosted.open(QuorumConfig::default(), env, machine).await
                 }
@@ -103,10 +129,8 @@ impl Cluster {
             nodes.push(opened.expect("a node opens on an empty directory"));
             disks.push(disk);
         }
-        let mut cluster = Self { disks, nodes, groups, _directory: directory };
-        tokio::time::timeout(ELECTION_TIMEOUT, cluster.elected())
-            .await
-            .expect("nodes that reach each other elect a leader");
+        let mut cluster = Self { disks, nodes, spec, _directory: directory };
+        cluster.leaders().await;
         if kind == Kind::OneDown {
             let last = cluster.nodes.pop().expect("the cluster has four nodes");
             last.close().await.expect("a node closes");
@@ -114,10 +138,19 @@ impl Cluster {
         cluster
     }
 
-    async fn elected(&self) {
-        while !(0..self.groups as usize).all(|group| self.leader(group).is_some()) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    /// Waits until all nodes agree on the leader of each group, and returns the leaders' indexes.
+    async fn leaders(&self) -> Vec<usize> {
+        let agreed = async {
+            loop {
+                let groups = 0..self.spec.groups as usize;
+                match groups.map(|group| self.leader(group)).collect() {
+                    Some(leaders) => return leaders,
+                    None => tokio::time::sleep(Duration::from_millis(20)).await,
+                }
+            }
+        };
+        let elected = tokio::time::timeout(ELECTION_TIMEOUT, agreed).await;
+        elected.expect("nodes that reach each other elect a leader")
     }
 
     /// Returns the index of a group's leader, if all nodes agree on it.
@@ -127,20 +160,34 @@ impl Cluster {
         leaders.all(|leader| leader == Some(first)).then(|| first.number() as usize - 1)
     }
 
-    /// Returns a node and a shard for each group. The node is `after` positions past the leader.
-    pub(crate) fn targets(&self, after: usize) -> Vec<(Arc<dyn Replicator>, ShardKey)> {
-        let target_node = |group: u32| {
-            let leader = self.leader(group as usize).expect("the leader is stable");
+    /// Opens `count` clients, spread over the groups. They call the node that is `after` positions
+    /// past their group's leader.
+    pub(crate) async fn clients(&self, after: usize, count: usize, call: Call) -> Clients {
+        let target = |(group, leader): (u32, usize)| {
             let node = &self.nodes[(leader + after) % self.nodes.len()];
-            (Arc::clone(node), shard_of(group, self.groups))
+            (Arc::clone(node), shard_of(group, self.spec.groups))
         };
-        (0..self.groups).map(target_node).collect()
+        let targets: Vec<_> = (0..).zip(self.leaders().await).map(target).collect();
+        Clients::open(&targets, self.spec.machine, count, call).await
     }
 
-    /// Returns a function that reads the number of decided batches from the first node.
-    pub(crate) fn decided(&self) -> impl Fn() -> u64 + Send + use<> {
+    /// Opens [`clients`](Self::clients) for a contest.
+    pub(crate) async fn entrant(
+        &self,
+        name: &'static str,
+        after: usize,
+        count: usize,
+        call: Call,
+    ) -> Entrant {
         let node = Arc::clone(&self.nodes[0]);
-        move || node.status().groups.iter().map(|group| group.committed).sum()
+        let decided = move || node.status().groups.iter().map(|group| group.committed).sum();
+        Entrant {
+            name,
+            per_round: (count * call.count()) as u64,
+            load: Box::new(self.clients(after, count, call).await),
+            disk: (self.spec.durability == Durability::Disk).then(|| Arc::clone(&self.disks[0])),
+            decided: Some(Box::new(decided)),
+        }
     }
 
     pub(crate) async fn close(self) {

@@ -4,12 +4,11 @@ use std::fmt::Debug;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quorate_storage::{Disk, DiskFile, LOG_DIR, OpenMode, RealDisk};
 
-/// Counts the log's writes and syncs. Segment preallocation is excluded, because it uses its own
-/// write size.
+/// Counts the log's writes and syncs. Filling a spare segment with zeros does not count.
 #[derive(Debug)]
 pub(crate) struct CountingDisk {
     disk: RealDisk,
@@ -59,11 +58,14 @@ impl Disk for CountingDisk {
 
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         let file = self.disk.open(path, mode)?;
-        // Count only the log writer, which opens existing or preallocated segments.
-        if !path.starts_with(LOG_DIR) || mode != OpenMode::Write {
+        if !path.starts_with(LOG_DIR) {
             return Ok(file);
         }
-        Ok(Box::new(CountingFile { file, counts: Arc::clone(&self.counts) }))
+        Ok(Box::new(CountingFile {
+            file,
+            counts: Arc::clone(&self.counts),
+            has_data: false.into(),
+        }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -87,6 +89,8 @@ impl Disk for CountingDisk {
 struct CountingFile {
     file: Box<dyn DiskFile>,
     counts: Arc<Counts>,
+    /// Whether the log has written to the file. It reuses the handle that wrote the zeros.
+    has_data: AtomicBool,
 }
 
 impl DiskFile for CountingFile {
@@ -95,12 +99,17 @@ impl DiskFile for CountingFile {
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.counts.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        if bytes.iter().any(|byte| *byte != 0) {
+            self.has_data.store(true, Ordering::Relaxed);
+            self.counts.bytes.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+        }
         self.file.write_at(offset, bytes)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.counts.syncs.fetch_add(1, Ordering::Relaxed);
+        if self.has_data.load(Ordering::Relaxed) {
+            self.counts.syncs.fetch_add(1, Ordering::Relaxed);
+        }
         self.file.sync()
     }
 

@@ -4,22 +4,22 @@ use std::fmt;
 
 use bytes::Bytes;
 use quorate_replicator::{
-    Batch, CheckpointPairs, CheckpointReader, Outcomes, Pair, RestoreError, StateMachine,
+    Batch, CheckpointPairs, CheckpointReader, GroupId, Outcomes, Pair, RestoreError, StateMachine,
 };
 use quorate_shard::{Shards, kv::Op};
 
-use crate::keys::{BYTES, Numbers};
+use super::keys::{BYTES, Numbers};
 
 /// The state machine to benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum Machine {
     /// Counts frames and answers with the count.
     Counter,
     /// The sharded KV with all of its keys in one namespace; every frame puts one of them.
     Kv,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for Machine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Counter => "counter",
@@ -28,7 +28,7 @@ impl fmt::Display for Kind {
     }
 }
 
-impl Kind {
+impl Machine {
     pub(crate) fn make(self) -> Box<dyn StateMachine> {
         match self {
             Self::Counter => Box::<Counter>::default(),
@@ -40,20 +40,20 @@ impl Kind {
 /// The payload generator of one client. The first client puts every key once before repeating any.
 #[derive(Debug)]
 pub(crate) struct Payloads {
-    kind: Kind,
+    machine: Machine,
     numbers: Numbers,
     bytes: Bytes,
 }
 
 impl Payloads {
-    pub(crate) fn new(kind: Kind, client: u64) -> Self {
-        Self { kind, numbers: Numbers::new(client), bytes: vec![7; BYTES].into() }
+    pub(crate) fn new(machine: Machine, client: u64) -> Self {
+        Self { machine, numbers: Numbers::new(client), bytes: vec![7; BYTES].into() }
     }
 
     pub(crate) fn next(&mut self) -> Bytes {
-        match self.kind {
-            Kind::Counter => self.bytes.clone(),
-            Kind::Kv => Op::put(&self.numbers.key(), &self.bytes).encode(),
+        match self.machine {
+            Machine::Counter => self.bytes.clone(),
+            Machine::Kv => Op::put(&self.numbers.key(), &self.bytes).encode(),
         }
     }
 }
@@ -75,5 +75,9 @@ impl StateMachine for Counter {
 
     fn restore(&mut self, _: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
         Ok(())
+    }
+
+    fn sibling(&mut self, _: GroupId) -> Option<Box<dyn StateMachine>> {
+        Some(Box::<Self>::default())
     }
 }

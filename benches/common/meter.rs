@@ -1,4 +1,4 @@
-//! Measures wall time, and process and machine CPU time, using `/proc` instead of raw system calls.
+//! Measures wall time, CPU time and memory, using `/proc` instead of raw system calls.
 
 use std::fs;
 use std::time::{Duration, Instant};
@@ -21,6 +21,14 @@ pub(crate) struct Metered {
     pub(crate) machine: Duration,
 }
 
+impl Metered {
+    /// Returns the number of cores that other processes used.
+    pub(crate) fn other_cores(&self) -> f64 {
+        // Clamp at zero, because the two counters have different resolutions.
+        self.machine.saturating_sub(self.process).div_duration_f64(self.wall)
+    }
+}
+
 impl Meter {
     pub(crate) fn start() -> Self {
         Self { process: process(), machine: machine(), wall: Instant::now() }
@@ -34,6 +42,14 @@ impl Meter {
             machine: machine().saturating_sub(self.machine),
         }
     }
+}
+
+/// Returns the resident memory of a process in bytes.
+pub(crate) fn resident_bytes(process: u32) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    let line = status.lines().find(|line| line.starts_with("VmRSS:"));
+    let kib = line.and_then(|line| line.split_whitespace().nth(1)?.parse::<u64>().ok());
+    kib.unwrap_or_default() * 1024
 }
 
 /// Returns the CPU time of all live threads. No thread exits during a measurement.

@@ -1,40 +1,44 @@
-//! End-to-end benchmarks of one node: closed-loop proposals through `Arc<dyn Replicator>`.
+//! End-to-end benchmarks of each driver, transport and durability: closed-loop proposals to the
+//! leader through `Arc<dyn Replicator>`. All nodes run in this process.
 //!
 //! Each client is a task with its own session and one call in flight. Each call settles the
 //! previous one. After criterion's output, a table shows for the same samples the process's CPU
 //! time per frame and the load from other processes.
 //!
 //! The table also shows baselines from the same run. The key-value store is compared with a plain
-//! map. Durable nodes are compared with a file that is written and synced in chunks as large as
-//! those of the node's log.
+//! map. A durable `local` node is compared with a file that is written and synced in chunks as
+//! large as those of the node's log.
 
 mod bare;
-mod client;
-#[path = "../common/counting_disk.rs"]
-mod counting_disk;
-#[path = "../common/keys.rs"]
-mod keys;
-#[path = "../common/machine.rs"]
-mod machine;
-#[path = "../common/meter.rs"]
-mod meter;
+#[path = "../common/mod.rs"]
+mod common;
 mod table;
 
-use std::sync::Arc;
-
 use criterion::{BenchmarkGroup, BenchmarkId, Criterion, Throughput, measurement::WallTime};
-use quorate_driver_local::{Local, LocalConfig};
-use quorate_host::{HostConfig, Hosted};
-use quorate_replicator::{Driver, Durability, Env, MonotonicClock, NodeId, Replicator};
-use tempfile::TempDir;
+use quorate_certificate::Scheme;
+use quorate_replicator::Durability;
 use tokio::runtime::Runtime;
 
-use crate::client::{Call, Clients};
-use crate::counting_disk::CountingDisk;
-use crate::keys::{BYTES, KEYS};
-use crate::machine::Kind;
-use crate::meter::Meter;
+use crate::common::clients::Call;
+use crate::common::cluster::{Cluster, Kind, Spec, target_directory};
+use crate::common::contest::Load;
+use crate::common::counting_disk::Counted;
+use crate::common::keys::{BYTES, KEYS};
+use crate::common::machine::Machine;
+use crate::common::meter::Meter;
+use crate::common::network::Network;
+use crate::common::raw_writer::RawWriter;
 use crate::table::{Row, Table};
+
+/// The systems, each of which is measured with both durabilities.
+const SYSTEMS: [(&str, Kind, Network, Machine); 6] = [
+    ("local", Kind::Local, Network::None, Machine::Counter),
+    ("local", Kind::Local, Network::None, Machine::Kv),
+    ("raft", Kind::Raft, Network::Memory, Machine::Counter),
+    ("raft", Kind::Raft, Network::Quic, Machine::Counter),
+    ("quorum", Kind::Quorum(Scheme::Ed25519), Network::Memory, Machine::Counter),
+    ("quorum", Kind::Quorum(Scheme::Ed25519), Network::Quic, Machine::Counter),
+];
 
 /// The workloads: the number of concurrent calls, and the kind of call.
 const CALLS: [(usize, Call); 5] =
@@ -44,13 +48,14 @@ fn main() {
     let mut criterion = Criterion::default().configure_from_args();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
-        .enable_time()
+        .enable_all()
         .build()
         .expect("threads can be started");
     let mut table = Table::default();
-    for machine in [Kind::Counter, Kind::Kv] {
+    for (driver, kind, network, machine) in SYSTEMS {
         for durability in [Durability::Memory, Durability::Disk] {
-            node(&mut criterion, &runtime, &mut table, machine, durability);
+            let spec = Spec { network, machine, ..Spec::new(kind, durability) };
+            cluster(&mut criterion, &runtime, &mut table, driver, spec);
         }
     }
     bare_map(&mut criterion, &mut table);
@@ -58,97 +63,66 @@ fn main() {
     table.print();
 }
 
-/// A node with its disk and directory.
-struct Bench {
-    replicator: Arc<dyn Replicator>,
-    disk: Arc<CountingDisk>,
-    directory: TempDir,
-}
-
-fn open(runtime: &Runtime, machine: Kind, durability: Durability) -> Bench {
-    let directory = tempfile::tempdir_in(
-        std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()),
-    )
-    .expect("a directory for the data");
-    let disk = Arc::new(CountingDisk::new(directory.path()));
-    let clock = Arc::new(MonotonicClock::new());
-    let mut env = Env::new(NodeId::new(1), directory.path(), clock, 1);
-    env.durability = durability;
-    let mut config = HostConfig::default();
-    config.disk = Some(Arc::<CountingDisk>::clone(&disk));
-    let hosted = Hosted::new(Local, config);
-    let opened = hosted.open(LocalConfig::default(), env, machine.make());
-    let replicator = runtime.block_on(opened).expect("a node opens on an empty directory");
-    Bench { replicator, disk, directory }
-}
-
-/// Brings the machine to the size at which it is measured.
-async fn fill(machine: Kind, replicator: &Arc<dyn Replicator>) {
-    if machine == Kind::Counter {
-        return;
-    }
+/// Opens a cluster, and brings its machine to the size at which it is measured.
+async fn open(spec: Spec) -> Cluster {
     const MANY: usize = 1000;
-    let mut clients = Clients::open(replicator, machine, 1, Call::Many(MANY)).await;
-    clients.run(KEYS / MANY as u64).await;
-    clients.close().await;
+    let cluster = Cluster::open(spec, &target_directory()).await;
+    if spec.machine == Machine::Kv {
+        let mut clients = cluster.clients(0, 1, Call::Many(MANY)).await;
+        clients.run(KEYS / MANY as u64).await;
+        clients.close_sessions().await;
+    }
+    cluster
 }
 
-/// Runs all workloads on one node. The node is opened only if one of its benchmarks is selected.
-fn node(
+/// Runs all workloads on one cluster, which is opened only if one of its benchmarks is selected.
+fn cluster(
     criterion: &mut Criterion,
     runtime: &Runtime,
     table: &mut Table,
-    machine: Kind,
-    durability: Durability,
+    driver: &str,
+    spec: Spec,
 ) {
-    let mut bench = None;
+    let Spec { kind, network, durability, machine, .. } = spec;
+    let mut cluster = None;
     for (in_flight, call) in CALLS {
-        let name = match call {
-            Call::One => "local::propose",
-            Call::Many(_) => "local::propose_many",
-        };
-        let frames = match call {
-            Call::One => String::new(),
-            Call::Many(frames) => format!(" frames={frames}"),
+        let (name, frames) = match call {
+            Call::Many(frames) => (format!("{driver}::propose_many"), format!(" frames={frames}")),
+            _ => (format!("{driver}::{call}"), String::new()),
         };
         let parameters = format!(
-            "durability={durability} in_flight={in_flight}{frames} bytes={BYTES} machine={machine}"
+            "transport={network} durability={durability} in_flight={in_flight}{frames} \
+             bytes={BYTES} machine={machine}"
         );
-        let frames = in_flight * call.frames();
-        let mut group = criterion.benchmark_group(name);
-        group.throughput(Throughput::Elements(frames as u64));
+        let frames = (in_flight * call.count()) as u64;
+        let mut group = criterion.benchmark_group(&name);
+        group.throughput(Throughput::Elements(frames));
         let mut row = Row::new(format!("{name}/{parameters}"));
         group.bench_function(BenchmarkId::from_parameter(&parameters), |bencher| {
-            let bench = bench.get_or_insert_with(|| {
-                let bench = open(runtime, machine, durability);
-                runtime.block_on(fill(machine, &bench.replicator));
-                bench
-            });
-            let mut clients =
-                runtime.block_on(Clients::open(&bench.replicator, machine, in_flight, call));
+            let cluster = cluster.get_or_insert_with(|| runtime.block_on(open(spec)));
+            let disk = &cluster.disks[0];
+            let mut clients = runtime.block_on(cluster.clients(0, in_flight, call));
             bencher.iter_custom(|rounds| {
-                let synced = bench.disk.counted();
+                let synced = disk.counted();
                 let meter = Meter::start();
                 runtime.block_on(clients.run(rounds));
                 let metered = meter.stop();
-                row.add(rounds * frames as u64, &metered, bench.disk.counted().since(synced));
+                row.add(rounds * frames, &metered, disk.counted().since(synced));
                 metered.wall
             });
-            runtime.block_on(clients.close());
+            runtime.block_on(clients.close_sessions());
         });
         group.finish();
-        if let (Some(bench), Durability::Disk) = (&bench, durability)
+        if (kind, durability) == (Kind::Local, Durability::Disk)
             && let Some(bytes) = row.bytes_per_sync()
         {
-            row.compare(
-                "raw writer",
-                bare::syncs_per_second(bench.directory.path(), bytes) * row.frames_per_sync(),
-            );
+            let syncs = RawWriter::new(&target_directory(), bytes).syncs_per_second();
+            row.compare("raw writer", syncs * row.frames_per_sync());
         }
         table.add(row);
     }
-    if let Some(bench) = bench {
-        runtime.block_on(bench.replicator.close()).expect("a node closes");
+    if let Some(cluster) = cluster {
+        runtime.block_on(cluster.close());
     }
 }
 
@@ -165,7 +139,7 @@ fn bare_map(criterion: &mut Criterion, table: &mut Table) {
             let meter = Meter::start();
             map.put(rounds * 1024);
             let metered = meter.stop();
-            row.add(rounds * 1024, &metered, counting_disk::Counted::default());
+            row.add(rounds * 1024, &metered, Counted::default());
             metered.wall
         });
     });

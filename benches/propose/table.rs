@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use crate::counting_disk::Counted;
-use crate::meter::Metered;
+use crate::common::counting_disk::Counted;
+use crate::common::median::median;
+use crate::common::meter::Metered;
 
 /// Shorter samples are discarded, because ramp-up and ramp-down dominate them.
 const SAMPLE_MIN: Duration = Duration::from_millis(20);
@@ -25,7 +26,7 @@ struct Sample {
     frames: f64,
     wall: f64,
     process: f64,
-    machine: f64,
+    others: f64,
     synced: Counted,
 }
 
@@ -55,9 +56,7 @@ impl Table {
         for row in &self.0 {
             let rate = row.median(|sample| sample.frames / sample.wall);
             let process = row.median(|sample| sample.process * 1e9 / sample.frames);
-            // Clamp at zero, because the two counters have different resolutions.
-            let others =
-                row.median(|sample| ((sample.machine - sample.process) / sample.wall).max(0.0));
+            let others = row.median(|sample| sample.others);
             let syncs = row.median(|sample| sample.synced.syncs as f64 / sample.wall);
             print!("| {} | {rate:.0} | {process:.0} | {others:.2} ", row.name);
             match row.bytes_per_sync() {
@@ -89,7 +88,7 @@ impl Row {
             frames: frames as f64,
             wall: metered.wall.as_secs_f64(),
             process: metered.process.as_secs_f64(),
-            machine: metered.machine.as_secs_f64(),
+            others: metered.other_cores(),
             synced,
         });
     }
@@ -120,8 +119,6 @@ impl Row {
     }
 
     fn median(&self, what: impl Fn(&Sample) -> f64) -> f64 {
-        let mut all: Vec<f64> = self.samples.iter().map(what).collect();
-        all.sort_unstable_by(f64::total_cmp);
-        all.get(all.len() / 2).copied().unwrap_or(f64::NAN)
+        median(self.samples.iter().map(what))
     }
 }
