@@ -1,28 +1,50 @@
-//! Compares quorate's Raft with other implementations, taking turns on the same workload.
+//! Compares quorate with etcd, openraft and a raw disk, and writes the results to one HTML page.
 //!
-//!     cargo run --release --manifest-path benches/peers/Cargo.toml -- [part of a row's name]
+//!     cargo run --release --manifest-path benches/peers/Cargo.toml -- [OPTIONS] [FILTER]...
 //!
-//! The rows and most source files are shared with `benches/clusters`.
+//! `docs/performance.md` explains the options, and each section of the page states its method.
 
-#[path = "../../common/clients.rs"]
-mod clients;
-#[path = "../../common/cluster.rs"]
-mod cluster;
-#[path = "../../common/contest.rs"]
-mod contest;
-#[path = "../../common/counting_disk.rs"]
-mod counting_disk;
-#[path = "../../clusters/idle.rs"]
-mod idle;
-#[path = "../../clusters/machine.rs"]
-mod machine;
-#[path = "../../common/meter.rs"]
-mod meter;
-mod openraft_cluster;
-mod openraft_store;
-#[path = "../../clusters/suite.rs"]
-mod suite;
+mod arguments;
+mod bench;
+#[path = "../../common/mod.rs"]
+mod common;
+mod deployment;
+mod facts;
+mod in_process;
+mod interrupt;
+mod network;
+mod opening;
+mod programs;
+mod report;
+mod server;
 
-fn main() {
-    suite::run(openraft_cluster::entrant);
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Parser;
+
+use arguments::Arguments;
+use bench::Bench;
+
+/// The allocator of the binary `quorate`. All systems in this process share it.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> ExitCode {
+    match server::exec_if_child().and_then(|()| run(Arguments::parse())) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(arguments: Arguments) -> Result<()> {
+    interrupt::listen()?;
+    let mut bench = Bench::new(arguments)?;
+    network::measure(&mut bench)?;
+    in_process::measure(&mut bench)?;
+    opening::measure(&mut bench)?;
+    bench.finish()
 }

@@ -20,31 +20,22 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::{Config, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2, ReadPolicy};
-use quorate_replicator::Durability;
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use crate::clients::{BYTES, Call};
-use crate::cluster::NODES;
-use crate::contest::{Entrant, Load, Running};
-use crate::openraft_store::{Counter, Log, Payload, Types};
-use crate::suite::{TargetNode, Work};
+use super::openraft_store::{Counter, Log, Payload, Types};
+use crate::common::clients::Call;
+use crate::common::cluster::NODES;
+use crate::common::contest::{Entrant, Load, Running};
+use crate::common::keys::BYTES;
 
 type Node = Raft<Types, Counter>;
 
-/// Opens a cluster for `work`, if supported: openraft has no built-in disk storage or forwarding.
-pub(crate) fn entrant(runtime: &Runtime, work: Work) -> Option<Entrant> {
-    if work.target_node != TargetNode::Leader || work.durability != Durability::Memory {
-        return None;
-    }
-    let load = Clients {
-        nodes: runtime.block_on(open()),
-        clients: work.clients,
-        call: work.call,
-        payload: vec![7; BYTES].into(),
-    };
-    let per_round = (work.clients * work.call.count()) as u64;
-    Some(Entrant { name: "openraft", per_round, load: Box::new(load), disk: None, decided: None })
+/// Opens a cluster, and `clients` clients of its leader.
+pub(super) fn entrant(runtime: &Runtime, clients: usize, call: Call) -> Entrant {
+    let load = Box::new(Clients { nodes: runtime.block_on(open()), clients, call });
+    let per_round = (clients * call.count()) as u64;
+    Entrant { name: "openraft", per_round, load, disk: None, decided: None }
 }
 
 /// Opens three nodes; the first becomes the leader.
@@ -147,7 +138,6 @@ struct Clients {
     nodes: Vec<Node>,
     clients: usize,
     call: Call,
-    payload: Bytes,
 }
 
 impl Load for Clients {
@@ -155,8 +145,9 @@ impl Load for Clients {
         Box::pin(async move {
             let mut running = JoinSet::new();
             for _ in 0..self.clients {
-                let (leader, call, payload) =
-                    (self.nodes[0].clone(), self.call, self.payload.clone());
+                let (leader, call) = (self.nodes[0].clone(), self.call);
+                // A payload for each client, so that they do not contend for one reference count.
+                let payload = Bytes::from(vec![7; BYTES]);
                 running.spawn(async move {
                     for _ in 0..rounds {
                         one(&leader, call, &payload).await;

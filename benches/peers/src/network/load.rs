@@ -1,0 +1,220 @@
+//! The load generator, which is the same for all stores.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use tokio::runtime::Runtime;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use super::store::Connection;
+use crate::common::keys::BYTES;
+
+/// A request fails if it has no answer this long after its intended start.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The pause after a failure, which avoids a busy loop while a store is down.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The clients of an open loop. Further requests wait, and the wait counts as latency.
+const OPEN_CLIENTS: usize = 1024;
+
+/// The clients that put all keys before a row.
+const FILLING_CLIENTS: usize = 256;
+
+const VALUE: Bytes = Bytes::from_static(&[7; BYTES]);
+
+/// A workload.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Work {
+    pub(super) operation: Operation,
+    pub(super) pace: Pace,
+    /// Each request picks one of this many keys at random.
+    pub(super) keys: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Operation {
+    Put,
+    Get,
+}
+
+/// When requests start.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Pace {
+    /// Each client sends its next request when the last one is answered.
+    Closed { clients: usize },
+    /// This many requests are due each second, however slow the answers are.
+    Open { rate: u32 },
+}
+
+impl Pace {
+    pub(super) fn clients(self) -> usize {
+        match self {
+            Self::Closed { clients } => clients,
+            Self::Open { .. } => OPEN_CLIENTS,
+        }
+    }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Put => "put",
+            Self::Get => "get",
+        })
+    }
+}
+
+impl fmt::Display for Pace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Closed { clients } => write!(f, "loop=closed clients={clients}"),
+            Self::Open { rate } => write!(f, "loop=open rate={rate}"),
+        }
+    }
+}
+
+/// The latency or the error of each request.
+pub(super) type Answers = Vec<Result<Duration>>;
+
+/// Puts every key, so that all measured requests find their key.
+pub(super) async fn fill(connections: &[Arc<dyn Connection>], keys: u64) -> Result<()> {
+    let mut clients = JoinSet::new();
+    for (first, connection) in (0..).zip(connections.iter().cycle().take(FILLING_CLIENTS)) {
+        let connection = Arc::clone(connection);
+        clients.spawn(async move {
+            for key in (first..keys).step_by(FILLING_CLIENTS) {
+                request(&*connection, Operation::Put, key, Instant::now()).await?;
+            }
+            anyhow::Ok(())
+        });
+    }
+    clients.join_all().await.into_iter().collect::<Result<()>>().context("cannot put the keys")
+}
+
+/// Starts requests for `time`, and waits for all of their answers.
+pub(super) fn run(
+    runtime: &Runtime,
+    connections: &[Arc<dyn Connection>],
+    work: Work,
+    time: Duration,
+) -> Answers {
+    let connections = connections.iter().cycle().cloned();
+    match work.pace {
+        Pace::Closed { clients } => {
+            runtime.block_on(closed_loop(connections.take(clients), work, time))
+        }
+        Pace::Open { rate } => open_loop(runtime, connections, work, rate, time),
+    }
+}
+
+/// Runs one client on each of `connections`.
+async fn closed_loop(
+    connections: impl Iterator<Item = Arc<dyn Connection>>,
+    Work { operation, keys, .. }: Work,
+    time: Duration,
+) -> Answers {
+    let end = Instant::now() + time;
+    let mut clients = JoinSet::new();
+    for connection in connections {
+        clients.spawn(async move {
+            let mut answers = Answers::new();
+            while let Some(start) = Some(Instant::now()).filter(|now| *now < end) {
+                let answer = request(&*connection, operation, fastrand::u64(..keys), start).await;
+                if answer.is_err() {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                answers.push(answer);
+            }
+            answers
+        });
+    }
+    clients.join_all().await.into_iter().flatten().collect()
+}
+
+/// Paces the requests on the calling thread, because tokio's timers round up to a millisecond.
+fn open_loop(
+    runtime: &Runtime,
+    connections: impl Iterator<Item = Arc<dyn Connection>>,
+    Work { operation, keys, .. }: Work,
+    rate: u32,
+    time: Duration,
+) -> Answers {
+    let (begun, clients) = (Instant::now(), Arc::new(Semaphore::new(OPEN_CLIENTS)));
+    let offsets = (0..).map(|number| Duration::from_secs(number) / rate);
+    let mut requests = JoinSet::new();
+    for (offset, connection) in offsets.take_while(|offset| *offset < time).zip(connections) {
+        let (due, clients) = (begun + offset, Arc::clone(&clients));
+        std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        let send = async move {
+            let _client = clients.acquire().await?;
+            request(&*connection, operation, fastrand::u64(..keys), due).await
+        };
+        requests.spawn_on(send, runtime.handle());
+    }
+    runtime.block_on(requests.join_all())
+}
+
+/// Sends one request, and returns the time from its intended `start` to its answer.
+async fn request(
+    connection: &dyn Connection,
+    operation: Operation,
+    key: u64,
+    start: Instant,
+) -> Result<Duration> {
+    let key = Bytes::from(format!("{key:012}"));
+    let call = async {
+        match operation {
+            Operation::Put => connection.put(key, VALUE).await?,
+            Operation::Get => {
+                let value = connection.get(key).await?;
+                ensure!(value == Some(VALUE), "a get returned {value:?}, which was never put");
+            }
+        }
+        Ok(start.elapsed())
+    };
+    let answer = tokio::time::timeout_at((start + TIMEOUT).into(), call).await;
+    answer.with_context(|| format!("no answer within {TIMEOUT:?}"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A store that forgets all values.
+    struct Forgetful;
+
+    #[async_trait::async_trait]
+    impl Connection for Forgetful {
+        async fn put(&self, _: Bytes, _: Bytes) -> Result<()> {
+            Ok(())
+        }
+
+        async fn get(&self, _: Bytes) -> Result<Option<Bytes>> {
+            Ok(None)
+        }
+
+        async fn leads(&self) -> Result<bool> {
+            Ok(true)
+        }
+    }
+
+    #[test]
+    fn open_loop_sends_every_due_request_and_counts_wrong_values_as_errors() {
+        let work = Work { operation: Operation::Get, pace: Pace::Open { rate: 5000 }, keys: 1 };
+        let time = Duration::from_millis(10);
+        let answers = run(&Runtime::new().unwrap(), &[Arc::new(Forgetful)], work, time);
+        assert_eq!(answers.iter().filter(|answer| answer.is_err()).count(), 50);
+    }
+
+    #[test]
+    fn latency_counts_from_the_intended_start() {
+        let late = Duration::from_secs(1);
+        let put = request(&Forgetful, Operation::Put, 0, Instant::now() - late);
+        assert!(Runtime::new().unwrap().block_on(put).unwrap() >= late);
+    }
+}

@@ -1,0 +1,88 @@
+//! Three `quorate serve` processes, and quorate's own client.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use async_trait::async_trait;
+use bytes::Bytes;
+use quorate_client::{Client, ClientConfig};
+use quorate_replicator::{Durability, Health, NodeId, ShardKey};
+use quorate_shard::kv::{PutOptions, ReadOptions};
+use tokio::runtime::Runtime;
+
+use super::store::{Connection, Store};
+use crate::common::cluster::NODES;
+use crate::deployment::Deployment;
+use crate::server;
+
+/// How long a node may take to report its status.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Starts a cluster in `directory`, and opens `connections` to its leader.
+pub(super) fn start(
+    runtime: &Runtime,
+    program: &Path,
+    directory: &Path,
+    connections: usize,
+) -> Result<Store> {
+    let deployment = Deployment::create(program, directory, "raft", NODES)?;
+    let mut servers: Vec<_> = (1..=NODES).map(|n| deployment.serve(n)).collect::<Result<_>>()?;
+    let mut config = deployment.client_config()?;
+    // Each attempt opens connections, and a node limits their rate.
+    let pause = Duration::from_millis(250);
+    let leader = server::wait_for(&mut servers, pause, |_| runtime.block_on(leader(&config)))?;
+    config.nodes.retain(|node, _| *node == leader);
+    let shard = ShardKey::new("quorate", "bench")?;
+    let connect = |_| {
+        let client = runtime.block_on(Client::connect(config.clone()))?;
+        Ok(Arc::new(Link { client, shard: shard.clone() }) as _)
+    };
+    let connections = (0..connections).map(connect).collect::<Result<_>>()?;
+    Ok(Store { name: "quorate", connections, servers })
+}
+
+/// Returns the leader, if all nodes are ready.
+async fn leader(config: &ClientConfig) -> Result<NodeId> {
+    let client = Client::connect(config.clone()).await?;
+    let leader = leader_among_nodes_of(&client).await;
+    client.close().await;
+    leader?.context("quorate has no leader")
+}
+
+async fn leader_among_nodes_of(client: &Client) -> Result<Option<NodeId>> {
+    let mut leader = None;
+    for (node, status) in client.statuses(STATUS_TIMEOUT).await {
+        let status = status.map_err(|problem| anyhow!(problem))?;
+        ensure!(status.health == Health::Ready, "{node} is {}", status.health);
+        ensure!(status.durability == Durability::Disk, "{node} is not durable");
+        if status.groups.iter().all(|group| group.leader == Some(node)) {
+            leader = Some(node);
+        }
+    }
+    Ok(leader)
+}
+
+/// A client that knows only one node.
+struct Link {
+    client: Client,
+    shard: ShardKey,
+}
+
+#[async_trait]
+impl Connection for Link {
+    async fn put(&self, key: Bytes, value: Bytes) -> Result<()> {
+        self.client.kv().put(&self.shard, &key, &value, PutOptions::default()).await?;
+        Ok(())
+    }
+
+    async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
+        let got = self.client.kv().get(&self.shard, &key, ReadOptions::default()).await?;
+        Ok(got.entry.map(|entry| entry.value))
+    }
+
+    async fn leads(&self) -> Result<bool> {
+        Ok(leader_among_nodes_of(&self.client).await?.is_some())
+    }
+}

@@ -1,0 +1,178 @@
+//! The figures of the rows over the network, and their table and plots.
+
+use std::time::Duration;
+
+use hdrhistogram::Histogram;
+
+use super::load::{Answers, Operation, Pace, Work};
+use crate::common::median::median;
+use crate::common::meter::Metered;
+use crate::report::cells::{figure, ratio, spread, whole};
+use crate::report::{Axes, Heading, Report};
+
+const HEADING: Heading = Heading {
+    title: "Three processes over the network",
+    method: &[
+        "Each row starts three new servers of each system on the loopback interface, with default \
+         settings, and puts all keys. Both systems answer a put once a majority has synced it to \
+         disk, and gets are linearizable. quorate uses QUIC with mutual TLS; etcd uses gRPC \
+         without TLS. The other system is idle during a turn.",
+        "One generator drives both systems. All clients call the leader, over at most 16 \
+         connections, with one request in flight each. Keys are uniformly random. In a closed \
+         loop, a client sends its next request when it has its answer. In an open loop, requests \
+         are due at a fixed rate, 1,024 clients send them, and latency counts from the time at \
+         which a request was due. A turn ends with its last answer.",
+        "CPU time and resident memory are sums over the three servers. Percentiles come from an \
+         HDR histogram of each turn. The maximum and the errors cover all turns; a failed request \
+         counts for neither rate nor latency.",
+    ],
+    columns: &[
+        "row",
+        "system",
+        "answers/s",
+        "ratio",
+        "slowest to fastest turn",
+        "p50 ms",
+        "p99 ms",
+        "p99.9 ms",
+        "max ms",
+        "server CPU µs each",
+        "client CPU µs each",
+        "server MiB",
+        "other cores",
+        "errors",
+    ],
+};
+
+/// The percentiles of the plotted latency distributions.
+const PERCENTILES: [f64; 7] = [10.0, 50.0, 75.0, 90.0, 99.0, 99.9, 100.0];
+
+/// The turns of one system in one row.
+pub(super) struct Measured {
+    name: &'static str,
+    pub(super) turns: Vec<Turn>,
+}
+
+/// The measurements of one system in one turn.
+pub(super) struct Turn {
+    latency_us: Histogram<u64>,
+    errors: Vec<anyhow::Error>,
+    /// The times of the generator and of the machine.
+    metered: Metered,
+    server_cpu: Duration,
+    resident_bytes: u64,
+}
+
+impl Turn {
+    pub(super) fn new(
+        answers: Answers,
+        metered: Metered,
+        server_cpu: Duration,
+        resident_bytes: u64,
+    ) -> Self {
+        let mut latency_us = Histogram::new(3).expect("the precision is valid");
+        let mut errors = Vec::new();
+        for answer in answers {
+            match answer {
+                Ok(latency) => latency_us += latency.as_micros() as u64,
+                Err(error) => errors.push(error),
+            }
+        }
+        Self { latency_us, errors, metered, server_cpu, resident_bytes }
+    }
+
+    fn rate(&self) -> f64 {
+        self.latency_us.len() as f64 / self.metered.wall.as_secs_f64()
+    }
+
+    fn us_each(&self, cpu: Duration) -> f64 {
+        cpu.as_secs_f64() * 1e6 / self.latency_us.len() as f64
+    }
+
+    fn other_cores(&self) -> f64 {
+        Metered { process: self.metered.process + self.server_cpu, ..self.metered }.other_cores()
+    }
+}
+
+impl Measured {
+    pub(super) fn new(name: &'static str) -> Self {
+        Self { name, turns: Vec::new() }
+    }
+
+    fn median(&self, what: impl Fn(&Turn) -> f64) -> f64 {
+        median(self.turns.iter().map(what))
+    }
+
+    fn rates(&self) -> Vec<f64> {
+        self.turns.iter().map(Turn::rate).collect()
+    }
+
+    fn latency_ms(&self, percentile: f64) -> f64 {
+        self.median(|turn| turn.latency_us.value_at_percentile(percentile) as f64 / 1e3)
+    }
+
+    fn server_cpu_us(&self) -> f64 {
+        self.median(|turn| turn.us_each(turn.server_cpu))
+    }
+}
+
+/// Reports a row. The second system, if there is one, is the baseline of the first.
+pub(super) fn report(report: &mut Report, id: &str, work: Work, systems: &[Measured]) {
+    for (index, system) in systems.iter().enumerate() {
+        let baseline = systems.get(index + 1).map(Measured::rates);
+        let max_us = system.turns.iter().map(|turn| turn.latency_us.max()).max().unwrap_or(0);
+        let errors: Vec<_> = system.turns.iter().flat_map(|turn| &turn.errors).collect();
+        let cells = vec![
+            id.into(),
+            system.name.into(),
+            figure(system.median(Turn::rate)),
+            ratio(&system.rates(), baseline.as_deref()),
+            spread(&system.rates()),
+            figure(system.latency_ms(50.0)),
+            figure(system.latency_ms(99.0)),
+            figure(system.latency_ms(99.9)),
+            figure(max_us as f64 / 1e3),
+            figure(system.server_cpu_us()),
+            figure(system.median(|turn| turn.us_each(turn.metered.process))),
+            figure(system.median(|turn| turn.resident_bytes as f64) / f64::from(1 << 20)),
+            figure(system.median(Turn::other_cores)),
+            errors.len().to_string(),
+        ];
+        report.line(&HEADING, cells);
+        if let Some(first) = errors.first() {
+            let (count, name) = (errors.len(), system.name);
+            report
+                .problem(format!("{id}: {count} requests to {name} failed; the first: {first:#}"));
+        }
+        plot(report, work, system);
+    }
+}
+
+fn plot(report: &mut Report, work: Work, system: &Measured) {
+    let mut point = |title, (x, at): (&'static str, &str), y, value| {
+        report.point(&HEADING, Axes { title, x, y }, system.name, at, value);
+    };
+    let title = |put, get| match work.operation {
+        Operation::Put => put,
+        Operation::Get => get,
+    };
+    let p99 = system.latency_ms(99.0);
+    match work.pace {
+        Pace::Closed { clients } => {
+            let x = ("clients", &*whole(clients as f64));
+            point(title("Puts", "Linearizable gets"), x, "answers/s", system.median(Turn::rate));
+            point(title("Puts: p99", "Gets: p99"), x, "ms", p99);
+            point(title("Puts: server CPU", "Gets: server CPU"), x, "µs", system.server_cpu_us());
+        }
+        Pace::Open { rate } => {
+            let x = ("requests due per second", &*whole(rate.into()));
+            point(title("Puts, open loop: p99", "Gets, open loop: p99"), x, "ms", p99);
+        }
+    }
+    if let (Operation::Put, Pace::Open { rate: 5000 }) = (work.operation, work.pace) {
+        for percentile in PERCENTILES {
+            let x = ("percentile", &*percentile.to_string());
+            point("5,000 puts/s, open loop: latency", x, "ms", system.latency_ms(percentile));
+        }
+    }
+}
