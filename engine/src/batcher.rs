@@ -1,4 +1,8 @@
 //! Packs waiting frames into batches for the engine, and wakes the engine when they stall.
+//!
+//! The number of batches in flight follows the load, up to the engine's demand. The first batch is
+//! offered at once. A further one is offered when it is large enough, or when the previous one has
+//! been undecided for [`batch_delay_max`](quorate_driver_api::Engine::batch_delay_max).
 
 use std::time::Duration;
 
@@ -21,11 +25,20 @@ const WAITING_AFTER: Duration = Duration::from_millis(100);
 /// This gives the proposer time to get the frame decided.
 const COPIES_WAIT_AFTER: Duration = Duration::from_secs(1);
 
+/// A batch with this many frames, or this many bytes, is never held back. Its frames then cost
+/// about as much as the messages and flushes of the batch.
+const LARGE_BATCH_FRAMES: usize = 64;
+const LARGE_BATCH_BYTES: usize = 64 << 10;
+
 #[derive(Debug, Default)]
 pub(crate) struct Batcher {
     encoder: BatchEncoder,
     /// Since when frames have been waiting unplaced.
     waiting_since: Option<Now>,
+    /// Until when a small batch waits for the decision of the previous one.
+    hold_until: Now,
+    /// Whether the last offer held frames back.
+    is_holding: bool,
 }
 
 impl Batcher {
@@ -39,6 +52,7 @@ impl Batcher {
         state: &GroupState,
         clock: &GroupClock,
     ) -> bool {
+        self.is_holding = false;
         // A deadline of the state machine needs a batch to advance log time, even an empty one.
         let is_due =
             pool.placed() == 0 && state.next_deadline().is_some_and(|at| at <= clock.estimate(now));
@@ -50,6 +64,10 @@ impl Batcher {
         pool.adopt_copies();
         let mut offered = false;
         for _ in 0..batches {
+            if !needs_batch && self.should_hold(now, pool) {
+                self.is_holding = pool.has_idle();
+                break;
+            }
             let frames = take_harmless(pool, state);
             if frames.is_empty() && !needs_batch {
                 break;
@@ -62,12 +80,23 @@ impl Batcher {
                 pool.put_back(frames);
                 break;
             };
+            // The frames of one forward are adjacent.
+            let runs = frames.chunk_by(|one, next| one.from == next.from);
+            runs.filter_map(|run| run[0].from).for_each(|node| engine.forwarded_by(placed, node));
             pool.place(placed, log_time, frames);
             markers.mark(placed);
             self.waiting_since = None;
+            self.hold_until = now + engine.get().batch_delay_max();
             (offered, needs_batch) = (true, false);
         }
         offered
+    }
+
+    /// Returns whether the waiting frames should share a batch with later ones.
+    fn should_hold(&self, now: Now, pool: &Pool) -> bool {
+        pool.placed() > 0
+            && now < self.hold_until
+            && !pool.has_idle_at_least(LARGE_BATCH_FRAMES, LARGE_BATCH_BYTES)
     }
 
     /// Notifies the engine when frames or a deadline have waited for a batch for a while.
@@ -106,6 +135,9 @@ impl Batcher {
         state: &GroupState,
         clock: &GroupClock,
     ) -> Option<Now> {
+        if self.is_holding && matches!(demand, Demand::Here { .. }) {
+            return Some(self.hold_until);
+        }
         let deadline = state.next_deadline();
         // Waking for a deadline is useless while a batch is in flight or this node cannot propose.
         let due = deadline.filter(|_| pool.placed() == 0 && matches!(demand, Demand::Here { .. }));
@@ -141,10 +173,127 @@ fn take_harmless(pool: &mut Pool, state: &GroupState) -> Vec<Pending> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_driver_api::Output;
+    use std::ops::RangeInclusive;
+    use std::sync::mpsc::{Receiver, Sender, channel};
+
+    use quorate_driver_api::{Engine, EngineStatus, Output, Placed};
+    use quorate_replicator::{Frame, NodeId, Role};
 
     use super::*;
-    use crate::testing::{clock, pool_with, recorded, serials, state_at};
+    use crate::completion::ResponderId;
+    use crate::testing::{
+        LATER, clock, frame, node, placed, pool_with, recorded, serials, state_at,
+    };
+
+    const DELAY: Duration = Duration::from_millis(2);
+
+    /// An engine that accepts every batch, and reports the nodes that forwarded frames.
+    #[derive(Debug)]
+    struct Pipelined {
+        last: u64,
+        forwarders: Sender<(Placed, NodeId)>,
+    }
+
+    impl Engine for Pipelined {
+        fn step(&mut self, _: Now, _: Input, _: &mut Output) {}
+
+        fn propose(&mut self, _: Now, _: Body, _: &mut Output) -> Result<Placed, Body> {
+            self.last += 1;
+            Ok(placed(self.last, 0))
+        }
+
+        fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
+            self.forwarders.send((batch, node)).unwrap();
+        }
+
+        fn settle(&mut self, _: Now, _: &mut Output) {}
+
+        fn demand(&self) -> Demand {
+            Demand::here(4)
+        }
+
+        fn batch_delay_max(&self) -> Duration {
+            DELAY
+        }
+
+        fn status(&self) -> EngineStatus {
+            EngineStatus::new(Role::Leader)
+        }
+    }
+
+    struct Harness {
+        batcher: Batcher,
+        engine: EngineLoop,
+        pool: Pool,
+        forwarders: Receiver<(Placed, NodeId)>,
+    }
+
+    impl Harness {
+        fn new() -> Self {
+            let (sender, forwarders) = channel();
+            let engine = Box::new(Pipelined { last: 0, forwarders: sender });
+            let engine = EngineLoop::new(engine, Output::default());
+            Self { batcher: Batcher::default(), engine, pool: Pool::default(), forwarders }
+        }
+
+        /// Adds local frames, and returns whether a batch is then proposed.
+        fn propose(&mut self, now: Now, serials: RangeInclusive<u32>) -> bool {
+            serials.for_each(|serial| self.pool.add_one(frame(serial), ResponderId(serial), LATER));
+            self.offer(now)
+        }
+
+        fn offer(&mut self, now: Now) -> bool {
+            let Self { batcher, engine, pool, .. } = self;
+            batcher.offer(now, engine, pool, &mut Markers::default(), &state_at(0), &clock())
+        }
+
+        fn wake_at(&self, now: Now) -> Option<Now> {
+            self.batcher.wake_at(now, &Demand::here(4), &self.pool, &state_at(0), &clock())
+        }
+    }
+
+    #[test]
+    fn small_batch_waits_for_the_decision_of_the_previous_one() {
+        let mut harness = Harness::new();
+        assert!(harness.propose(Now::ZERO, 1..=1));
+        assert!(!harness.propose(Now::ZERO, 2..=16));
+        harness.pool.deliver(placed(1, 0));
+        assert!(harness.offer(Now::ZERO));
+        assert!(!harness.pool.has_idle());
+    }
+
+    #[test]
+    fn small_batch_waits_no_longer_than_the_engine_allows() {
+        let mut harness = Harness::new();
+        assert!(harness.propose(Now::ZERO, 1..=1));
+        assert_eq!(harness.wake_at(Now::ZERO), None);
+        assert!(!harness.propose(DELAY / 2, 2..=2));
+        assert_eq!(harness.wake_at(DELAY / 2), Some(DELAY));
+        assert!(harness.offer(DELAY));
+        assert_eq!(harness.wake_at(DELAY), None);
+    }
+
+    #[test]
+    fn batch_with_many_frames_or_bytes_does_not_wait() {
+        let mut harness = Harness::new();
+        assert!(harness.propose(Now::ZERO, 1..=1));
+        assert!(!harness.propose(Now::ZERO, 2..=64));
+        assert!(harness.propose(Now::ZERO, 65..=65));
+        let Frame { id, shard, .. } = frame(66).frame;
+        let large = Frame::new(id, shard, vec![0; LARGE_BATCH_BYTES]);
+        harness.pool.add_one(large.into(), ResponderId(66), LATER);
+        assert!(harness.offer(Now::ZERO));
+    }
+
+    #[test]
+    fn engine_learns_which_nodes_forwarded_the_frames_of_a_batch() {
+        let mut harness = Harness::new();
+        harness.pool.add_copies(vec![frame(1), frame(2)], node(2), None, LATER, Now::ZERO);
+        harness.pool.add_copies(vec![frame(3)], node(3), None, LATER, Now::ZERO);
+        assert!(harness.propose(Now::ZERO, 4..=4));
+        let forwarders: Vec<_> = harness.forwarders.try_iter().collect();
+        assert_eq!(forwarders, [(placed(1, 0), node(2)), (placed(1, 0), node(3))]);
+    }
 
     #[test]
     fn refused_batch_returns_to_the_pool_and_its_stall_is_reported_periodically() {

@@ -107,6 +107,11 @@ impl EngineLoop {
         self.engine.propose(now, batch, &mut self.out).ok()
     }
 
+    /// See [`Engine::forwarded_by`].
+    pub(crate) fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
+        self.engine.forwarded_by(batch, node);
+    }
+
     /// See [`Engine::trim_log`].
     pub(crate) fn trim_log(&mut self, below: Index) {
         self.engine.trim_log(below, &mut self.out);

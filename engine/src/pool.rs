@@ -77,6 +77,12 @@ impl Pool {
         !self.idle.is_empty()
     }
 
+    /// Returns whether the frames to offer reach either of these amounts.
+    pub(crate) fn has_idle_at_least(&self, frames: usize, bytes: usize) -> bool {
+        self.idle.len() >= frames
+            || self.idle.iter().map(|pending| cost(pending.frame())).sum::<usize>() >= bytes
+    }
+
     /// Adds a call with one frame.
     #[inline]
     pub(crate) fn add_one(&mut self, frame: HashedFrame, responder: ResponderId, deadline: Now) {

@@ -34,6 +34,14 @@ pub trait Engine: fmt::Debug + Send {
     /// Returns the batch if the engine cannot place it after all.
     fn propose(&mut self, now: Now, batch: Body, out: &mut Output) -> Result<Placed, Body>;
 
+    /// Reports that a batch that was just proposed has frames that `node` forwarded.
+    ///
+    /// Callers on that node wait until it delivers the batch, so an engine that announces decisions
+    /// lazily should notify it at once. The host may repeat a node. The default does nothing.
+    fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
+        let _ = (batch, node);
+    }
+
     /// Ends a turn and emits the combined output of its steps, where possible as one write and one
     /// message per peer. The host reads `out` only after this call.
     fn settle(&mut self, now: Now, out: &mut Output);
@@ -41,6 +49,15 @@ pub trait Engine: fmt::Debug + Send {
     /// Returns where batches can be proposed, and how many. The host calls this after
     /// [`settle`](Self::settle) and does not cache the result.
     fn demand(&self) -> Demand;
+
+    /// Returns how long the host may hold back a small batch while an earlier one is undecided.
+    ///
+    /// The time counts from the previous proposal. Frames that arrive meanwhile share the batch,
+    /// which pays if a batch costs much more than a frame. The default is zero: the host offers
+    /// frames as soon as there is [demand](Self::demand).
+    fn batch_delay_max(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Trims the log below `below`, because the disk is nearly full.
     ///

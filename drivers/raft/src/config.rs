@@ -26,8 +26,8 @@ pub struct RaftConfig {
     pub heartbeat_interval: Duration,
     /// Maximum number of uncommitted batches at the leader, from 1 to 64.
     ///
-    /// With 1, a batch fills while the previous one commits, which gives the largest batches.
-    /// Higher values hide network latency and make batches smaller.
+    /// The leader uses more than one only if many frames are waiting, or if a commit takes longer
+    /// than 2 ms. Higher values hide network latency.
     pub batches_in_flight: u32,
     /// Maximum bytes of entries in flight to one follower; at least 1 MiB.
     ///

@@ -15,6 +15,7 @@
 //! 5. A node reports a membership change as committed only after it has persisted that fact.
 //! 6. Nothing is encoded or decoded as protobuf: membership changes use this crate's encoding.
 
+mod commit_notices;
 mod conf;
 mod election_timer;
 mod elections;
@@ -38,6 +39,7 @@ pub(crate) use raft::eraftpb::Message as CoreMessage;
 use raft::eraftpb::{HardState, Message};
 use raft::{Config, RawNode, StateRole};
 
+use self::commit_notices::CommitNotices;
 use self::conf::conf_state;
 use self::election_timer::ElectionTimer;
 use self::entries::{committed_on_disk, core_entries};
@@ -74,6 +76,7 @@ pub(crate) struct Core {
     election_timer: ElectionTimer,
     writes: Writes,
     proposals: Proposals,
+    commit_notices: CommitNotices,
     fetches: Fetches,
     incoming: IncomingSnapshots,
     outgoing: OutgoingSnapshots,
@@ -192,6 +195,7 @@ impl Core {
             timing,
             writes,
             proposals: Proposals::default(),
+            commit_notices: CommitNotices::default(),
             fetches: Fetches::default(),
             incoming: IncomingSnapshots::default(),
             outgoing: OutgoingSnapshots::default(),
@@ -315,9 +319,8 @@ impl Core {
     pub(crate) fn is_idle(&self, is_reachable: impl Fn(&MemberEntry) -> bool) -> bool {
         let last = self.last_index();
         let is_up_to_date = |member: &MemberEntry| {
-            self.progress(member.raft_id).is_some_and(|progress| {
-                progress.is_streaming() && (progress.matched, progress.committed) == (last, last)
-            })
+            let progress = self.progress(member.raft_id);
+            progress.is_some_and(|progress| progress.is_streaming() && progress.matched == last)
         };
         self.writes.is_idle()
             && self.proposals.is_queue_empty()
@@ -328,6 +331,11 @@ impl Core {
             && self.is_majority(&is_reachable)
             && (!self.is_leader()
                 || self.other_members().filter(|member| is_reachable(member)).all(is_up_to_date))
+    }
+
+    /// Returns whether a member has reported the leader's commit index.
+    pub(crate) fn has_reported_commit(&self, raft_id: RaftId) -> bool {
+        self.progress(raft_id).is_some_and(|progress| progress.committed == self.committed())
     }
 
     /// Returns whether this node and the members selected by `counts` are a majority of the voters.
@@ -359,6 +367,8 @@ fn raw_node(
         max_inflight_msgs: APPENDS_IN_FLIGHT,
         check_quorum,
         pre_vote: true,
+        // See `commit_notices`. `raft` still broadcasts the commit of a membership change.
+        skip_bcast_commit: true,
         ..Config::default()
     };
     let logger = slog::Logger::root(slog::Discard, slog::o!());

@@ -6,6 +6,8 @@
 //!   engine --> identity, admin, sleep, reads --> peers --> core --> membership, snapshots
 //! ```
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_driver_api::codec::Reader;
 use quorate_driver_api::{
@@ -25,7 +27,7 @@ use crate::peers::{Peers, Sender};
 use crate::reads::Reads;
 use crate::sleep::Sleep;
 use crate::snapshots::StagedSnapshot;
-use crate::timing::{TICK, Timing};
+use crate::timing::{BATCH_DELAY_MAX, COMMIT_TIMER, TICK, Timing};
 use crate::{packing, status, switch};
 
 /// Maximum passes over the core in one turn. A pass is repeated only if it delivered or proposed a
@@ -99,6 +101,7 @@ impl RaftEngine {
         }
         match (input, self.participation.core_mut()) {
             (Input::Timer(TICK), _) => self.tick(out),
+            (Input::Timer(COMMIT_TIMER), Some(core)) => core.on_commit_timer(),
             (Input::Message { from, message }, _) => self.receive(from, message, out)?,
             (Input::SnapshotStaged { from, index, mark, head, .. }, _) => {
                 if let Some((envelope, snapshot)) = StagedSnapshot::decode(index, mark, &head) {
@@ -336,6 +339,12 @@ impl Engine for RaftEngine {
         Ok(core.propose(batch))
     }
 
+    fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
+        if let Some(core) = self.participation.core_mut() {
+            core.set_forwarded(batch.index, node);
+        }
+    }
+
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.now = now;
         self.end_turn(out);
@@ -359,6 +368,10 @@ impl Engine for RaftEngine {
             Some(leader) if leader != self.node => Demand::At(vec![leader]),
             _ => Demand::Nowhere,
         }
+    }
+
+    fn batch_delay_max(&self) -> Duration {
+        BATCH_DELAY_MAX
     }
 
     fn proposer(&self) -> Option<NodeId> {

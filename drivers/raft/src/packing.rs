@@ -32,7 +32,8 @@ pub(crate) fn send_messages(
     let mut packs: BTreeMap<PackKey, Vec<(CoreMessage, Summary)>> = BTreeMap::new();
     for (message, after) in messages {
         let summary = summarize(&message);
-        let urgent = !matches!(summary, Summary::Append { .. });
+        // A commit notice has no effect if it overtakes the entries that it commits.
+        let urgent = !matches!(summary, Summary::Append { .. } | Summary::CommitNotice);
         let packed = packs.entry((message.to, after, urgent)).or_default();
         if let Some((_, previous)) = packed.last()
             && is_superseded(*previous, summary)

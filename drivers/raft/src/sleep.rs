@@ -47,7 +47,10 @@ impl Sleep {
             && !has_requests
             && core.is_idle(|member| self.is_reachable(member));
         self.idle_ticks = if is_idle { self.idle_ticks + 1 } else { 0 };
+        // A commit notice may be lost, and a sleeping leader sends no heartbeat to make up for it.
+        let mut reachable = core.other_members().filter(|member| self.is_reachable(member));
         self.idle_ticks > core.timing().election_ticks / 2
+            && reachable.all(|member| core.has_reported_commit(member.raft_id))
     }
 
     /// Returns whether a follower may obey a sleep message. It must be idle, and agree with the
@@ -93,7 +96,7 @@ impl Sleep {
                 Summary::HeartbeatResponse { term } | Summary::Ack { term, .. } => {
                     !core.is_leader() || term != core.term()
                 }
-                Summary::Append { .. } | Summary::Other => true,
+                Summary::Append { .. } | Summary::CommitNotice | Summary::Other => true,
             }
     }
 
@@ -130,10 +133,19 @@ mod tests {
     #[test]
     fn leader_sleeps_after_half_an_election_timeout_without_requests() {
         let (mut cluster, mut sleep) = (Cluster::elected(3), Sleep::default());
+        cluster.heartbeat();
         let leader = cluster.core(1);
         assert!((0..10).all(|_| !sleep.tick(leader, false)));
         assert!(!sleep.tick(leader, true), "a request restarts the count");
         assert_eq!((1..=20).find(|_| sleep.tick(leader, false)), Some(11));
+    }
+
+    #[test]
+    fn leader_stays_awake_until_the_followers_report_the_last_commit() {
+        let (mut cluster, mut sleep) = (Cluster::elected(3), Sleep::default());
+        assert!((0..20).all(|_| !sleep.tick(cluster.core(1), false)));
+        cluster.heartbeat();
+        assert!(sleep.tick(cluster.core(1), false));
     }
 
     #[test]

@@ -1,11 +1,22 @@
-//! Ticks, the unit in which the driver measures its timeouts.
+//! Timers, delays, and ticks, the unit in which the driver measures its timeouts.
 
 use std::time::Duration;
 
 use quorate_driver_api::TimerId;
 
-/// The engine's only timer, which fires once per tick.
+/// The timer that fires once per tick.
 pub(crate) const TICK: TimerId = TimerId(1);
+
+/// The timer that fires when a commit notice may be due.
+pub(crate) const COMMIT_TIMER: TimerId = TimerId(2);
+
+/// How long a commit index waits for another message to a follower. This exceeds the pause between
+/// two calls of a busy client, and is the most that a subscriber on a follower is delayed.
+pub(crate) const COMMIT_DELAY: Duration = Duration::from_millis(2);
+
+/// How long a small batch may wait for the commit of the previous one. This exceeds a round in a
+/// local network, and is small against the round trips that pipelining has to hide.
+pub(crate) const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// Ticks after which an unanswered hello is sent again.
 pub(crate) const HELLO_TICKS: usize = 4;

@@ -11,7 +11,7 @@ pub(crate) struct Pending {
     pub(crate) hashed: HashedFrame,
     pub(crate) waiter: Waiter,
     /// The node that forwarded the frame, or `None` for a local caller.
-    pub(super) from: Option<NodeId>,
+    pub(crate) from: Option<NodeId>,
 }
 
 impl Pending {

@@ -189,6 +189,10 @@ impl Engine for Watched {
         placed
     }
 
+    fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
+        self.engine.forwarded_by(batch, node);
+    }
+
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.engine.settle(now, out);
         let observations = Arc::clone(&self.observations);
@@ -226,6 +230,10 @@ impl Engine for Watched {
 
     fn demand(&self) -> Demand {
         self.engine.demand()
+    }
+
+    fn batch_delay_max(&self) -> Duration {
+        self.engine.batch_delay_max()
     }
 
     fn proposer(&self) -> Option<NodeId> {

@@ -92,6 +92,7 @@ impl Core {
 
     pub(crate) fn step_down(&mut self) {
         if self.is_leader() {
+            self.commit_notices.send_all(&mut self.raw.raft);
             let term = self.term();
             self.raw.raft.become_follower(term, 0);
             self.update_election_timer();

@@ -84,11 +84,20 @@ impl Cluster {
         self.core(1).members().changed_at()
     }
 
+    /// Exchanges heartbeats, whose responses report the followers' commit indexes.
+    pub(crate) fn heartbeat(&mut self) {
+        self.core(1).resume_heartbeats();
+        self.stabilize();
+    }
+
     /// Flushes writes, applies entries and delivers messages until nothing is left to do.
     pub(crate) fn stabilize(&mut self) {
         loop {
             let mut messages = Vec::new();
             for (core, out) in &mut self.0 {
+                if core.is_leader() {
+                    core.commit_notices.send_all(&mut core.raw.raft);
+                }
                 messages.extend(core.settle(Now::ZERO, out).messages);
                 core.on_durable(out.last_seq());
                 core.on_applied(core.delivered);

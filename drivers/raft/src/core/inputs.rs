@@ -1,6 +1,7 @@
 //! Inputs of the core: messages, proposals, and the results of the host's work.
 
 use quorate_driver_api::{Output, Placed};
+use quorate_replicator::NodeId;
 use quorate_storage::{Body, Entry, Index, Seq};
 use raft::eraftpb::{Message, MessageType, Snapshot};
 
@@ -200,6 +201,18 @@ impl Core {
         self.proposals.push(core_entry_with(batch), self.last_index(), tag(self.term()))
     }
 
+    /// Records that the batch at `index` has frames that `node` forwarded.
+    pub(crate) fn set_forwarded(&mut self, index: Index, node: NodeId) {
+        if let Some(member) = self.members.by_node(node) {
+            self.commit_notices.set_awaited(&self.raw.raft, member.raft_id, index);
+        }
+    }
+
+    /// Handles the timer of the commit notices. The end of the turn sends those that are due.
+    pub(crate) const fn on_commit_timer(&mut self) {
+        self.commit_notices.on_timer();
+    }
+
     /// Appends the queued batches to the log, or drops them if this node no longer leads.
     pub(super) fn append_proposals(&mut self) {
         let entries = self.proposals.take_queue();
@@ -249,6 +262,7 @@ impl Core {
     /// Reacts to the delivered membership change at `index`. Returns the removed members that this
     /// node, as their leader, should notify.
     pub(crate) fn after_member_change(&mut self, index: Index) -> Vec<Removed> {
+        self.commit_notices.forget_removed(&self.raw.raft);
         if self.members.was_removed(self.id()) {
             self.set_removed(index);
             if self.is_leader() {

@@ -5,6 +5,7 @@ use quorate_storage::Body;
 use quorate_storage::Index;
 use raft::eraftpb::{Message, MessageType};
 
+use super::commit_notices::is_commit_notice;
 #[cfg(test)]
 use super::entries::body_of;
 #[cfg(test)]
@@ -20,6 +21,7 @@ pub(crate) fn summarize(m: &Message) -> Summary {
             Summary::Ack { term: m.term, index: m.index }
         }
         MessageType::MsgHeartbeatResponse => Summary::HeartbeatResponse { term: m.term },
+        _ if is_commit_notice(m) => Summary::CommitNotice,
         _ => Summary::Other,
     }
 }
@@ -39,12 +41,16 @@ pub(crate) enum Summary {
     HeartbeatResponse {
         term: u64,
     },
+    CommitNotice,
     Other,
 }
 
 /// Formats a message for transcripts.
 #[cfg(test)]
 pub(crate) fn format_message(m: &Message) -> String {
+    if is_commit_notice(m) {
+        return format!("commitnotice term={} index={}", m.term, m.index);
+    }
     let kind = format!("{:?}", m.get_msg_type());
     // "Msg" is the prefix of the variant names in `raft`, and must not change.
     let mut text = kind.trim_start_matches("Msg").to_lowercase();

@@ -20,6 +20,7 @@ impl Core {
         let mut turn = Turn::default();
         self.append_proposals();
         planted!(OldTermCounted, self.commit_by_counting_replicas());
+        self.commit_notices.send_due(&mut self.raw.raft, now, out);
         loop {
             self.update_election_timer();
             if !self.raw.has_ready() {
@@ -66,7 +67,7 @@ impl Core {
         self.writes.write_entries(&entries, self.store().last(), out);
         self.raw.mut_store().append(entries);
         if let Some(hard) = ready.hs() {
-            self.writes.write_hard_state(hard, out.last_seq() > before, out);
+            self.writes.write_hard_state(hard, install.is_some(), out);
         }
         // The install waits for all writes of this `Ready`, not only for the reset: `raft` panics
         // if a snapshot is applied before `on_persist_ready`.

@@ -88,8 +88,8 @@ impl Writes {
     /// Returns the write that must be durable before a follower or candidate sends this message.
     pub(super) fn required_for(&self, kind: MessageType) -> Seq {
         match kind {
-            // A heartbeat response promises nothing about the log.
-            MessageType::MsgHeartbeatResponse => return self.state_seq,
+            // These promise nothing about the log.
+            MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex => return self.state_seq,
             MessageType::MsgRequestVoteResponse => {
                 planted!(VoteNotSynced, return 0);
             }
@@ -131,12 +131,12 @@ impl Writes {
         }
     }
 
-    /// Writes the state record if safety requires it. A new commit index alone is written only if
-    /// it can `share_flush` with other writes.
+    /// Writes the state record if safety requires it. A new commit index alone waits for the next
+    /// tick, unless it comes `with_snapshot`.
     pub(super) fn write_hard_state(
         &mut self,
         hard: &HardState,
-        share_flush: bool,
+        with_snapshot: bool,
         out: &mut Output,
     ) {
         let new_term_or_vote = (hard.term, hard.vote) != (self.record.term, self.record.vote);
@@ -146,7 +146,7 @@ impl Writes {
         self.uncommitted_changes.retain(|index| *index > hard.commit);
         (self.record.term, self.record.vote) = (hard.term, hard.vote);
         let is_required = new_term_or_vote || commits_change;
-        if is_required || share_flush && hard.commit > self.record.commit {
+        if is_required || with_snapshot {
             self.record.commit = hard.commit;
             let seq = self.flush(Record::State(self.record.encode()), out);
             if is_required {

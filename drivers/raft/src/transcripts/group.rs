@@ -15,7 +15,7 @@ use quorate_storage::{Body, Entry, Index, Record, Recovered, Seq};
 use crate::core::{format_message, read_message};
 use crate::head::Head;
 use crate::hello::ReceiverView;
-use crate::timing::TICK;
+use crate::timing::{COMMIT_DELAY, COMMIT_TIMER, TICK};
 use crate::{RaftConfig, RaftDriver};
 
 #[derive(Default)]
@@ -53,6 +53,7 @@ struct Running {
     sends: Vec<Outgoing>,
     deliveries: VecDeque<Delivery>,
     applied: (Index, Bytes),
+    is_commit_timer_set: bool,
 }
 
 impl Group {
@@ -85,9 +86,11 @@ impl Group {
                 self.request(id(1), Admin::Campaign);
                 self.quietly(Self::stabilize);
             }
-            "propose" => self.propose(id(1), words[2]),
+            // The optional argument is the node that forwarded the batch.
+            "propose" => self.propose(id(1), words[2], (words.len() > 3).then(|| id(3))),
             "tick" => (0..id(2)).for_each(|_| self.tick(id(1))),
             "stabilize" => self.stabilize(),
+            "exchange" => self.exchange(),
             "stabilize-quietly" => self.quietly(Self::stabilize),
             "durable" => self.durable(id(1), usize::MAX),
             "durable-first" => self.durable(id(1), 1),
@@ -210,6 +213,7 @@ impl Group {
             sends: Vec::new(),
             deliveries: VecDeque::new(),
             applied,
+            is_commit_timer_set: false,
         });
         self.drain(node);
     }
@@ -242,12 +246,15 @@ impl Group {
         self.step(node, Input::Timer(TICK));
     }
 
-    fn propose(&mut self, node: u64, what: &str) {
+    fn propose(&mut self, node: u64, what: &str, forwarder: Option<u64>) {
         let now = self.now;
         let host = self.nodes.get_mut(&node).unwrap();
         let running = host.running.as_mut().unwrap();
         let body = Body::Frames(Bytes::from(what.to_owned()));
         let placed = running.engine.propose(now, body, &mut running.out);
+        if let (Ok(placed), Some(forwarder)) = (&placed, forwarder) {
+            running.engine.forwarded_by(*placed, NodeId::new(forwarder));
+        }
         running.engine.settle(now, &mut running.out);
         if placed.is_err() {
             self.report(format!("n{node} refuses the batch {what}"));
@@ -313,7 +320,7 @@ impl Group {
             self.stopped = true;
         }
         let fetches = std::mem::take(&mut out.fetches);
-        out.timers.clear();
+        running.is_commit_timer_set |= out.timers.drain(..).any(|(id, _)| id == COMMIT_TIMER);
         out.members.clear();
         lines.into_iter().for_each(|text| self.report(text));
         for (ticket, range, _) in fetches {
@@ -404,8 +411,25 @@ impl Group {
         true
     }
 
-    /// Flushes writes and delivers messages until none are left. No time passes.
+    /// Like `exchange`, but also waits for the delayed commit notices.
     fn stabilize(&mut self) {
+        self.exchange();
+        while let Some(node) = self.take_commit_timer() {
+            self.now += COMMIT_DELAY;
+            self.step(node, Input::Timer(COMMIT_TIMER));
+            self.exchange();
+        }
+    }
+
+    /// Returns a node whose commit timer is set, and clears that timer.
+    fn take_commit_timer(&mut self) -> Option<u64> {
+        self.nodes.iter_mut().find_map(|(node, host)| {
+            std::mem::take(&mut host.running.as_mut()?.is_commit_timer_set).then_some(*node)
+        })
+    }
+
+    /// Flushes writes and delivers messages until none are left. No time passes.
+    fn exchange(&mut self) {
         loop {
             let nodes: Vec<u64> = self.nodes.keys().copied().collect();
             let busy = nodes.iter().any(|node| !self.nodes[node].writes.is_empty());

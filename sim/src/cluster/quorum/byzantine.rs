@@ -407,6 +407,10 @@ impl Engine for ByzantineEngine {
         self.engine.propose(now, changed, out).map_err(|_| batch)
     }
 
+    fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
+        self.engine.forwarded_by(batch, node);
+    }
+
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.engine.settle(now, out);
         for delivery in &out.deliveries {
@@ -444,6 +448,10 @@ impl Engine for ByzantineEngine {
 
     fn demand(&self) -> Demand {
         self.engine.demand()
+    }
+
+    fn batch_delay_max(&self) -> Duration {
+        self.engine.batch_delay_max()
     }
 
     fn proposer(&self) -> Option<NodeId> {
