@@ -3,7 +3,7 @@
 //! All input is untrusted. The reader checks each size against the remaining input before it
 //! allocates, and rejects trailing bytes.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_replicator::NodeId;
 
 /// The error for input that is not a valid encoding, with the reason.
@@ -13,25 +13,34 @@ pub struct Malformed(pub &'static str);
 
 /// Appends fields to a buffer.
 #[derive(Debug, Default)]
-pub struct Writer(BytesMut);
+pub struct Writer(Vec<u8>);
 
 impl Writer {
+    /// Creates a writer that takes `bytes` without growing.
+    pub fn with_capacity(bytes: usize) -> Self {
+        Self(Vec::with_capacity(bytes))
+    }
+
     /// Writes one byte.
+    #[inline]
     pub fn u8(&mut self, value: u8) -> &mut Self {
         self.raw(&[value])
     }
 
     /// Writes a flag as the byte 0 or 1.
+    #[inline]
     pub fn bool(&mut self, value: bool) -> &mut Self {
         self.u8(u8::from(value))
     }
 
     /// Writes a 32-bit number.
+    #[inline]
     pub fn u32(&mut self, value: u32) -> &mut Self {
         self.raw(&value.to_le_bytes())
     }
 
     /// Writes a 64-bit number.
+    #[inline]
     pub fn u64(&mut self, value: u64) -> &mut Self {
         self.raw(&value.to_le_bytes())
     }
@@ -46,6 +55,7 @@ impl Writer {
     /// # Panics
     ///
     /// If `value` exceeds `u16::MAX`.
+    #[inline]
     pub fn count(&mut self, value: usize) -> &mut Self {
         let value = u16::try_from(value).expect("tables have fewer than 65,536 entries");
         self.raw(&value.to_le_bytes())
@@ -54,7 +64,7 @@ impl Writer {
     /// Writes bytes without a length prefix.
     #[inline]
     pub fn raw(&mut self, value: &[u8]) -> &mut Self {
-        self.0.put_slice(value);
+        self.0.extend_from_slice(value);
         self
     }
 
@@ -79,7 +89,7 @@ impl Writer {
 
     /// Returns the encoded fields, and leaves the writer empty.
     pub fn finish(&mut self) -> Bytes {
-        std::mem::take(&mut self.0).freeze()
+        std::mem::take(&mut self.0).into()
     }
 }
 
@@ -104,11 +114,13 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads one byte.
+    #[inline]
     pub fn u8(&mut self) -> Result<u8, Malformed> {
         self.array().map(u8::from_le_bytes)
     }
 
     /// Reads a flag.
+    #[inline]
     pub fn bool(&mut self) -> Result<bool, Malformed> {
         match self.u8()? {
             0 => Ok(false),
@@ -118,16 +130,19 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a 32-bit number.
+    #[inline]
     pub fn u32(&mut self) -> Result<u32, Malformed> {
         self.array().map(u32::from_le_bytes)
     }
 
     /// Reads a 64-bit number.
+    #[inline]
     pub fn u64(&mut self) -> Result<u64, Malformed> {
         self.array().map(u64::from_le_bytes)
     }
 
     /// Reads a 64-bit number of at most `max`.
+    #[inline]
     pub fn u64_up_to(&mut self, max: u64) -> Result<u64, Malformed> {
         let value = self.u64()?;
         if value > max { Err(Malformed("a number is too large")) } else { Ok(value) }
@@ -139,6 +154,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a count of at most `max` elements, each of which occupies at least `each` bytes.
+    #[inline]
     pub fn count(&mut self, max: usize, each: usize) -> Result<usize, Malformed> {
         let value = usize::from(u16::from_le_bytes(self.array()?));
         if value > max || value.saturating_mul(each) > self.0.len() {

@@ -44,7 +44,7 @@ use self::conf::conf_state;
 use self::election_timer::ElectionTimer;
 use self::entries::{committed_on_disk, core_entries};
 use self::fetches::Fetches;
-pub(crate) use self::messages::{Summary, summarize};
+pub(crate) use self::messages::{Summary, is_urgent, summarize};
 #[cfg(test)]
 pub(crate) use self::messages::{format_change, format_message};
 pub(crate) use self::progress::{Progress, ReplicationState};
@@ -97,7 +97,8 @@ pub(crate) struct Core {
     stepped_down_for_disk: bool,
 }
 
-/// The output of a turn that the engine must process before it can pass it to the host.
+/// The output of a turn that the engine must process before it can pass it to the host. The engine
+/// drains and reuses it.
 #[derive(Debug, Default)]
 pub(crate) struct Turn {
     /// Messages in order, each with the write it waits for.

@@ -48,6 +48,9 @@ pub struct RaftEngine {
     reads: Reads,
     admin: AdminRequests,
     sleep: Sleep,
+    turn: Turn,
+    /// Whether all calls so far have had their output. The host settles several times per turn.
+    is_settled: bool,
     /// A fatal error, held until the end of the turn.
     fault: Option<String>,
 }
@@ -77,6 +80,8 @@ impl RaftEngine {
             reads,
             admin: AdminRequests::default(),
             sleep: Sleep::default(),
+            turn: Turn::default(),
+            is_settled: false,
             fault: None,
         };
         // Offset the ticks, or nodes that start together would always campaign together.
@@ -155,20 +160,23 @@ impl RaftEngine {
 
     /// Produces the output for all inputs of this turn.
     fn end_turn(&mut self, out: &mut Output) {
+        self.is_settled = false;
         if let Some(fault) = self.fault.take() {
             out.fault = Some(fault);
         }
         let Some(core) = self.participation.core_mut() else { return self.reads.fail_all(out) };
+        let turn = &mut self.turn;
         for _ in 0..PASSES_MAX {
             self.reads.settle(core, out);
-            let Turn { messages, snapshots, reads, changes } = core.settle(self.now, out);
-            for (request_id, index) in reads {
+            core.settle(self.now, turn, out);
+            for (request_id, index) in turn.reads.drain(..) {
                 self.reads.confirm(&request_id, index, out);
             }
             let address = |raft_id| self.peers.address(core, raft_id);
-            packing::send_messages(messages, address, out);
-            packing::send_snapshots(snapshots, address, out);
-            for &index in &changes {
+            packing::send_messages(&mut turn.messages, address, out);
+            packing::send_snapshots(&mut turn.snapshots, address, out);
+            let has_changed = !turn.changes.is_empty();
+            for index in turn.changes.drain(..) {
                 self.peers.forget_removed(core.members());
                 // Best effort: a removed node that misses this is notified when it requests votes.
                 for removed in core.after_member_change(index) {
@@ -177,9 +185,14 @@ impl RaftEngine {
             }
             let proposed = core.continue_member_change();
             self.admin.settle(core, &self.peers, out);
-            if changes.is_empty() && !proposed {
+            if !has_changed && !proposed {
+                // Reads that an answer did not cover need another request.
+                self.is_settled = self.reads.is_idle();
                 break;
             }
+        }
+        if self.sleep.is_asleep() {
+            self.turn = Turn::default();
         }
     }
 
@@ -322,14 +335,14 @@ impl RaftEngine {
 
 impl Engine for RaftEngine {
     fn step(&mut self, now: Now, input: Input, out: &mut Output) {
-        self.now = now;
+        (self.now, self.is_settled) = (now, false);
         if let Err(fault) = self.handle(input, out) {
             self.fault = Some(fault);
         }
     }
 
     fn propose(&mut self, now: Now, batch: Body, out: &mut Output) -> Result<Placed, Body> {
-        self.now = now;
+        (self.now, self.is_settled) = (now, false);
         self.wake(out);
         let Some(core) = self.participation.core_mut() else { return Err(batch) };
         // Only admin requests change members, because those entries use this driver's encoding.
@@ -340,6 +353,7 @@ impl Engine for RaftEngine {
     }
 
     fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
+        self.is_settled = false;
         if let Some(core) = self.participation.core_mut() {
             core.set_forwarded(batch.index, node);
         }
@@ -347,10 +361,13 @@ impl Engine for RaftEngine {
 
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.now = now;
-        self.end_turn(out);
+        if !self.is_settled {
+            self.end_turn(out);
+        }
     }
 
     fn trim_log(&mut self, below: Index, out: &mut Output) {
+        self.is_settled = false;
         if let Some(core) = self.participation.core_mut() {
             core.trim(below, out);
         }

@@ -25,6 +25,9 @@ const SLEEP: u8 = 4;
 /// Maximum number of core messages packed into one message.
 pub(crate) const MESSAGES_MAX: usize = 1024;
 
+/// Enough for an envelope, and an append of a few entries or two other messages.
+const TYPICAL_HEAD_BYTES: usize = 160;
+
 /// A decoded head.
 #[derive(Debug)]
 pub(crate) enum Head<'a> {
@@ -114,7 +117,7 @@ impl Envelope {
     }
 
     fn begin(&self, kind: u8) -> Writer {
-        let mut writer = Writer::default();
+        let mut writer = Writer::with_capacity(TYPICAL_HEAD_BYTES);
         writer.u8(VERSION).u8(kind);
         writer.u64(self.from_id).raw(&self.from_incarnation);
         writer.u64(self.to_id).raw(&self.to_incarnation);

@@ -1,13 +1,11 @@
 //! Addresses and encodes the core's output, in as few messages per peer as possible.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use quorate_driver_api::{Message, Outgoing, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::{Index, Seq};
 
-use crate::core::{Core, CoreMessage, Summary, summarize, write_message};
+use crate::core::{Core, CoreMessage, Summary, is_urgent, summarize, write_message};
 use crate::head::{Envelope, MESSAGES_MAX, SnapshotHeader};
 use crate::membership::RaftId;
 use crate::peers::Peers;
@@ -16,38 +14,31 @@ use crate::peers::Peers;
 /// core message may exceed it.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Messages are packed together if they have the same receiver, wait for the same write, and are
-/// equally urgent. Appends keep their relative order.
-type PackKey = (RaftId, Seq, bool);
+/// A message of the core, and the write that it waits for.
+type Queued = (CoreMessage, Seq);
 
-/// Packs and sends messages. `address` maps a raft id to its node and envelope.
+/// Packs and sends all `messages`. `address` maps a raft id to its node and envelope.
 pub(crate) fn send_messages(
-    messages: Vec<(CoreMessage, Seq)>,
+    messages: &mut Vec<Queued>,
     address: impl Fn(RaftId) -> Option<(NodeId, Envelope)>,
     out: &mut Output,
 ) {
-    if messages.is_empty() {
-        return;
-    }
-    let mut packs: BTreeMap<PackKey, Vec<(CoreMessage, Summary)>> = BTreeMap::new();
-    for (message, after) in messages {
-        let summary = summarize(&message);
-        // A commit notice has no effect if it overtakes the entries that it commits.
-        let urgent = !matches!(summary, Summary::Append { .. } | Summary::CommitNotice);
-        let packed = packs.entry((message.to, after, urgent)).or_default();
-        if let Some((_, previous)) = packed.last()
-            && is_superseded(*previous, summary)
-        {
-            packed.pop();
+    // The sort is stable, so appends keep their relative order.
+    messages.sort_by_key(pack_key);
+    messages.dedup_by(|next, previous| {
+        let replaces = pack_key(previous) == pack_key(next)
+            && is_superseded(summarize(&previous.0), summarize(&next.0));
+        // `dedup_by` keeps the earlier position.
+        if replaces {
+            std::mem::swap(previous, next);
         }
-        packed.push((message, summary));
-    }
-    for ((to, after, urgent), messages) in packs {
+        replaces
+    });
+    for mut rest in messages.chunk_by(|one, next| pack_key(one) == pack_key(next)) {
+        let (to, after, urgent) = pack_key(&rest[0]);
         let Some((node, envelope)) = address(to) else { continue };
-        let mut rest = &messages[..];
         while !rest.is_empty() {
-            let fits = how_many_fit(rest);
-            let (pack, later) = rest.split_at(fits);
+            let (pack, later) = rest.split_at(how_many_fit(rest));
             rest = later;
             let mut bodies: Vec<Bytes> = Vec::new();
             let mut writer = envelope.begin_raft(pack.len());
@@ -59,15 +50,22 @@ pub(crate) fn send_messages(
             }
         }
     }
+    messages.clear();
+}
+
+/// Messages are packed together if they have the same receiver, wait for the same write, and are
+/// equally urgent.
+fn pack_key((message, after): &Queued) -> (RaftId, Seq, bool) {
+    (message.to, *after, is_urgent(message))
 }
 
 /// Asks the host to send checkpoints as snapshots.
 pub(crate) fn send_snapshots(
-    snapshots: Vec<(RaftId, Index, SnapshotHeader)>,
+    snapshots: &mut Vec<(RaftId, Index, SnapshotHeader)>,
     address: impl Fn(RaftId) -> Option<(NodeId, Envelope)>,
     out: &mut Output,
 ) {
-    for (to, index, header) in snapshots {
+    for (to, index, header) in snapshots.drain(..) {
         let Some((node, envelope)) = address(to) else { continue };
         out.snapshots.push((node, index, envelope.encode_snapshot(header)));
     }
@@ -95,10 +93,10 @@ fn is_superseded(previous: Summary, next: Summary) -> bool {
     }
 }
 
-fn how_many_fit(messages: &[(CoreMessage, Summary)]) -> usize {
+fn how_many_fit(messages: &[Queued]) -> usize {
     let mut bytes = 0;
-    let fits = messages.iter().take(MESSAGES_MAX).take_while(|(_, summary)| {
-        if let Summary::Append { bytes: more, .. } = summary {
+    let fits = messages.iter().take(MESSAGES_MAX).take_while(|(message, _)| {
+        if let Summary::Append { bytes: more, .. } = summarize(message) {
             bytes += more;
         }
         bytes <= BODY_BYTES_MAX

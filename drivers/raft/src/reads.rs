@@ -86,15 +86,15 @@ impl Reads {
 
     /// Sends a request if reads are waiting and no recent request is in flight.
     pub(crate) fn settle(&mut self, core: &mut Core, out: &mut Output) {
-        let sent_to = (core.term(), core.leader());
-        // The core silently drops requests when the leader changes.
-        if std::mem::replace(&mut self.sent_to, sent_to) != sent_to {
-            self.in_flight.clear();
-        }
         if self.is_idle() {
             self.in_flight.clear();
             self.waited_ticks = 0;
             return;
+        }
+        let sent_to = (core.term(), core.leader());
+        // The core silently drops requests when the leader changes.
+        if std::mem::replace(&mut self.sent_to, sent_to) != sent_to {
+            self.in_flight.clear();
         }
         // The network may drop a request too, so retry after two heartbeat intervals.
         let is_recent = |request: &Request| request.age_ticks <= 2 * core.timing().heartbeat_ticks;

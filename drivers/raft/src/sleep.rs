@@ -96,7 +96,7 @@ impl Sleep {
                 Summary::HeartbeatResponse { term } | Summary::Ack { term, .. } => {
                     !core.is_leader() || term != core.term()
                 }
-                Summary::Append { .. } | Summary::CommitNotice | Summary::Other => true,
+                Summary::Append { .. } | Summary::Other => true,
             }
     }
 

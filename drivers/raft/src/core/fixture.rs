@@ -4,7 +4,7 @@ use quorate_driver_api::{Now, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::Index;
 
-use super::{Core, CoreInit};
+use super::{Core, CoreInit, Turn};
 use crate::config::RaftConfig;
 use crate::head::Envelope;
 use crate::hello::{Hello, ReceiverView};
@@ -93,19 +93,19 @@ impl Cluster {
     /// Flushes writes, applies entries and delivers messages until nothing is left to do.
     pub(crate) fn stabilize(&mut self) {
         loop {
-            let mut messages = Vec::new();
+            let mut turn = Turn::default();
             for (core, out) in &mut self.0 {
                 if core.is_leader() {
                     core.commit_notices.send_all(&mut core.raw.raft);
                 }
-                messages.extend(core.settle(Now::ZERO, out).messages);
+                core.settle(Now::ZERO, &mut turn, out);
                 core.on_durable(out.last_seq());
                 core.on_applied(core.delivered);
             }
-            if messages.is_empty() && self.0.iter().all(|(core, _)| !core.raw.has_ready()) {
+            if turn.messages.is_empty() && self.0.iter().all(|(core, _)| !core.raw.has_ready()) {
                 return;
             }
-            for (message, _) in messages {
+            for (message, _) in turn.messages {
                 if let Some((core, _)) = self.0.get_mut(message.to as usize - 1) {
                     core.receive(message).unwrap();
                 }

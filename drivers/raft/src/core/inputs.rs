@@ -215,19 +215,19 @@ impl Core {
 
     /// Appends the queued batches to the log, or drops them if this node no longer leads.
     pub(super) fn append_proposals(&mut self) {
-        let entries = self.proposals.take_queue();
-        if entries.is_empty() || !self.is_leader() {
+        if self.proposals.is_queue_empty() {
+            return;
+        }
+        let mut entries = self.proposals.take_queue();
+        if !self.is_leader() {
             return;
         }
         for position in 0..self.members.list().len() {
             self.limit_inflight(self.members.list()[position].raft_id);
         }
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.id();
-        message.set_entries(entries.into());
-        let result = self.raw.step(message);
-        assert!(result.is_ok(), "the Raft core refused the leader's proposal: {result:?}");
+        let appended = self.may_propose() && self.raw.raft.append_entry(&mut entries);
+        assert!(appended, "the Raft core refused the leader's proposal");
+        self.raw.raft.bcast_append();
     }
 
     /// Appends a membership change, if this node may propose and no other change is pending.

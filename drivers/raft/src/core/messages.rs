@@ -21,9 +21,13 @@ pub(crate) fn summarize(m: &Message) -> Summary {
             Summary::Ack { term: m.term, index: m.index }
         }
         MessageType::MsgHeartbeatResponse => Summary::HeartbeatResponse { term: m.term },
-        _ if is_commit_notice(m) => Summary::CommitNotice,
         _ => Summary::Other,
     }
+}
+
+/// Returns whether the message may overtake appends. A commit notice would then have no effect.
+pub(crate) fn is_urgent(m: &Message) -> bool {
+    m.get_msg_type() != MessageType::MsgAppend && !is_commit_notice(m)
 }
 
 /// The properties of a message that matter for packing and for sleep.
@@ -41,7 +45,6 @@ pub(crate) enum Summary {
     HeartbeatResponse {
         term: u64,
     },
-    CommitNotice,
     Other,
 }
 

@@ -15,9 +15,8 @@ use crate::membership::{ChangeEntry, MarkCache};
 use crate::snapshots::{SentSnapshot, StagedSnapshot};
 
 impl Core {
-    /// Produces the output for all inputs so far.
-    pub(crate) fn settle(&mut self, now: Now, out: &mut Output) -> Turn {
-        let mut turn = Turn::default();
+    /// Adds the output for all inputs so far to `turn` and `out`.
+    pub(crate) fn settle(&mut self, now: Now, turn: &mut Turn, out: &mut Output) {
         self.append_proposals();
         planted!(OldTermCounted, self.commit_by_counting_replicas());
         self.commit_notices.send_due(&mut self.raw.raft, now, out);
@@ -27,13 +26,12 @@ impl Core {
                 break;
             }
             let ready = self.raw.ready();
-            self.handle_ready(now, ready, &mut turn, out);
+            self.handle_ready(now, ready, turn, out);
         }
         self.proposals.release(self.is_leader().then(|| tag(self.term())), out);
         for request in self.raw.mut_store().take_fetch_requests() {
             self.fetches.start(request, APPEND_BYTES_MAX, out);
         }
-        turn
     }
 
     fn handle_ready(&mut self, now: Now, mut ready: Ready, turn: &mut Turn, out: &mut Output) {
@@ -63,9 +61,10 @@ impl Core {
         let before = out.last_seq();
         let snapshot = Some(ready.snapshot()).filter(|snapshot| !snapshot.is_empty());
         let install = snapshot.map(|snapshot| self.reset_log(snapshot.get_metadata().index, out));
-        let entries = ready.take_entries();
-        self.writes.write_entries(&entries, self.store().last(), out);
-        self.raw.mut_store().append(entries);
+        if !ready.entries().is_empty() {
+            self.writes.write_entries(ready.entries(), self.store().last(), out);
+            self.raw.mut_store().append(ready.take_entries());
+        }
         if let Some(hard) = ready.hs() {
             self.writes.write_hard_state(hard, install.is_some(), out);
         }

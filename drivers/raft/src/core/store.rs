@@ -88,6 +88,10 @@ impl Store {
         if index < self.base.0 || index > self.last {
             return None;
         }
+        // Nearly all lookups concern the latest term.
+        if let Some((_, term)) = self.terms.back().filter(|(from, _)| *from <= index) {
+            return Some(*term);
+        }
         let after = self.terms.partition_point(|(from, _)| *from <= index);
         self.terms.get(after.checked_sub(1)?).map(|(_, term)| *term)
     }

@@ -43,15 +43,13 @@ pub(crate) fn write_message(m: &Message, writer: &mut Writer, bodies: &mut Vec<B
             writer.u8(APPEND).u64(m.term).u64(m.log_term).u64(m.index).u64(m.commit);
             writer.count(m.entries.len());
             for entry in m.entries.iter() {
-                let kind = match body_of(entry) {
-                    Body::Empty => 0,
-                    Body::Frames(_) => 1,
-                    Body::Members(_) => 2,
+                let (kind, body) = match body_of(entry) {
+                    Body::Empty => (0, None),
+                    Body::Frames(frames) => (1, Some(frames)),
+                    Body::Members(change) => (2, Some(change)),
                 };
                 writer.u64(entry.term).u8(kind);
-                if kind != 0 {
-                    bodies.push(entry.data.clone());
-                }
+                bodies.extend(body);
             }
         }
         MessageType::MsgAppendResponse => {
