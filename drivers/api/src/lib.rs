@@ -48,6 +48,9 @@ pub mod codec;
 pub mod msgpack;
 
 mod batch;
+mod batch_decoder;
+mod batch_encoder;
+mod batch_values;
 mod driver;
 mod engine;
 mod input;
@@ -56,7 +59,9 @@ mod message;
 mod output;
 mod status;
 
-pub use batch::{BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash, StateHash};
+pub use batch::{BatchError, BatchHead, DecodedBatch, HistoryHash, StateHash};
+pub use batch_decoder::BatchDecoder;
+pub use batch_encoder::BatchEncoder;
 pub use driver::{Checkpointed, EngineDriver, Founding, Inherited, Opening};
 pub use engine::{Demand, Engine, Now};
 pub use input::{Admin, Input, ReadId, TimerId, Verdict};
