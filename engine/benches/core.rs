@@ -67,7 +67,7 @@ fn frames(first: u64, count: u64, payload: &Bytes) -> Vec<HashedFrame> {
         .map(|serial| {
             let id = FrameId { session, serial };
             let frame = Frame { settled: first, ..Frame::new(id, shard.clone(), payload.clone()) };
-            HashedFrame::from(frame)
+            HashedFrame::lazy(frame)
         })
         .collect()
 }

@@ -227,8 +227,8 @@ fn harmless(frames: Vec<Frame>, state: &GroupState) -> Vec<HashedFrame> {
     let mut frames = frames.into_iter();
     while let Some(first) = frames.next() {
         let (begin, others) = (harmless.len(), first.run() - 1);
-        harmless.push(first.into());
-        harmless.extend(frames.by_ref().take(others).map(HashedFrame::from));
+        harmless.push(HashedFrame::lazy(first));
+        harmless.extend(frames.by_ref().take(others).map(HashedFrame::lazy));
         if harmless[begin..].iter().any(|hashed| state.is_harmful(&hashed.frame, false)) {
             harmless.truncate(begin);
         }

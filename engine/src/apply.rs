@@ -1,7 +1,7 @@
 //! Applies a decided batch to the group state, and answers the callers that wait for its frames.
 
 use bytes::Bytes;
-use quorate_driver_api::{DecodedBatch, Placed};
+use quorate_driver_api::{BatchDecoder, DecodedBatch, Placed};
 use quorate_replicator::{BatchFrame, LogTime};
 use quorate_storage::{Body, Entry, Index};
 
@@ -32,6 +32,7 @@ pub(crate) struct Applied {
 /// stop the group.
 pub(crate) fn apply(
     entry: &Entry,
+    decoder: &mut BatchDecoder,
     state: &mut GroupState,
     pool: &mut Pool,
     completed: &mut Vec<Completion>,
@@ -47,8 +48,8 @@ pub(crate) fn apply(
             (state.apply(index, stamped, frames), waiters, bytes.len())
         }
         (None, Body::Frames(bytes)) => {
-            let DecodedBatch { head, frames } = decode(index, bytes, state)?;
-            let frames = frames.into_iter().map(HashedFrame::from);
+            let DecodedBatch { head, frames } = decode(index, bytes, decoder, state)?;
+            let frames = frames.into_iter().map(HashedFrame::lazy);
             (state.apply(index, head.log_time, frames), Vec::new(), bytes.len())
         }
         (_, Body::Empty | Body::Members(_)) => {
@@ -56,28 +57,33 @@ pub(crate) fn apply(
         }
     };
     state.grow(size);
-    let AppliedBatch { accepted, decisions, rejected } = applied;
-    let frames = decisions.len();
     let had_released = pool.has_released();
     if !waiters.is_empty() {
-        let frames = waiters.into_iter().zip(state.last_batch_frames());
-        for ((waiter, frame), decision) in frames.zip(decisions) {
-            pool.answer(waiter, frame, decision, completed);
-        }
+        let mut waiters = waiters.into_iter();
+        state.decisions(&applied, |content, decision| {
+            let waiter = waiters.next().expect("each placed frame has a waiter");
+            pool.answer(waiter, content, decision, completed);
+        });
     } else if had_released {
-        for ((id, hash), decision) in state.last_batch_frames().zip(&decisions) {
-            pool.answer_released(id, hash, decision, completed);
-        }
+        state.decisions(&applied, |content, decision| {
+            pool.answer_released(content, &decision, completed);
+        });
     }
     if had_released {
         pool.drop_unwanted();
     }
-    Ok(Applied { frames, accepted, rejected, is_remote })
+    let AppliedBatch { accepted, skipped, rejected } = applied;
+    Ok(Applied { frames: accepted.len() + skipped.len(), accepted, rejected, is_remote })
 }
 
 /// Decodes a batch, and checks that this node would apply it as its proposer does.
-fn decode(index: Index, bytes: &Bytes, state: &GroupState) -> Result<DecodedBatch, String> {
-    let batch = DecodedBatch::decode(bytes).map_err(|error| {
+fn decode(
+    index: Index,
+    bytes: &Bytes,
+    decoder: &mut BatchDecoder,
+    state: &GroupState,
+) -> Result<DecodedBatch, String> {
+    let batch = decoder.decode(bytes).map_err(|error| {
         format!(
             "entry {index} of the log cannot be read: {error}; it may have been written by a newer \
              version"
@@ -114,14 +120,15 @@ mod tests {
         let (mut state, mut pool, mut completed) = (state_at(1), pool_with(1..=1), Vec::new());
         let frames = pool.take_batch(|_, _| false);
         pool.forward(frames);
+        let decoder = &mut BatchDecoder::default();
 
         let other = entry(2, batch(HistoryHash { index: 1, history: [7; 32] }));
-        let cause = apply(&other, &mut state, &mut pool, &mut completed).unwrap_err();
+        let cause = apply(&other, decoder, &mut state, &mut pool, &mut completed).unwrap_err();
         assert!(cause.contains("differs"), "{cause}");
         assert_eq!((state.applied(), completed.len()), (1, 0));
 
         let same = entry(2, batch(state.history_hash()));
-        assert!(apply(&same, &mut state, &mut pool, &mut completed).unwrap().is_remote);
+        assert!(apply(&same, decoder, &mut state, &mut pool, &mut completed).unwrap().is_remote);
         assert_eq!((state.applied(), completed.len(), pool.frames()), (2, 1, 0));
     }
 }

@@ -26,7 +26,7 @@ mod reports;
 mod requests;
 
 use bytes::Bytes;
-use quorate_driver_api::{Deliver, Demand, Input, Now, Placed};
+use quorate_driver_api::{BatchDecoder, Deliver, Demand, Input, Now, Placed};
 use quorate_replicator::Event;
 use quorate_storage::{Entry, Seq};
 
@@ -75,6 +75,8 @@ pub struct HostCore<C: Responders> {
     engine: EngineLoop,
     /// Knows which writes are durable, and where the log begins.
     log: LogProgress,
+    /// Decodes the batches of other proposers.
+    decoder: BatchDecoder,
     /// The state machine and the sessions.
     state: GroupState,
     /// Estimates log time.
@@ -312,7 +314,8 @@ impl<C: Responders> HostCore<C> {
     /// Applies a batch, notifies the parts that follow the state, and returns its number of frames.
     fn apply(&mut self, now: Now, entry: &Entry, mark: Bytes) -> Result<usize, String> {
         let (index, before) = (entry.index, self.state.extent());
-        let batch = apply(entry, &mut self.state, &mut self.pool, &mut self.responders.completed)?;
+        let Self { decoder, state, pool, responders, .. } = self;
+        let batch = apply(entry, decoder, state, pool, &mut responders.completed)?;
         self.status.count_decided(batch.accepted.len() as u64, batch.rejected);
         self.subscriptions.applied(self.state.position(), batch.accepted);
         self.observe_log_time(now, batch.is_remote);
@@ -404,6 +407,7 @@ impl<C: Responders> HostCore<C> {
         self.batcher.shrink();
         self.engine.shrink();
         self.log.shrink();
+        self.decoder = BatchDecoder::default();
     }
 
     /// Stops the group permanently after a failure, such as a failed write, sync or thread.

@@ -1,65 +1,10 @@
-//! Hashes that detect whether two nodes have applied the same history.
+//! The hash that detects whether two nodes have applied the same history.
 
 use quorate_driver_api::StateHash;
-use quorate_replicator::{Frame, FrameId, LogTime, Outcomes, Rejection};
+use quorate_replicator::{FrameId, LogTime, Outcomes, Rejection};
 use quorate_storage::Index;
 
 use crate::frame_outcome::FrameOutcome;
-
-/// Hash of a frame's shard, payload and expiry. Distinguishes a retry from a different frame that
-/// reuses the id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct PayloadHash([u8; 16]);
-
-/// Size of the hashed prefix: the shard key length and the expiry.
-const FRONT_BYTES: usize = 17;
-
-/// Frames up to this many bytes are hashed in one piece.
-const GATHERED_BYTES_MAX: usize = 512;
-
-impl PayloadHash {
-    /// Returns the hash of `frame`, which excludes its id and `settled`.
-    pub fn of(frame: &Frame) -> Self {
-        let shard = frame.shard.as_str().as_bytes();
-        // A shard key has at most a few hundred bytes. Its length delimits it from the payload.
-        let mut front = [0; FRONT_BYTES];
-        front[..8].copy_from_slice(&(shard.len() as u64).to_le_bytes());
-        if let Some(until) = frame.valid_until {
-            front[8] = 1;
-            front[9..].copy_from_slice(&until.as_ms().to_le_bytes());
-        }
-        let parts = [&front[..], shard, &frame.payload];
-        let length = parts.iter().map(|part| part.len()).sum();
-        let mut gathered = [0; GATHERED_BYTES_MAX];
-        let hash = match gathered.get_mut(..length) {
-            // For small frames, hashing one buffer is twice as fast as three hasher updates.
-            Some(gathered) => {
-                let (first, rest) = gathered.split_at_mut(FRONT_BYTES);
-                let (second, third) = rest.split_at_mut(shard.len());
-                first.copy_from_slice(parts[0]);
-                second.copy_from_slice(parts[1]);
-                third.copy_from_slice(parts[2]);
-                blake3::hash(gathered)
-            }
-            None => {
-                let mut hasher = blake3::Hasher::new();
-                parts.iter().for_each(|part| {
-                    hasher.update(part);
-                });
-                hasher.finalize()
-            }
-        };
-        Self(hash.as_bytes()[..16].try_into().expect("a hash has 32 bytes"))
-    }
-
-    pub(crate) const fn as_bytes(&self) -> &[u8; 16] {
-        &self.0
-    }
-
-    pub(crate) const fn from_bytes(bytes: [u8; 16]) -> Self {
-        Self(bytes)
-    }
-}
 
 /// The hash chain of a group: H(i) = BLAKE3(H(i-1), position, log time, ids, outcomes, replies,
 /// changes).
@@ -174,28 +119,7 @@ impl Pieces {
 
 #[cfg(test)]
 mod tests {
-    use quorate_replicator::{SessionId, ShardKey};
-
     use super::*;
-
-    #[test]
-    fn payload_hash_covers_shard_payload_and_expiry_but_not_id() {
-        let shard = |namespace| ShardKey::new("org", namespace).unwrap();
-        let frame = |serial, namespace, payload: &[u8]| {
-            let id = FrameId { session: SessionId::new([1; 16]), serial };
-            Frame::new(id, shard(namespace), payload.to_vec())
-        };
-        let base = PayloadHash::of(&frame(1, "ns", b"abc"));
-        assert_eq!(base, PayloadHash::of(&Frame { settled: 1, ..frame(2, "ns", b"abc") }));
-        for other in [
-            frame(1, "ns", b"abd"),
-            // The same bytes, split differently between shard and payload.
-            frame(1, "nsa", b"bc"),
-            Frame { valid_until: Some(LogTime::ZERO), ..frame(1, "ns", b"abc") },
-        ] {
-            assert_ne!(base, PayloadHash::of(&other));
-        }
-    }
 
     #[test]
     fn pieces_are_hashed_as_one_slice() {
@@ -214,21 +138,6 @@ mod tests {
             parts.iter().for_each(|part| pieces.add(part));
             assert_eq!(pieces.hash(), *blake3::hash(&parts.concat()).as_bytes(), "{lengths:?}");
             assert!(pieces.gathered.capacity() <= 2 * max);
-        }
-    }
-
-    #[test]
-    fn small_and_large_frames_are_hashed_alike() {
-        // The length selects the code path but must not affect the result.
-        for length in [0, 488, 489, 490, 491, 5000] {
-            let payload: Vec<u8> = (0..length).map(|byte| byte as u8).collect();
-            let id = FrameId { session: SessionId::new([1; 16]), serial: 1 };
-            let frame = Frame::new(id, ShardKey::new("o", "ns").unwrap(), payload.clone());
-            let mut all = vec![0; FRONT_BYTES];
-            all[0] = 4;
-            all.extend_from_slice(b"o/ns");
-            all.extend_from_slice(&payload);
-            assert_eq!(PayloadHash::of(&frame).0, blake3::hash(&all).as_bytes()[..16]);
         }
     }
 }

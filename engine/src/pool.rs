@@ -27,12 +27,12 @@ use std::collections::{BTreeMap, VecDeque};
 use quorate_driver_api::{Now, Placed};
 use quorate_replicator::limits::{BATCH_BYTES_MAX, BATCH_FRAMES_MAX, BATCH_RUNS_MAX};
 use quorate_replicator::planted;
-use quorate_replicator::{Decision, Frame, FrameId, LogTime, NodeId, ProposeError};
+use quorate_replicator::{Decision, Frame, LogTime, NodeId, ProposeError};
 use quorate_storage::Index;
 
 use crate::completion::{Completion, ResponderId};
+use crate::content::Content;
 use crate::hashed_frame::{HashedFrame, cost};
-use crate::history::PayloadHash;
 use copies::Copies;
 use forwards::Forwards;
 use pending::Waiter;
@@ -354,12 +354,12 @@ impl Pool {
     pub(crate) fn answer(
         &mut self,
         waiter: Waiter,
-        (id, hash): (FrameId, PayloadHash),
+        content: Content<'_>,
         answer: Result<Decision, ProposeError>,
         completed: &mut Vec<Completion>,
     ) {
         match waiter.is_released {
-            true => self.answer_released(id, hash, &answer, completed),
+            true => self.answer_released(content, &answer, completed),
             false => self.waiters.calls.answer(waiter.call, waiter.slot, answer, completed),
         }
     }
@@ -370,8 +370,7 @@ impl Pool {
     /// may still be accepted.
     pub(crate) fn answer_released(
         &mut self,
-        id: FrameId,
-        hash: PayloadHash,
+        content: Content<'_>,
         answer: &Result<Decision, ProposeError>,
         completed: &mut Vec<Completion>,
     ) {
@@ -379,7 +378,7 @@ impl Pool {
             Err(ProposeError::Overloaded { .. }) => &Ok(Decision::Timeout),
             answer => answer,
         };
-        self.forwards.decided((id, hash), answer, &mut self.waiters, completed);
+        self.forwards.decided(content, answer, &mut self.waiters, completed);
     }
 
     /// Times out the calls whose deadline has passed, and drops their frames. Returns the number of
@@ -476,8 +475,7 @@ mod tests {
         let frames = pool.take_batch(|_, _| false);
         let number = pool.forward(frames);
         for (serial, oldest) in [(2, Some(number)), (1, None)] {
-            let HashedFrame { frame, hash } = frame(serial);
-            pool.answer_released(frame.id, hash, &Ok(Decision::Undecided), &mut completed);
+            pool.answer_released(frame(serial).content(), &Ok(Decision::Undecided), &mut completed);
             assert_eq!((pool.oldest_forward(), pool.take_moved()), (oldest, oldest.is_none()));
         }
         let responders: Vec<_> = completed.iter().map(Completion::responder).collect();

@@ -1,10 +1,12 @@
 //! The replicated session table, which ensures that each frame is applied at most once.
 
+mod buffer;
 mod limits;
 mod session;
 mod stored;
+mod tracked;
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -15,10 +17,11 @@ use quorate_replicator::{
     Resource, RestoreError, SessionId, StateMachine,
 };
 
+use crate::content::Content;
 use crate::frame_outcome::FrameOutcome;
-use crate::history::PayloadHash;
 use session::{GroupPosition, Outcome, Session};
 use stored::{SessionChanges, StoredSession, Written};
+use tracked::TrackedSession;
 
 pub use limits::SessionLimits;
 
@@ -55,14 +58,6 @@ type Table<T> = HashMap<SessionId, T, foldhash::fast::RandomState>;
 struct Tombstone {
     at: LogTime,
     /// Whether the next checkpoint must write it.
-    changed: bool,
-}
-
-/// A session and whether the next checkpoint must write it.
-#[derive(Debug)]
-struct TrackedSession {
-    /// Shared with a checkpoint that is being written, and copied on the first change after that.
-    session: Arc<Session>,
     changed: bool,
 }
 
@@ -105,7 +100,7 @@ impl Sessions {
         {
             self.expiry_checks.pop_first();
             let Some(kept) = self.table.get(&id) else { continue };
-            let end = kept.session.last_used.plus_ms(self.limits.idle_ms);
+            let end = kept.get().last_used.plus_ms(self.limits.idle_ms);
             if end <= now {
                 self.end(id, now);
             } else {
@@ -116,8 +111,8 @@ impl Sessions {
 
     /// Ends a session. Returns `false` if it was not live.
     fn end(&mut self, id: SessionId, now: LogTime) -> bool {
-        let Some(TrackedSession { changed, .. }) = self.table.remove(&id) else { return false };
-        if !changed {
+        let Some(kept) = self.table.remove(&id) else { return false };
+        if !kept.is_changed() {
             self.changed.push(id);
         }
         self.ended.insert(id, Tombstone { at: now, changed: true });
@@ -141,13 +136,12 @@ impl Sessions {
     /// state before the batch.
     pub(crate) fn evaluate(
         &mut self,
-        frame: &Frame,
-        hash: PayloadHash,
+        content: Content<'_>,
         position: Position,
         now: LogTime,
         machine: &dyn StateMachine,
     ) -> FrameOutcome {
-        let place = GroupPosition::of(position);
+        let (frame, place) = (content.frame, GroupPosition::of(position));
         let limits = self.limits;
         match frame.role() {
             FrameRole::OpenSession => self.open(frame, position, now),
@@ -162,7 +156,7 @@ impl Sessions {
                 let Some(session) = self.change(frame.id.session, now) else {
                     return FrameOutcome::SessionEnded;
                 };
-                session.evaluate(frame, hash, place, now, machine, &limits)
+                session.evaluate(content, place, now, machine, &limits)
             }
         }
     }
@@ -192,10 +186,9 @@ impl Sessions {
             opened: GroupPosition::of(position),
             last_used: now,
             settled: 1,
-            decided: VecDeque::new(),
-            reply_bytes: 0,
+            ..Session::default()
         };
-        self.table.insert(id, TrackedSession { session: Arc::new(session), changed: true });
+        self.table.insert(id, TrackedSession::Changed(Box::new(session)));
         self.changed.push(id);
         self.expiry_checks.insert((now.plus_ms(self.limits.idle_ms), id));
         FrameOutcome::Session(position)
@@ -204,11 +197,10 @@ impl Sessions {
     /// Returns a live session for modification, and marks it as changed and used at `now`.
     fn change(&mut self, id: SessionId, now: LogTime) -> Option<&mut Session> {
         let kept = self.table.get_mut(&id)?;
-        if !kept.changed {
-            kept.changed = true;
+        if !kept.is_changed() {
             self.changed.push(id);
         }
-        let session = Arc::make_mut(&mut kept.session);
+        let session = kept.change();
         planted!(UseForgotten, now = session.last_used);
         session.last_used = now;
         Some(session)
@@ -218,21 +210,25 @@ impl Sessions {
     pub(crate) fn has_capacity(&self, frame: &Frame) -> bool {
         let kept =
             self.table.get(&frame.id.session).filter(|_| frame.role() == FrameRole::Mutation);
-        kept.is_none_or(|kept| kept.session.has_capacity(frame, &self.limits))
+        kept.is_none_or(|kept| kept.get().has_capacity(frame, &self.limits))
     }
 
     /// Keeps the reply of a frame that [`evaluate`](Self::evaluate) found fresh.
-    pub(crate) fn reply(&mut self, id: FrameId, reply: &Bytes) {
+    pub(crate) fn reply(&mut self, id: FrameId, reply: &[u8]) {
         // The client may have closed the session or settled the serial in the same batch.
         let Some(kept) = self.table.get_mut(&id.session) else { return };
-        let limit = self.limits.reply_bytes_max;
-        Arc::make_mut(&mut kept.session).reply(id.serial, reply, limit);
+        kept.change().reply(id.serial, reply, self.limits.reply_bytes_max);
     }
 
-    /// Returns the status of a frame. If `hash` differs from the decided frame's hash, the frame is
-    /// reported as rejected.
-    pub(crate) fn lookup(&self, group: GroupId, id: FrameId, hash: Option<PayloadHash>) -> Lookup {
-        let Some(TrackedSession { session, .. }) = self.table.get(&id.session) else {
+    /// Returns the status of a frame. If `content` differs from that of the decided frame, the
+    /// frame is reported as rejected.
+    pub(crate) fn lookup(
+        &self,
+        group: GroupId,
+        id: FrameId,
+        content: Option<Content<'_>>,
+    ) -> Lookup {
+        let Some(session) = self.table.get(&id.session).map(TrackedSession::get) else {
             return Lookup::Ended;
         };
         match id.serial {
@@ -249,32 +245,32 @@ impl Sessions {
         }
         let Ok(place) = session.find(id.serial) else { return Lookup::Undecided };
         let decided = &session.decided[place];
-        planted!(IdReused, hash = None);
-        if hash.is_some_and(|hash| hash != decided.hash) {
+        if content.is_some_and(|content| session.is_reused(decided, content)) {
             return Lookup::Decided(Decision::Reject(Rejection::IdReused));
         }
         Lookup::Decided(match &decided.outcome {
             Outcome::Accepted(reply) => Decision::Accept(Commit {
                 position: decided.place.in_group(group),
-                reply: reply.clone(),
+                reply: reply.map_or(Reply::Forgotten, |span| {
+                    Reply::Known(Bytes::copy_from_slice(session.buffer.get(span)))
+                }),
                 proof: None,
             }),
-            Outcome::Rejected(rejection) => Decision::Reject(rejection.clone()),
+            Outcome::Rejected(rejection) => Decision::Reject(Rejection::clone(rejection)),
         })
     }
 
     /// Returns the sessions changed since the last call, to be encoded on another thread. Costs one
-    /// `Arc` clone per session.
+    /// allocation per session.
     pub(crate) fn begin_checkpoint(&mut self) -> SessionChanges {
         let changed = std::mem::take(&mut self.changed);
         SessionChanges(changed.into_iter().map(|id| (id, self.written(id))).collect())
     }
 
-    /// Returns a session's record for the next checkpoint, and clears its `changed` flag.
+    /// Returns a session's record for the next checkpoint, and marks it as unchanged.
     fn written(&mut self, id: SessionId) -> Written {
         if let Some(kept) = self.table.get_mut(&id) {
-            kept.changed = false;
-            return Written::Live(Arc::clone(&kept.session));
+            return Written::Live(kept.share());
         }
         match self.ended.get_mut(&id) {
             Some(ended) => {
@@ -298,7 +294,7 @@ impl Sessions {
         }
         let session = stored.restore().map_err(damaged)?;
         self.expiry_checks.insert((session.last_used.plus_ms(self.limits.idle_ms), id));
-        self.table.insert(id, TrackedSession { session: Arc::new(session), changed: false });
+        self.table.insert(id, TrackedSession::Stored(Arc::new(session)));
         Ok(())
     }
 }
@@ -313,6 +309,7 @@ mod tests {
     use quorate_replicator::ShardKey;
 
     use super::*;
+    use crate::hashed_frame::HashedFrame;
     use crate::testing::Nothing;
 
     /// A client that missed the reply to a write needs its outcome. Long replies to other frames
@@ -324,8 +321,7 @@ mod tests {
         let (session, shard) = (SessionId::new([1; 16]), ShardKey::new("org", "ns").unwrap());
         let position = Position::origin(GroupId::new(0));
         let mut evaluate = |frame: Frame| {
-            let hash = PayloadHash::of(&frame);
-            sessions.evaluate(&frame, hash, position, LogTime::ZERO, &Nothing)
+            sessions.evaluate(HashedFrame::lazy(frame).content(), position, LogTime::ZERO, &Nothing)
         };
         evaluate(Frame::open_session(session, shard.clone()));
         let id = |serial| FrameId { session, serial };
@@ -346,9 +342,8 @@ mod tests {
         let mut sessions = Sessions::new(SessionLimits::default());
         let (session, shard) = (SessionId::new([1; 16]), ShardKey::new("org", "ns").unwrap());
         let mut evaluate = |frame: Frame| {
-            let (hash, now) = (PayloadHash::of(&frame), LogTime::ZERO);
             let position = Position::origin(GroupId::new(0));
-            sessions.evaluate(&frame, hash, position, now, &Nothing)
+            sessions.evaluate(HashedFrame::lazy(frame).content(), position, LogTime::ZERO, &Nothing)
         };
         evaluate(Frame::open_session(session, shard.clone()));
         let batch = Bytes::from(vec![7; 1 << 20]);

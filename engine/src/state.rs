@@ -15,9 +15,10 @@ use quorate_replicator::{
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
+use crate::content::{Content, PayloadHash};
 use crate::frame_outcome::FrameOutcome;
 use crate::hashed_frame::HashedFrame;
-use crate::history::{History, PayloadHash};
+use crate::history::History;
 use crate::panics::catch_panic;
 use crate::sessions::{Lookup, SessionLimits, Sessions};
 
@@ -57,8 +58,8 @@ pub(crate) struct GroupState {
 pub(crate) struct AppliedBatch {
     /// The accepted mutations.
     pub(crate) accepted: Vec<BatchFrame>,
-    /// The outcome of each frame, by slot.
-    pub(crate) decisions: Vec<Result<Decision, ProposeError>>,
+    /// The other frames, in order.
+    pub(crate) skipped: Vec<Frame>,
     /// The number of rejected frames.
     pub(crate) rejected: u64,
 }
@@ -219,23 +220,21 @@ impl GroupState {
         self.log_time = before.max(stamped);
         self.sessions.expire(self.log_time);
         self.frame_outcomes.clear();
-        let mut fresh = Vec::with_capacity(frames.size_hint().0);
+        let (mut fresh, mut skipped) = (Vec::with_capacity(frames.size_hint().0), Vec::new());
+        let mut rejected = 0;
         for (slot, HashedFrame { frame, hash }) in (0..).zip(frames) {
-            let position = Position { group: self.group, epoch: self.epoch, index, slot };
+            let (id, content) = (frame.id, Content::new(&frame, hash));
+            let position = self.position_of(index, slot);
             let frame_outcome =
-                self.sessions.evaluate(&frame, hash, position, self.log_time, &*self.machine);
-            self.frame_outcomes.push((frame.id, hash, frame_outcome.clone()));
-            if frame_outcome == FrameOutcome::Fresh {
-                fresh.push(BatchFrame { slot, frame });
+                self.sessions.evaluate(content, position, self.log_time, &*self.machine);
+            match frame_outcome {
+                FrameOutcome::Fresh => fresh.push(BatchFrame { slot, frame }),
+                _ => skipped.push(frame),
             }
+            rejected += u64::from(matches!(frame_outcome, FrameOutcome::Rejected(_)));
+            self.frame_outcomes.push((id, hash, frame_outcome));
         }
         self.apply_fresh(index, &fresh);
-        let decisions = self.decisions(index, &fresh);
-        let rejected = self
-            .frame_outcomes
-            .iter()
-            .filter(|(.., frame_outcome)| matches!(frame_outcome, FrameOutcome::Rejected(_)))
-            .count();
         self.note_skips(index, fresh.len());
         if let Some(last) = fresh.last() {
             self.accepted = (index, last.slot);
@@ -243,7 +242,7 @@ impl GroupState {
         let frame_outcomes =
             self.frame_outcomes.iter().map(|(id, _, frame_outcome)| (*id, frame_outcome));
         self.history.extend(self.epoch, index, self.log_time, frame_outcomes, &self.outcomes);
-        AppliedBatch { accepted: fresh, decisions, rejected: rejected as u64 }
+        AppliedBatch { accepted: fresh, skipped, rejected }
     }
 
     fn apply_fresh(&mut self, index: Index, fresh: &[BatchFrame]) {
@@ -266,41 +265,47 @@ impl GroupState {
         }
     }
 
-    /// Returns the answer for each slot, once the replies are known.
-    fn decisions(&self, index: Index, fresh: &[BatchFrame]) -> Vec<Result<Decision, ProposeError>> {
-        let mut replies = fresh.iter().zip(self.outcomes.replies());
-        let position = |slot| Position { group: self.group, epoch: self.epoch, index, slot };
-        let decide =
-            |(slot, (id, hash, frame_outcome)): (u32, &(FrameId, PayloadHash, FrameOutcome))| {
-                match frame_outcome {
-                    FrameOutcome::Fresh => {
-                        let (_, reply) = replies.next().expect("one reply for each fresh frame");
-                        Ok(Decision::Accept(Commit {
-                            position: position(slot),
-                            reply: Reply::Known(reply.clone()),
-                            proof: None,
-                        }))
-                    }
-                    FrameOutcome::Session(position) => Ok(Decision::Accept(Commit {
-                        position: *position,
-                        reply: Reply::Known(Bytes::new()),
-                        proof: None,
-                    })),
-                    FrameOutcome::Rejected(rejection) => Ok(Decision::Reject(rejection.clone())),
-                    FrameOutcome::Repeated => {
-                        match self.sessions.lookup(self.group, *id, Some(*hash)) {
-                            Lookup::Decided(decision) => Ok(decision),
-                            // Settled by a later frame of the same batch.
-                            Lookup::Undecided | Lookup::Ended => Err(ProposeError::SessionEnded),
-                        }
-                    }
-                    FrameOutcome::SessionEnded => Err(ProposeError::SessionEnded),
-                    FrameOutcome::NoRoom(resource, limit) => {
-                        Err(ProposeError::Overloaded { resource: *resource, limit: *limit })
+    /// Passes each frame of the batch that was just applied to `answer`, with its decision.
+    ///
+    /// Call this at most once per batch: the replies are moved into the decisions.
+    pub(crate) fn decisions(
+        &mut self,
+        batch: &AppliedBatch,
+        mut answer: impl FnMut(Content<'_>, Result<Decision, ProposeError>),
+    ) {
+        let first = self.position_of(self.applied(), 0);
+        let accept = |position, reply| {
+            Ok(Decision::Accept(Commit { position, reply: Reply::Known(reply), proof: None }))
+        };
+        let (mut accepted, mut skipped) = (batch.accepted.iter(), batch.skipped.iter());
+        let mut replies = self.outcomes.drain_replies();
+        for (slot, (id, hash, frame_outcome)) in (0..).zip(&self.frame_outcomes) {
+            let frame = match frame_outcome {
+                FrameOutcome::Fresh => accepted.next().map(|accepted| &accepted.frame),
+                _ => skipped.next(),
+            };
+            let content = Content::new(frame.expect("each slot has a frame"), *hash);
+            let decision = match frame_outcome {
+                FrameOutcome::Fresh => {
+                    let reply = replies.next().expect("one reply for each fresh frame");
+                    accept(Position { slot, ..first }, reply)
+                }
+                FrameOutcome::Session(position) => accept(*position, Bytes::new()),
+                FrameOutcome::Rejected(rejection) => Ok(Decision::Reject(rejection.clone())),
+                FrameOutcome::Repeated => {
+                    match self.sessions.lookup(self.group, *id, Some(content)) {
+                        Lookup::Decided(decision) => Ok(decision),
+                        // Settled by a later frame of the same batch.
+                        Lookup::Undecided | Lookup::Ended => Err(ProposeError::SessionEnded),
                     }
                 }
+                FrameOutcome::SessionEnded => Err(ProposeError::SessionEnded),
+                FrameOutcome::NoRoom(resource, limit) => {
+                    Err(ProposeError::Overloaded { resource: *resource, limit: *limit })
+                }
             };
-        (0..).zip(&self.frame_outcomes).map(decide).collect()
+            answer(content, decision);
+        }
     }
 
     fn note_skips(&mut self, index: Index, fresh: usize) {
@@ -352,11 +357,6 @@ impl GroupState {
     /// Returns whether the frame's session has room for it.
     pub(crate) fn session_has_capacity(&self, frame: &Frame) -> bool {
         self.sessions.has_capacity(frame)
-    }
-
-    /// Returns the ids and hashes of the frames in the last applied batch, by slot.
-    pub(crate) fn last_batch_frames(&self) -> impl Iterator<Item = (FrameId, PayloadHash)> + '_ {
-        self.frame_outcomes.iter().map(|(id, hash, _)| (*id, *hash))
     }
 
     /// Returns the slots of a retained batch whose frames were not accepted in that slot, in order.

@@ -146,8 +146,8 @@ impl Replicator for HostNode {
         let deadline = self.deadline(within);
         let group = self.group_index(&frame.shard);
         self.admits(group, std::slice::from_ref(&frame))?;
-        // Hash on the caller's thread too.
-        let frame = HashedFrame::from(frame);
+        // Hash a large frame on the caller's thread too.
+        let frame = HashedFrame::lazy(frame);
         self.request(
             group,
             |responder| ForGroup::Propose(frame, deadline, responder),
@@ -168,7 +168,7 @@ impl Replicator for HostNode {
             return self.propose_spread(frames, deadline).await;
         }
         self.admits(group, &frames)?;
-        let frames = frames.into_iter().map(HashedFrame::from).collect();
+        let frames = frames.into_iter().map(HashedFrame::lazy).collect();
         self.request(
             group,
             |responder| ForGroup::ProposeMany(frames, deadline, responder),
@@ -416,7 +416,7 @@ impl HostNode {
         let (mut parts, mut answers) = (Vec::new(), Vec::new());
         for (group, frames) in spread {
             let (responder, answer) = oneshot::channel();
-            let frames = frames.into_iter().map(HashedFrame::from).collect();
+            let frames = frames.into_iter().map(HashedFrame::lazy).collect();
             parts.push(SpreadPart { group, frames, responder });
             answers.push((group, answer));
         }

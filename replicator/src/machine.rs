@@ -271,6 +271,11 @@ impl Outcomes {
         &self.replies
     }
 
+    /// For hosts: takes the replies, in order.
+    pub fn drain_replies(&mut self) -> impl Iterator<Item = Bytes> + '_ {
+        self.replies.drain(..)
+    }
+
     /// For hosts: the changes so far, each prefixed with its length.
     pub fn changes(&self) -> &[u8] {
         &self.changes

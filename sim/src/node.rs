@@ -242,10 +242,10 @@ impl Node {
     /// Proposes one frame, or several as a list.
     pub(crate) fn propose(&mut self, mut frames: Vec<Frame>, deadline: Duration, call: u64) {
         if frames.len() == 1 {
-            let frame = HashedFrame::from(frames.remove(0));
+            let frame = HashedFrame::lazy(frames.remove(0));
             self.core.propose(frame, deadline, call, &mut self.effects);
         } else {
-            let frames = frames.into_iter().map(HashedFrame::from).collect();
+            let frames = frames.into_iter().map(HashedFrame::lazy).collect();
             self.core.propose_many(frames, deadline, call, &mut self.effects);
         }
     }

@@ -1,7 +1,7 @@
 //! Builds the parts of a core from stored data.
 
 use bytes::Bytes;
-use quorate_driver_api::{Checkpointed, EngineDriver, Now, Opening, Output};
+use quorate_driver_api::{BatchDecoder, Checkpointed, EngineDriver, Now, Opening, Output};
 use quorate_replicator::OpenError;
 
 use super::HostCore;
@@ -82,6 +82,7 @@ impl<C: Responders> HostCore<C> {
             batcher: Batcher::default(),
             engine,
             log,
+            decoder: BatchDecoder::default(),
             state,
             clock,
             reads: Reads::default(),

@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
-use quorate_replicator::{Decision, FrameId, ProposeError};
+use quorate_replicator::{Decision, ProposeError};
 
 use super::pending::Pending;
 use super::waiters::Waiters;
 use crate::completion::Completion;
+use crate::content::Content;
 use crate::hashed_frame::cost;
-use crate::history::PayloadHash;
 
 /// Frames that were forwarded to another node together.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Forwards {
     /// Answers all waiters of a released frame that was delivered.
     pub(super) fn decided(
         &mut self,
-        frame: (FrameId, PayloadHash),
+        frame: Content<'_>,
         answer: &Result<Decision, ProposeError>,
         waiters: &mut Waiters,
         completed: &mut Vec<Completion>,
@@ -106,9 +106,10 @@ impl Forwards {
     ) {
         let Some(refused) = self.queue.iter().find(|it| it.number == number) else { return };
         let released = refused.frames.iter().filter(|it| it.waiter.is_released);
-        let frames: Vec<_> = released.map(|it| (it.frame().id, it.hashed.hash)).collect();
+        let frames: Vec<_> = released.map(|it| it.hashed.clone()).collect();
         let (only, answer) = (Some(number), Err(error.clone()));
-        for frame in frames {
+        for hashed in frames {
+            let frame = hashed.content();
             if waiters.answer_released(frame, only, &answer, completed, |it| self.count_down(it)) {
                 self.drop_decided(waiters);
             }

@@ -13,13 +13,13 @@ use super::calls::{CallId, Calls};
 use super::load::Loads;
 use super::pending::{Pending, Waiter};
 use crate::completion::Completion;
+use crate::content::{Content, Fingerprint};
 use crate::hashed_frame::HashedFrame;
-use crate::history::PayloadHash;
 
 /// A waiter for a frame that another node may get decided.
 #[derive(Debug)]
 struct Released {
-    hash: PayloadHash,
+    fingerprint: Fingerprint<Vec<u8>>,
     call: CallId,
     slot: u32,
     /// The number of the frame's latest forward.
@@ -27,6 +27,18 @@ struct Released {
     /// Whether a snapshot was installed after the frame was released. The skipped batches may have
     /// decided the frame.
     is_skipped: bool,
+}
+
+impl Released {
+    fn new(pending: &Pending, forwarded: Option<u64>) -> Self {
+        let Waiter { call, slot, .. } = pending.waiter;
+        let fingerprint = pending.hashed.content().fingerprint();
+        Self { fingerprint, call, slot, forwarded, is_skipped: false }
+    }
+
+    fn waits_for(&self, content: Content<'_>) -> bool {
+        content.matches(self.fingerprint.resolve(|bytes| bytes))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -102,20 +114,16 @@ impl Waiters {
     /// Releases a frame, unless it was released before.
     pub(super) fn release(&mut self, pending: &mut Pending) {
         if !pending.waiter.is_released {
-            let (id, hash) = (pending.hashed.frame.id, pending.hashed.hash);
-            let Waiter { call, slot, .. } = pending.waiter;
             pending.waiter.is_released = true;
-            let released = Released { hash, call, slot, forwarded: None, is_skipped: false };
-            self.released.entry(id).or_default().push(released);
+            self.released.entry(pending.frame().id).or_default().push(Released::new(pending, None));
         }
     }
 
     /// Releases a frame as part of forward `number`. Returns `false` if the frame has been answered
     /// and is sent only as part of its run.
     pub(super) fn forward(&mut self, pending: &mut Pending, number: u64) -> bool {
-        let Pending { hashed, waiter, .. } = pending;
-        let (id, hash, Waiter { call, slot, .. }) = (hashed.frame.id, hashed.hash, *waiter);
-        if waiter.is_released && !self.released.contains_key(&id) {
+        let (id, Waiter { call, slot, is_released }) = (pending.frame().id, pending.waiter);
+        if is_released && !self.released.contains_key(&id) {
             return false;
         }
         let waiting = self.released.entry(id).or_default();
@@ -123,9 +131,8 @@ impl Waiters {
         match known {
             Some(known) => known.forwarded = Some(number),
             None => {
-                let forwarded = Some(number);
-                waiting.push(Released { hash, call, slot, forwarded, is_skipped: false });
-                waiter.is_released = true;
+                waiting.push(Released::new(pending, Some(number)));
+                pending.waiter.is_released = true;
             }
         }
         true
@@ -138,7 +145,7 @@ impl Waiters {
     pub(super) fn prolong_existing(&mut self, hashed: &HashedFrame, until: Now) -> Option<CallId> {
         let waiting = self.released.get(&hashed.frame.id)?;
         let calls = &mut self.calls;
-        let mut waiting = waiting.iter().filter(|known| known.hash == hashed.hash);
+        let mut waiting = waiting.iter().filter(|known| known.waits_for(hashed.content()));
         waiting.find(|known| calls.prolong(known.call, until)).map(|known| known.call)
     }
 
@@ -151,15 +158,18 @@ impl Waiters {
     /// `only`. Passes the forward of each to `on_answered`. Returns whether the frame was released.
     pub(super) fn answer_released(
         &mut self,
-        (id, hash): (FrameId, PayloadHash),
+        content: Content<'_>,
         only: Option<u64>,
         answer: &Result<Decision, ProposeError>,
         completed: &mut Vec<Completion>,
         mut on_answered: impl FnMut(u64),
     ) -> bool {
-        let Entry::Occupied(mut entry) = self.released.entry(id) else { return false };
+        let Entry::Occupied(mut entry) = self.released.entry(content.frame.id) else {
+            return false;
+        };
         let waiting = entry.get_mut();
-        let ends = |it: &mut Released| it.hash == hash && (only.is_none() || it.forwarded == only);
+        let ends =
+            |it: &mut Released| it.waits_for(content) && (only.is_none() || it.forwarded == only);
         for released in waiting.extract_if(.., ends) {
             // An ended session no longer records whether a skipped batch decided the frame.
             let is_unknown =

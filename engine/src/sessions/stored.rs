@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_driver_api::msgpack;
 use quorate_replicator::planted;
-use quorate_replicator::{LogTime, Pair, Rejection, Reply, SessionId};
+use quorate_replicator::{LogTime, Pair, Rejection, SessionId};
 use serde::{Deserialize, Serialize};
 
+use super::buffer::Buffer;
 use super::session::{Decided, GroupPosition, Outcome, Session};
-use crate::history::PayloadHash;
+use crate::content::{Fingerprint, PayloadHash};
 
 /// The stored `settled` value of an ended session: all serials are settled.
 const EVERYTHING: u64 = u64::MAX;
@@ -55,8 +55,8 @@ pub(super) struct StoredSession<'a> {
 #[derive(Serialize, Deserialize)]
 struct StoredDecided<'a> {
     serial: u64,
-    #[serde(borrow, with = "serde_bytes")]
-    hash: &'a [u8],
+    #[serde(with = "serde_bytes")]
+    hash: [u8; 16],
     place: GroupPosition,
     rejected: Option<Rejection>,
     #[serde(borrow, with = "serde_bytes")]
@@ -69,13 +69,12 @@ impl<'a> StoredSession<'a> {
         planted!(SerialsNotStored, decided = Default::default());
         let decided = decided.map(|decided| {
             let (rejected, reply) = match &decided.outcome {
-                Outcome::Accepted(Reply::Known(reply)) => (None, Some(&reply[..])),
-                Outcome::Accepted(Reply::Forgotten) => (None, None),
-                Outcome::Rejected(rejection) => (Some(rejection.clone()), None),
+                Outcome::Accepted(reply) => (None, reply.map(|span| session.buffer.get(span))),
+                Outcome::Rejected(rejection) => (Some(Rejection::clone(rejection)), None),
             };
             StoredDecided {
                 serial: decided.serial,
-                hash: decided.hash.as_bytes(),
+                hash: *session.fingerprint(decided).hash().as_bytes(),
                 place: decided.place,
                 rejected,
                 reply,
@@ -101,23 +100,19 @@ impl<'a> StoredSession<'a> {
     }
 
     pub(super) fn restore(self) -> Result<Session, String> {
-        let mut reply_bytes = 0;
+        let (mut reply_bytes, mut buffer) = (0, Buffer::default());
         let mut decided = VecDeque::with_capacity(self.decided.len());
         for stored in self.decided {
             if decided.back().is_some_and(|last: &Decided| last.serial >= stored.serial) {
                 return Err("its serials are not in order".into());
             }
-            let hash = <[u8; 16]>::try_from(stored.hash).map_err(|_| "a hash is not 16 bytes")?;
-            let outcome = match (stored.rejected, stored.reply) {
-                (Some(rejection), _) => Outcome::Rejected(rejection),
-                (None, Some(reply)) => {
-                    Outcome::Accepted(Reply::Known(Bytes::copy_from_slice(reply)))
-                }
-                (None, None) => Outcome::Accepted(Reply::Forgotten),
+            let outcome = match stored.rejected {
+                Some(rejection) => Outcome::Rejected(Box::new(rejection)),
+                None => Outcome::Accepted(stored.reply.map(|reply| buffer.push(reply))),
             };
             let (serial, place) = (stored.serial, stored.place);
-            let hash = PayloadHash::from_bytes(hash);
-            let one = Decided { serial, hash, place, outcome };
+            let fingerprint = Fingerprint::Hash(PayloadHash::from_bytes(stored.hash));
+            let one = Decided { serial, fingerprint, place, outcome };
             reply_bytes += one.reply_bytes();
             decided.push_back(one);
         }
@@ -126,7 +121,9 @@ impl<'a> StoredSession<'a> {
             last_used: LogTime::from_ms(self.last_used),
             settled: self.settled,
             decided,
+            buffer,
             reply_bytes,
+            content_bytes: 0,
         })
     }
 }

@@ -295,7 +295,7 @@ impl Harness {
     pub(crate) fn propose(&mut self, frame: Frame, within: Duration) -> u64 {
         let responder = self.number();
         let deadline = self.now + within;
-        self.core.propose(HashedFrame::from(frame), deadline, responder, &mut self.effects);
+        self.core.propose(HashedFrame::lazy(frame), deadline, responder, &mut self.effects);
         responder
     }
 
