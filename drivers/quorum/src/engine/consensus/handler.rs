@@ -98,7 +98,9 @@ impl ConsensusHandler<'_> {
         planted!(CandidatesUnjudged, verdict = Verdict::Valid);
         let early_by = if let Verdict::Ahead(by) = verdict { Some(by) } else { None };
         planted!(LogTimeUnjudged, early_by = None);
-        if let Some(by) = early_by {
+        // A prevote quorum includes an honest validator that found the candidate timely. Others may
+        // be locked on it, and an announcement that a liar withholds from this node never arrives.
+        if let Some(by) = early_by.filter(|_| !self.had_polka(&proposed)) {
             self.state.clock.defer(proposed, by, self.view, self.out);
             return None;
         }
@@ -135,6 +137,13 @@ impl ConsensusHandler<'_> {
             first: self.view.first_position(),
             fault_model: self.view.fault_model,
         }
+    }
+
+    /// Returns whether the candidate has had a prevote quorum in any round.
+    fn had_polka(&self, proposed: &Proposed) -> bool {
+        let Some(core) = &self.state.core else { return false };
+        let last = self.state.round().max(proposed.round);
+        (0..=last).any(|round| core.has_polka(&Proposed { round, ..*proposed }))
     }
 
     fn awaits_first_proposal(&self) -> bool {
@@ -336,6 +345,30 @@ mod tests {
     #[test]
     fn others_can_repropose_batch_with_prevote_quorum() {
         assert!(is_validated(1, (1, Some(0))) && is_validated(1, (2, Some(0))));
+    }
+
+    #[test]
+    fn early_candidate_gets_a_vote_only_after_a_prevote_quorum() {
+        let mut voter = Voter::new();
+        let header = Header { proposer: 1, ..header_after(&voter.engine.view.mark) };
+        let finds_early = |voter: &mut Voter| {
+            let (ticket, _) = voter.out.checks.pop().expect("a check was requested");
+            let verdict = Verdict::Ahead(std::time::Duration::from_secs(1));
+            voter.step(Input::Checked { ticket, verdict });
+        };
+        voter.receive_proposal((0, None), &header);
+        let chain = voter.engine.view.chain;
+        for node in 1..=3 {
+            finds_early(&mut voter);
+            assert_eq!(voter.voted_in(), [], "with {} prevotes", node - 1);
+            let prevote = (false, 1, 0, Some(header.id()));
+            let prevote = signed_vote_of((&chain, 0), prevote, node, &key(node)).unwrap();
+            let message = message::consensus(&chain, &prevote.encode(), None);
+            voter.step(Input::Message { from: NodeId::new(node), message });
+            voter.step(Input::Timer(crate::engine::timers::EARLY));
+        }
+        finds_early(&mut voter);
+        assert!(voter.voted_in().contains(&0));
     }
 
     /// A rejection is permanent, and other validators may be locked on the candidate.

@@ -14,7 +14,7 @@
 //! validators alone cannot move a clock, and no clock overtakes the latest honest clock.
 //!
 //! - A candidate that is too far ahead waits until the local clock catches up. Its proposer may be
-//!   correct, or ahead only by a message delay.
+//!   correct, or ahead only by a message delay. A prevote quorum ends the wait.
 //! - A candidate that is far behind both the local clock and enough other clocks is
 //!   [withheld](super::suspicion). Otherwise a Byzantine proposer could stall log time for its
 //!   whole turn, and no lease would expire.
