@@ -155,8 +155,12 @@ impl Client {
             let quic = Arc::clone(&self.quic);
             asked.spawn(async move {
                 let opening = Link::open(&quic, node, &address, broadcast::Sender::<Event>::new(1));
+                let started = Instant::now();
                 let status = match tokio::time::timeout(within, opening).await {
-                    Ok(opened) => opened.map(|link| link.status()),
+                    Ok(Ok(link)) => {
+                        Ok(link.into_full_status(within.saturating_sub(started.elapsed())).await)
+                    }
+                    Ok(Err(problem)) => Err(problem),
                     Err(_) => Err(format!("{node} at {address} does not answer within {within:?}")),
                 };
                 (node, status)

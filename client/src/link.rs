@@ -1,6 +1,7 @@
 //! A connection to one node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_replicator::{Event, NodeId, Status};
 use quorate_transport_quic::{ClientLink, Lane, LaneError, QuicClient};
@@ -8,6 +9,7 @@ use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 
 use crate::call::Calls;
+use crate::decoder::decode_all;
 use crate::feed::Feed;
 use crate::protocol::{Notice, Request};
 
@@ -90,6 +92,22 @@ impl Link {
             ended.send_replace(Some(reason));
         });
         Ok(Arc::new(Self { node, calls, pages, quic: link, status, lost }))
+    }
+
+    /// Returns the node's status, with the protocol versions if it reports them `within` the time.
+    ///
+    /// The link cannot be used afterwards, because a node that does not know the request ends it.
+    pub(crate) async fn into_full_status(self: Arc<Self>, within: Duration) -> Status {
+        let mut status = self.status();
+        let asking = self.calls.ask(&Request::ProtocolVersions, within);
+        if let Ok(Ok(answer)) = tokio::time::timeout(within, asking).await
+            && let Ok(versions) = decode_all::<Vec<Option<u8>>>(&answer)
+        {
+            for (group, version) in status.groups.iter_mut().zip(versions) {
+                group.protocol = version;
+            }
+        }
+        status
     }
 
     /// Returns the node's last reported status.

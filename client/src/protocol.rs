@@ -139,6 +139,8 @@ pub(crate) enum Request {
         question: Bytes,
         options: ReadOptions,
     },
+    /// Requests the agreed protocol version of each group. A node of release 0.1.0 ends the lane.
+    ProtocolVersions,
 }
 
 /// The header and certificate of a decided batch.

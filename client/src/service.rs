@@ -243,6 +243,11 @@ impl Service {
             Request::Transfer { group, to } => {
                 protocol::answer(number, &replicator.transfer(group, to, within).await)
             }
+            Request::ProtocolVersions => {
+                let groups = replicator.status().groups;
+                let versions: Vec<_> = groups.iter().map(|group| group.protocol).collect();
+                protocol::answer(number, &versions)
+            }
             Request::Watch | Request::Subscribe { .. } | Request::Taken => {
                 let reason = "this lane accepts only calls; open another lane".into();
                 protocol::answer(number, &Err::<(), _>(ProposeError::Invalid { reason }))

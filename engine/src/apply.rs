@@ -1,7 +1,7 @@
 //! Applies a decided batch to the group state, and answers the callers that wait for its frames.
 
 use bytes::Bytes;
-use quorate_driver_api::{BatchDecoder, DecodedBatch, Placed};
+use quorate_driver_api::{BatchDecoder, DecodedBatch, Placed, batch_protocol};
 use quorate_replicator::{BatchFrame, LogTime};
 use quorate_storage::{Body, Entry, Index};
 
@@ -45,11 +45,13 @@ pub(crate) fn apply(
         (Some((stamped, frames)), Body::Frames(bytes)) => {
             let waiters: Vec<_> = frames.iter().map(|pending| pending.waiter).collect();
             let frames = frames.into_iter().map(|pending| pending.hashed);
+            state.raise_protocol(batch_protocol(bytes).expect("this node encoded the batch"));
             (state.apply(index, stamped, frames), waiters, bytes.len())
         }
         (None, Body::Frames(bytes)) => {
             let DecodedBatch { head, frames } = decode(index, bytes, decoder, state)?;
             let frames = frames.into_iter().map(HashedFrame::lazy);
+            state.raise_protocol(batch_protocol(bytes).expect("the batch was decoded"));
             (state.apply(index, head.log_time, frames), Vec::new(), bytes.len())
         }
         (_, Body::Empty | Body::Members(_)) => {

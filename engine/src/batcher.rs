@@ -10,6 +10,7 @@ use quorate_driver_api::{BatchEncoder, BatchHead, Demand, Input, Now};
 use quorate_replicator::planted;
 use quorate_storage::Body;
 
+use crate::config::CoreConfig;
 use crate::deadline::sooner;
 use crate::engine_loop::EngineLoop;
 use crate::group_clock::GroupClock;
@@ -17,6 +18,7 @@ use crate::pool::{Pending, Pool};
 use crate::preview::Preview;
 use crate::reads::Markers;
 use crate::state::GroupState;
+use crate::upgrade::Upgrade;
 
 /// How long frames may stay unplaced before the core notifies the engine.
 const WAITING_AFTER: Duration = Duration::from_millis(100);
@@ -30,8 +32,10 @@ const COPIES_WAIT_AFTER: Duration = Duration::from_secs(1);
 const LARGE_BATCH_FRAMES: usize = 64;
 const LARGE_BATCH_BYTES: usize = 64 << 10;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Batcher {
+    /// Chooses the protocol version of the batches.
+    pub(crate) upgrade: Upgrade,
     encoder: BatchEncoder,
     /// Since when frames have been waiting unplaced.
     waiting_since: Option<Now>,
@@ -42,6 +46,16 @@ pub(crate) struct Batcher {
 }
 
 impl Batcher {
+    pub(crate) fn new(config: &CoreConfig) -> Self {
+        Self {
+            upgrade: Upgrade::new(config.node, config.protocol_max),
+            encoder: BatchEncoder::default(),
+            waiting_since: None,
+            hold_until: Now::ZERO,
+            is_holding: false,
+        }
+    }
+
     /// Offers as many batches as the engine demands. Returns whether it accepted any.
     pub(crate) fn offer(
         &mut self,
@@ -75,7 +89,8 @@ impl Batcher {
             // If members may lie about the time, the local clock can lag the last batch.
             let log_time = clock.estimate(now).max(state.log_time());
             let head = BatchHead { log_time, witness: state.history_hash() };
-            let body = self.encoder.encode(&head, frames.iter().map(Pending::frame));
+            let protocol = self.upgrade.proposed(state.protocol(), engine.get());
+            let body = self.encoder.encode_as(protocol, &head, frames.iter().map(Pending::frame));
             let Some(placed) = engine.propose(now, Body::Frames(body)) else {
                 pool.put_back(frames);
                 break;
@@ -182,7 +197,7 @@ mod tests {
     use super::*;
     use crate::completion::ResponderId;
     use crate::testing::{
-        LATER, clock, frame, node, placed, pool_with, recorded, serials, state_at,
+        LATER, clock, config, frame, node, placed, pool_with, recorded, serials, state_at,
     };
 
     const DELAY: Duration = Duration::from_millis(2);
@@ -233,7 +248,7 @@ mod tests {
             let (sender, forwarders) = channel();
             let engine = Box::new(Pipelined { last: 0, forwarders: sender });
             let engine = EngineLoop::new(engine, Output::default());
-            Self { batcher: Batcher::default(), engine, pool: Pool::default(), forwarders }
+            Self { batcher: Batcher::new(&config()), engine, pool: Pool::default(), forwarders }
         }
 
         /// Adds local frames, and returns whether a batch is then proposed.
@@ -298,7 +313,7 @@ mod tests {
     #[test]
     fn refused_batch_returns_to_the_pool_and_its_stall_is_reported_periodically() {
         let (mut engine, inputs) = recorded(Output::default());
-        let (mut batcher, mut pool) = (Batcher::default(), pool_with(1..=2));
+        let (mut batcher, mut pool) = (Batcher::new(&config()), pool_with(1..=2));
         let (state, clock, markers) = (&state_at(0), &clock(), &mut Markers::default());
         assert!(!batcher.offer(Now::ZERO, &mut engine, &mut pool, markers, state, clock));
         for (ms, notifications, wake_ms) in

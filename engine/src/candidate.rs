@@ -1,6 +1,8 @@
 //! Checks a batch that another node proposes, before the engine votes for it.
 
-use quorate_driver_api::{DecodedBatch, Now, Verdict};
+use std::time::Duration;
+
+use quorate_driver_api::{DecodedBatch, Now, ProtocolVersion, Verdict, batch_protocol};
 use quorate_storage::{Body, Entry};
 
 use crate::admission::Admission;
@@ -8,13 +10,19 @@ use crate::group_clock::GroupClock;
 use crate::preview::Preview;
 use crate::state::GroupState;
 
+/// When to check a batch again that would raise the protocol version too early.
+const RECHECK_AFTER: Duration = Duration::from_millis(100);
+
 /// Returns whether `entry` is valid as the batch that follows `state`.
+///
+/// `accepted` returns the newest protocol version that all members are known to support.
 pub(crate) fn verdict(
     now: Now,
     entry: &Entry,
     state: &GroupState,
     admission: &Admission,
     clock: &GroupClock,
+    accepted: impl FnOnce() -> ProtocolVersion,
 ) -> Verdict {
     let Body::Frames(bytes) = &entry.body else { return Verdict::Valid };
     let Ok(DecodedBatch { head, frames }) = DecodedBatch::decode(bytes) else {
@@ -26,7 +34,14 @@ pub(crate) fn verdict(
         // older hash, and a node that found a mismatch would stop at this batch.
         && head.witness == state.history_hash()
         && frames.iter().all(|frame| admission.allows(frame) && !preview.is_harmful(frame));
-    if is_next { clock.verdict(head.log_time, now) } else { Verdict::Invalid }
+    if !is_next {
+        return Verdict::Invalid;
+    }
+    // Not `Invalid`: other nodes may already have the announcements that this node lacks.
+    if batch_protocol(bytes).is_some_and(|it| it > state.protocol() && it > accepted()) {
+        return Verdict::Ahead(RECHECK_AFTER);
+    }
+    clock.verdict(head.log_time, now)
 }
 
 #[cfg(test)]
@@ -40,7 +55,9 @@ mod tests {
         let check = |proposer_applied, frame_bytes_max| {
             let candidate = entry(3, batch(state_at(proposer_applied).history_hash()));
             let admission = Admission::new(CoreConfig { frame_bytes_max, ..config() });
-            verdict(Now::ZERO, &candidate, &state_at(2), &admission, &clock())
+            verdict(Now::ZERO, &candidate, &state_at(2), &admission, &clock(), || {
+                ProtocolVersion::V1
+            })
         };
         assert_eq!(check(2, 100), Verdict::Valid);
         assert_eq!([check(1, 100), check(2, 0)], [Verdict::Invalid; 2]);

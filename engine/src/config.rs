@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::limits::FRAME_BYTES_MAX;
 use quorate_replicator::{GroupId, NodeId};
 
@@ -46,6 +47,9 @@ pub struct CoreConfig {
     pub forward: bool,
     /// Whether writes count as durable as soon as the core emits them, as with memory durability.
     pub volatile: bool,
+    /// The newest protocol version that this node agrees to. A group that has already risen above
+    /// it stays there, and this node follows.
+    pub protocol_max: ProtocolVersion,
 }
 
 impl CoreConfig {
@@ -67,6 +71,7 @@ impl CoreConfig {
             witness_after: Duration::from_millis(100),
             forward: true,
             volatile: false,
+            protocol_max: ProtocolVersion::NEWEST,
         }
     }
 }

@@ -308,6 +308,10 @@ impl<C: Responders> HostCore<C> {
                 }
             }
         }
+        if applied && !self.status.is_stopped() {
+            let upgrade = &mut self.batcher.upgrade;
+            effects.sends.extend(upgrade.applied(now, self.state.protocol(), self.engine.get()));
+        }
         applied
     }
 
@@ -339,8 +343,9 @@ impl<C: Responders> HostCore<C> {
     /// Checks the candidates that are ready for it. Returns whether there were any.
     fn check_candidates(&mut self, now: Now) -> bool {
         self.engine.has_checks()
-            && self.engine.run_checks(now, self.state.applied(), |entry| {
-                candidate::verdict(now, entry, &self.state, &self.admission, &self.clock)
+            && self.engine.run_checks(now, self.state.applied(), |entry, engine| {
+                let accepted = || self.batcher.upgrade.accepted(engine);
+                candidate::verdict(now, entry, &self.state, &self.admission, &self.clock, accepted)
             })
     }
 

@@ -175,13 +175,16 @@ impl EngineLoop {
         &mut self,
         now: Now,
         applied: Index,
-        verdict: impl Fn(&Entry) -> Verdict,
+        verdict: impl Fn(&Entry, &dyn Engine) -> Verdict,
     ) -> bool {
         let ready = self.checks.extract_if(.., |(_, entry)| entry.index <= applied + 1);
         let ready: Vec<_> = ready.collect();
         for (ticket, entry) in &ready {
-            let verdict =
-                if entry.index == applied + 1 { verdict(entry) } else { Verdict::Invalid };
+            let verdict = if entry.index == applied + 1 {
+                verdict(entry, self.get())
+            } else {
+                Verdict::Invalid
+            };
             self.step(now, Input::Checked { ticket: *ticket, verdict });
         }
         !ready.is_empty()
@@ -253,7 +256,7 @@ mod tests {
         out.checks.extend([4, 5, 6].map(|index| (index, entry(index, Body::Empty))));
         let (mut engine, inputs) = recorded(out);
         engine.settle(Now::ZERO, 0, &mut Vec::new());
-        assert!(engine.run_checks(Now::ZERO, 4, |_| Verdict::Valid));
+        assert!(engine.run_checks(Now::ZERO, 4, |_, _| Verdict::Valid));
         assert!(matches!(
             inputs.try_iter().collect::<Vec<_>>()[..],
             [

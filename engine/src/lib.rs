@@ -19,6 +19,7 @@ pub mod engine {
 
 mod admin;
 mod admission;
+mod announcement;
 mod apply;
 mod backlog;
 mod batcher;
@@ -61,6 +62,7 @@ mod subscriptions;
 #[cfg(test)]
 mod testing;
 mod timers;
+mod upgrade;
 mod wire;
 
 pub use backlog::Backlog;
@@ -74,7 +76,9 @@ pub use liveness::Liveness;
 pub use panics::{catch_panic, panic_message};
 pub use peer_set::{MemberList, PeerSet};
 pub use proved::ProvedBatch;
-pub use quorate_driver_api::{BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash};
+pub use quorate_driver_api::{
+    BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash, ProtocolVersion,
+};
 pub use responders::{Answer, Responders};
 pub use sessions::SessionLimits;
 #[doc(hidden)]

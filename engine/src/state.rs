@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_driver_api::msgpack;
-use quorate_driver_api::{HistoryHash, StateHash};
+use quorate_driver_api::{HistoryHash, ProtocolVersion, StateHash};
 use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Commit, Decision, Frame, FrameId,
@@ -26,14 +26,16 @@ use crate::sessions::{Lookup, SessionLimits, Sessions};
 const SESSION_KEY: u8 = b's';
 /// The number of earlier epochs whose end index is remembered.
 const ENDED_MAX: usize = 16;
-/// The version of [`StateMetadata`].
-const METADATA_VERSION: u8 = 3;
+/// The version of [`StateMetadata`] is the group's protocol version plus this. A program therefore
+/// refuses the checkpoints of a protocol version that it does not know.
+const METADATA_VERSION_OFFSET: u8 = 2;
 
 /// Replicated state of one group. The result of applying a batch depends only on the previous state
 /// and the batch.
 #[derive(Debug)]
 pub(crate) struct GroupState {
     group: GroupId,
+    protocol: ProtocolVersion,
     epoch: u32,
     /// The start of the current epoch, or `None` in the first epoch.
     began: Option<EpochTransition>,
@@ -105,25 +107,34 @@ pub fn checkpoint_position(
     index: Index,
     metadata: &[u8],
 ) -> Result<Position, RestoreError> {
-    let metadata = decode_metadata(metadata)?;
+    let (_, metadata) = decode_metadata(metadata)?;
     Ok(Position { group, epoch: metadata.epoch, index, slot: u32::MAX })
 }
 
-fn decode_metadata(metadata: &[u8]) -> Result<StateMetadata, RestoreError> {
+fn decode_metadata(metadata: &[u8]) -> Result<(ProtocolVersion, StateMetadata), RestoreError> {
     // The version comes first, so that it is readable in any future format.
     let version = match metadata {
         [first, second, ..] if first & 0xf0 == 0x90 && *second < 0x80 => *second,
         _ => return Err(RestoreError::new("the checkpoint metadata is malformed")),
     };
-    if version != METADATA_VERSION {
-        return Err(RestoreError::new(format!(
-            "the checkpoint has format {version}, but this program reads format \
-             {METADATA_VERSION}; use the program that wrote it"
-        )));
-    }
-    msgpack::decode_all(metadata).map_err(|problem| {
+    let protocol =
+        version.checked_sub(METADATA_VERSION_OFFSET).and_then(ProtocolVersion::from_number);
+    let protocol = protocol.ok_or_else(|| {
+        RestoreError::new(format!(
+            "the checkpoint has format {version}, but this program reads formats {} to {}; use the \
+             program that wrote it",
+            metadata_version(ProtocolVersion::V1),
+            metadata_version(ProtocolVersion::NEWEST),
+        ))
+    })?;
+    let metadata = msgpack::decode_all(metadata).map_err(|problem| {
         RestoreError::new(format!("cannot decode checkpoint metadata: {problem}"))
-    })
+    })?;
+    Ok((protocol, metadata))
+}
+
+const fn metadata_version(protocol: ProtocolVersion) -> u8 {
+    protocol.number() + METADATA_VERSION_OFFSET
 }
 
 /// A checkpoint in progress. Its pairs are read on another thread.
@@ -154,6 +165,7 @@ impl GroupState {
     ) -> Self {
         Self {
             group,
+            protocol: ProtocolVersion::V1,
             epoch,
             began: None,
             machine,
@@ -177,7 +189,7 @@ impl GroupState {
         machine: &mut dyn CheckpointReader,
         host: &mut dyn CheckpointReader,
     ) -> Result<(), RestoreError> {
-        let metadata = decode_metadata(metadata)?;
+        let (protocol, metadata) = decode_metadata(metadata)?;
         let skips = match own {
             // The checkpoint came from another node, so it has no data about the local log.
             [] => BTreeMap::new(),
@@ -191,7 +203,7 @@ impl GroupState {
                 _ => return Err(RestoreError::new(format!("unknown host key {key:02x?}"))),
             }
         }
-        (self.epoch, self.began) = (metadata.epoch, metadata.began);
+        (self.protocol, self.epoch, self.began) = (protocol, metadata.epoch, metadata.began);
         self.log_time = LogTime::from_ms(metadata.log_time);
         planted!(LogTimeNotRestored, self.log_time = LogTime::ZERO);
         (self.accepted, self.bytes) = (metadata.accepted, metadata.bytes);
@@ -199,6 +211,16 @@ impl GroupState {
         self.sessions = sessions;
         self.skips = skips;
         Ok(())
+    }
+
+    /// Returns the agreed protocol version.
+    pub(crate) const fn protocol(&self) -> ProtocolVersion {
+        self.protocol
+    }
+
+    /// Adopts the version of the next batch. A new proposer may lag and name an older one.
+    pub(crate) fn raise_protocol(&mut self, protocol: ProtocolVersion) {
+        self.protocol = self.protocol.max(protocol);
     }
 
     /// Applies the batch at `index`, which must be the next index.
@@ -241,7 +263,8 @@ impl GroupState {
         }
         let frame_outcomes =
             self.frame_outcomes.iter().map(|(id, _, frame_outcome)| (*id, frame_outcome));
-        self.history.extend(self.epoch, index, self.log_time, frame_outcomes, &self.outcomes);
+        let Self { protocol, epoch, log_time, .. } = *self;
+        self.history.extend(protocol, epoch, index, log_time, frame_outcomes, &self.outcomes);
         AppliedBatch { accepted: fresh, skipped, rejected }
     }
 
@@ -383,7 +406,7 @@ impl GroupState {
     /// session and per retained batch with skipped slots.
     pub(crate) fn begin_checkpoint(&mut self) -> StateCheckpoint {
         let metadata = StateMetadata {
-            version: METADATA_VERSION,
+            version: metadata_version(self.protocol),
             epoch: self.epoch,
             log_time: self.log_time.as_ms(),
             accepted: self.accepted,

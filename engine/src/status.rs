@@ -145,6 +145,7 @@ impl Status {
         status.committed = engine.decided.max(state.applied());
         status.applied = state.applied();
         status.log_time = state.log_time();
+        status.protocol = Some(state.protocol().number());
         status.history = state.history_hash().history;
         // These rarely change, and comparing them costs less than copying them.
         if status.members != engine.members || status.learners != engine.learners {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::{CheckpointPolicy, CoreConfig, Retain};
+use quorate_engine::{CheckpointPolicy, CoreConfig, ProtocolVersion, Retain};
 use quorate_replicator::{ClusterId, GroupId, NodeId};
 use quorate_storage::{Disk, LogConfig};
 
@@ -22,6 +22,8 @@ pub struct HostConfig {
     /// Whether to forward frames to the proposer when this node cannot propose them. If not, the
     /// node refuses them with an error that names the proposer.
     pub forward: bool,
+    /// The newest protocol version that this node agrees to.
+    pub protocol_max: ProtocolVersion,
     /// Whether to create a missing or empty data directory. If not, opening it fails.
     pub create_if_missing: bool,
     /// Settings for snapshot transfers.
@@ -63,6 +65,7 @@ impl Default for HostConfig {
             cluster: None,
             groups: 1,
             forward: core.forward,
+            protocol_max: core.protocol_max,
             create_if_missing: true,
             snapshots: SnapshotsConfig::default(),
             requests_max: 64 << 10,
@@ -94,6 +97,7 @@ impl HostConfig {
         core.retain = self.retain;
         core.log_time_drift_max = self.log_time_drift_max;
         core.forward = self.forward;
+        core.protocol_max = self.protocol_max;
         core.volatile = volatile;
         core
     }

@@ -47,7 +47,7 @@ pub use config::HostConfig;
 pub use deprecated::*;
 pub use hosted::Hosted;
 pub use offline::MakeMachine;
-pub use quorate_engine::{CheckpointPolicy, Retain, SessionLimits};
+pub use quorate_engine::{CheckpointPolicy, ProtocolVersion, Retain, SessionLimits};
 #[doc(hidden)]
 pub use quorate_storage::shell_word;
 pub use quorate_storage::{Disk, LogConfig};

@@ -135,12 +135,13 @@ fn cluster_text(statuses: &Statuses) -> String {
         text += &format!("\n{group}, {}\n", describe_leader(&views));
         for (node, view) in views {
             text += &format!(
-                "  {:<6} {:<10} applied {} of {}, checkpoint {}{}\n",
+                "  {:<6} {:<10} applied {} of {}, checkpoint {}{}{}\n",
                 node.to_string(),
                 view.role,
                 view.applied,
                 view.committed,
                 view.checkpoint,
+                view.protocol.map_or_else(String::new, |it| format!(", protocol {it}")),
                 lagging(view),
             );
         }
@@ -201,6 +202,7 @@ fn as_json(status: &Status) -> Value {
             "timeouts": group.timeouts,
             "in_flight": group.in_flight,
             "sessions": group.sessions,
+            "protocol": group.protocol,
             "peers": group.peers.iter().map(|peer| json!({
                 "node": peer.node.number(),
                 "matched": peer.matched,
@@ -253,6 +255,9 @@ fn as_text(status: &Status, data_dir: &str) -> String {
             group.sessions,
             hex(&group.history),
         );
+        if let Some(protocol) = group.protocol {
+            text += &format!("\nprotocol     {protocol}");
+        }
         for peer in group.peers.iter().filter(|peer| !peer.note.is_empty()) {
             text += &format!("\npeer         {}: {}", peer.node, peer.note);
         }

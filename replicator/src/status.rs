@@ -168,6 +168,10 @@ pub struct GroupStatus {
     pub sessions: u64,
     /// The other members as this node sees them.
     pub peers: Vec<PeerStatus>,
+    /// The protocol version that the members have agreed on, or `None` if it was not reported.
+    // Released clients refuse a status with more fields, so clients ask for this one separately.
+    #[serde(skip)]
+    pub protocol: Option<u8>,
 }
 
 impl GroupStatus {
@@ -193,6 +197,7 @@ impl GroupStatus {
             in_flight: 0,
             sessions: 0,
             peers: Vec::new(),
+            protocol: None,
         }
     }
 }

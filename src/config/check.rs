@@ -1,5 +1,6 @@
 //! The valid ranges of the settings.
 
+use quorate_host::ProtocolVersion;
 use quorate_replicator::limits::{FRAME_BYTES_MAX, GROUPS_MAX};
 
 use super::{Config, ConfigError};
@@ -27,6 +28,10 @@ impl Config {
         }
         if self.node.data_dir.as_os_str().is_empty() {
             return Err(self.problem_with("node.data_dir", "must name a directory"));
+        }
+        if ProtocolVersion::from_number(self.node.protocol_max).is_none() {
+            let problem = format!("must be from 1 to {}", ProtocolVersion::NEWEST);
+            return Err(self.problem_with("node.protocol_max", problem));
         }
         if self.checkpoint.interval.is_zero() {
             return Err(self.problem_with("checkpoint.interval", "must be greater than zero"));

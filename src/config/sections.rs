@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_host::ProtocolVersion;
 use quorate_replicator::{ClusterId, Durability, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,11 @@ pub struct NodeConfig {
     /// Whether to create a missing or empty data directory. Set it to `false` after the first
     /// start, so that a node whose disk is not mounted refuses to start.
     pub create_if_missing: bool,
+    /// The newest protocol version that this node agrees to. A group rises to a version once all
+    /// its members agree, and older programs can then no longer read its data.
+    ///
+    /// Set it to the current version before an upgrade, to keep a rollback possible.
+    pub protocol_max: u8,
 }
 
 impl Default for NodeConfig {
@@ -61,6 +67,7 @@ impl Default for NodeConfig {
             durability: Durability::Disk,
             open_within: Duration::from_secs(300),
             create_if_missing: true,
+            protocol_max: ProtocolVersion::NEWEST.number(),
         }
     }
 }

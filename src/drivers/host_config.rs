@@ -1,6 +1,6 @@
 //! Translates the common settings for the host.
 
-use quorate_host::{CheckpointPolicy, HostConfig, LogConfig, Retain};
+use quorate_host::{CheckpointPolicy, HostConfig, LogConfig, ProtocolVersion, Retain};
 
 use crate::Config;
 
@@ -10,6 +10,9 @@ pub(super) fn host_config(config: &Config) -> HostConfig {
     host.cluster = node.cluster_id();
     host.groups = shard.groups;
     host.forward = node.forward;
+    // Opening refuses an unknown version. Other commands must not raise the version by mistake.
+    host.protocol_max =
+        ProtocolVersion::from_number(node.protocol_max).unwrap_or(ProtocolVersion::V1);
     host.create_if_missing = node.create_if_missing;
     host.requests_max = count(limits.requests_max);
     host.frames_in_flight_max = count(limits.frames_in_flight_max);

@@ -13,12 +13,7 @@ use quorate_replicator::limits::{BATCH_BYTES_MAX, FRAME_BYTES_MAX};
 use quorate_replicator::{Frame, LogTime};
 use quorate_storage::Index;
 
-/// Format version (the first field) of a batch without signed frames.
-pub(crate) const VERSION: u8 = 1;
-
-/// Format version of a batch with signed frames. The first frame of each signed run has an extra
-/// element.
-pub(crate) const SIGNED_VERSION: u8 = 2;
+use crate::protocol_version::ProtocolVersion;
 
 /// Maximum size of an encoded batch, enough for a full batch or one maximum-size frame. This fits
 /// in a message along with the signatures of all members, so a decided batch can always be sent to
@@ -34,6 +29,19 @@ pub(crate) const SIGNATURE_FIELDS: usize = 3;
 
 /// Number of shards that are searched linearly.
 pub(crate) const SCANNED_SHARDS: usize = 8;
+
+/// Returns the format version of a batch, its first field.
+///
+/// Each protocol version has two. In the second, the first frame of each signed run has an extra
+/// element.
+pub(crate) fn format_version(protocol: ProtocolVersion, is_signed: bool) -> u64 {
+    2 * u64::from(protocol.number()) - u64::from(!is_signed)
+}
+
+/// Returns the protocol version that a format version belongs to, if this program knows it.
+pub(crate) fn protocol_of(format_version: u64) -> Option<ProtocolVersion> {
+    ProtocolVersion::from_number(u8::try_from(format_version.div_ceil(2)).ok()?)
+}
 
 /// Hash of a group's history.
 pub type StateHash = [u8; 32];

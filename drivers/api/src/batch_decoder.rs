@@ -6,10 +6,11 @@ use quorate_replicator::{CallSignature, Frame, FrameId, LogTime, SessionId, Shar
 
 use crate::batch::{
     BATCH_FIELDS, BatchError, BatchHead, DecodedBatch, ENCODED_BYTES_MAX, FRAME_FIELDS,
-    HistoryHash, SCANNED_SHARDS, SIGNATURE_FIELDS, SIGNED_VERSION, VERSION,
+    HistoryHash, SCANNED_SHARDS, SIGNATURE_FIELDS, format_version, protocol_of,
 };
 use crate::batch_values::Reader;
 use crate::codec::Malformed;
+use crate::protocol_version::ProtocolVersion;
 
 /// From this many frames on, the payloads of a batch get a reference counter of their own. Other
 /// threads use the counter of the batch's buffer, which makes each update slow.
@@ -22,6 +23,15 @@ pub struct BatchDecoder {
     shards: Vec<ShardKey>,
     /// The first shards of the previous batch.
     previous: Vec<ShardKey>,
+}
+
+/// Returns the protocol version of an encoded batch, without checking the rest of it.
+///
+/// Returns `None` if the version is malformed or unknown. Such a batch does not decode.
+pub fn batch_protocol(bytes: &[u8]) -> Option<ProtocolVersion> {
+    let mut reader = Reader(bytes);
+    reader.array().ok()?;
+    protocol_of(reader.integer().ok()?)
 }
 
 impl DecodedBatch {
@@ -46,10 +56,15 @@ impl BatchDecoder {
             return Err(BatchError(format!("{} bytes exceed the batch size limit", bytes.len())));
         }
         let reader = &mut Reader(bytes);
-        if reader.array()? != BATCH_FIELDS {
+        // The version comes first, so that it is readable in any future format.
+        let (fields, version) = (reader.array()?, reader.integer()?);
+        let protocol = protocol_of(version).ok_or_else(|| {
+            let newest = format_version(ProtocolVersion::NEWEST, true);
+            BatchError(format!("found version {version}, but this program reads 1 to {newest}"))
+        })?;
+        if fields != BATCH_FIELDS {
             return Err(BatchError("wrong number of fields".into()));
         }
-        let version = reader.integer()?;
         let head = read_head(reader)?;
         self.read_shards(reader)?;
         let frames = self.read_frames(reader, bytes)?;
@@ -57,8 +72,8 @@ impl BatchDecoder {
             return Err(BatchError("trailing bytes after the frames".into()));
         }
         let is_signed = frames.iter().any(|frame| frame.signed.is_some());
-        let expected = if is_signed { SIGNED_VERSION } else { VERSION };
-        if version != u64::from(expected) {
+        let expected = format_version(protocol, is_signed);
+        if version != expected {
             return Err(BatchError(format!("found version {version}, expected {expected}")));
         }
         Ok(DecodedBatch { head, frames })
@@ -208,14 +223,37 @@ mod tests {
         };
         (frames[0].signed, frames[2].signed) = (signed(2), signed(3));
         let bytes = encode(&frames);
-        assert_eq!((unsigned[1], bytes[1]), (VERSION, SIGNED_VERSION));
+        assert_eq!((unsigned[1], bytes[1]), (1, 2));
         assert_eq!(bytes.len() - unsigned.len(), 2 * (1 + 1 + 34 + 66));
         let decoded = DecodedBatch::decode(&bytes).unwrap();
         assert_eq!(decoded, DecodedBatch { head: head(), frames });
-        for (bytes, version) in [(unsigned, SIGNED_VERSION), (bytes, VERSION)] {
+        for (bytes, version) in [(unsigned, 2), (bytes, 1)] {
             let mut other = bytes.to_vec();
             other[1] = version;
             assert!(DecodedBatch::decode(&other.into()).is_err());
+        }
+    }
+
+    #[test]
+    fn second_protocol_version_changes_only_the_first_field() {
+        let signed = Box::new(CallSignature { frames: 1, key: "k".into(), signature: "s".into() });
+        for (signed, version) in [(None, 3), (Some(signed), 4)] {
+            let frames = [Frame { signed, ..frame(1, 1, "ns", b"x") }];
+            let first = encode(&frames);
+            let second =
+                BatchEncoder::default().encode_as(ProtocolVersion::V2, &head(), frames.iter());
+            assert_eq!((second[1], &second[2..]), (version, &first[2..]));
+            assert_eq!(batch_protocol(&first), Some(ProtocolVersion::V1));
+            assert_eq!(batch_protocol(&second), Some(ProtocolVersion::V2));
+            assert_eq!(DecodedBatch::decode(&second).unwrap().frames, frames);
+        }
+    }
+
+    #[test]
+    fn unknown_version_is_named() {
+        for version in [0, 5] {
+            let error = DecodedBatch::decode(&vec![0x97, version].into()).unwrap_err().to_string();
+            assert!(error.ends_with(&format!("version {version}, but this program reads 1 to 4")));
         }
     }
 

@@ -8,9 +8,10 @@ use quorate_replicator::{CallSignature, Frame, ShardKey};
 
 use crate::batch::{
     BATCH_FIELDS, BatchHead, ENCODED_BYTES_MAX, FRAME_FIELDS, SCANNED_SHARDS, SIGNATURE_FIELDS,
-    SIGNED_VERSION, VERSION,
+    format_version,
 };
 use crate::batch_values::Writer;
+use crate::protocol_version::ProtocolVersion;
 
 /// An upper bound on the size of a batch without its shards and frames.
 const HEAD_BYTES_MAX: usize = 64;
@@ -24,7 +25,7 @@ pub struct BatchEncoder {
 }
 
 impl BatchEncoder {
-    /// Encodes `frames` in order.
+    /// Encodes `frames` in order, as a batch of the first protocol version.
     ///
     /// # Panics
     ///
@@ -35,17 +36,31 @@ impl BatchEncoder {
         head: &BatchHead,
         frames: impl ExactSizeIterator<Item = &'a Frame>,
     ) -> Bytes {
+        self.encode_as(ProtocolVersion::V1, head, frames)
+    }
+
+    /// Encodes `frames` in order. If the batch is decided, its group rises to `protocol`.
+    ///
+    /// # Panics
+    ///
+    /// Same as [`encode`](Self::encode).
+    pub fn encode_as<'a>(
+        &mut self,
+        protocol: ProtocolVersion,
+        head: &BatchHead,
+        frames: impl ExactSizeIterator<Item = &'a Frame>,
+    ) -> Bytes {
         assert!(frames.len() <= BATCH_FRAMES_MAX, "batch of {} frames", frames.len());
         self.shards.clear();
         self.positions.clear();
         // The shards precede the frames, so the first pass lists them.
-        let (mut capacity, mut version) = (HEAD_BYTES_MAX, VERSION);
+        let (mut capacity, mut is_signed) = (HEAD_BYTES_MAX, false);
         let mut listed = Vec::with_capacity(frames.len());
         for frame in frames {
             capacity += frame.payload.len() + FRAME_OVERHEAD_BYTES;
             if let Some(signed) = &frame.signed {
                 capacity += signed.size();
-                version = SIGNED_VERSION;
+                is_signed = true;
             }
             listed.push((frame, self.position(&frame.shard)));
         }
@@ -53,7 +68,7 @@ impl BatchEncoder {
 
         let mut writer = Writer(Vec::with_capacity(capacity));
         writer.array(BATCH_FIELDS);
-        writer.integer(version.into());
+        writer.integer(format_version(protocol, is_signed));
         writer.integer(head.log_time.as_ms());
         writer.integer(head.witness.index);
         writer.binary(&head.witness.history);

@@ -122,8 +122,9 @@ pub enum Verdict {
     /// The candidate is valid, but its log time lags the local clock by more than twice the allowed
     /// drift. Its proposer is late or is holding log time back.
     Behind,
-    /// The candidate's log time is too far ahead of the local clock. It becomes valid after this
-    /// duration.
+    /// The candidate is too early: its log time is too far ahead of the local clock, or its
+    /// protocol version is not known to be supported by all members. Check it again after this
+    /// duration. The candidate is valid if a quorum has voted for it.
     Ahead(Duration),
     /// No node accepts the candidate as the next batch.
     Invalid,

@@ -57,10 +57,11 @@ mod input;
 mod inspector;
 mod message;
 mod output;
+mod protocol_version;
 mod status;
 
 pub use batch::{BatchError, BatchHead, DecodedBatch, HistoryHash, StateHash};
-pub use batch_decoder::BatchDecoder;
+pub use batch_decoder::{BatchDecoder, batch_protocol};
 pub use batch_encoder::BatchEncoder;
 pub use driver::{Checkpointed, EngineDriver, Founding, Inherited, Opening};
 pub use engine::{Demand, Engine, Now};
@@ -68,4 +69,5 @@ pub use input::{Admin, Input, ReadId, TimerId, Verdict};
 pub use inspector::Inspector;
 pub use message::Message;
 pub use output::{Deliver, Delivery, LogWrite, Outgoing, Output, Placed, ReadAnswer};
+pub use protocol_version::ProtocolVersion;
 pub use status::EngineStatus;

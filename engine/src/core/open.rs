@@ -76,10 +76,10 @@ impl<C: Responders> HostCore<C> {
         }
         Ok(Self {
             forwarder: Forwarder::new(&config, seed),
+            batcher: Batcher::new(&config),
             admission: Admission::new(config),
             responders: ResponderTable::new(),
             pool: Pool::default(),
-            batcher: Batcher::default(),
             engine,
             log,
             decoder: BatchDecoder::default(),

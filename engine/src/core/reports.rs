@@ -6,6 +6,7 @@ use quorate_storage::{Index, Seq};
 
 use super::HostCore;
 use crate::admin::Command;
+use crate::announcement::Announcement;
 use crate::effects::{Effects, FetchFor, Fetched};
 use crate::local_metadata::LocalMetadata;
 use crate::panics::catch_panic;
@@ -34,9 +35,13 @@ impl<C: Responders> HostCore<C> {
                     self.forwarder.receive(now, from, &forward, intake, &mut self.pool, admit);
                 effects.sends.extend(refusal);
             }
-            Packet::Refused(refused) => {
-                self.forwarder.refused(now, from, refused, &mut self.pool, completed);
-            }
+            Packet::Refused(refused) => match Announcement::carried_by(&refused) {
+                Some(announcement) => {
+                    let upgrade = &mut self.batcher.upgrade;
+                    effects.sends.extend(upgrade.receive(from, announcement, self.engine.get()));
+                }
+                None => self.forwarder.refused(now, from, refused, &mut self.pool, completed),
+            },
             Packet::Admin { ticket, within, admin } => {
                 for command in self.admin.receive(from, ticket, admin, now + within, proposer) {
                     match command {
@@ -65,8 +70,10 @@ impl<C: Responders> HostCore<C> {
     /// Queues an engine input, such as a message, a snapshot event or an admin request.
     pub fn input(&mut self, input: Input) {
         if !self.status.is_stopped() {
-            if let Input::SnapshotStaged { index, .. } = &input {
-                self.log.staged(*index);
+            match input {
+                Input::SnapshotStaged { index, .. } => self.log.staged(index),
+                Input::Peer { node, alive: false } => self.batcher.upgrade.peer_down(node),
+                _ => {}
             }
             self.engine.queue(input);
         }

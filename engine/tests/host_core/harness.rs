@@ -108,7 +108,7 @@ pub(crate) struct Stored {
     pub(crate) index: u64,
     mark: Bytes,
     state: [u8; 32],
-    words: Bytes,
+    pub(crate) words: Bytes,
     own: Bytes,
     machine: std::collections::BTreeMap<Bytes, Bytes>,
     host: std::collections::BTreeMap<Bytes, Bytes>,

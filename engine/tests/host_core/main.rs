@@ -13,3 +13,4 @@ mod shutdown;
 mod snapshot;
 mod snapshots;
 mod subscriptions;
+mod versions;

@@ -24,6 +24,8 @@ pub(crate) struct Script {
     pub(crate) has_no_proposer: bool,
     /// The other potential proposers.
     pub(crate) other_proposers: Vec<NodeId>,
+    /// The voters in the status.
+    pub(crate) voters: Vec<NodeId>,
     /// The agreed maximum clock drift.
     pub(crate) drift: Option<Duration>,
     /// Whether members may lie about log time.
@@ -172,7 +174,8 @@ impl Engine for ScriptedEngine {
     fn status(&self) -> EngineStatus {
         let script = self.0.0.lock().unwrap();
         let proposer = script.led_by.or(Some(NodeId::new(1))).filter(|_| !script.has_no_proposer);
-        EngineStatus { term: 1, proposer, ..EngineStatus::new(Role::Leader) }
+        let members = script.voters.clone();
+        EngineStatus { term: 1, proposer, members, ..EngineStatus::new(Role::Leader) }
     }
 }
 

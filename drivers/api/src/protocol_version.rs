@@ -1,0 +1,41 @@
+//! The version of the formats that all members of a group must share.
+
+use std::fmt;
+
+/// The version of the batches, history hashes and checkpoints of a group.
+///
+/// A group begins with [`V1`](Self::V1). Its version rises with the first decided batch of a later
+/// version, and never goes back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum ProtocolVersion {
+    /// The formats of release 0.1.0.
+    V1 = 1,
+    /// The history hash covers the same data in fewer bytes.
+    V2 = 2,
+}
+
+impl ProtocolVersion {
+    /// The newest version that this program supports.
+    pub const NEWEST: Self = Self::V2;
+
+    /// Returns the version with this number, or `None` if this program does not know it.
+    pub const fn from_number(number: u8) -> Option<Self> {
+        match number {
+            1 => Some(Self::V1),
+            2 => Some(Self::V2),
+            _ => None,
+        }
+    }
+
+    /// Returns the number of the version, counted from 1.
+    pub const fn number(self) -> u8 {
+        self as u8
+    }
+}
+
+impl fmt::Display for ProtocolVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.number().fmt(f)
+    }
+}

@@ -1,0 +1,156 @@
+//! The agreed protocol version.
+
+use quorate_engine::engine::{Input, Verdict};
+use quorate_engine::{
+    BatchEncoder, BatchHead, CoreConfig, HistoryHash, Packet, ProtocolVersion, Refusal, Refused,
+    checkpoint_position,
+};
+use quorate_replicator::*;
+use quorate_storage::{Body, Entry, Tag};
+
+use crate::harness::*;
+use crate::scripted::*;
+
+const TWO: NodeId = NodeId::new(2);
+
+fn checkpointing(protocol_max: ProtocolVersion) -> CoreConfig {
+    let mut config = config();
+    (config.protocol_max, config.checkpoint.log_bytes) = (protocol_max, 1);
+    config
+}
+
+fn protocol(harness: &Harness) -> u8 {
+    harness.core.status().protocol.unwrap()
+}
+
+fn format_of(entry: &Entry) -> u8 {
+    let Body::Frames(bytes) = &entry.body else { panic!("{entry:?}") };
+    bytes[1]
+}
+
+fn store_all(harness: &mut Harness) {
+    while !harness.jobs.is_empty() {
+        harness.store();
+    }
+}
+
+fn one_of_two() -> (Scripted, Harness) {
+    let (script, harness) = open();
+    script.with(|script| script.voters = vec![NodeId::new(1), TWO]);
+    (script, harness)
+}
+
+fn announcement(supported: u8, accepted: u8) -> Packet {
+    let (stream, number) = (u64::from_be_bytes(*b"protocol"), [supported, accepted]);
+    Packet::Refused(Refused {
+        stream,
+        number: u16::from_le_bytes(number).into(),
+        why: Refusal::Gap,
+    })
+}
+
+fn receive(harness: &mut Harness, packet: Packet) {
+    harness.core.packet(harness.now, TWO, packet, &mut harness.effects);
+    harness.turn();
+}
+
+/// Returns another node's empty batch that follows the applied ones.
+fn next_batch(harness: &Harness, protocol: ProtocolVersion) -> Entry {
+    let GroupStatus { applied: index, history, log_time, .. } = harness.core.status();
+    let head = BatchHead { log_time, witness: HistoryHash { index, history } };
+    let body = Body::Frames(BatchEncoder::default().encode_as(protocol, &head, [].iter()));
+    Entry { index: index + 1, tag: Tag([9; 32]), head: Bytes::new(), body }
+}
+
+#[test]
+fn held_node_writes_the_released_formats_until_it_is_let_go() {
+    let mut harness = Harness::open(checkpointing(ProtocolVersion::V1));
+    harness.open_session(1);
+    harness.decide(frame(1, 1, "a")).unwrap();
+    store_all(&mut harness);
+    assert!(harness.entries.iter().all(|entry| format_of(entry) == 1));
+    assert_eq!((protocol(&harness), harness.stored.as_ref().unwrap().words[1]), (1, 3));
+
+    let mut harness = harness.restart(checkpointing(ProtocolVersion::V2));
+    assert_eq!(protocol(&harness), 1, "only a batch raises the version");
+    harness.decide(frame(1, 2, "b")).unwrap();
+    store_all(&mut harness);
+    assert_eq!(format_of(harness.entries.last().unwrap()), 3);
+    assert_eq!((protocol(&harness), harness.stored.as_ref().unwrap().words[1]), (2, 4));
+}
+
+#[test]
+fn version_survives_replay_checkpoint_and_driver_switch_on_a_held_node() {
+    let held = || checkpointing(ProtocolVersion::V1);
+    let mut harness = Harness::open(held());
+    harness.open_session(1);
+    let mut harness = harness.restart(config());
+    harness.decide(frame(1, 1, "a")).unwrap();
+    let history = harness.core.status().history;
+
+    let mut harness = harness.restart(held());
+    assert_eq!((protocol(&harness), harness.core.status().history), (2, history));
+    harness.decide(frame(1, 2, "b")).unwrap();
+    assert_eq!(format_of(harness.entries.last().unwrap()), 3);
+    store_all(&mut harness);
+    assert_eq!(harness.stored.as_ref().unwrap().index, 3, "nothing is left to replay");
+    let harness = harness.restart(held());
+    assert_eq!(protocol(&harness), 2);
+    assert_eq!(protocol(&harness.inherit(held())), 2);
+}
+
+#[test]
+fn proposer_raises_the_version_once_every_member_accepts_it() {
+    let (script, mut harness) = one_of_two();
+    let decide = |harness: &mut Harness| {
+        harness.propose(Frame::open_session(session(1), shard()), LONG);
+        let entry = script.take(harness);
+        script.deliver(harness, entry.clone());
+        (format_of(&entry), protocol(harness))
+    };
+    assert_eq!(decide(&mut harness), (1, 1));
+    receive(&mut harness, announcement(2, 1));
+    let sent: Vec<_> = harness.sent.drain(..).map(|sent| sent.packet).collect();
+    assert_eq!(sent, [announcement(2, 1), announcement(2, 2)]);
+    assert_eq!(decide(&mut harness), (1, 1));
+    receive(&mut harness, announcement(2, 2));
+    harness.core.input(Input::Peer { node: TWO, alive: false });
+    assert_eq!(decide(&mut harness), (1, 1));
+    receive(&mut harness, announcement(2, 2));
+    assert_eq!(decide(&mut harness), (3, 2));
+}
+
+#[test]
+fn validator_defers_a_newer_batch_until_every_member_supports_it() {
+    let (script, mut harness) = one_of_two();
+    let check = |harness: &mut Harness| {
+        let candidate = next_batch(harness, ProtocolVersion::V2);
+        script.with(|script| script.candidate = Some(candidate));
+        harness.turn();
+        script.with(|script| script.checked.pop()).unwrap()
+    };
+    assert!(matches!(check(&mut harness), Verdict::Ahead(_)));
+    receive(&mut harness, announcement(2, 1));
+    assert_eq!(check(&mut harness), Verdict::Valid);
+}
+
+#[test]
+fn older_batch_does_not_lower_the_version() {
+    let history_after = |protocols: [ProtocolVersion; 2]| {
+        let (script, mut harness) = one_of_two();
+        for protocol in protocols {
+            let entry = next_batch(&harness, protocol);
+            script.deliver(&mut harness, entry);
+        }
+        (protocol(&harness), harness.core.status().history)
+    };
+    let (first, second) = (ProtocolVersion::V1, ProtocolVersion::V2);
+    assert_eq!(history_after([second, first]), history_after([second, second]));
+    assert_ne!(history_after([first, second]), history_after([second, second]));
+}
+
+#[test]
+fn checkpoint_of_an_unknown_version_is_refused() {
+    let error = checkpoint_position(GroupId::new(0), 1, &[0x96, 5]).unwrap_err().to_string();
+    assert!(error.contains("has format 5, but this program reads formats 3 to 4"), "{error}");
+}
