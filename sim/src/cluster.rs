@@ -32,6 +32,7 @@ mod streams;
 mod subject;
 mod swarm;
 mod turns;
+mod upgrades;
 mod watched;
 mod workload;
 
@@ -123,6 +124,7 @@ struct Cluster<'t> {
     votes: Option<Votes>,
     crash: Option<Crash>,
     swarm: Swarm,
+    upgrades: upgrades::Upgrades,
     now: Duration,
     queue: Queue,
     machines: Vec<Machine>,
@@ -183,7 +185,9 @@ impl<'t> Cluster<'t> {
             .map(|number| Client::new(number, swarm.list_max, swarm.registers).counting(seed))
             .map(|client| client.writing_large(swarm.large).signing(call_keys.clone()))
             .collect();
+        let honest = machines.iter().filter(|it| it.lies.is_none() && founders.contains(&it.id));
         Self {
+            upgrades: upgrades::Upgrades::new(seed, honest.map(|machine| machine.id)),
             opens,
             term_of,
             rng,
@@ -447,6 +451,7 @@ impl<'t> Cluster<'t> {
             checker: machine.lies.is_none().then_some(&self.oracle.checker),
             forgets: votes.map_or((false, false), |votes| votes.forgets(machine.id)),
             is_unflushed: votes.is_some_and(Votes::is_unflushed),
+            protocol_max: self.upgrades.start(machine.id),
         };
         match self.opens.open(begin, &machine.observations, machine.lies, local) {
             Ok(node) => {

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use quorate_engine::engine::{Admin, EngineDriver, Input, LogWrite};
 use quorate_engine::{
     Answer, CheckpointJob, CheckpointPolicy, CoreConfig, Effects, Fetch, Fetched, GroupStores,
-    HashedFrame, HostCore, MemberList, Packet, RecoveredCheckpoint, Responders, Retain, Sent,
-    SessionLimits, Start, Stores, StoresConfig, SubscriptionEndReason, SubscriptionId,
+    HashedFrame, HostCore, MemberList, Packet, ProtocolVersion, RecoveredCheckpoint, Responders,
+    Retain, Sent, SessionLimits, Start, Stores, StoresConfig, SubscriptionEndReason,
+    SubscriptionId,
 };
 use quorate_replicator::{
     Accepted, AdminError, Consistency, Cursor, Decision, Frame, FrameId, GroupId, GroupStatus,
@@ -104,6 +105,7 @@ pub(crate) struct StartParams<'a> {
     pub(crate) forgets: (bool, bool),
     /// Whether to treat unflushed writes as durable.
     pub(crate) is_unflushed: bool,
+    pub(crate) protocol_max: ProtocolVersion,
 }
 
 /// A checkpoint's mark, and the decided log entries with their proofs.
@@ -203,6 +205,7 @@ impl Node {
             stored: true,
         };
         core_config.retain = Retain { bytes: settings.retain_bytes, age: Duration::ZERO };
+        core_config.protocol_max = start_params.protocol_max;
         core_config.forward = settings.forward;
         core_config.frames_in_flight_max = settings.frames_in_flight_max;
         core_config.sessions.idle_ms = settings.session_idle_ms;

@@ -367,6 +367,7 @@ impl<'a> Scenario<'a> {
             checker: Some(&self.oracle.checker),
             forgets: (false, false),
             is_unflushed: false,
+            protocol_max: quorate_engine::ProtocolVersion::NEWEST,
         };
         match self.drivers.open(self.kind, start_params, self.now) {
             Ok(mut node) => {

@@ -39,6 +39,7 @@ fn no_seed_shows_a_violation_in_a_cluster() {
     assert!(total.faults > 250, "only {} faults were injected", total.faults);
     assert!(total.installs > 0, "no snapshot was installed");
     assert!(total.changes > 0, "no member was changed");
+    assert!(total.upgrades > 0, "no mixed cluster was upgraded");
 }
 
 #[test]

@@ -36,6 +36,7 @@ pub(super) struct LastStatus {
     committed: Index,
     applied: Index,
     log_time: u64,
+    protocol: u64,
 }
 
 impl Invariants {
@@ -125,7 +126,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// Checks that a running node's term, indexes and log time never decrease.
+    /// Checks that a running node's term, indexes, version and log time never decrease.
     pub(super) fn check_status(
         &self,
         node: NodeId,
@@ -137,11 +138,13 @@ impl Invariants {
             committed: status.committed,
             applied: status.applied,
             log_time: status.log_time.as_ms(),
+            protocol: status.protocol.unwrap_or(0).into(),
         };
         for (what, before, now) in [
             ("term", last_status.term, now.term),
             ("committed index", last_status.committed, now.committed),
             ("applied index", last_status.applied, now.applied),
+            ("protocol version", last_status.protocol, now.protocol),
             ("log time", last_status.log_time, now.log_time),
         ] {
             if now < before {

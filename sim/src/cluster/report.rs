@@ -39,6 +39,8 @@ pub struct ClusterReport {
     /// Whether decided entries can contain randomized signatures, so that runs of the same seed may
     /// differ.
     pub is_random: bool,
+    /// Mixed clusters whose protocol version rose after the last old node was upgraded.
+    pub upgrades: u64,
     /// Disks that were lost.
     pub wipes: u64,
     /// Corruptions detected by reading the log of a running node.
@@ -82,6 +84,7 @@ impl ClusterReport {
         self.changes += other.changes;
         self.changed.sum(&other.changed);
         self.is_random |= other.is_random;
+        self.upgrades += other.upgrades;
         self.wipes += other.wipes;
         self.damage += other.damage;
         self.cut_off += other.cut_off;

@@ -11,7 +11,7 @@ use quorate_driver_quorum::simulation::{self, Ballot, Heard};
 use quorate_engine::engine::{
     Deliver, Demand, Engine, EngineStatus, Input, Inspector, Message, Now, Outgoing, Output, Placed,
 };
-use quorate_engine::{BatchEncoder, BatchHead, DecodedBatch};
+use quorate_engine::{BatchEncoder, BatchHead, DecodedBatch, ProtocolVersion};
 use quorate_replicator::{CallSignature, DecidedBatch, Frame, FrameId, LogTime, NodeId, ShardKey};
 use quorate_storage::{Body, Index};
 
@@ -132,6 +132,7 @@ impl ByzantineEngine {
             Scenario::Invalid if self.random.bool() => {
                 return Body::Frames(encode_non_canonical(bytes));
             }
+            Scenario::Invalid if self.random.bool() => return raised(bytes).unwrap_or(batch),
             Scenario::Invalid => {
                 let kept = self.random.usize(..bytes.len());
                 return Body::Frames(bytes.slice(..kept));
@@ -391,6 +392,13 @@ impl ByzantineEngine {
 fn encode_non_canonical(batch: &Bytes) -> Bytes {
     let (front, rest) = batch.split_at(1);
     [front, &[0xd0], rest].concat().into()
+}
+
+/// Returns the batch in the newest protocol version, which some validators may not support yet.
+fn raised(batch: &Bytes) -> Option<Body> {
+    let DecodedBatch { head, frames } = DecodedBatch::decode(batch).ok()?;
+    let newest = ProtocolVersion::NEWEST;
+    Some(Body::Frames(BatchEncoder::default().encode_as(newest, &head, frames.iter())))
 }
 
 #[deny(clippy::missing_trait_methods)]

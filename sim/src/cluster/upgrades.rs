@@ -1,0 +1,52 @@
+//! Mixed clusters: some founders support only the first protocol version until they restart.
+
+use std::collections::BTreeSet;
+
+use quorate_engine::ProtocolVersion;
+use quorate_replicator::{GroupStatus, NodeId};
+
+use crate::violation::{Checked, violation};
+
+/// One in this many seeds begins with a mixed cluster.
+const MIXED_IN: u64 = 3;
+
+#[derive(Debug)]
+pub(super) struct Upgrades {
+    /// The nodes whose next start is with the old version.
+    starting_old: BTreeSet<NodeId>,
+    /// The nodes that have never supported the new version.
+    old: BTreeSet<NodeId>,
+    is_mixed: bool,
+    has_risen: bool,
+}
+
+impl Upgrades {
+    /// Picks the old nodes among the honest founders. This bypasses the RNG.
+    pub(super) fn new(seed: u64, honest: impl Iterator<Item = NodeId>) -> Self {
+        let is_old = |node: &NodeId| ((seed / MIXED_IN) >> (node.number() % 4)) & 1 == 1;
+        let old: BTreeSet<_> = honest.filter(|it| seed % MIXED_IN == 1 && is_old(it)).collect();
+        Self { starting_old: old.clone(), is_mixed: !old.is_empty(), old, has_risen: false }
+    }
+
+    /// Returns the newest version that a starting node supports.
+    pub(super) fn start(&mut self, node: NodeId) -> ProtocolVersion {
+        if self.starting_old.remove(&node) {
+            return ProtocolVersion::V1;
+        }
+        self.old.remove(&node);
+        ProtocolVersion::NEWEST
+    }
+
+    /// Checks that the version does not rise while an old node votes. Returns `true` when the
+    /// version of a mixed cluster has just risen.
+    pub(super) fn check(&mut self, status: &GroupStatus) -> Checked<bool> {
+        if self.has_risen || status.protocol <= Some(ProtocolVersion::V1.number()) {
+            return Ok(false);
+        }
+        self.has_risen = true;
+        match status.members.iter().find(|member| self.old.contains(member)) {
+            Some(old) => violation(format!("the protocol version rose before {old} supported it")),
+            None => Ok(self.is_mixed),
+        }
+    }
+}
