@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_engine::engine::{EngineDriver, Input, Now};
-use quorate_engine::{Answer, CoreConfig, Effects, HostCore, Packet, Responders, Sent, Start};
+use quorate_engine::{
+    Answer, CoreConfig, Effects, HashedFrame, HostCore, Packet, Responders, Sent, Start,
+};
 use quorate_replicator::{Decision, Frame, GroupId, NodeId};
 use quorate_shard::Shards;
 use quorate_storage::Recovered;
@@ -100,7 +102,7 @@ impl Cores {
         let leader = &mut self.replicas[self.leader];
         leader.is_due = true;
         for frame in frames {
-            leader.core.propose(frame.into(), DEADLINE, (), &mut self.effects);
+            leader.core.propose(HashedFrame::lazy(frame), DEADLINE, (), &mut self.effects);
         }
         self.run_until(|cores| cores.unanswered == 0);
     }
