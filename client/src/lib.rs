@@ -28,6 +28,7 @@ mod call;
 mod client;
 mod config;
 mod decoder;
+mod dispatch;
 mod error;
 mod feed;
 #[doc(hidden)]
