@@ -1,5 +1,6 @@
 //! Reads frames from a QUIC stream.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,8 +17,10 @@ pub(crate) struct FrameStream {
     connection: Connection,
     stream: RecvStream,
     decoder: Decoder,
-    /// Chunks read from quinn, in reverse order.
-    pieces: Vec<Bytes>,
+    /// The chunks of the last read from quinn.
+    pieces: Box<[Bytes; PIECES]>,
+    /// The indexes of the chunks that the decoder has not seen.
+    unread: Range<usize>,
     stall_timeout: Duration,
     /// The connection's count of received `STREAM` frames at the last stall check.
     arrived: u64,
@@ -48,7 +51,8 @@ impl FrameStream {
         stall_timeout: Duration,
     ) -> Self {
         let (connection, decoder) = (connection.clone(), Decoder::default());
-        Self { connection, stream, decoder, pieces: Vec::new(), stall_timeout, arrived: 0 }
+        let pieces = Box::default();
+        Self { connection, stream, decoder, pieces, unread: 0..0, stall_timeout, arrived: 0 }
     }
 
     /// Wraps a stream that may carry only a hello of this kind.
@@ -70,12 +74,11 @@ impl FrameStream {
             if let Some(frame) = self.decoder.next()? {
                 return Ok(Some(frame));
             }
-            if let Some(piece) = self.pieces.pop() {
-                self.decoder.push(piece);
+            if let Some(index) = self.unread.next() {
+                self.decoder.push(std::mem::take(&mut self.pieces[index]));
                 continue;
             }
-            let mut pieces = [const { Bytes::new() }; PIECES];
-            let reading = self.stream.read_chunks(&mut pieces);
+            let reading = self.stream.read_chunks(&mut *self.pieces);
             let read = if self.decoder.in_frame() {
                 match tokio::time::timeout(self.stall_timeout, reading).await {
                     Ok(read) => read,
@@ -96,7 +99,7 @@ impl FrameStream {
                 self.decoder.end()?;
                 return Ok(None);
             };
-            self.pieces.extend(pieces.into_iter().take(count).rev());
+            self.unread = 0..count;
         }
     }
 

@@ -67,6 +67,8 @@ mod identity;
 mod lane;
 mod limits;
 mod link;
+#[cfg(target_os = "linux")]
+mod linux_socket;
 mod node;
 mod outage;
 mod packing;

@@ -8,6 +8,9 @@ use std::time::{Duration, Instant};
 use quinn::{AsyncTimer, AsyncUdpSocket, Endpoint, TokioRuntime};
 use tokio::task::JoinSet;
 
+#[cfg(target_os = "linux")]
+use crate::linux_socket::LinuxSocket;
+
 /// How long closing waits for the close to reach the remote ends. An end that misses it times out.
 const CLOSE_GRACE_PERIOD: Duration = Duration::from_millis(200);
 
@@ -53,6 +56,12 @@ impl quinn::Runtime for OwnedRuntime {
         tasks.spawn(future);
     }
 
+    #[cfg(target_os = "linux")]
+    fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+        Ok(Arc::new(LinuxSocket::new(socket)?))
+    }
+
+    #[cfg(not(target_os = "linux"))]
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         TokioRuntime.wrap_udp_socket(socket)
     }
