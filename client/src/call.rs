@@ -1,20 +1,19 @@
 //! Multiplexes calls on one lane. Requests are sent in order; answers arrive in any order.
+//!
+//! Callers share one table with three tasks: one writes requests, one reads answers, and one fails
+//! the calls that are overdue. A call has no task or timer of its own.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_transport_quic::{Lane, LaneReceiver, LaneSender};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::heights::Heights;
-use crate::protocol::{self, Parts, Received, Request};
-
-/// Maximum number of queued requests. Further callers wait.
-const QUEUED_MAX: usize = 1024;
+use crate::protocol::{EncodedRequest, Parts, Received, Request};
 
 /// Bytes of requests per write. The rest stay queued, where their callers can still cancel them.
 const WRITE_BYTES: usize = 1 << 20;
@@ -22,34 +21,35 @@ const WRITE_BYTES: usize = 1 << 20;
 /// The client's end of a lane of calls.
 #[derive(Debug)]
 pub(crate) struct Calls {
-    /// The numbers of calls whose requests are to be written.
-    queue: mpsc::Sender<u64>,
     waiting: Arc<Waiting>,
     heights: Arc<Heights>,
-    numbers: AtomicU64,
 }
 
 /// Why a call got no answer.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Unanswered {
     /// The request, of this size, does not fit into a message.
     TooLarge(usize),
+    /// The connection ended before the request was written.
+    NotSent,
     /// The connection ended. The node may have read the request.
     Lost,
     /// The call timed out. The node may have read the request.
     Deadline,
 }
 
+type Outcome = Result<Bytes, Unanswered>;
+
 impl Calls {
-    /// Spawns the lane's reader and writer on `tasks`. The lane works until either ends.
+    /// Spawns the lane's tasks on `tasks`. The lane works until one of them ends.
     pub(crate) fn start(lane: Lane, tasks: &mut JoinSet<String>) -> Self {
         let (sender, receiver) = lane.split();
-        let (queue, queued) = mpsc::channel(QUEUED_MAX);
         let waiting = Arc::new(Waiting::default());
         let heights = Arc::new(Heights::default());
-        tasks.spawn(write(sender, queued, Arc::clone(&waiting)));
-        tasks.spawn(read(receiver, Arc::clone(&waiting), Arc::clone(&heights)));
-        Self { queue, waiting, heights, numbers: AtomicU64::new(0) }
+        tasks.spawn(write(sender, Arc::clone(&waiting)));
+        tasks.spawn(read(receiver, End(Arc::clone(&waiting)), Arc::clone(&heights)));
+        tasks.spawn(expire(Arc::clone(&waiting)));
+        Self { waiting, heights }
     }
 
     /// Returns the heights that the node has sent on this lane.
@@ -58,91 +58,165 @@ impl Calls {
     }
 
     /// Sends a request, and waits for the answer.
-    pub(crate) async fn ask(
-        &self,
-        request: &Request,
-        within: Duration,
-    ) -> Result<Bytes, Unanswered> {
-        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-        let message = protocol::request(number, within, request).map_err(Unanswered::TooLarge)?;
-        let asked = async {
-            let entry = Entry::make(&self.waiting, number, message);
-            let (_entry, answer) = entry.ok_or(Unanswered::Lost)?;
-            self.queue.send(number).await.map_err(|_| Unanswered::Lost)?;
-            answer.await.map_err(|_| Unanswered::Lost)
-        };
-        tokio::time::timeout(within, asked).await.unwrap_or(Err(Unanswered::Deadline))
+    pub(crate) async fn ask(&self, request: &Request, deadline: Instant) -> Outcome {
+        let within = deadline.saturating_duration_since(Instant::now());
+        let request = EncodedRequest::new(within, request).map_err(Unanswered::TooLarge)?;
+        self.waiting.add(request, deadline)?.outcome().await
     }
 }
 
 /// The calls that wait for their answers.
 #[derive(Debug, Default)]
-struct Waiting(Mutex<Table>);
+struct Waiting {
+    table: Mutex<Table>,
+    /// Wakes the writer when the first request is queued.
+    queued: Notify,
+    /// Wakes the timer when a call has the earliest deadline.
+    sooner: Notify,
+}
 
 #[derive(Debug, Default)]
 struct Table {
-    calls: HashMap<u64, QueuedRequest>,
+    /// By call number. Each entry belongs to a waiting caller.
+    calls: BTreeMap<u64, Pending>,
+    next_number: u64,
+    /// The requests from this number on are queued.
+    next_to_write: u64,
+    /// The number of calls answered since the last write.
+    answered: u64,
+    /// A lower bound on all deadlines. It is recomputed only when reached, so a call that is
+    /// answered in time does not touch the timer.
+    earliest: Option<Instant>,
     ended: bool,
 }
 
 #[derive(Debug)]
-struct QueuedRequest {
+struct Pending {
     /// The request, until it is written. Cancelling the call drops it, so it uses neither memory
     /// nor bandwidth.
     message: Option<Bytes>,
-    responder: oneshot::Sender<Bytes>,
+    deadline: Instant,
+    responder: oneshot::Sender<Outcome>,
+}
+
+impl Pending {
+    fn finish(self, outcome: Outcome) {
+        // The caller may just have cancelled the call.
+        let _ = self.responder.send(outcome);
+    }
 }
 
 impl Waiting {
     fn lock(&self) -> MutexGuard<'_, Table> {
-        // Every update is a single step, so poisoning is harmless.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        // No code panics between two related updates, so poisoning is harmless.
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the next requests to write, skipping cancelled ones. Empty if none remain.
-    fn take(&self, numbers: &mut impl Iterator<Item = u64>) -> Vec<Bytes> {
+    /// Registers a call, and queues its request.
+    fn add(&self, request: EncodedRequest, deadline: Instant) -> Result<Entry<'_>, Unanswered> {
+        let (responder, receiver) = oneshot::channel();
         let mut table = self.lock();
+        if table.ended {
+            return Err(Unanswered::NotSent);
+        }
+        let number = table.next_number;
+        table.next_number += 1;
+        let message = Some(request.numbered(number));
+        table.calls.insert(number, Pending { message, deadline, responder });
+        let is_first = number == table.next_to_write;
+        let is_earliest = table.earliest.is_none_or(|earliest| deadline < earliest);
+        if is_earliest {
+            table.earliest = Some(deadline);
+        }
+        drop(table);
+        if is_earliest {
+            self.sooner.notify_one();
+        }
+        if is_first {
+            self.queued.notify_one();
+        }
+        Ok(Entry { waiting: self, number, receiver, is_finished: false })
+    }
+
+    /// Lets the callers that were just answered queue their next requests, so that they share a
+    /// packet. Only tasks that are ready anyway run first, and a lone caller is not delayed.
+    async fn gather(&self) {
+        let mut queued_before = 0;
+        loop {
+            let (queued, answered) = {
+                let table = self.lock();
+                (table.next_number - table.next_to_write, table.answered)
+            };
+            if queued >= answered || queued == queued_before {
+                return;
+            }
+            queued_before = queued;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Takes the next requests to write. Empty if none remain.
+    fn take(&self) -> Vec<Bytes> {
+        let table = &mut *self.lock();
+        table.answered = 0;
         let mut bytes = 0;
         let mut messages = Vec::new();
-        while bytes < WRITE_BYTES
-            && let Some(number) = numbers.next()
-        {
-            let asked = table.calls.get_mut(&number);
-            if let Some(message) = asked.and_then(|asked| asked.message.take()) {
-                bytes += message.len();
-                messages.push(message);
+        for (number, call) in table.calls.range_mut(table.next_to_write..) {
+            if bytes >= WRITE_BYTES {
+                table.next_to_write = *number;
+                return messages;
             }
+            let message = call.message.take().expect("a queued call has its request");
+            bytes += message.len();
+            messages.push(message);
         }
+        table.next_to_write = table.next_number;
         messages
+    }
+
+    /// Delivers an answer, or drops it if the call was cancelled.
+    fn answer(&self, number: u64, answer: Bytes) {
+        let mut table = self.lock();
+        let Some(call) = table.calls.remove(&number) else { return };
+        table.answered += 1;
+        drop(table);
+        call.finish(Ok(answer));
+    }
+
+    /// Fails the overdue calls, and returns when to check again.
+    fn expire(&self, now: Instant) -> Option<Instant> {
+        let mut table = self.lock();
+        if table.earliest.is_some_and(|earliest| earliest <= now) {
+            for (_, call) in table.calls.extract_if(.., |_, call| call.deadline <= now) {
+                call.finish(Err(Unanswered::Deadline));
+            }
+            table.earliest = table.calls.values().map(|call| call.deadline).min();
+        }
+        table.earliest
     }
 }
 
-/// Removes a call from the table when dropped.
+/// A registered call. Dropping it cancels the call.
 struct Entry<'a> {
     waiting: &'a Waiting,
     number: u64,
+    receiver: oneshot::Receiver<Outcome>,
+    is_finished: bool,
 }
 
-impl<'a> Entry<'a> {
-    /// Registers a call. Returns `None` if the lane has ended.
-    fn make(
-        waiting: &'a Waiting,
-        number: u64,
-        message: Bytes,
-    ) -> Option<(Self, oneshot::Receiver<Bytes>)> {
-        let (responder, answer) = oneshot::channel();
-        let mut table = waiting.lock();
-        if table.ended {
-            return None;
-        }
-        table.calls.insert(number, QueuedRequest { message: Some(message), responder });
-        Some((Self { waiting, number }, answer))
+impl Entry<'_> {
+    async fn outcome(mut self) -> Outcome {
+        let outcome = (&mut self.receiver).await;
+        self.is_finished = true;
+        outcome.unwrap_or(Err(Unanswered::Lost))
     }
 }
 
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
-        self.waiting.lock().calls.remove(&self.number);
+        if !self.is_finished {
+            self.waiting.lock().calls.remove(&self.number);
+        }
     }
 }
 
@@ -153,20 +227,19 @@ impl Drop for End {
     fn drop(&mut self) {
         let mut table = self.0.lock();
         table.ended = true;
-        table.calls.clear();
+        for call in std::mem::take(&mut table.calls).into_values() {
+            let is_queued = call.message.is_some();
+            call.finish(Err(if is_queued { Unanswered::NotSent } else { Unanswered::Lost }));
+        }
     }
 }
 
-async fn write(
-    mut lane: LaneSender,
-    mut queued: mpsc::Receiver<u64>,
-    waiting: Arc<Waiting>,
-) -> String {
-    let mut numbers = Vec::new();
-    while queued.recv_many(&mut numbers, QUEUED_MAX).await > 0 {
-        let mut numbers = numbers.drain(..);
+async fn write(mut lane: LaneSender, waiting: Arc<Waiting>) -> String {
+    loop {
+        waiting.queued.notified().await;
+        waiting.gather().await;
         loop {
-            let messages = waiting.take(&mut numbers);
+            let messages = waiting.take();
             if messages.is_empty() {
                 break;
             }
@@ -175,11 +248,9 @@ async fn write(
             }
         }
     }
-    "the client closed the lane".into()
 }
 
-async fn read(mut lane: LaneReceiver, waiting: Arc<Waiting>, heights: Arc<Heights>) -> String {
-    let end = End(waiting);
+async fn read(mut lane: LaneReceiver, end: End, heights: Arc<Heights>) -> String {
     let mut parts = Parts::default();
     loop {
         let message = match lane.next().await {
@@ -188,12 +259,7 @@ async fn read(mut lane: LaneReceiver, waiting: Arc<Waiting>, heights: Arc<Height
             Err(error) => return error.to_string(),
         };
         match parts.push(message) {
-            Ok(Received::Answer(number, answer)) => {
-                // The answer to a cancelled call is dropped.
-                if let Some(asked) = end.0.lock().calls.remove(&number) {
-                    let _ = asked.responder.send(answer);
-                }
-            }
+            Ok(Received::Answer(number, answer)) => end.0.answer(number, answer),
             // Store the height before delivering the answers that refer to it.
             Ok(Received::Height(height)) => heights.add(*height),
             Ok(Received::Part) => {}
@@ -202,23 +268,107 @@ async fn read(mut lane: LaneReceiver, waiting: Arc<Waiting>, heights: Arc<Height
     }
 }
 
+/// Fails each call at its deadline. Never returns.
+async fn expire(waiting: Arc<Waiting>) -> String {
+    loop {
+        let sooner = waiting.sooner.notified();
+        match waiting.expire(Instant::now()) {
+            Some(earliest) => drop(tokio::time::timeout_at(earliest, sooner).await),
+            None => sooner.await,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::time::Duration;
+
+    use futures_util::FutureExt as _;
+    use quorate_replicator::ShardKey;
+    use quorate_shard::kv::ReadOptions;
+
     use super::*;
+    use crate::protocol::read_request;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Registers a call with a request of at least `bytes`.
+    fn add(waiting: &Waiting, bytes: usize, within: Duration) -> Entry<'_> {
+        let (shard, key) = (ShardKey::new("acme", "orders").unwrap(), vec![7; bytes].into());
+        let request = Request::Get { shard, key, options: ReadOptions::default() };
+        let request = EncodedRequest::new(within, &request).unwrap();
+        waiting.add(request, Instant::now() + within).unwrap()
+    }
+
+    /// Returns the call numbers of the next write.
+    fn take(waiting: &Waiting) -> Vec<u64> {
+        waiting.take().into_iter().map(|message| read_request(message).unwrap().0).collect()
+    }
 
     #[test]
     fn cancelled_requests_are_not_written() {
         let waiting = Waiting::default();
-        let ask = |number, message| Entry::make(&waiting, number, message).unwrap();
-        let large = vec![7; WRITE_BYTES].into();
-        let calls = [ask(0, "a".into()), ask(1, "bb".into()), ask(2, large), ask(3, "d".into())];
-        let [_first, given_up, _large, late] = calls;
+        let calls = [1, 2, WRITE_BYTES, 1, 1].map(|bytes| add(&waiting, bytes, SECOND));
+        let [_first, given_up, _large, late, _last] = calls;
         drop(given_up);
-        let mut numbers = 0..4;
-        let written: Vec<_> = waiting.take(&mut numbers).iter().map(Bytes::len).collect();
-        assert_eq!(written, [1, WRITE_BYTES]);
+        assert_eq!(take(&waiting), [0, 2]);
         // Cancelled during the first write.
         drop(late);
-        assert!(waiting.take(&mut numbers).is_empty());
+        assert_eq!(take(&waiting), [4]);
+        assert!(waiting.take().is_empty());
+    }
+
+    #[tokio::test]
+    async fn only_written_requests_are_lost_with_the_lane() {
+        let waiting = Arc::new(Waiting::default());
+        let written = add(&waiting, 1, SECOND);
+        assert_eq!(take(&waiting), [0]);
+        let queued = add(&waiting, 1, SECOND);
+        drop(End(Arc::clone(&waiting)));
+        assert_eq!(written.outcome().await, Err(Unanswered::Lost));
+        assert_eq!(queued.outcome().await, Err(Unanswered::NotSent));
+        let late = EncodedRequest::new(SECOND, &Request::Taken).unwrap();
+        assert_eq!(waiting.add(late, Instant::now()).err(), Some(Unanswered::NotSent));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_call_times_out_at_its_own_deadline() {
+        let waiting = Arc::new(Waiting::default());
+        tokio::spawn(expire(Arc::clone(&waiting)));
+        let start = Instant::now();
+        let long = add(&waiting, 1, 9 * SECOND);
+        // The timer is set for the long call before the shorter ones arrive.
+        tokio::task::yield_now().await;
+        let (short, answered) = (add(&waiting, 1, 5 * SECOND), add(&waiting, 1, SECOND));
+        waiting.answer(answered.number, "done".into());
+        assert_eq!(answered.outcome().await, Ok("done".into()));
+        for (call, seconds) in [(short, 5), (long, 9)] {
+            assert_eq!(call.outcome().await, Err(Unanswered::Deadline));
+            assert_eq!(start.elapsed().as_secs(), seconds);
+        }
+        assert_eq!(add(&waiting, 1, SECOND).outcome().await, Err(Unanswered::Deadline));
+    }
+
+    #[test]
+    fn writer_yields_only_while_answered_callers_return() {
+        let waiting = Waiting::default();
+        let answer = |callers: usize| {
+            let calls: Vec<_> = (0..callers).map(|_| add(&waiting, 1, SECOND)).collect();
+            take(&waiting).into_iter().for_each(|number| waiting.answer(number, Bytes::new()));
+            drop(calls);
+        };
+        answer(1);
+        let lone = add(&waiting, 1, SECOND);
+        assert_eq!(waiting.gather().now_or_never(), Some(()));
+        drop(lone);
+
+        answer(3);
+        let mut gathering = pin!(waiting.gather());
+        let _first = add(&waiting, 1, SECOND);
+        assert_eq!(gathering.as_mut().now_or_never(), None);
+        let _second = add(&waiting, 1, SECOND);
+        assert_eq!(gathering.as_mut().now_or_never(), None);
+        assert_eq!(gathering.now_or_never(), Some(()), "the third caller has not returned");
     }
 }

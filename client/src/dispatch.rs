@@ -1,5 +1,11 @@
 //! Executes the calls that arrive on a lane, and sends their answers.
+//!
+//! The lane's task reads all requests that have arrived, starts them together, and sends all ready
+//! answers in one write. Linearizable gets that are read together share one read barrier.
 
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,14 +14,16 @@ use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
-use quorate_replicator::{ProposeError, Replicator};
+use quorate_replicator::{
+    Consistency, Decision, Frame, GroupId, ProposeError, ReadError, Replicator, ShardKey,
+};
 use quorate_shard::Shards;
-use quorate_shard::kv::{Applied, Reads as _};
+use quorate_shard::kv::{Applied, KvReadError, Local, Reads as _};
 use quorate_transport_quic::{LaneReceiver, LaneSender};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::proofs::{self, Proofs};
-use crate::protocol::{self, Request};
+use crate::protocol::{self, Answers, Request};
 
 /// Maximum calls in flight on one lane. Further requests stay unread.
 const LANE_CALLS_MAX: usize = 4096;
@@ -31,9 +39,10 @@ const WRITE_BYTES: usize = 1 << 20;
 pub(crate) struct Dispatcher {
     replicator: Arc<dyn Replicator>,
     reads: Applied,
+    local: Local,
     proofs: Proofs,
     /// The remaining byte budget for requests in flight.
-    capacity: Arc<Semaphore>,
+    capacity: Semaphore,
 }
 
 /// The reason why a lane ended.
@@ -43,95 +52,220 @@ pub(crate) fn ended(error: impl std::fmt::Display) -> LaneEnd {
     error.to_string()
 }
 
-type Numbered = (u64, Duration, Request);
-
-/// Receives the next request on a lane, with its size in bytes.
-pub(crate) async fn next(
-    receiver: &mut LaneReceiver,
-) -> Result<Option<(Numbered, usize)>, LaneEnd> {
-    let Some(message) = receiver.next().await.map_err(ended)? else { return Ok(None) };
-    let bytes = message.len();
-    Ok(Some((protocol::read_request(message).map_err(ended)?, bytes)))
+/// A request that was read from a lane.
+pub(crate) struct Call {
+    pub(crate) number: u64,
+    pub(crate) request: Request,
+    within: Duration,
+    /// The size of the message.
+    bytes: u32,
 }
 
-/// Adds other ready answers to `answers`, until they fill one write.
-///
-/// An answer uses memory only once it is polled, so the rest are left for later.
-fn gather<C>(mut answers: Vec<Bytes>, running: &mut FuturesUnordered<C>) -> Vec<Bytes>
-where
-    C: Future<Output = Vec<Bytes>>,
-{
-    let mut bytes: usize = answers.iter().map(Bytes::len).sum();
-    while bytes < WRITE_BYTES
-        && let Some(Some(answer)) = running.next().now_or_never()
-    {
-        bytes += answer.iter().map(Bytes::len).sum::<usize>();
-        answers.extend(answer);
+/// Receives the next request on a lane.
+pub(crate) async fn next(receiver: &mut LaneReceiver) -> Result<Option<Call>, LaneEnd> {
+    let Some(message) = receiver.next().await.map_err(ended)? else { return Ok(None) };
+    let bytes = u32::try_from(message.len()).expect("message sizes fit in u32");
+    let (number, within, request) = protocol::read_request(message).map_err(ended)?;
+    Ok(Some(Call { number, request, within, bytes }))
+}
+
+/// A linearizable get that needs only a read barrier.
+struct Get<'a> {
+    number: u64,
+    shard: ShardKey,
+    key: Bytes,
+    _capacity: SemaphorePermit<'a>,
+}
+
+/// The gets whose barrier has not begun, by group and timeout.
+type OpenGets<'a> = BTreeMap<(GroupId, Duration), Vec<Get<'a>>>;
+
+/// Work that runs concurrently with other work of its lane.
+enum Job<'a> {
+    Propose {
+        number: u64,
+        frame: Frame,
+        within: Duration,
+        capacity: SemaphorePermit<'a>,
+    },
+    /// One barrier for gets of the same group.
+    Barrier {
+        gets: Vec<Get<'a>>,
+        within: Duration,
+    },
+    /// Any other call. It is boxed, so that the frequent jobs stay small.
+    Other(Pin<Box<dyn Future<Output = Vec<Bytes>> + Send + 'a>>),
+}
+
+/// The result of a [`Job`].
+enum Finished<'a> {
+    Proposed(u64, Result<Decision, ProposeError>),
+    Barrier(Vec<Get<'a>>, Result<(), ReadError>),
+    Encoded(Vec<Bytes>),
+}
+
+impl Finished<'_> {
+    /// Returns the number of calls that this answers.
+    const fn calls(&self) -> usize {
+        match self {
+            Self::Barrier(gets, _) => gets.len(),
+            Self::Proposed(..) | Self::Encoded(_) => 1,
+        }
     }
-    answers
 }
 
 impl Dispatcher {
     pub(crate) fn new(replicator: Arc<dyn Replicator>, shards: &Shards) -> Self {
         let reads = Applied::new(Arc::clone(&replicator), shards);
         let proofs = Proofs::new(Arc::clone(&replicator));
-        Self { replicator, reads, proofs, capacity: Arc::new(Semaphore::new(REQUEST_BYTES_TOTAL)) }
+        let capacity = Semaphore::new(REQUEST_BYTES_TOTAL);
+        Self { replicator, reads, local: shards.kv(), proofs, capacity }
     }
 
     /// Sets the byte budget, which always has room for the largest request.
     pub(crate) fn set_request_bytes_total(&mut self, bytes: usize) {
-        self.capacity = Arc::new(Semaphore::new(bytes.max(MESSAGE_BYTES_MAX)));
+        self.capacity = Semaphore::new(bytes.max(MESSAGE_BYTES_MAX));
     }
 
     /// Runs calls concurrently, and answers them in completion order.
-    pub(crate) async fn calls(
+    pub(crate) async fn serve(
         &self,
-        (first, bytes): (Numbered, usize),
+        first: Call,
         sender: &mut LaneSender,
         receiver: &mut LaneReceiver,
     ) -> Result<(), LaneEnd> {
         let reported = proofs::Lane::default();
         let mut running = FuturesUnordered::new();
+        let mut gets = OpenGets::new();
+        let mut answers = Answers::default();
         // The last request read, while it waits for capacity. Admitted calls keep running, and free
         // capacity.
-        let mut waiting = Some(Box::pin(self.admit(first, bytes)));
+        let mut waiting = Some(Box::pin(self.admit(first)));
+        let mut unanswered = 1;
         let mut open = true;
-        while open || waiting.is_some() || !running.is_empty() {
-            tokio::select! {
-                Some(answer) = running.next(), if !running.is_empty() => {
-                    sender.send(gather(answer, &mut running)).await.map_err(ended)?;
-                }
-                Some((request, capacity)) = OptionFuture::from(waiting.as_mut()) => {
+        while open || unanswered > 0 {
+            // Reading comes first, so that the requests of one packet start together.
+            let (call, capacity) = tokio::select! {
+                biased;
+                Some(admitted) = OptionFuture::from(waiting.as_mut()) => {
                     waiting = None;
-                    running.push(self.call(request, capacity, &reported));
+                    admitted
                 }
-                next = next(receiver),
-                    if open && waiting.is_none() && running.len() < LANE_CALLS_MAX =>
+                call = next(receiver),
+                    if open && waiting.is_none() && unanswered < LANE_CALLS_MAX =>
                 {
-                    match next? {
-                        Some((request, bytes)) => {
-                            waiting = Some(Box::pin(self.admit(request, bytes)));
-                        }
-                        None => open = false,
-                    }
+                    let Some(call) = call? else {
+                        open = false;
+                        continue;
+                    };
+                    unanswered += 1;
+                    let Ok(capacity) = self.capacity.try_acquire_many(call.bytes) else {
+                        waiting = Some(Box::pin(self.admit(call)));
+                        continue;
+                    };
+                    (call, capacity)
                 }
+                () = ready(()), if !gets.is_empty() => {
+                    // A get that is read later needs a later barrier.
+                    while let Some(((_, within), gets)) = gets.pop_first() {
+                        running.push(self.run(Job::Barrier { gets, within }));
+                    }
+                    continue;
+                }
+                Some(finished) = running.next(), if !running.is_empty() => {
+                    let mut next = Some(finished);
+                    while let Some(finished) = next {
+                        unanswered -= finished.calls();
+                        self.answer(finished, &mut answers, sender).await?;
+                        next = running.next().now_or_never().flatten();
+                    }
+                    sender.send(answers.take()).await.map_err(ended)?;
+                    continue;
+                }
+            };
+            if let Some(job) = self.plan(call, capacity, &mut gets, &reported) {
+                running.push(self.run(job));
             }
         }
         Ok(())
     }
 
-    /// Waits for capacity for a request of this size.
-    async fn admit(&self, request: Numbered, bytes: usize) -> (Numbered, OwnedSemaphorePermit) {
-        let bytes = u32::try_from(bytes).expect("message sizes fit in u32");
-        let capacity = Arc::clone(&self.capacity).acquire_many_owned(bytes).await;
-        (request, capacity.expect("the semaphore is never closed"))
+    /// Waits for capacity for a call.
+    async fn admit(&self, call: Call) -> (Call, SemaphorePermit<'_>) {
+        let capacity = self.capacity.acquire_many(call.bytes).await;
+        (call, capacity.expect("the semaphore is never closed"))
+    }
+
+    /// Returns the job for a call, or adds the call to `gets`.
+    fn plan<'a>(
+        &'a self,
+        Call { number, request, within, .. }: Call,
+        capacity: SemaphorePermit<'a>,
+        gets: &mut OpenGets<'a>,
+        lane: &'a proofs::Lane,
+    ) -> Option<Job<'a>> {
+        match request {
+            Request::Propose(frame) => Some(Job::Propose { number, frame, within, capacity }),
+            Request::Get { shard, key, options }
+                if options.consistency == Consistency::Linearizable && options.at_least == 0 =>
+            {
+                let gets = gets.entry((self.replicator.group(&shard), within)).or_default();
+                gets.push(Get { number, shard, key, _capacity: capacity });
+                None
+            }
+            other => Some(Job::Other(Box::pin(self.call(number, within, other, capacity, lane)))),
+        }
+    }
+
+    async fn run<'a>(&self, job: Job<'a>) -> Finished<'a> {
+        match job {
+            Job::Propose { number, frame, within, capacity } => {
+                let decision = self.replicator.propose(frame, within).await;
+                drop(capacity);
+                Finished::Proposed(number, decision)
+            }
+            Job::Barrier { gets, within } => {
+                let level = Consistency::Linearizable;
+                let passed = self.replicator.read_barrier(&gets[0].shard, level, within).await;
+                Finished::Barrier(gets, passed.map(drop))
+            }
+            Job::Other(call) => Finished::Encoded(call.await),
+        }
+    }
+
+    /// Adds the answers of a job to `answers`, and sends each write that fills.
+    async fn answer(
+        &self,
+        finished: Finished<'_>,
+        answers: &mut Answers,
+        sender: &mut LaneSender,
+    ) -> Result<(), LaneEnd> {
+        match finished {
+            Finished::Proposed(number, decision) => answers.push(number, &decision),
+            Finished::Encoded(messages) => answers.extend(messages),
+            Finished::Barrier(gets, passed) => {
+                for get in gets {
+                    let got = passed.clone().and_then(|()| self.local.get(&get.shard, &get.key));
+                    answers.push(get.number, &got.map_err(KvReadError::from));
+                    if let Some(write) = full_write(answers) {
+                        sender.send(write).await.map_err(ended)?;
+                    }
+                }
+            }
+        }
+        match full_write(answers) {
+            Some(write) => sender.send(write).await.map_err(ended),
+            None => Ok(()),
+        }
     }
 
     /// Executes one call, and returns the messages of its answer.
     async fn call(
         &self,
-        (number, within, request): Numbered,
-        _permit: OwnedSemaphorePermit,
+        number: u64,
+        within: Duration,
+        request: Request,
+        _capacity: SemaphorePermit<'_>,
         lane: &proofs::Lane,
     ) -> Vec<Bytes> {
         let Self { replicator, reads, proofs, .. } = self;
@@ -217,21 +351,28 @@ impl Dispatcher {
     }
 }
 
+/// Takes the answers if they fill one write. An answer uses memory only once it is encoded, so
+/// further ones wait until this write is sent.
+fn full_write(answers: &mut Answers) -> Option<Vec<Bytes>> {
+    (answers.bytes() >= WRITE_BYTES).then(|| answers.take())
+}
+
 #[cfg(test)]
 mod tests {
-    use std::future::ready;
-
     use super::*;
 
     #[test]
     fn answers_are_gathered_up_to_the_write_limit() {
-        let answer = |bytes: usize| vec![Bytes::from(vec![0; bytes])];
-        let mut running: FuturesUnordered<_> =
-            (0..20).map(|_| ready(answer(WRITE_BYTES / 4))).collect();
-        assert_eq!(gather(answer(WRITE_BYTES), &mut running).len(), 1);
-        assert_eq!(gather(answer(1), &mut running).len(), 1 + 4);
-        assert_eq!(running.len(), 20 - 4);
-        let mut running: FuturesUnordered<_> = (0..20).map(|_| ready(answer(1))).collect();
-        assert_eq!(gather(answer(1), &mut running).len(), 21);
+        let gathered = |bytes: usize| {
+            let mut answers = Answers::default();
+            let write = (0..20).find_map(|_| {
+                answers.extend(vec![vec![0; bytes].into()]);
+                full_write(&mut answers)
+            });
+            (write.map(|write| write.len()), answers.take().len())
+        };
+        assert_eq!(gathered(WRITE_BYTES), (Some(1), 0));
+        assert_eq!(gathered(WRITE_BYTES / 4), (Some(4), 0));
+        assert_eq!(gathered(1), (None, 20));
     }
 }

@@ -7,11 +7,12 @@ use quorate_replicator::{Event, NodeId, Status};
 use quorate_transport_quic::{ClientLink, Lane, LaneError, QuicClient};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use crate::call::Calls;
 use crate::decoder::decode_all;
 use crate::feed::Feed;
-use crate::protocol::{Notice, Request};
+use crate::protocol::{Notice, Request, TIMEOUT_MAX};
 
 /// Lanes reserved for calls, pages and notices. The rest are available for subscriptions.
 pub(crate) const RESERVED_LANES: usize = 3;
@@ -99,8 +100,8 @@ impl Link {
     /// The link cannot be used afterwards, because a node that does not know the request ends it.
     pub(crate) async fn into_full_status(self: Arc<Self>, within: Duration) -> Status {
         let mut status = self.status();
-        let asking = self.calls.ask(&Request::ProtocolVersions, within);
-        if let Ok(Ok(answer)) = tokio::time::timeout(within, asking).await
+        let deadline = Instant::now() + within.min(TIMEOUT_MAX);
+        if let Ok(answer) = self.calls.ask(&Request::ProtocolVersions, deadline).await
             && let Ok(versions) = decode_all::<Vec<Option<u8>>>(&answer)
         {
             for (group, version) in status.groups.iter_mut().zip(versions) {

@@ -114,6 +114,14 @@ impl Links {
         self.task.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the link in use, if any, without checking whether it has just been lost.
+    pub(crate) fn linked(&self) -> Option<Arc<Link>> {
+        match &*self.state.borrow() {
+            ConnectionState::Linked(link) => Some(Arc::clone(link)),
+            _ => None,
+        }
+    }
+
     /// Waits for a connection, and returns it.
     ///
     /// # Errors

@@ -56,12 +56,15 @@ pub(crate) const REQUEST_BYTES_MAX: usize = MESSAGE_BYTES_MAX - REQUEST_HEAD_BYT
 /// Size of the parts into which a long answer is split.
 const PART_BYTES: usize = 256 << 10;
 
+/// Maximum capacity that a lane keeps for encoding answers.
+const REUSED_BYTES_MAX: usize = 4 << 10;
+
 /// Maximum size of a reassembled answer. A page is little larger than one value, but one revision
 /// can have as many changes as a frame can delete keys.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Upper bound of a call's timeout on the node.
-const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A client request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -181,16 +184,33 @@ pub(crate) enum SubscriptionMessage {
 #[error("protocol violation: {0}")]
 pub(crate) struct Malformed(String);
 
-/// Encodes a request. Fails with the size of the body if it is too large.
-pub(crate) fn request(number: u64, within: Duration, request: &Request) -> Result<Bytes, usize> {
-    let mut bytes = Vec::with_capacity(256);
-    bytes.put_u64_le(number);
-    bytes.put_u32_le(millis(within));
-    envelope::write_body(&mut bytes, request);
-    match bytes.len() - REQUEST_HEAD_BYTES {
-        size if size > REQUEST_BYTES_MAX => Err(size),
-        _ => Ok(bytes.into()),
+/// A request that lacks only its call number.
+#[derive(Debug)]
+pub(crate) struct EncodedRequest(Vec<u8>);
+
+impl EncodedRequest {
+    /// Encodes a request. Fails with the size of the body if it is too large.
+    pub(crate) fn new(within: Duration, request: &Request) -> Result<Self, usize> {
+        let mut bytes = Vec::with_capacity(256);
+        bytes.put_u64_le(0);
+        bytes.put_u32_le(millis(within));
+        envelope::write_body(&mut bytes, request);
+        match bytes.len() - REQUEST_HEAD_BYTES {
+            size if size > REQUEST_BYTES_MAX => Err(size),
+            _ => Ok(Self(bytes)),
+        }
     }
+
+    /// Returns the message for the call with this number.
+    pub(crate) fn numbered(mut self, number: u64) -> Bytes {
+        self.0.as_mut_slice().put_u64_le(number);
+        self.0.into()
+    }
+}
+
+/// Encodes a request whose number is known. Fails as [`EncodedRequest::new`] does.
+pub(crate) fn request(number: u64, within: Duration, request: &Request) -> Result<Bytes, usize> {
+    Ok(EncodedRequest::new(within, request)?.numbered(number))
 }
 
 /// Decodes the call number, timeout and request.
@@ -201,16 +221,57 @@ pub(crate) fn read_request(mut message: Bytes) -> Result<(u64, Duration, Request
     Ok((number, within.min(TIMEOUT_MAX), decode(&message)?))
 }
 
-/// Encodes an answer as one or more messages.
-pub(crate) fn answer(number: u64, answer: &impl Serialize) -> Vec<Bytes> {
-    let mut body = Vec::with_capacity(128);
-    envelope::write_body(&mut body, answer);
-    let mut parts = body.chunks(PART_BYTES).peekable();
-    let mut messages = Vec::with_capacity(1);
-    while let Some(part) = parts.next() {
-        messages.push(message(number, if parts.peek().is_some() { MORE } else { LAST }, part));
+/// Collects the messages of one write to a client.
+#[derive(Debug, Default)]
+pub(crate) struct Answers {
+    messages: Vec<Bytes>,
+    bytes: usize,
+    /// Reused for encoding, so that a short answer needs one allocation.
+    body: Vec<u8>,
+}
+
+impl Answers {
+    /// Encodes an answer as one or more messages.
+    pub(crate) fn push(&mut self, number: u64, answer: &impl Serialize) {
+        envelope::write_body(&mut self.body, answer);
+        self.push_body(number);
     }
-    messages
+
+    /// Not generic, so that it is compiled once.
+    fn push_body(&mut self, number: u64) {
+        let mut parts = self.body.chunks(PART_BYTES).peekable();
+        while let Some(part) = parts.next() {
+            let message = message(number, if parts.peek().is_some() { MORE } else { LAST }, part);
+            self.bytes += message.len();
+            self.messages.push(message);
+        }
+        self.body.clear();
+        self.body.shrink_to(REUSED_BYTES_MAX);
+    }
+
+    /// Appends messages that are already encoded.
+    pub(crate) fn extend(&mut self, messages: Vec<Bytes>) {
+        self.bytes += messages.iter().map(Bytes::len).sum::<usize>();
+        self.messages.extend(messages);
+    }
+
+    /// Returns the total size of the messages.
+    pub(crate) const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Removes and returns the messages.
+    pub(crate) fn take(&mut self) -> Vec<Bytes> {
+        self.bytes = 0;
+        std::mem::take(&mut self.messages)
+    }
+}
+
+/// Encodes a single answer as one or more messages.
+pub(crate) fn answer(number: u64, answer: &impl Serialize) -> Vec<Bytes> {
+    let mut answers = Answers::default();
+    answers.push(number, answer);
+    answers.take()
 }
 
 /// Encodes a height.
@@ -221,11 +282,11 @@ pub(crate) fn height(height: &Height) -> Bytes {
 }
 
 fn message(number: u64, kind: u8, part: &[u8]) -> Bytes {
-    let mut message = BytesMut::with_capacity(ANSWER_HEAD_BYTES + part.len());
+    let mut message = Vec::with_capacity(ANSWER_HEAD_BYTES + part.len());
     message.put_u64_le(number);
     message.put_u8(kind);
     message.put_slice(part);
-    message.freeze()
+    message.into()
 }
 
 /// The result of processing one message from a node.

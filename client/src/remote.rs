@@ -1,4 +1,6 @@
 //! The `Replicator` implementation that calls remote nodes.
+//!
+//! Every call allocates and copies its future. Rare or slow steps are boxed to keep that small.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -158,28 +160,34 @@ impl Remote {
         call: &mut Call,
         request: &Request,
     ) -> Result<(Bytes, Arc<Link>), CallError> {
+        let mut linked = self.links.linked();
         loop {
-            let link =
-                self.links.current(call.deadline).await.map_err(|no_link| match no_link {
-                    NoLink::Closed => CallError::Closed,
-                    NoLink::Unreachable(_) if call.may_have_been_read => CallError::Deadline,
-                    NoLink::Unreachable(problem) => CallError::Unreachable(problem),
-                })?;
+            let link = match linked.take() {
+                Some(link) => link,
+                None => Box::pin(self.wait_for_link(call)).await?,
+            };
             let calls = if is_long(request) { &link.pages } else { &link.calls };
-            match calls.ask(request, call.left()).await {
+            match calls.ask(request, call.deadline).await {
                 Ok(body) => return Ok((body, link)),
                 Err(Unanswered::TooLarge(size)) => return Err(CallError::TooLarge(size)),
-                Err(Unanswered::Lost) => {
-                    call.may_have_been_read = true;
-                    if self.links.is_closed() {
-                        return Err(CallError::Closed);
-                    }
-                    // Wait until the link is marked as lost, so that the retry does not use it.
-                    link.lost().await;
-                }
                 Err(Unanswered::Deadline) => return Err(CallError::Deadline),
+                Err(Unanswered::Lost) => call.may_have_been_read = true,
+                Err(Unanswered::NotSent) => {}
             }
+            if self.links.is_closed() {
+                return Err(CallError::Closed);
+            }
+            // Wait until the link is marked as lost, so that the retry does not use it.
+            Box::pin(link.lost()).await;
         }
+    }
+
+    async fn wait_for_link(&self, call: &Call) -> Result<Arc<Link>, CallError> {
+        self.links.current(call.deadline).await.map_err(|no_link| match no_link {
+            NoLink::Closed => CallError::Closed,
+            NoLink::Unreachable(_) if call.may_have_been_read => CallError::Deadline,
+            NoLink::Unreachable(problem) => CallError::Unreachable(problem),
+        })
     }
 
     async fn discard_answer(&self, call: &mut Call, link: &Arc<Link>, malformed: &Malformed) {
@@ -190,7 +198,7 @@ impl Remote {
 
     /// Abandons a link, and waits before the next attempt.
     async fn fail_over(&self, call: &Call, link: &Arc<Link>) {
-        self.links.leave(link).await;
+        Box::pin(self.links.leave(link)).await;
         self.pause(call).await;
     }
 
@@ -218,7 +226,7 @@ impl Remote {
             let Decision::Accept(commit) = decision else { continue };
             let verified = match commit.proof.take() {
                 Some(path) => {
-                    trust.verify(frame, commit, &path.to_bytes(), link, call.left()).await
+                    Box::pin(trust.verify(frame, commit, &path.to_bytes(), link, call.left())).await
                 }
                 None => Err(VerifyError::Unproved),
             };
@@ -235,7 +243,7 @@ impl Remote {
     }
 
     async fn pause(&self, call: &Call) {
-        tokio::time::sleep(PAUSE.min(call.left())).await;
+        Box::pin(tokio::time::sleep(PAUSE.min(call.left()))).await;
     }
 
     /// Proposes until there is a decision, a definite refusal, or a timeout.
@@ -291,14 +299,14 @@ impl Remote {
             };
             call.may_have_been_read |= error.may_commit();
             if error == ProposeError::StorageFull
-                && self.links.moves_from(&link, call.left().min(HANDOVER_TIMEOUT)).await
+                && Box::pin(self.links.moves_from(&link, call.left().min(HANDOVER_TIMEOUT))).await
             {
                 continue;
             }
             match error {
                 // This node is unusable, but another one may work.
                 ProposeError::Closed { .. } | ProposeError::Faulted { .. } if !call.is_over() => {
-                    self.links.leave(&link).await;
+                    Box::pin(self.links.leave(&link)).await;
                 }
                 // The client is about to move to the leader. A lost attempt may still be decided.
                 ProposeError::NotLeader { .. } if !call.is_over() => {}

@@ -10,7 +10,7 @@ use quorate_shard::Shards;
 use quorate_transport_quic::{ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender};
 use tokio::sync::{Mutex, Semaphore};
 
-use crate::dispatch::{Dispatcher, LaneEnd, ended, next};
+use crate::dispatch::{Call, Dispatcher, LaneEnd, ended, next};
 use crate::protocol::{self, Notice, Request, SubscriptionMessage};
 
 /// How often the status is checked, and sent if it has changed.
@@ -53,11 +53,13 @@ impl Clients for Service {
     async fn serve(&self, client: &ClientName, lane: Lane) {
         let (mut sender, mut receiver) = lane.split();
         let served = match next(&mut receiver).await {
-            Ok(Some(((_, _, Request::Watch), _))) => self.watch(&mut sender, &mut receiver).await,
-            Ok(Some(((number, _, Request::Subscribe { scope, from }), _))) => {
+            Ok(Some(Call { request: Request::Watch, .. })) => {
+                self.watch(&mut sender, &mut receiver).await
+            }
+            Ok(Some(Call { number, request: Request::Subscribe { scope, from }, .. })) => {
                 self.subscribe(number, scope, from, sender, &mut receiver).await
             }
-            Ok(Some(request)) => self.dispatcher.calls(request, &mut sender, &mut receiver).await,
+            Ok(Some(call)) => self.dispatcher.serve(call, &mut sender, &mut receiver).await,
             Ok(None) => Ok(()),
             Err(ended) => Err(ended),
         };

@@ -22,6 +22,7 @@ use quorate_replicator::{
     CallSignature, Commit, DecidedBatch, Decision, Frame, FrameRole, GroupId, LogTime, Proof,
     ReadError, SessionId, Signer,
 };
+use tokio::time::Instant;
 
 use crate::heights::{ReportedHeight, VerifiedHeight};
 use crate::link::Link;
@@ -172,7 +173,8 @@ impl Trust {
     /// Fetches and applies new validator changes. Returns whether there were any.
     async fn learn(&self, group: GroupId, link: &Link, within: Duration) -> Result<bool, String> {
         let after = self.of(group, |it| it.history.changed());
-        let answer = link.pages.ask(&Request::MemberBatches { group, after }, within).await;
+        let deadline = Instant::now() + within;
+        let answer = link.pages.ask(&Request::MemberBatches { group, after }, deadline).await;
         let answer = answer.map_err(|_| "the node did not answer".to_owned())?;
         let changes: Result<Vec<DecidedBatch>, ReadError> =
             protocol::decode(&answer).map_err(|malformed| malformed.to_string())?;

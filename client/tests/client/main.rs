@@ -18,6 +18,7 @@ mod suite;
 mod volume;
 
 mod conformance;
+mod gets;
 mod proofs;
 mod raft;
 mod signed;
