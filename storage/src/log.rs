@@ -389,6 +389,11 @@ impl Log {
         !self.pending.is_empty()
     }
 
+    /// Returns the size of the records that are submitted and not durable.
+    pub fn pending_bytes(&self) -> usize {
+        self.pending_bytes
+    }
+
     /// Makes up to one block of pending records durable, with one write and one sync.
     ///
     /// Returns the last durable sequence number of each group in the block. Call this again while

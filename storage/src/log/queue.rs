@@ -21,6 +21,7 @@ type Batch = (Group, Vec<(Seq, bool, Record)>);
 #[derive(Debug)]
 pub struct LogQueue {
     bytes_max: usize,
+    block_bytes_max: usize,
     record_bytes_max: usize,
     segment_bytes: u64,
     batches: VecDeque<Batch>,
@@ -41,6 +42,7 @@ impl LogQueue {
     pub fn new(log: &Log) -> Self {
         Self {
             bytes_max: log.config.queue_bytes_max,
+            block_bytes_max: log.config.block_bytes_max,
             record_bytes_max: log.record_bytes_max(),
             segment_bytes: log.config.segment_bytes,
             batches: VecDeque::new(),
@@ -105,6 +107,11 @@ impl LogQueue {
         self.is_empty() && !self.is_overloaded
     }
 
+    /// Returns whether the log commits the waiting writes even if none of them requests a flush.
+    pub(super) fn is_pressing(&self) -> bool {
+        self.room.is_some() || self.queued + self.taken >= self.block_bytes_max
+    }
+
     /// Drops the writes that the feed has not taken.
     pub(super) fn clear(&mut self) {
         self.batches.clear();
@@ -154,7 +161,7 @@ impl LogFeed {
             log.release_segments(self.trims(log))?;
         }
         let mut blocked: Vec<Batch> = Vec::new();
-        for (group, mut writes) in std::mem::take(&mut self.batches) {
+        while let Some((group, mut writes)) = self.batches.pop_front() {
             if let Some(at) = blocked.iter().position(|(other, _)| *other == group) {
                 let makes_room = has_trim(&writes);
                 blocked[at].1.append(&mut writes);
@@ -169,7 +176,7 @@ impl LogFeed {
                 Err(error) => return Err(log.shared.fault(&error.to_string())),
             }
         }
-        self.batches = blocked.into();
+        self.batches.extend(blocked);
         log.wants_flush |= std::mem::take(&mut self.is_overloaded) && log.has_pending();
         Ok(self.batches.is_empty())
     }

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Whenever the writer is free, it takes all queued writes. Batches thus grow with the disk's
-//! latency, and no write waits for a timer.
+//! latency, and no write waits for a timer. Writes that request no flush do not wake the writer:
+//! they go to the disk with the next write that does.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -61,6 +62,8 @@ struct Queue {
 #[derive(Debug)]
 struct State {
     waiting: LogQueue,
+    /// Whether the writer waits for `work`. Signalling costs a system call even if it does not.
+    writer_sleeps: bool,
     closing: bool,
     wants_fill: bool,
     low_space: bool,
@@ -85,6 +88,7 @@ impl LogThread {
         let shared = Arc::new(Queue {
             state: Mutex::new(State {
                 waiting: LogQueue::new(&log),
+                writer_sleeps: false,
                 closing: false,
                 wants_fill: true,
                 low_space: false,
@@ -161,10 +165,17 @@ impl LogThread {
         if state.closing {
             return Err(LogError::Closed);
         }
+        let wants_flush = writes.iter().any(|&(_, flush, _)| flush);
         let taken = state.waiting.submit(group, writes);
-        drop(state);
         // Wake the writer after a refusal, too, so that it flushes the backlog.
-        queue.work.notify_one();
+        let is_due = wants_flush
+            || taken.is_err()
+            || state.waiting.is_pressing()
+            || state.health != Health::Ok;
+        if is_due && std::mem::take(&mut state.writer_sleeps) {
+            drop(state);
+            queue.work.notify_one();
+        }
         taken
     }
 
@@ -261,8 +272,10 @@ impl Writer {
             && !self.log.wants_commit()
             && !matches!(state.health, Health::Faulted { .. })
         {
+            state.writer_sleeps = true;
             state = self.queue.work.wait(state).unwrap_or_else(PoisonError::into_inner);
         }
+        state.writer_sleeps = false;
         self.feed.take(&mut state.waiting);
         state.closing
     }
@@ -270,13 +283,14 @@ impl Writer {
     /// Commits the writes that are due, or all with `all`. Returns `false` if they do not fit.
     fn commit(&mut self, all: bool) -> Result<bool, LogError> {
         while self.log.wants_commit() || all && self.log.has_pending() {
-            match self.queue.stall.time(|| self.log.commit(), Result::is_ok) {
-                Ok(durable) => (self.on_durable)(Ok(&durable)),
+            let durable = match self.queue.stall.time(|| self.log.commit(), Result::is_ok) {
+                Ok(durable) => durable,
                 Err(LogError::Full) => return Ok(false),
                 Err(error) => return Err(error),
-            }
-            // The commit has freed queue capacity.
+            };
+            // The commit has freed queue capacity, which the callback may use at once.
             self.note(all);
+            (self.on_durable)(Ok(&durable));
         }
         Ok(true)
     }
@@ -296,7 +310,8 @@ impl Writer {
     }
 
     fn wait_for_room(&self) {
-        let state = self.queue.state();
+        let mut state = self.queue.state();
+        state.writer_sleeps = true;
         drop(self.queue.work.wait_timeout(state, FULL_RETRY));
     }
 
@@ -377,6 +392,7 @@ mod tests {
         let waiting = LogQueue::new(log);
         let state = State {
             waiting,
+            writer_sleeps: false,
             closing: false,
             wants_fill,
             low_space: false,

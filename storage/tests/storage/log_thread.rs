@@ -118,6 +118,37 @@ fn close_commits_unflushed_writes() {
 }
 
 #[test]
+fn whole_block_is_committed_without_a_flush() {
+    let (config, group) = (LogConfig::small(), Group::new(0));
+    let bytes = config.block_bytes_max;
+    let (log, reports) = start(Arc::new(MemoryDisk::new()), config);
+    // The writer falls asleep between most of these.
+    for seq in 1..=50 {
+        log.submit(group, vec![(seq, false, put(seq, bytes))]).unwrap();
+        wait_for(&reports, group, seq);
+    }
+}
+
+#[test]
+fn callback_can_use_the_capacity_that_its_commit_has_freed() {
+    let (mut config, group) = (LogConfig::small(), Group::new(0));
+    config.queue_bytes_max = 2 * config.block_bytes_max;
+    let bytes = config.block_bytes_max * 5 / 4;
+    let ((report, reported), (resume, resumed)) = (channel(), channel::<()>());
+    let on_durable = move |_: Result<&[(Group, Seq)], &LogError>| {
+        let _ = report.send(());
+        let _ = resumed.recv();
+    };
+    let log = open(Arc::new(MemoryDisk::new()), config);
+    let log = LogThread::start(log, Box::new(on_durable)).unwrap();
+    log.submit(group, vec![(1, true, put(1, bytes))]).unwrap();
+    reported.recv().unwrap();
+    log.submit(group, vec![(2, true, put(2, bytes))]).unwrap();
+    drop(resume);
+    log.close().unwrap();
+}
+
+#[test]
 fn overloaded_log_refuses_writes() {
     let (release, released) = channel::<()>();
     let (sender, reports) = channel();
