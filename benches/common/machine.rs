@@ -80,4 +80,8 @@ impl StateMachine for Counter {
     fn sibling(&mut self, _: GroupId) -> Option<Box<dyn StateMachine>> {
         Some(Box::<Self>::default())
     }
+
+    fn may_block(&self) -> bool {
+        false
+    }
 }

@@ -1,4 +1,4 @@
-//! The messages that the engine thread receives.
+//! The messages that a round handles.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::waiters::{
     AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Subscriber,
 };
 
-/// A request or report for the engine thread.
+/// A request or report for the next round.
 #[derive(Debug)]
 pub(crate) enum Command {
     /// A command for the group with this index.

@@ -26,10 +26,14 @@ pub struct HostConfig {
     pub protocol_max: ProtocolVersion,
     /// Whether to create a missing or empty data directory. If not, opening it fails.
     pub create_if_missing: bool,
+    /// Whether callers, the log thread and the runtime may run the node's rounds, which saves
+    /// thread switches. With `false`, or if the state machine
+    /// [may block](quorate_replicator::StateMachine::may_block), the engine thread runs all rounds.
+    pub inline_rounds: bool,
     /// Settings for snapshot transfers.
     pub snapshots: SnapshotsConfig,
-    /// The maximum number of requests queued for the engine thread. Frames and reads that the
-    /// thread has already dequeued do not count.
+    /// The maximum number of requests queued for the next round. Frames and reads that a round
+    /// has already dequeued do not count.
     pub requests_max: usize,
     /// The maximum number of frames that wait for a decision.
     pub frames_in_flight_max: usize,
@@ -67,6 +71,7 @@ impl Default for HostConfig {
             forward: core.forward,
             protocol_max: core.protocol_max,
             create_if_missing: true,
+            inline_rounds: true,
             snapshots: SnapshotsConfig::default(),
             requests_max: 64 << 10,
             frames_in_flight_max: core.frames_in_flight_max,

@@ -17,6 +17,10 @@ use crate::inbox::Inbox;
 /// maximum size.
 const SEGMENT_BYTES_MIN: u64 = 2 * (limits::MESSAGE_BYTES_MAX as u64 + (64 << 10));
 
+/// A log in memory commits when this much is pending. No caller waits for its commits, and a block
+/// for each round would cost more than the rest of a small round.
+const MEMORY_BLOCK_BYTES: usize = 32 << 10;
+
 /// The files of a running node.
 #[derive(Debug)]
 pub(crate) struct Files {
@@ -25,12 +29,12 @@ pub(crate) struct Files {
     directory: DataDir,
 }
 
-/// The engine thread's handle to the log.
+/// The rounds' handle to the log.
 #[derive(Debug)]
 pub(crate) enum LogSide {
     /// Written and synced by a thread of its own.
     Thread(LogThread),
-    /// A log in memory never blocks, so the engine thread writes it directly.
+    /// A log in memory never blocks, so a round writes it directly.
     Inline(Box<Log>),
 }
 
@@ -119,13 +123,10 @@ impl Files {
         }
         let inbox = Arc::clone(inbox);
         let on_durable: OnDurable = Box::new(move |durable| match durable {
-            Ok(durable) => {
-                for (group, seq) in durable {
-                    let group = group.number() as usize;
-                    inbox.report(Command::Group(group, ForGroup::Durable(*seq)));
-                }
-            }
-            Err(error) => inbox.report(Command::LogFailed(error.to_string())),
+            Ok(durable) => inbox.report_all(durable.iter().map(|(group, seq)| {
+                Command::Group(group.number() as usize, ForGroup::Durable(*seq))
+            })),
+            Err(error) => inbox.report_to_thread(Command::LogFailed(error.to_string())),
         });
         let log = LogSide::Thread(LogThread::start(log, on_durable)?);
         Ok(Self { log, directory })
@@ -175,13 +176,30 @@ impl LogSide {
         match self {
             Self::Thread(thread) => thread.submit(group, writes),
             Self::Inline(log) => {
+                // Readers must not find entries that are gone.
+                let removes = writes.iter().any(|(_, _, record)| {
+                    matches!(
+                        record,
+                        Record::Cut { .. } | Record::Reset { .. } | Record::Trim { .. }
+                    )
+                });
                 log.submit(group, writes)?;
-                while log.has_pending() {
-                    log.commit()?;
+                if removes || log.pending_bytes() >= MEMORY_BLOCK_BYTES {
+                    self.make_readable()?;
                 }
-                while log.maintain()? {}
                 Ok(())
             }
         }
+    }
+
+    /// Lets readers see every write that the cores regard as durable. Call it before a read.
+    pub(crate) fn make_readable(&mut self) -> Result<(), LogError> {
+        if let Self::Inline(log) = self {
+            while log.has_pending() {
+                log.commit()?;
+            }
+            while log.maintain()? {}
+        }
+        Ok(())
     }
 }

@@ -1,36 +1,52 @@
-//! The engine thread's inbox: a queue with many producers and one consumer.
+//! A node's inbox: a queue of commands, and the hand-over of their consumer between threads.
+//!
+//! ```text
+//!   request, report --> queue --+-- Caller: runs the round before it returns
+//!                               +-- Task:   runs it after the runtime's ready tasks
+//!   report_to_thread, timers ---+-- Thread: the engine thread
+//! ```
+//!
+//! 1. Between rounds, the consumer rests in the inbox. A runner takes it out for one round, so two
+//!    rounds never overlap, and no thread waits for a round of another.
+//! 2. A runner that returns the consumer also finds a runner for the commands that have arrived
+//!    meanwhile, and brings the engine thread's alarm forward if necessary.
 
+use std::fmt;
+use std::future::poll_fn;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
+use crate::placement::{Placement, Runner};
 use crate::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-/// A queue that one thread drains completely each time. More commands accumulate under load, so
-/// batches grow with the load.
-#[derive(Debug)]
-pub(crate) struct Inbox<T> {
-    state: Mutex<State<T>>,
-    /// Signalled only while the thread sleeps.
-    arrived: Condvar,
-    /// The queue length at which client requests are refused.
-    requests_max: usize,
+/// The most rounds that one call runs, so that commands of others cannot detain its caller.
+const ROUNDS_PER_CALL: u32 = 4;
+
+/// How late a timer may expire. The same deadline varies a little between rounds, because it is
+/// converted from the node's clock, and that must not wake the engine thread.
+const TIMER_SLACK: Duration = Duration::from_micros(50);
+
+/// Handles the commands of an inbox.
+pub(crate) trait Consumer<T>: Send {
+    /// Drains `commands`. Must not panic, and may queue further commands.
+    fn round(&mut self, commands: &mut Vec<T>) -> Round;
+
+    /// Called on the engine thread after the last round.
+    fn end(self: Box<Self>);
 }
 
-#[derive(Debug)]
-struct State<T> {
-    waiting: Vec<T>,
-    sleeps: bool,
-    open: bool,
-    observer: Option<Weak<dyn Activity>>,
+/// The result of a round.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Round {
+    /// The round answered `answers` calls. Without commands, the next one is due `next_within`
+    /// after the start of this one.
+    Done { answers: usize, next_within: Option<Duration> },
+    /// No round follows.
+    Last,
 }
 
-impl<T> State<T> {
-    fn observer(&self) -> Option<Arc<dyn Activity>> {
-        self.observer.as_ref()?.upgrade()
-    }
-}
-
-/// Observes whether the draining thread has work. The inbox is locked during each call.
+/// Observes whether the engine thread has work. The inbox is locked during each call.
 pub(crate) trait Activity: Send + Sync {
     /// A command arrives.
     fn busy(&self);
@@ -48,76 +64,144 @@ pub(crate) enum Refused {
     Closed,
 }
 
+/// A queue that each round drains completely. More commands accumulate under load, so batches grow
+/// with the load.
+pub(crate) struct Inbox<T> {
+    state: Mutex<State<T>>,
+    /// Signalled only while the engine thread sleeps.
+    wake_thread: Condvar,
+    /// The queue length at which client requests are refused.
+    requests_max: usize,
+}
+
+struct State<T> {
+    waiting: Vec<T>,
+    open: bool,
+    observer: Option<Weak<dyn Activity>>,
+    /// The consumer with its empty buffer. `None` during a round, and before the first.
+    resting: Option<(Box<dyn Consumer<T>>, Vec<T>)>,
+    /// Whether the last round has run.
+    ended: bool,
+    placement: Placement,
+    /// The runner that was asked to run the next round.
+    called: Option<Runner>,
+    /// The waker of the task, unless it has been woken and not yet polled.
+    task: Option<Waker>,
+    /// When the next round is due without a command.
+    due: Option<Instant>,
+    /// When the engine thread checks `due`. Rounds only bring it forward, so that a timer that
+    /// every round postpones costs no wake-up.
+    alarm: Option<Instant>,
+    /// Whether the engine thread sleeps, and until when.
+    sleep: Option<Sleep>,
+}
+
+#[derive(Clone, Copy)]
+struct Sleep {
+    until: Option<Instant>,
+}
+
+type Locked<'a, T> = MutexGuard<'a, State<T>>;
+
+impl<T> fmt::Debug for Inbox<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Inbox").field("requests_max", &self.requests_max).finish_non_exhaustive()
+    }
+}
+
 impl<T> Inbox<T> {
-    pub(crate) const fn new(requests_max: usize) -> Self {
-        let state = State { waiting: Vec::new(), sleeps: false, open: true, observer: None };
-        Self { state: Mutex::new(state), arrived: Condvar::new(), requests_max }
+    pub(crate) const fn new(requests_max: usize, placement: Placement) -> Self {
+        let state = State {
+            waiting: Vec::new(),
+            open: true,
+            observer: None,
+            resting: None,
+            ended: false,
+            placement,
+            called: None,
+            task: None,
+            due: None,
+            alarm: None,
+            sleep: None,
+        };
+        Self { state: Mutex::new(state), wake_thread: Condvar::new(), requests_max }
     }
 
-    /// Notifies `observer` from now on, for as long as it exists.
+    /// Notifies `observer` from now on, for as long as it exists. All rounds must be placed on the
+    /// engine thread.
     pub(crate) fn observe(&self, observer: Weak<dyn Activity>) {
         self.lock().observer = Some(observer);
     }
 
-    /// Enqueues a client request.
+    /// Enqueues a client request. The calling thread may run rounds.
     pub(crate) fn request(&self, command: T) -> Result<(), Refused> {
-        let state = self.lock();
+        let mut state = self.lock();
         if !state.open {
             return Err(Refused::Closed);
         }
         if state.waiting.len() >= self.requests_max {
             return Err(Refused::Full);
         }
-        self.put(state, command);
+        state.push(command);
+        self.dispatch(state, ROUNDS_PER_CALL);
         Ok(())
     }
 
-    /// Enqueues an internal report. The limit does not apply, because each source bounds its own
-    /// reports.
+    /// Enqueues an internal report. The calling thread may run rounds, so it must hold no lock.
+    ///
+    /// The limit does not apply, because each source bounds its own reports.
     pub(crate) fn report(&self, command: T) {
-        let state = self.lock();
-        if state.open {
-            self.put(state, command);
-        }
+        self.report_all([command]);
     }
 
-    fn put(&self, mut state: MutexGuard<'_, State<T>>, command: T) {
-        if let Some(observer) = state.observer() {
-            observer.busy();
-        }
-        state.waiting.push(command);
-        let wake = std::mem::take(&mut state.sleeps);
-        drop(state);
-        if wake {
-            self.arrived.notify_one();
-        }
-    }
-
-    /// Moves all queued commands into `commands`, which must be empty. If there are none, waits for
-    /// up to `at_most`, or indefinitely with `None`.
-    pub(crate) fn take(&self, commands: &mut Vec<T>, at_most: Option<Duration>) {
-        assert!(commands.is_empty(), "the previous commands must be drained first");
+    /// Like [`report`](Self::report), for several reports that one round handles.
+    pub(crate) fn report_all(&self, commands: impl IntoIterator<Item = T>) {
         let mut state = self.lock();
-        if state.waiting.is_empty() && at_most != Some(Duration::ZERO) {
-            if let Some(observer) = state.observer() {
-                observer.idle();
-            }
-            state.sleeps = true;
-            state = match at_most {
-                Some(at_most) => {
-                    self.arrived
-                        .wait_timeout_while(state, at_most, |state| state.sleeps)
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .0
-                }
-                None => self
-                    .arrived
-                    .wait_while(state, |state| state.sleeps)
-                    .unwrap_or_else(PoisonError::into_inner),
-            };
-            state.sleeps = false;
+        if state.open {
+            commands.into_iter().for_each(|command| state.push(command));
+            self.dispatch(state, ROUNDS_PER_CALL);
         }
-        std::mem::swap(&mut state.waiting, commands);
+    }
+
+    /// Enqueues a report that only the engine thread may handle, for example because it starts long
+    /// work. The calling thread runs no round.
+    pub(crate) fn report_to_thread(&self, command: T) {
+        let mut state = self.lock();
+        if state.open {
+            state.push(command);
+            state.called = Some(Runner::Thread);
+            self.dispatch(state, 0);
+        }
+    }
+
+    /// Makes the calling thread the engine thread, until `consumer` has ended.
+    pub(crate) fn run_thread(&self, consumer: Box<dyn Consumer<T>>) {
+        let mut state = self.lock();
+        state.resting = Some((consumer, Vec::new()));
+        while !state.ended {
+            self.dispatch(self.round(state, Runner::Thread), 0);
+            state = self.sleep_until_needed();
+        }
+        let (consumer, commands) = state.resting.take().expect("the last round has ended");
+        let task = state.task.take();
+        drop((state, commands));
+        task.into_iter().for_each(Waker::wake);
+        consumer.end();
+    }
+
+    /// Runs the rounds that are placed in a task, until the consumer has ended. Without such a task
+    /// the engine thread runs them.
+    ///
+    /// If the task is no longer polled, the engine thread takes over at its next timer.
+    pub(crate) async fn run_task(&self) {
+        while poll_fn(|context| self.poll_called(context)).await {
+            // Let the tasks that are ready add their commands.
+            tokio::task::yield_now().await;
+            let state = self.lock();
+            if state.called == Some(Runner::Task) {
+                self.dispatch(self.round(state, Runner::Task), 0);
+            }
+        }
     }
 
     /// Closes the inbox and returns the commands that are still queued.
@@ -127,113 +211,119 @@ impl<T> Inbox<T> {
         std::mem::take(&mut state.waiting)
     }
 
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        // A panic cannot interrupt a push or a swap, so a poisoned state is still consistent.
+    /// Finds a runner for the waiting commands. The calling thread runs at most `rounds` rounds.
+    fn dispatch<'a>(&'a self, mut state: Locked<'a, T>, mut rounds: u32) {
+        let mut task = None;
+        while state.resting.is_some() && state.called.is_none() && !state.waiting.is_empty() {
+            match state.placement.choose() {
+                Runner::Caller if rounds > 0 => {
+                    state = self.round(state, Runner::Caller);
+                    rounds -= 1;
+                }
+                Runner::Caller | Runner::Task if state.task.is_some() => {
+                    state.called = Some(Runner::Task);
+                    task = state.task.take();
+                }
+                _ => state.called = Some(Runner::Thread),
+            }
+        }
+        let is_called = state.called == Some(Runner::Thread) && state.resting.is_some();
+        let alarm = state.alarm;
+        let wakes_thread = state.sleep.take_if(|sleep| is_called || sleep.until != alarm).is_some();
+        drop(state);
+        if wakes_thread {
+            self.wake_thread.notify_one();
+        }
+        task.into_iter().for_each(Waker::wake);
+    }
+
+    /// Runs a round with the inbox unlocked. The caller must then [dispatch](Self::dispatch).
+    fn round<'a>(&'a self, mut state: Locked<'a, T>, runner: Runner) -> Locked<'a, T> {
+        let (mut consumer, mut commands) = state.resting.take().expect("no other round runs");
+        state.called = None;
+        std::mem::swap(&mut state.waiting, &mut commands);
+        drop(state);
+
+        let (count, began) = (commands.len(), Instant::now());
+        let round = consumer.round(&mut commands);
+        let ended = Instant::now();
+
+        let mut state = self.lock();
+        state.resting = Some((consumer, commands));
+        match round {
+            Round::Done { answers, next_within } => {
+                state.placement.record(runner, count.max(answers), began, ended);
+                state.set_due(next_within.and_then(|within| began.checked_add(within)));
+            }
+            Round::Last => (state.ended, state.called) = (true, Some(Runner::Thread)),
+        }
+        state
+    }
+
+    /// Blocks the engine thread until it is called or a timer expires, and no round runs.
+    fn sleep_until_needed(&self) -> Locked<'_, T> {
+        let mut state = self.lock();
+        loop {
+            if state.resting.is_some() && state.called == Some(Runner::Thread) {
+                return state;
+            }
+            let now = Instant::now();
+            let is_due = state.due.is_some_and(|due| due <= now);
+            if is_due && state.resting.is_some() {
+                return state;
+            }
+            if state.alarm.is_some_and(|alarm| alarm <= now) {
+                // If a timer has expired during another thread's round, that round sets the alarm.
+                state.alarm = state.due.filter(|_| !is_due);
+            }
+            if let Some(observer) = state.observer() {
+                observer.idle();
+            }
+            state.sleep = Some(Sleep { until: state.alarm });
+            state = match state.alarm {
+                Some(alarm) => {
+                    let waited = self.wake_thread.wait_timeout(state, alarm - now);
+                    waited.unwrap_or_else(PoisonError::into_inner).0
+                }
+                None => self.wake_thread.wait(state).unwrap_or_else(PoisonError::into_inner),
+            };
+            state.sleep = None;
+        }
+    }
+
+    /// Resolves to `true` when the task is called, and to `false` after the last round.
+    fn poll_called(&self, context: &Context<'_>) -> Poll<bool> {
+        let mut state = self.lock();
+        if state.ended {
+            return Poll::Ready(false);
+        }
+        state.task = Some(context.waker().clone());
+        if state.called == Some(Runner::Task) { Poll::Ready(true) } else { Poll::Pending }
+    }
+
+    fn lock(&self) -> Locked<'_, T> {
+        // No round runs under the lock, so a poisoned state is still consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sync::{explore, once, thread};
-
-    #[test]
-    fn requests_are_bounded_and_reports_are_not() {
-        once(|| {
-            let inbox = Inbox::new(2);
-            assert_eq!(inbox.request(1), Ok(()));
-            assert_eq!(inbox.request(2), Ok(()));
-            assert_eq!(inbox.request(3), Err(Refused::Full));
-            inbox.report(4);
-            let mut commands = Vec::new();
-            inbox.take(&mut commands, None);
-            assert_eq!(commands, [1, 2, 4]);
-            inbox.report(5);
-            assert_eq!(inbox.close(), [5]);
-            assert_eq!(inbox.request(6), Err(Refused::Closed));
-        });
-    }
-
-    #[test]
-    fn observer_never_sees_idle_while_a_command_is_handled() {
-        struct IsBusy(Mutex<bool>);
-        impl Activity for IsBusy {
-            fn busy(&self) {
-                *self.0.lock().unwrap() = true;
-            }
-            fn idle(&self) {
-                *self.0.lock().unwrap() = false;
-            }
+impl<T> State<T> {
+    fn push(&mut self, command: T) {
+        if let Some(observer) = self.observer() {
+            observer.busy();
         }
-        explore(|| {
-            let inbox = Arc::new(Inbox::new(1));
-            let is_busy = Arc::new(IsBusy(Mutex::new(false)));
-            inbox.observe(Arc::downgrade(&is_busy) as _);
-            let sender = Arc::clone(&inbox);
-            let sender = thread::spawn(move || (0..3).for_each(|number| sender.report(number)));
-            let mut commands = Vec::new();
-            while commands.last() != Some(&2) {
-                commands.clear();
-                inbox.take(&mut commands, None);
-                assert!(*is_busy.0.lock().unwrap());
-            }
-            sender.join().unwrap();
-        });
+        self.waiting.push(command);
     }
 
-    #[test]
-    fn command_wakes_a_sleeping_thread() {
-        const EACH: usize = 4;
-        explore(|| {
-            let inbox = Arc::new(Inbox::new(2));
-            let senders: Vec<_> = (0..2)
-                .map(|producer| {
-                    let inbox = Arc::clone(&inbox);
-                    thread::spawn(move || {
-                        (0..EACH).for_each(|index| inbox.report((producer, index)));
-                    })
-                })
-                .collect();
-            let (mut all, mut commands) = (Vec::new(), Vec::new());
-            while all.len() < 2 * EACH {
-                inbox.take(&mut commands, None);
-                assert!(!commands.is_empty(), "woken without a command");
-                all.append(&mut commands);
-            }
-            for (producer, handle) in senders.into_iter().enumerate() {
-                handle.join().unwrap();
-                let of_one = all.iter().filter(|(of, _)| *of == producer).map(|(_, index)| *index);
-                assert!(of_one.eq(0..EACH), "each once, in order: {all:?}");
-            }
-        });
+    fn set_due(&mut self, due: Option<Instant>) {
+        self.due = due;
+        let is_late = |alarm: Instant, due| alarm.saturating_duration_since(due) > TIMER_SLACK;
+        if due.is_some_and(|due| self.alarm.is_none_or(|alarm| is_late(alarm, due))) {
+            self.alarm = due;
+        }
     }
 
-    #[test]
-    fn each_request_is_delivered_once_or_refused() {
-        const EACH: usize = 3;
-        explore(|| {
-            let inbox = Arc::new(Inbox::new(2));
-            let callers: Vec<_> = (0..2)
-                .map(|caller| {
-                    let inbox = Arc::clone(&inbox);
-                    thread::spawn(move || {
-                        let ask = |index: &usize| inbox.request((caller, *index)) == Ok(());
-                        (0..EACH).filter(ask).map(|index| (caller, index)).collect::<Vec<_>>()
-                    })
-                })
-                .collect();
-            let (mut all, mut commands) = (Vec::new(), Vec::new());
-            for _ in 0..2 {
-                inbox.take(&mut commands, Some(Duration::ZERO));
-                assert!(commands.len() <= 2, "the queue exceeded its limit: {commands:?}");
-                all.append(&mut commands);
-            }
-            all.extend(inbox.close());
-            let asked: Vec<_> =
-                callers.into_iter().flat_map(|caller| caller.join().unwrap()).collect();
-            all.sort_unstable();
-            assert_eq!(all, asked, "delivered and accepted requests must match");
-        });
+    fn observer(&self) -> Option<Arc<dyn Activity>> {
+        self.observer.as_ref()?.upgrade()
     }
 }

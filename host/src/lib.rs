@@ -4,13 +4,13 @@
 //!   tasks: propose, read, subscribe          subscribers' tasks
 //!        |  inbox (bounded)                     ^  chunks
 //!        v                                      |
-//!   engine thread: HostCore::turn ------------- + ----> answers (oneshot)
+//!   a round: HostCore::turn ------------------- + ----> answers (oneshot)
 //!        |  writes          ^ durable     |         \
 //!        v                  |             v          v
 //!   log thread: write, sync +      checkpoint thread  reader thread (log, for slow subscribers)
 //! ```
 //!
-//! 1. One thread owns the core. Other threads and tasks send it messages.
+//! 1. One thread at a time owns the cores, for a round. The others queue commands in the inbox.
 //! 2. The core's writes reach the log in order, or the group stops.
 //! 3. Closing stops the threads in the order of the arrows and releases the data directory last.
 
@@ -18,9 +18,9 @@ mod command;
 mod config;
 mod deprecated;
 mod driver;
-mod engine_thread;
 mod evidence;
 mod files;
+mod group_slot;
 mod hosted;
 mod inbox;
 mod listeners;
@@ -29,9 +29,12 @@ mod node;
 mod offline;
 mod peer_notes;
 mod pinned;
+mod placement;
 mod proved;
 mod reclaim;
+mod rounds;
 mod runtime_time;
+mod schedule;
 mod shared;
 mod snapshots;
 mod start;

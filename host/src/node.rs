@@ -1,4 +1,4 @@
-//! A node: the [`Replicator`] in front of an engine thread.
+//! A node: the [`Replicator`] in front of its inbox.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -69,8 +69,8 @@ impl HostNode {
         self.clock.now().saturating_add(within)
     }
 
-    /// Sends a request to the engine thread and waits for the answer. Returns `lost` if the thread
-    /// exits without answering, in which case it may have executed the request.
+    /// Queues a request for the next round and waits for the answer. Returns `lost` if the node
+    /// stops without answering, in which case it may have executed the request.
     async fn request<T, E>(
         &self,
         group: usize,
@@ -451,7 +451,7 @@ impl HostNode {
 
     fn begin_close(&self) {
         if !self.shared.closing.send_replace(true) {
-            self.shared.inbox.report(Command::Close);
+            self.shared.inbox.report_to_thread(Command::Close);
         }
     }
 }

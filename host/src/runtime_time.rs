@@ -164,7 +164,7 @@ async fn tick(
             },
             () = tokio::time::sleep(left), if deadline.is_some() => {
                 deadline = None;
-                inbox.report(Command::Tick);
+                inbox.report_to_thread(Command::Tick);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! State that the engine thread publishes to other threads.
+//! State that rounds publish to other threads.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use crate::command::Command;
 use crate::inbox::Inbox;
 use crate::listeners::Listeners;
 
-/// State shared between the engine thread and the node's handle.
+/// State shared between the rounds and the node's handle.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) inbox: Arc<Inbox<Command>>,

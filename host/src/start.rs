@@ -1,6 +1,5 @@
 //! Starts a node: its stores, its cores and its threads.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
@@ -13,14 +12,17 @@ use tokio::runtime::Handle;
 
 use crate::command::{Command, ForGroup};
 use crate::driver::ConfiguredDriver;
-use crate::engine_thread::{EngineThread, GroupSlot};
 use crate::evidence::EvidenceLog;
 use crate::files::{self, Files};
+use crate::group_slot::GroupSlot;
 use crate::inbox::Inbox;
 use crate::network::Network;
 use crate::node::HostNode;
+use crate::placement::Placement;
 use crate::reclaim::Reclaimer;
+use crate::rounds::Rounds;
 use crate::runtime_time::RuntimeTime;
+use crate::schedule::Schedule;
 use crate::shared::Shared;
 use crate::snapshots::{OnSnapshot, Snapshots};
 use crate::{HostConfig, workers};
@@ -36,10 +38,14 @@ pub(crate) fn start(
     check_transport(&env)?;
     // A node in memory also needs checkpoints if it may have to send a snapshot.
     let keeps_checkpoints = env.durability == Durability::Disk || env.transport.is_some();
-    let inbox = Arc::new(Inbox::new(config.requests_max));
     let opened = files::open(driver.name(), config, &env, &*machine, DataMode::Create)?;
     let now = env.clock.now();
     let machines = machines(machine, config.groups)?;
+    // A paused runtime must see the node as busy or idle, which only the engine thread tracks.
+    let inline = config.inline_rounds
+        && !env.clock.follows_runtime()
+        && !machines.iter().any(|machine| machine.may_block());
+    let inbox = Arc::new(Inbox::new(config.requests_max, Placement::new(inline)));
     let (mut slots, mut stores) = (Vec::new(), Vec::new());
     for ((number, stored), machine) in (0..).zip(opened.groups).zip(machines) {
         let mut checkpoint = stored.checkpoint()?;
@@ -93,8 +99,9 @@ pub(crate) fn start(
         .clock
         .follows_runtime()
         .then(|| RuntimeTime::start(&runtime, &env, &inbox, slots.len()));
-    let thread = EngineThread {
+    let rounds = Rounds {
         backlog: Backlog::new(slots.len()),
+        schedule: Schedule::new(slots.len()),
         groups: slots,
         shared: Arc::clone(&shared),
         clock: Arc::clone(&env.clock),
@@ -103,16 +110,20 @@ pub(crate) fn start(
         checkpoints: writer,
         fetches,
         network,
-        due: Vec::new(),
-        wakes: BTreeSet::new(),
         full: false,
         reclaimer: config.trim_on_low_space.then(Reclaimer::default),
         evidence: EvidenceLog::default(),
+        ended: None,
     };
+    let served = Arc::clone(&inbox);
     std::thread::Builder::new()
         .name("quorate-engine".into())
-        .spawn(move || thread.run())
+        .spawn(move || served.run_thread(Box::new(rounds)))
         .map_err(thread_failed)?;
+    // A node without a transport must keep working when its runtime is idle or gone.
+    if inline && env.transport.is_some() {
+        runtime.spawn(async move { inbox.run_task().await });
+    }
     Ok(Arc::new(HostNode {
         node: env.node,
         driver: driver.name(),
@@ -171,7 +182,8 @@ fn snapshots(
 ) -> Snapshots {
     let inbox = Arc::clone(inbox);
     let on_snapshot: OnSnapshot = Arc::new(move |group, report| {
-        inbox.report(Command::Group(group.number() as usize, ForGroup::Snapshot(report)));
+        let report = Command::Group(group.number() as usize, ForGroup::Snapshot(report));
+        inbox.report_to_thread(report);
     });
     Snapshots::new(Arc::clone(transport), runtime.clone(), config.snapshots.clone(), on_snapshot)
 }

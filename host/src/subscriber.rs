@@ -23,7 +23,7 @@ struct EndGuard {
 impl Drop for EndGuard {
     fn drop(&mut self) {
         for (group, id) in self.ids.drain(..) {
-            self.inbox.report(Command::Group(group, ForGroup::Unsubscribe(id)));
+            self.inbox.report_to_thread(Command::Group(group, ForGroup::Unsubscribe(id)));
         }
         // Drop the handler first: the owner may assume that it is gone once the end is reported.
         self.handler = None;

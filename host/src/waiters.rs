@@ -1,4 +1,4 @@
-//! How tasks wait for the engine thread's answers.
+//! How tasks wait for the answers of a round.
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ pub(crate) struct Subscriber {
     pub(crate) recipient: Recipient,
 }
 
-/// The engine thread's handle to a subscription's task.
+/// A group's handle to a subscription's task.
 #[derive(Clone, Debug)]
 pub(crate) struct Recipient {
     pub(crate) events: mpsc::UnboundedSender<SubscriptionEvent>,

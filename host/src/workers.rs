@@ -214,7 +214,7 @@ impl Checkpoints {
     }
 
     fn report(&self, group: usize, done: ForGroup) {
-        self.inbox.report(Command::Group(group, done));
+        self.inbox.report_to_thread(Command::Group(group, done));
     }
 }
 
@@ -246,7 +246,10 @@ pub(crate) fn fetches(
             }
             fetched => Ok(fetched),
         });
-        inbox.report(Command::Group(group_index, ForGroup::Fetched(fetch.reader, fetched)));
+        inbox.report_to_thread(Command::Group(
+            group_index,
+            ForGroup::Fetched(fetch.reader, fetched),
+        ));
     };
     Worker::start("quorate-reader", |jobs| jobs.into_iter().for_each(work))
 }
@@ -268,6 +271,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::placement::Placement;
 
     #[test]
     fn retries_back_off_until_disk_space_is_freed() {
@@ -309,7 +313,8 @@ mod tests {
                 1 << 20,
             );
             let stores = vec![Arc::new(open.unwrap())];
-            let worker = checkpoints(stores, None, log.reader(), Arc::new(Inbox::new(1))).unwrap();
+            let inbox = Arc::new(Inbox::new(1, Placement::new(false)));
+            let worker = checkpoints(stores, None, log.reader(), inbox).unwrap();
             let pair = move |number: u32| Pair {
                 key: Bytes::copy_from_slice(&number.to_be_bytes()),
                 value: (number < kept).then(|| Bytes::from(vec![7; 8 << 10])),

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use crate::{Frame, GroupId, LogTime, Position, RestoreError};
 
-/// The replicated state of one group on one node. The host owns it and calls it from one thread.
+/// The replicated state of one group on one node. The host owns it and calls it from one thread,
+/// unless [`may_block`](Self::may_block) returns `false`.
 ///
 /// # Contract
 ///
@@ -145,6 +146,18 @@ pub trait StateMachine: std::fmt::Debug + Send + 'static {
     fn sibling(&mut self, group: GroupId) -> Option<Box<dyn StateMachine>> {
         let _ = group;
         None
+    }
+
+    /// Returns whether the machine needs a thread of its own. Called once, when the node opens.
+    ///
+    /// The default is `true`: a running node calls the machine from one thread outside of any async
+    /// runtime, where it may do I/O or wait.
+    ///
+    /// Return `false` if the machine only computes, and keeps nothing in thread-local storage. The
+    /// host then also calls it on the threads of callers and of the runtime, one call at a time.
+    /// This saves the thread switches that dominate the latency of a lightly loaded node.
+    fn may_block(&self) -> bool {
+        true
     }
 }
 

@@ -218,6 +218,10 @@ impl StateMachine for ShardMachine {
         );
         Some(Box::new(sibling))
     }
+
+    fn may_block(&self) -> bool {
+        false
+    }
 }
 
 impl fmt::Debug for ShardMachine {

@@ -54,6 +54,11 @@ pub struct NodeConfig {
     ///
     /// Set it to the current version before an upgrade, to keep a rollback possible.
     pub protocol_max: u8,
+    /// Whether callers and the runtime may do the node's work on their own threads, which saves
+    /// thread switches. With `false`, only the node's engine thread calls the state machine.
+    ///
+    /// It has no effect on a state machine that [may block](crate::StateMachine::may_block).
+    pub inline_rounds: bool,
 }
 
 impl Default for NodeConfig {
@@ -68,6 +73,7 @@ impl Default for NodeConfig {
             open_within: Duration::from_secs(300),
             create_if_missing: true,
             protocol_max: ProtocolVersion::NEWEST.number(),
+            inline_rounds: true,
         }
     }
 }
@@ -162,7 +168,7 @@ pub struct LimitsConfig {
     pub reads_in_flight_max: u64,
     /// Maximum number of subscriptions.
     pub subscriptions_max: u64,
-    /// Maximum number of requests queued for the engine thread. Frames and reads that the thread
+    /// Maximum number of requests queued for the next round. Frames and reads that a round
     /// has already dequeued do not count.
     pub requests_max: u64,
     /// How far the log time of another node's batch may run ahead of the local estimate.

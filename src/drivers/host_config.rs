@@ -14,6 +14,7 @@ pub(super) fn host_config(config: &Config) -> HostConfig {
     host.protocol_max =
         ProtocolVersion::from_number(node.protocol_max).unwrap_or(ProtocolVersion::V1);
     host.create_if_missing = node.create_if_missing;
+    host.inline_rounds = node.inline_rounds;
     host.requests_max = count(limits.requests_max);
     host.frames_in_flight_max = count(limits.frames_in_flight_max);
     host.bytes_in_flight_max = count(limits.bytes_in_flight_max);

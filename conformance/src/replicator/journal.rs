@@ -143,6 +143,10 @@ impl StateMachine for Machine {
         }
         Ok(())
     }
+
+    fn may_block(&self) -> bool {
+        false
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

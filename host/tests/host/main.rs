@@ -24,6 +24,7 @@ mod conformance;
 mod evidence;
 mod faults;
 mod groups;
+mod inline_rounds;
 mod lifecycle;
 mod proofs;
 mod quorum_conformance;

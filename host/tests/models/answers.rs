@@ -1,4 +1,4 @@
-//! Every caller gets exactly one correct answer from the engine thread.
+//! Every caller gets exactly one correct answer, whichever thread runs its round.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,8 +6,9 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use crate::command::{Command, ForGroup};
-use crate::inbox::{Inbox, Refused};
-use crate::sync::{Mutex, explore, thread};
+use crate::inbox::{Inbox, Refused, Round};
+use crate::runners::{DONE, explore_guests};
+use crate::sync::{Mutex, thread};
 
 /// Why a caller got no decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,17 +25,19 @@ fn propose(inbox: &Inbox<Command>, frame: u64) -> Result<u64, Lost> {
     shuttle::future::block_on(answer).unwrap_or(Err(Lost::Unknown))
 }
 
-/// Models the engine thread until `Close`. With `dies`, it exits after that many commands and
-/// leaves them unanswered.
-fn serve(inbox: &Inbox<Command>, done: &Mutex<BTreeSet<u64>>, dies: Option<usize>) {
-    let (mut commands, mut waiting, mut taken) = (Vec::new(), Vec::new(), 0);
-    let mut closing = false;
-    while !closing {
-        inbox.take(&mut commands, None);
+/// Models the rounds until `Close`. With `dies`, they end after that many commands and leave them
+/// unanswered.
+fn rounds(
+    done: Arc<Mutex<BTreeSet<u64>>>,
+    dies: Option<usize>,
+) -> impl FnMut(&mut Vec<Command>) -> Round {
+    let mut taken = 0;
+    move |commands| {
+        let (mut waiting, mut round) = (Vec::new(), DONE);
         for command in commands.drain(..) {
             taken += 1;
             match command {
-                Command::Close => closing = true,
+                Command::Close => round = Round::Last,
                 Command::Group(_, ForGroup::Propose(frame, responder)) => {
                     let is_new = done.lock().unwrap().insert(frame);
                     assert!(is_new, "frame {frame} is done twice");
@@ -44,12 +47,17 @@ fn serve(inbox: &Inbox<Command>, done: &Mutex<BTreeSet<u64>>, dies: Option<usize
             }
         }
         if dies.is_some_and(|dies| taken >= dies) {
-            break;
+            return Round::Last;
         }
-        for (frame, responder) in waiting.drain(..) {
+        for (frame, responder) in waiting {
             responder.send(Ok(frame)).expect("it waits");
         }
+        round
     }
+}
+
+/// Models the shutdown after the last round.
+fn close(inbox: &Inbox<Command>) {
     for command in inbox.close() {
         if let Command::Group(_, ForGroup::Propose(_, responder)) = command {
             responder.send(Err(Lost::CameTooLate)).expect("it waits");
@@ -58,13 +66,10 @@ fn serve(inbox: &Inbox<Command>, done: &Mutex<BTreeSet<u64>>, dies: Option<usize
 }
 
 fn check_answers(dies: Option<usize>) {
-    explore(move || {
-        let inbox = Arc::new(Inbox::new(2));
+    explore_guests(move |guests| {
+        let inbox = guests.inbox(2);
         let done = Arc::new(Mutex::new(BTreeSet::new()));
-        let engine = {
-            let (inbox, done) = (Arc::clone(&inbox), Arc::clone(&done));
-            thread::spawn(move || serve(&inbox, &done, dies))
-        };
+        let engine = guests.run(&inbox, rounds(Arc::clone(&done), dies));
         let callers: Vec<_> = (0..3)
             .map(|caller| {
                 let inbox = Arc::clone(&inbox);
@@ -75,12 +80,13 @@ fn check_answers(dies: Option<usize>) {
             .collect();
         let closer = {
             let inbox = Arc::clone(&inbox);
-            thread::spawn(move || inbox.report(Command::Close))
+            thread::spawn(move || inbox.report_to_thread(Command::Close))
         };
+        engine.join().unwrap();
+        close(&inbox);
         let outcome: Vec<_> =
             callers.into_iter().flat_map(|caller| caller.join().unwrap()).collect();
         closer.join().unwrap();
-        engine.join().unwrap();
         let done = done.lock().unwrap();
         for (frame, outcome) in outcome {
             match outcome {

@@ -11,10 +11,11 @@ use quorate_replicator::{
 use tokio::sync::{mpsc, watch};
 
 use crate::command::{Command, ForGroup};
-use crate::inbox::Inbox;
+use crate::inbox::Round;
+use crate::runners::{DONE, explore_guests};
 use crate::subscriber;
 use crate::subscription_control::Control;
-use crate::sync::{Mutex, explore, thread};
+use crate::sync::{Mutex, thread};
 use crate::waiters::SubscriptionEvent;
 
 const CHUNKS: u64 = 3;
@@ -42,51 +43,47 @@ fn accepted(index: u64) -> Accepted {
     Accepted { position: position(index), frame: Frame::new(id, shard, vec![1]) }
 }
 
-/// Models the engine thread: sends each chunk once the previous one is handled, and then the end.
+/// Models the rounds: sends each chunk once the previous one is handled, and then the end.
 fn deliver(
-    inbox: &Inbox<Command>,
-    events: &mpsc::UnboundedSender<SubscriptionEvent>,
+    events: mpsc::UnboundedSender<SubscriptionEvent>,
     id: SubscriptionId,
-) -> u64 {
-    let (mut commands, mut delivered) = (Vec::new(), 1);
-    let deliver = |index: u64| {
-        let chunk =
-            Chunk { subscription: id, frames: vec![accepted(index)], reached: position(index) };
+    delivered: Arc<Mutex<u64>>,
+) -> impl FnMut(&mut Vec<Command>) -> Round {
+    let send_next = move || {
+        let mut delivered = delivered.lock().unwrap();
+        let event = if *delivered < CHUNKS {
+            *delivered += 1;
+            let (frames, reached) = (vec![accepted(*delivered)], position(*delivered));
+            SubscriptionEvent::Chunk(Chunk { subscription: id, frames, reached })
+        } else {
+            SubscriptionEvent::Over(SubscriptionEndReason::Faulted { cause: "the end".to_owned() })
+        };
         // The send fails if the task has ended.
-        let _ = events.send(SubscriptionEvent::Chunk(chunk));
+        let _ = events.send(event);
     };
-    deliver(delivered);
-    loop {
-        inbox.take(&mut commands, None);
+    send_next();
+    move |commands| {
         for command in commands.drain(..) {
             match command {
-                Command::Group(0, ForGroup::Handled(of)) if of == id && delivered < CHUNKS => {
-                    delivered += 1;
-                    deliver(delivered);
-                }
-                Command::Group(0, ForGroup::Handled(of)) if of == id => {
-                    let over = SubscriptionEndReason::Faulted { cause: "the end".to_owned() };
-                    let _ = events.send(SubscriptionEvent::Over(over));
-                }
-                Command::Group(0, ForGroup::Unsubscribe(of)) if of == id => return delivered,
+                Command::Group(0, ForGroup::Handled(of)) if of == id => send_next(),
+                Command::Group(0, ForGroup::Unsubscribe(of)) if of == id => return Round::Last,
                 other => panic!("{other:?}"),
             }
         }
+        DONE
     }
 }
 
 fn subscription(cancels: bool, closes: bool) {
-    explore(move || {
-        let inbox = Arc::new(Inbox::new(2));
+    explore_guests(move |guests| {
+        let inbox = guests.inbox(2);
         let (events, receiver) = mpsc::unbounded_channel();
         let control = Arc::new(Control::new(Cursor::default()));
         let seen = Arc::new(Seen::default());
         let (closing, closes_at) = watch::channel(false);
         let id = SubscriptionId(7);
-        let engine = {
-            let inbox = Arc::clone(&inbox);
-            thread::spawn(move || deliver(&inbox, &events, id))
-        };
+        let delivered = Arc::new(Mutex::new(0));
+        let engine = guests.run(&inbox, deliver(events, id, Arc::clone(&delivered)));
         let handler: Arc<dyn Handler> = Arc::clone(&seen) as Arc<dyn Handler>;
         let task = subscriber::run(
             vec![(0, id)],
@@ -112,7 +109,8 @@ fn subscription(cancels: bool, closes: bool) {
         };
         shuttle::future::block_on(task).unwrap();
         let (end, _closing) = owner.join().unwrap();
-        let delivered = engine.join().unwrap();
+        engine.join().unwrap();
+        let delivered = *delivered.lock().unwrap();
         let seen = seen.0.lock().unwrap();
         assert!(seen.iter().copied().eq(1..=seen.len() as u64), "a gap, or twice: {seen:?}");
         let (cursor, whole) = match end {

@@ -8,6 +8,8 @@
 mod inbox;
 #[path = "../../src/listeners.rs"]
 mod listeners;
+#[path = "../../src/placement.rs"]
+mod placement;
 #[path = "../../src/subscriber.rs"]
 mod subscriber;
 #[path = "../../src/subscription_control.rs"]
@@ -15,6 +17,8 @@ mod subscription_control;
 
 mod answers;
 mod handover;
+mod rounds;
+mod runners;
 
 /// Replaces `src/sync.rs`.
 mod sync {

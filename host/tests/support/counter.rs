@@ -33,6 +33,10 @@ impl StateMachine for Counter {
     fn sibling(&mut self, _: GroupId) -> Option<Box<dyn StateMachine>> {
         Some(Box::<Self>::default())
     }
+
+    fn may_block(&self) -> bool {
+        false
+    }
 }
 
 /// Returns the shard that all frames use.

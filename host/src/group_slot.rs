@@ -1,0 +1,163 @@
+//! One group of a node: its core, and the callers and subscribers that wait for it.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use quorate_engine::engine::Input;
+use quorate_engine::{Answer, Effects, HostCore, MemberList, SubscriptionId};
+
+use crate::command::ForGroup;
+use crate::snapshots::SnapshotReport;
+use crate::waiters::{Recipient, Subscriber, SubscriptionEvent, Waiters};
+
+/// The host's state for one group.
+#[derive(Debug)]
+pub(crate) struct GroupSlot {
+    pub(crate) core: HostCore<Waiters>,
+    pub(crate) effects: Effects<Waiters>,
+    pub(crate) members: MemberList,
+    subscribers: HashMap<SubscriptionId, Recipient>,
+}
+
+impl GroupSlot {
+    pub(crate) fn new(core: HostCore<Waiters>) -> Self {
+        Self {
+            core,
+            effects: Effects::default(),
+            members: MemberList::default(),
+            subscribers: HashMap::new(),
+        }
+    }
+
+    /// Passes a command to the core.
+    pub(crate) fn handle(&mut self, now: Duration, command: ForGroup) {
+        let Self { core, effects, subscribers, .. } = self;
+        match command {
+            ForGroup::Propose(frame, deadline, responder) => {
+                core.propose(frame, deadline, responder, effects);
+            }
+            ForGroup::ProposeMany(frames, deadline, responder) => {
+                core.propose_many(frames, deadline, responder, effects);
+            }
+            ForGroup::Read(level, deadline, responder) => {
+                core.read(now, level, deadline, responder, effects);
+            }
+            ForGroup::Decision(id, deadline, responder) => {
+                core.decision(id, deadline, responder, effects);
+            }
+            ForGroup::Subscribe(scope, from, responder) => {
+                // A dropped subscriber is otherwise noticed only at its next event, which may never
+                // come.
+                for (id, _) in subscribers.extract_if(|_, recipient| recipient.events.is_closed()) {
+                    core.unsubscribe(id);
+                }
+                core.subscribe(scope, &from, responder, effects);
+            }
+            ForGroup::Admin(admin, deadline, responder) => {
+                core.admin(admin, deadline, responder, effects);
+            }
+            // A send fails only if the caller has stopped waiting.
+            ForGroup::Decided(index, responder) => drop(responder.send(Ok(core.decided(index)))),
+            ForGroup::MemberBatches(after, responder) => {
+                drop(responder.send(Ok(core.member_batches(after))));
+            }
+            ForGroup::Handled(id) => core.handled(id),
+            ForGroup::Unsubscribe(id) => {
+                subscribers.remove(&id);
+                core.unsubscribe(id);
+            }
+            ForGroup::Durable(seq) => core.durable(seq),
+            ForGroup::Checkpointed(index, Ok(())) => core.checkpointed(now, index, effects),
+            ForGroup::Checkpointed(index, Err(cause)) => {
+                core.fail(
+                    format!("the checkpoint at index {index} could not be stored: {cause}"),
+                    effects,
+                );
+            }
+            ForGroup::Sealed(index, Ok(seal)) => core.input(Input::Sealed { index, seal }),
+            ForGroup::Sealed(index, Err(cause))
+            | ForGroup::Snapshot(SnapshotReport::Unreadable { index, cause }) => {
+                core.fail(
+                    format!("the checkpoint at index {index} cannot be read: {cause}"),
+                    effects,
+                );
+            }
+            ForGroup::Fetched(reader, Ok(fetched)) => core.fetched(reader, fetched, effects),
+            ForGroup::Fetched(_, Err(cause)) => core.fail(cause, effects),
+            ForGroup::Snapshot(report) => {
+                if let Some(input) = report.into_input() {
+                    core.input(input);
+                }
+            }
+            ForGroup::Installed(Ok(mut stored)) => {
+                if let Err(error) = core.installed(now, stored.stored()) {
+                    core.fail(error.to_string(), effects);
+                }
+            }
+            ForGroup::Installed(Err(cause)) => {
+                core.fail(format!("a snapshot could not be installed: {cause}"), effects);
+            }
+        }
+    }
+
+    /// Sends the answers and subscription events of the last turn.
+    pub(crate) fn answer(&mut self) {
+        let Self { core, effects, subscribers, .. } = self;
+        for answer in effects.answers.drain(..) {
+            send_answer(core, subscribers, answer);
+        }
+        for chunk in effects.chunks.drain(..) {
+            notify(core, subscribers, chunk.subscription, SubscriptionEvent::Chunk(chunk));
+        }
+        for (id, over) in effects.over.drain(..) {
+            notify(core, subscribers, id, SubscriptionEvent::Over(over));
+            subscribers.remove(&id);
+        }
+    }
+
+    /// Releases the buffers of an idle group.
+    pub(crate) fn shrink(&mut self) {
+        self.core.rest();
+        self.effects = Effects::default();
+        self.subscribers.shrink_to_fit();
+    }
+}
+
+fn send_answer(
+    core: &mut HostCore<Waiters>,
+    subscribers: &mut HashMap<SubscriptionId, Recipient>,
+    answer: Answer<Waiters>,
+) {
+    // A send fails only if the caller has stopped waiting. The frame's decision still stands.
+    match answer {
+        Answer::Propose(responder, answer) => drop(responder.send(answer)),
+        Answer::ProposeMany(responder, answer) => drop(responder.send(answer)),
+        Answer::Read(responder, answer) => drop(responder.send(answer)),
+        Answer::Decision(responder, answer) => drop(responder.send(answer)),
+        Answer::Admin(responder, answer) => drop(responder.send(answer)),
+        Answer::Subscribe(Subscriber { begun, recipient }, answer) => {
+            let id = answer.as_ref().ok().copied();
+            let wanted = begun.send(answer).is_ok();
+            if let Some(id) = id {
+                if wanted {
+                    subscribers.insert(id, recipient);
+                } else {
+                    core.unsubscribe(id);
+                }
+            }
+        }
+    }
+}
+
+fn notify(
+    core: &mut HostCore<Waiters>,
+    subscribers: &mut HashMap<SubscriptionId, Recipient>,
+    id: SubscriptionId,
+    event: SubscriptionEvent,
+) {
+    let listens = subscribers.get(&id).is_some_and(|recipient| recipient.notify(event));
+    if !listens {
+        subscribers.remove(&id);
+        core.unsubscribe(id);
+    }
+}

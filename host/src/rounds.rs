@@ -1,0 +1,208 @@
+//! The rounds of a node. A round handles the waiting commands, runs a turn of each affected core,
+//! and performs the resulting effects.
+//!
+//! A round never waits for the disk or the network. The inbox decides which thread runs it.
+
+mod commands;
+mod effects;
+mod shutdown;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_engine::engine::Input;
+use quorate_engine::{Backlog, catch_panic};
+use quorate_replicator::{Clock, NodeId};
+
+use crate::command::Command;
+use crate::evidence::EvidenceLog;
+use crate::files::Files;
+use crate::group_slot::GroupSlot;
+use crate::inbox::{Consumer, Round};
+use crate::network::Network;
+use crate::reclaim::Reclaimer;
+use crate::runtime_time::RuntimeTime;
+use crate::schedule::Schedule;
+use crate::shared::Shared;
+use crate::workers::{CheckpointWork, FetchJob, Worker};
+
+/// How often to check whether a full disk has free space again.
+const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The cores of a node, and everything that their effects need.
+#[derive(Debug)]
+pub(crate) struct Rounds {
+    pub(crate) groups: Vec<GroupSlot>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) clock: Arc<dyn Clock>,
+    /// Present if the clock follows the runtime.
+    pub(crate) runtime_time: Option<RuntimeTime>,
+    pub(crate) files: Files,
+    /// None on a node that keeps no checkpoints.
+    pub(crate) checkpoints: Option<Worker<CheckpointWork>>,
+    pub(crate) fetches: Worker<FetchJob>,
+    /// None on a node without peers.
+    pub(crate) network: Option<Network>,
+    pub(crate) schedule: Schedule,
+    /// Writes that the log has not accepted yet.
+    pub(crate) backlog: Backlog,
+    /// Whether the disk is full, as last reported to the cores.
+    pub(crate) full: bool,
+    /// `None` if retained log must stay even on a full disk.
+    pub(crate) reclaimer: Option<Reclaimer>,
+    pub(crate) evidence: EvidenceLog,
+    /// Set by the last round: `Ok` if the node was closed, or the cause of a panic.
+    pub(crate) ended: Option<Result<(), String>>,
+}
+
+impl Consumer<Command> for Rounds {
+    /// A panic in a round is a bug in the host. The node is then marked as faulted but still shuts
+    /// down in order, so that no thread writes to the directory after it is unlocked.
+    fn round(&mut self, commands: &mut Vec<Command>) -> Round {
+        catch_panic(|| self.run(commands)).unwrap_or_else(|panic| {
+            let cause = format!("the engine thread panicked: {panic}; this is a bug");
+            self.shared.status_cache().fault = Some(cause.clone());
+            self.ended = Some(Err(cause));
+            Round::Last
+        })
+    }
+
+    fn end(self: Box<Self>) {
+        self.shut_down();
+    }
+}
+
+impl Rounds {
+    fn run(&mut self, commands: &mut Vec<Command>) -> Round {
+        let now = self.clock.now();
+        for command in commands.drain(..) {
+            self.handle(now, command);
+        }
+        self.check_disk_space();
+        self.check_peers(now);
+        self.schedule.wake_expired(now);
+        let mut answers = 0;
+        // A group that needs another turn gets it in the next round, after new commands.
+        for _ in 0..self.schedule.due() {
+            let group = self.schedule.pop().expect("only this loop takes groups");
+            answers += self.turn(now, group);
+        }
+        match self.ended {
+            Some(_) => Round::Last,
+            None => Round::Done { answers, next_within: self.next_within(now) },
+        }
+    }
+
+    /// Returns how long after `now` the next round is due if no command arrives.
+    fn next_within(&self, now: Duration) -> Option<Duration> {
+        if self.schedule.due() > 0 {
+            return Some(Duration::ZERO);
+        }
+        let network = self.network.as_ref().map(Network::wake_at);
+        let wake = [self.schedule.wake_at(), network].into_iter().flatten().min();
+        let wake = match &self.runtime_time {
+            Some(time) => {
+                time.wake_at(wake, self.full);
+                None
+            }
+            None => wake.map(|at| at.saturating_sub(now)),
+        };
+        // Poll, because nothing reports when space becomes available.
+        if self.full || !self.backlog.is_empty() {
+            return Some(
+                wake.map_or(DISK_FULL_POLL_INTERVAL, |wake| wake.min(DISK_FULL_POLL_INTERVAL)),
+            );
+        }
+        wake
+    }
+
+    /// Runs a turn of the group, and returns how many calls it answered.
+    fn turn(&mut self, now: Duration, group: usize) -> usize {
+        let slot = &mut self.groups[group];
+        let again = slot.core.turn(now, &mut slot.effects);
+        let answers = slot.effects.answers.len();
+        self.publish(group);
+        if let Err(cause) = self.perform(now, group) {
+            self.fail_all(&cause);
+        } else if again {
+            self.schedule.wake(group);
+        }
+        if !self.schedule.is_due(group) {
+            let wake = self.groups[group].core.wake_at(now);
+            self.schedule.set_timer(group, wake);
+            // A node with only one group keeps its buffers, because it will reuse them.
+            if wake.is_none() && self.groups.len() > 1 {
+                self.groups[group].shrink();
+                self.backlog.rest(group);
+            }
+        }
+        answers
+    }
+
+    fn fail_all(&mut self, cause: &str) {
+        // The log has failed, and pending writes would raise the same error at every turn.
+        self.backlog = Backlog::new(self.groups.len());
+        self.schedule.wake_all();
+        for slot in &mut self.groups {
+            slot.core.fail(cause, &mut slot.effects);
+        }
+    }
+
+    /// Reports changes of disk space to the cores, reclaims log if needed, and retries the backlog.
+    fn check_disk_space(&mut self) {
+        let full = self.backlog.is_disk_full() || self.files.log.is_full();
+        if full != self.full {
+            self.full = full;
+            self.shared.status_cache().full = full;
+            self.schedule.wake_all();
+            for slot in &mut self.groups {
+                slot.core.storage_full(full, &mut slot.effects);
+            }
+        }
+        if let Some(reclaimer) = &mut self.reclaimer
+            && reclaimer.attempt(self.files.log.take_low_space(), full)
+        {
+            self.schedule.wake_all();
+            for slot in &mut self.groups {
+                slot.core.reclaim_log();
+            }
+        }
+        if let Err(cause) = self.write() {
+            self.fail_all(&cause);
+        }
+    }
+
+    /// Sends liveness packets, and reports peers that have gone silent to the cores.
+    fn check_peers(&mut self, now: Duration) {
+        let Some(network) = &mut self.network else { return };
+        let stopped = (0..).zip(&self.groups).filter(|(_, slot)| slot.core.faulted().is_some());
+        for gone in network.tick(now, stopped.map(|(group, _)| group)) {
+            self.report_peer(gone, false);
+        }
+    }
+
+    fn report_peer(&mut self, node: NodeId, alive: bool) {
+        self.schedule.wake_all();
+        for slot in &mut self.groups {
+            slot.core.input(Input::Peer { node, alive });
+        }
+    }
+
+    /// Publishes the core's status. This must precede its answers, so that a caller never sees a
+    /// status older than its answer.
+    fn publish(&self, group: usize) {
+        let core = &self.groups[group].core;
+        self.shared.status_cache().publish(group, core.status(), core.is_ready(), core.faulted());
+    }
+
+    fn make_log_readable(&mut self) -> Result<(), String> {
+        self.files.log.make_readable().map_err(|error| error.to_string())
+    }
+
+    /// Submits as much of the backlog as the log accepts.
+    fn write(&mut self) -> Result<(), String> {
+        let Self { backlog, files, .. } = self;
+        let given = backlog.give(|group, writes| files.log.try_submit(group, writes));
+        given.map_err(|error| error.to_string())
+    }
+}

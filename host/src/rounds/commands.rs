@@ -1,0 +1,83 @@
+//! The first step of a round: passes the commands to the cores.
+
+use std::time::Duration;
+
+use quorate_engine::Packet;
+use quorate_replicator::ProposeError;
+
+use super::Rounds;
+use crate::command::{Command, ForGroup, SpreadPart};
+use crate::group_slot::GroupSlot;
+use crate::snapshots::SnapshotReport;
+
+impl Rounds {
+    pub(super) fn handle(&mut self, now: Duration, command: Command) {
+        if let Some(time) = &mut self.runtime_time {
+            time.finished(&command);
+        }
+        match command {
+            Command::Group(group, command) => {
+                self.schedule.wake(group);
+                if matches!(command, ForGroup::Decided(..))
+                    && let Err(cause) = self.make_log_readable()
+                {
+                    self.fail_all(&cause);
+                }
+                if self.is_current(group, &command) {
+                    self.groups[group].handle(now, command);
+                }
+            }
+            Command::ProposeSpread(parts, deadline) => self.propose_spread(parts, deadline),
+            Command::Packet(from, group, packet, permit) => {
+                if let Some(network) = &mut self.network
+                    && network.heard(from, now)
+                {
+                    self.report_peer(from, true);
+                }
+                if let Packet::Alive(members) = packet {
+                    // A liveness packet must not wake the group.
+                    if let Some(network) = &mut self.network {
+                        network.receive_members(now, from, members);
+                    }
+                } else {
+                    self.schedule.wake(group);
+                    let slot = &mut self.groups[group];
+                    slot.core.packet(now, from, packet, &mut slot.effects);
+                }
+                drop(permit);
+            }
+            Command::LogFailed(cause) => self.fail_all(&cause),
+            Command::Tick => {}
+            Command::Close => {
+                self.shared.status_cache().closing = true;
+                self.ended = Some(Ok(()));
+                self.schedule.wake_all();
+                for slot in &mut self.groups {
+                    slot.core.close(&mut slot.effects);
+                }
+            }
+        }
+    }
+
+    /// Returns `false` for the report of a snapshot that has since been replaced or discarded.
+    fn is_current(&self, group: usize, command: &ForGroup) -> bool {
+        let ForGroup::Snapshot(report) = command else { return true };
+        matches!(report, SnapshotReport::Unreadable { .. })
+            || self.network.as_ref().is_some_and(|network| network.is_current(group, report))
+    }
+
+    /// Proposes frames to several groups. Either all of them are admitted or none.
+    fn propose_spread(&mut self, parts: Vec<SpreadPart>, deadline: Duration) {
+        let refused =
+            parts.iter().find_map(|part| self.groups[part.group].core.admits(&part.frames).err());
+        for SpreadPart { group, frames, responder } in parts {
+            if let Some(error) = &refused {
+                let _ = responder.send(Err(ProposeError::clone(error)));
+                continue;
+            }
+            self.schedule.wake(group);
+            let GroupSlot { core, effects, .. } = &mut self.groups[group];
+            core.propose_many(frames, deadline, responder, effects);
+        }
+    }
+}

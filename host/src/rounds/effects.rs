@@ -1,0 +1,86 @@
+//! The last step of a round: hands a core's effects to the network, the disk and the callers.
+
+use std::time::Duration;
+
+use quorate_engine::MemberList;
+
+use super::Rounds;
+use crate::workers::CheckpointWork;
+
+impl Rounds {
+    /// Performs the core's effects. An error means that the log failed, which stops every group.
+    pub(super) fn perform(&mut self, now: Duration, group: usize) -> Result<(), String> {
+        let slot = &mut self.groups[group];
+        let (core, effects) = (&mut slot.core, &mut slot.effects);
+        match &mut self.network {
+            Some(network) => {
+                if let Some(index) = effects.discard.take() {
+                    network.discard_snapshot(group, index);
+                }
+                for sent in effects.sends.drain(..) {
+                    network.send(group, &sent);
+                }
+                for (to, index, head) in effects.snapshots.drain(..) {
+                    network.send_snapshot(group, to, index, head);
+                }
+            }
+            // Dropping these effects silently would leave the engine waiting forever.
+            None if !effects.sends.is_empty()
+                || !effects.snapshots.is_empty()
+                || effects.install.is_some() =>
+            {
+                let driver = core.driver();
+                core.fail(
+                    format!(
+                        "driver {driver} needs to reach other nodes, but this node was opened \
+                         without a transport; configure one"
+                    ),
+                    effects,
+                );
+            }
+            None => {}
+        }
+        if let Some(time) = &mut self.runtime_time {
+            time.started(group, effects);
+        }
+        self.backlog.push(group, effects.writes.drain(..));
+        for event in effects.events.drain(..) {
+            self.shared.listeners.notify(&event);
+        }
+        for evidence in effects.evidence.drain(..) {
+            self.evidence.report(group, core.inspector().as_deref(), &evidence);
+        }
+        let will_read = !effects.fetches.is_empty();
+        let mut written = self.write();
+        if will_read {
+            written = written.and_then(|()| self.make_log_readable());
+        }
+        let slot = &mut self.groups[group];
+        if let Some(members) = slot.effects.members.take() {
+            slot.members = members;
+            self.update_members(now);
+        }
+        let slot = &mut self.groups[group];
+        for fetch in slot.effects.fetches.drain(..) {
+            self.fetches.submit((group, fetch));
+        }
+        // Store before installing: a checkpoint from this turn is older than the snapshot.
+        if let (Some(job), Some(worker)) = (slot.effects.checkpoint.take(), &self.checkpoints) {
+            worker.submit(CheckpointWork::Store(group, job));
+        }
+        if let (Some(index), Some(worker)) = (slot.effects.install.take(), &self.checkpoints) {
+            worker.submit(CheckpointWork::Install(group, index));
+        }
+        if let (Some(index), Some(worker)) = (slot.effects.seal.take(), &self.checkpoints) {
+            worker.submit(CheckpointWork::Seal(group, index));
+        }
+        slot.answer();
+        written
+    }
+
+    /// Passes the members of all groups to the transport.
+    fn update_members(&mut self, now: Duration) {
+        let Some(network) = &mut self.network else { return };
+        network.members(now, MemberList::merge(self.groups.iter().map(|slot| &slot.members)));
+    }
+}

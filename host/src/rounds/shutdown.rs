@@ -1,0 +1,33 @@
+//! The end of a node, after its last round.
+
+use quorate_engine::catch_panic;
+
+use super::Rounds;
+use crate::command::Command;
+use crate::workers::Worker;
+
+impl Rounds {
+    /// Shuts the node down in order and publishes the outcome, including any earlier fault.
+    pub(super) fn shut_down(self) {
+        let Self { groups, shared, files, checkpoints, fetches, network, ended, .. } = self;
+        let fault = groups.iter().find_map(|slot| slot.core.faulted());
+        let ended = ended.expect("the last round records why the node ends");
+        let mut outcome = ended.and_then(|()| fault.map_or(Ok(()), |cause| Err(cause.to_owned())));
+        // Close the network first, so that no packet arrives and no transfer still uses the files.
+        if let Some(network) = network {
+            network.close();
+        }
+        // Shutdown must finish even if a state machine panics in `drop`.
+        let mut joined = catch_panic(|| drop(groups)).is_ok();
+        shared.inbox.close().into_iter().for_each(Command::reply_closed);
+        joined &= fetches.join();
+        joined &= checkpoints.is_none_or(Worker::join);
+        let closed = files.close();
+        outcome = outcome.and(closed);
+        if !joined {
+            outcome = outcome.and_then(|()| Err("a thread panicked; this is a bug".into()));
+        }
+        shared.listeners.end();
+        shared.closed.send_replace(Some(outcome));
+    }
+}
