@@ -1,6 +1,6 @@
 //! The command line.
 
-use std::num::NonZeroU64;
+use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -472,6 +472,9 @@ pub(crate) enum DevCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
+    /// Threads for connections and requests [default: half of the cores, from 1 to 4]
+    #[arg(long, value_name = "N")]
+    pub(crate) threads: Option<NonZeroUsize>,
     /// Also shut down when standard input closes, as it does when the parent process exits
     #[arg(long, hide = true)]
     pub(crate) until_stdin_ends: bool,

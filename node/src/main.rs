@@ -28,6 +28,7 @@ mod output_file;
 mod process_tree;
 mod processes;
 mod proof;
+mod runtime;
 #[cfg(test)]
 mod scripted;
 mod serve;
@@ -44,7 +45,6 @@ mod watchdog;
 mod within;
 
 use std::io::{self, Write as _};
-use std::pin::Pin;
 use std::process::ExitCode;
 
 use clap::Parser as _;
@@ -52,6 +52,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::cli::{CertsCommand, Cli, Command, DevArgs, DevCommand, KvCommand, ValidatorCommand};
 use crate::exit::{Exit, Failure};
+use crate::runtime::{in_node_runtime, in_runtime};
 use crate::target::TargetSpec;
 use crate::within::Within;
 
@@ -118,7 +119,9 @@ fn run(cli: &Cli) -> Result<Exit, Failure> {
             in_runtime(member::run(TargetSpec::of(global)?, arguments, within, output))
         }
         Command::Bench(arguments) => in_runtime(bench::run(spec()?, arguments, within, output)),
-        Command::Serve(arguments) => in_runtime(serve::run(config()?, arguments)),
+        Command::Serve(arguments) => {
+            in_node_runtime(arguments.threads, serve::run(config()?, arguments))
+        }
         Command::Dev(DevArgs { command: Some(DevCommand::KillLeader { dir }), .. }) => {
             in_runtime(kill_leader::run(dir, output))
         }
@@ -130,17 +133,4 @@ fn run(cli: &Cli) -> Result<Exit, Failure> {
         Command::Certs(CertsCommand::Show { files }) => certs::show(global, files),
         Command::Certs(CertsCommand::Renew(arguments)) => certs::renew(arguments, output),
     }
-}
-
-/// Runs an asynchronous command.
-fn in_runtime(job: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, Failure> {
-    block_on(Box::pin(job))
-}
-
-/// Not generic, so that tokio's schedulers are compiled once instead of once for each command.
-fn block_on(
-    job: Pin<Box<dyn Future<Output = Result<Exit, Failure>> + '_>>,
-) -> Result<Exit, Failure> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    runtime.map_err(Failure::service)?.block_on(job)
 }
