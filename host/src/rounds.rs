@@ -121,7 +121,8 @@ impl Rounds {
         let slot = &mut self.groups[group];
         let again = slot.core.turn(now, &mut slot.effects);
         let answers = slot.effects.answers.len();
-        self.publish(group);
+        // Publish first, so that a caller never sees a status older than its answer.
+        self.shared.status_cache().publish(group, &slot.core);
         if let Err(cause) = self.perform(now, group) {
             self.fail_all(&cause);
         } else if again {
@@ -186,13 +187,6 @@ impl Rounds {
         for slot in &mut self.groups {
             slot.core.input(Input::Peer { node, alive });
         }
-    }
-
-    /// Publishes the core's status. This must precede its answers, so that a caller never sees a
-    /// status older than its answer.
-    fn publish(&self, group: usize) {
-        let core = &self.groups[group].core;
-        self.shared.status_cache().publish(group, core.status(), core.is_ready(), core.faulted());
     }
 
     fn make_log_readable(&mut self) -> Result<(), String> {

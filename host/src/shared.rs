@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_engine::HostCore;
 use quorate_replicator::{GroupStatus, Health};
 use quorate_storage::StallDetector;
 use tokio::sync::watch;
@@ -10,6 +11,7 @@ use tokio::sync::watch;
 use crate::command::Command;
 use crate::inbox::Inbox;
 use crate::listeners::Listeners;
+use crate::waiters::Waiters;
 
 /// State shared between the rounds and the node's handle.
 #[derive(Debug)]
@@ -66,16 +68,10 @@ impl Shared {
 
 impl StatusCache {
     /// Records the status of a group after a turn.
-    pub(crate) fn publish(
-        &mut self,
-        group: usize,
-        status: GroupStatus,
-        is_ready: bool,
-        fault: Option<&str>,
-    ) {
-        self.groups[group] = status;
-        self.waiting[group] = !is_ready;
-        if let Some(cause) = fault {
+    pub(crate) fn publish(&mut self, group: usize, core: &HostCore<Waiters>) {
+        core.update_status(&mut self.groups[group]);
+        self.waiting[group] = !core.is_ready();
+        if let Some(cause) = core.faulted() {
             // A stopped group no longer learns of elections.
             self.groups[group].leader = None;
             self.stopped.entry(group).or_insert_with(|| cause.into());
