@@ -1,4 +1,4 @@
-//! Connects the engine thread to the transport.
+//! Connects the rounds to the transport.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::command::Command;
 use crate::inbox::Inbox;
 use crate::snapshots::{SnapshotReport, Snapshots};
 
-/// The maximum bytes per channel that are queued for the engine thread. Further packets wait at
+/// The maximum bytes per channel that are queued for the next round. Further packets wait at
 /// their sender.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 
@@ -151,7 +151,7 @@ fn group_id(group: usize) -> GroupId {
     GroupId::new(u32::try_from(group).expect("a group index fits in u32"))
 }
 
-/// Passes inbound packets to the engine thread.
+/// Passes inbound packets to the inbox.
 struct Receiver {
     inbox: Arc<Inbox<Command>>,
     /// Indexed by group.
