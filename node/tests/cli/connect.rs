@@ -139,6 +139,18 @@ fn status_reports_missing_nodes_and_why_there_is_no_leader() {
 }
 
 #[test]
+fn status_shows_that_a_cluster_reaches_the_newest_protocol_version() {
+    let cluster = Cluster::new(3, "raft").with_patient_client();
+    let _nodes = cluster.serve_all();
+    wait_until(&cluster, "upgraded", |status| {
+        // The version rises only with writes.
+        cluster.ok(&["kv", "put", "acme/cfg", "colour", "green"]);
+        let status = status.json();
+        status["nodes"].as_array().unwrap().iter().all(|node| node["groups"][0]["protocol"] == 2)
+    });
+}
+
+#[test]
 fn lost_majority_is_explained_and_local_reads_still_work() {
     let cluster = Cluster::new(3, "raft").with_patient_client();
     let mut nodes = cluster.serve_all();
