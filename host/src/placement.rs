@@ -19,8 +19,12 @@ const CALLER_ROUNDS_MAX: u32 = 256;
 /// A round that takes this long delays the other work of a borrowed thread too much.
 const SLOW_ROUND: Duration = Duration::from_millis(20);
 
-/// After a slow round, the engine thread runs all rounds for this multiple of its duration. Slow
-/// rounds thus take about 1 % of the time of other threads.
+/// A slow round counts only if it follows another within this many rounds on borrowed threads. On a
+/// busy machine, any round can be slow because its thread was preempted.
+const SUSPECT_ROUNDS: u32 = 32;
+
+/// After a repeated slow round, the engine thread runs all rounds for this multiple of its
+/// duration. A slow state machine thus takes about 1 % of the time of other threads.
 const SLOW_FACTOR: u32 = 100;
 
 /// Where a round runs.
@@ -43,13 +47,15 @@ pub(crate) struct Placement {
     crowded: u32,
     /// The number of consecutive rounds on callers' threads.
     caller_rounds: u32,
+    /// For how many more rounds on borrowed threads a slow one counts as repeated.
+    suspect: u32,
     /// Until when a slow round confines all rounds to the engine thread.
     confined_until: Option<Instant>,
 }
 
 impl Placement {
     pub(crate) const fn new(inline: bool) -> Self {
-        Self { inline, crowded: 0, caller_rounds: 0, confined_until: None }
+        Self { inline, crowded: 0, caller_rounds: 0, suspect: 0, confined_until: None }
     }
 
     /// Returns the best runner for the next round.
@@ -68,8 +74,13 @@ impl Placement {
         self.crowded = if load >= CROWD { CROWD_ROUNDS } else { self.crowded.saturating_sub(1) };
         self.caller_rounds = if runner == Runner::Caller { self.caller_rounds + 1 } else { 0 };
         self.confined_until.take_if(|until| *until <= ended);
+        if runner == Runner::Thread {
+            return;
+        }
         let took = ended - began;
-        if runner != Runner::Thread && took >= SLOW_ROUND {
+        if took < SLOW_ROUND {
+            self.suspect = self.suspect.saturating_sub(1);
+        } else if std::mem::replace(&mut self.suspect, SUSPECT_ROUNDS) > 0 {
             self.confined_until = Some(ended + took * SLOW_FACTOR);
         }
     }
@@ -107,10 +118,21 @@ mod tests {
     }
 
     #[test]
-    fn slow_round_confines_rounds_to_the_engine_thread_for_a_while() {
+    fn rare_slow_rounds_change_nothing() {
+        let (mut placement, began) = (Placement::new(true), Instant::now());
+        const FAST: usize = SUSPECT_ROUNDS as usize;
+        for _ in 0..3 {
+            placement.record(Runner::Caller, 1, began, began + SLOW_ROUND);
+            assert_eq!(runners(&mut placement, [1; FAST]), [Runner::Caller; FAST]);
+        }
+    }
+
+    #[test]
+    fn repeated_slow_round_confines_rounds_to_the_engine_thread_for_a_while() {
         let (mut placement, began) = (Placement::new(true), Instant::now());
         let ended = began + SLOW_ROUND;
         placement.record(Runner::Caller, 1, began, ended);
+        placement.record(Runner::Task, 1, began, ended);
         let until = ended + SLOW_ROUND * SLOW_FACTOR;
         placement.record(Runner::Thread, 1, ended, until - SLOW_ROUND);
         assert_eq!(placement.choose(), Runner::Thread);
