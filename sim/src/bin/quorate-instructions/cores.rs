@@ -107,6 +107,15 @@ impl Cores {
         self.run_until(|cores| cores.unanswered == 0);
     }
 
+    /// Runs until the followers have applied everything. They learn of a commit only with the
+    /// leader's next message.
+    pub(crate) fn catch_up(&mut self) {
+        self.run_until(|cores| {
+            let applied = cores.replicas[cores.leader].core.position();
+            cores.replicas.iter().all(|replica| replica.core.position() == applied)
+        });
+    }
+
     /// Runs turns until no core has work and `is_done` holds. Skips to the next timer if needed.
     fn run_until(&mut self, is_done: impl Fn(&Self) -> bool) {
         loop {

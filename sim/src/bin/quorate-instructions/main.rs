@@ -55,6 +55,7 @@ fn main() {
     };
     let mut client = Client::open(&mut cores);
     cores.decide(client.puts(KEYS));
+    cores.catch_up();
     let (rounds, frames) = match workload {
         Workload::Idle => (1000, 0),
         Workload::Put => (1000, 1),
@@ -70,6 +71,7 @@ fn counted(cores: &mut Cores, rounds: Vec<Vec<Frame>>) {
     for frames in rounds {
         cores.decide(frames);
     }
+    cores.catch_up();
 }
 
 /// Numbers the frames of one session.
