@@ -104,7 +104,7 @@ impl ShardMachine {
             Err(refusal) => return outcomes.answer(envelope::encode_refusal(&refusal)),
         };
         let core = &mut self.core;
-        // A namespace is charged from its first revision on, and that charge must fit within the limit.
+        // A namespace is charged from its first revision on, and that charge must fit the limit.
         let charge = if state.revision == 0 { state.bytes } else { 0 };
         core.bytes += charge;
         let mut context = ShardContext::new(core, shard, state, extension.tables(), now);
