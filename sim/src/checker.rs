@@ -144,6 +144,10 @@ impl StateMachine for CheckedMachine {
         self.machine.name()
     }
 
+    fn may_block(&self) -> bool {
+        self.machine.may_block()
+    }
+
     fn sibling(&mut self, group: GroupId) -> Option<Box<dyn StateMachine>> {
         self.machine.sibling(group)
     }
