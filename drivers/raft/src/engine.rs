@@ -153,6 +153,15 @@ impl RaftEngine {
         }
         let has_requests = !self.reads.is_idle() || !self.admin.is_idle();
         if self.sleep.tick(core, has_requests) {
+            self.put_group_to_sleep(out);
+        }
+    }
+
+    fn put_group_to_sleep(&mut self, out: &mut Output) {
+        // A heartbeat of this tick must go first, or it would wake the followers again.
+        self.end_turn(out);
+        self.turn = Turn::default();
+        if let Some(core) = self.participation.core_mut() {
             packing::send_sleep(core, &self.peers, out);
             self.sleep.fall_asleep(self.now, core, out);
         }

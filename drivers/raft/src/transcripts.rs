@@ -41,6 +41,24 @@ fn transcripts_match() {
     }
 }
 
+/// A follower that stays awake beside a sleeping leader starts an election.
+#[test]
+fn followers_sleep_wherever_the_last_write_falls_between_heartbeats() {
+    for ticks_before_write in 0..4 {
+        let mut group = Group::default();
+        let ticks = format!("tick n1 {ticks_before_write}");
+        for command in ["group 3", "elect n1", &ticks, "propose n1 a", "stabilize-quietly"] {
+            group.command(command);
+        }
+        for _ in 0..20 {
+            ["tick n1 1", "stabilize-quietly"].into_iter().for_each(|line| group.command(line));
+        }
+        group.take_events();
+        ["tick n1 40", "tick n2 40", "tick n3 40"].into_iter().for_each(|line| group.command(line));
+        assert_eq!(group.take_events(), [""; 0], "write after {ticks_before_write} ticks");
+    }
+}
+
 /// Runs the commands, and returns the file with their actual output.
 fn run(file: &str) -> String {
     let mut group = Group::default();
