@@ -19,6 +19,7 @@ pub mod engine {
 
 mod admin;
 mod admission;
+mod announcement;
 mod apply;
 mod backlog;
 mod batcher;
@@ -27,6 +28,7 @@ mod checkpoints;
 mod compaction;
 mod completion;
 mod config;
+mod content;
 mod core;
 mod deadline;
 mod deprecated;
@@ -59,20 +61,24 @@ mod subscription_output;
 mod subscriptions;
 #[cfg(test)]
 mod testing;
+mod timers;
+mod upgrade;
 mod wire;
 
 pub use backlog::Backlog;
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
+pub use content::PayloadHash;
 pub use core::{HandOver, HandOverError, HostCore, Inheritance};
 pub use deprecated::*;
 pub use effects::{CheckpointJob, Effects, Fetch, FetchFor, Fetched, Sent};
 pub use hashed_frame::HashedFrame;
-pub use history::PayloadHash;
 pub use liveness::Liveness;
 pub use panics::{catch_panic, panic_message};
 pub use peer_set::{MemberList, PeerSet};
 pub use proved::ProvedBatch;
-pub use quorate_driver_api::{BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash};
+pub use quorate_driver_api::{
+    BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash, ProtocolVersion,
+};
 pub use responders::{Answer, Responders};
 pub use sessions::SessionLimits;
 #[doc(hidden)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_driver_api::msgpack;
-use quorate_driver_api::{HistoryHash, StateHash};
+use quorate_driver_api::{HistoryHash, ProtocolVersion, StateHash};
 use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Commit, Decision, Frame, FrameId,
@@ -15,9 +15,10 @@ use quorate_replicator::{
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
+use crate::content::{Content, PayloadHash};
 use crate::frame_outcome::FrameOutcome;
 use crate::hashed_frame::HashedFrame;
-use crate::history::{History, PayloadHash};
+use crate::history::History;
 use crate::panics::catch_panic;
 use crate::sessions::{Lookup, SessionLimits, Sessions};
 
@@ -25,14 +26,16 @@ use crate::sessions::{Lookup, SessionLimits, Sessions};
 const SESSION_KEY: u8 = b's';
 /// The number of earlier epochs whose end index is remembered.
 const ENDED_MAX: usize = 16;
-/// The version of [`StateMetadata`].
-const METADATA_VERSION: u8 = 3;
+/// The version of [`StateMetadata`] is the group's protocol version plus this. A program therefore
+/// refuses the checkpoints of a protocol version that it does not know.
+const METADATA_VERSION_OFFSET: u8 = 2;
 
 /// Replicated state of one group. The result of applying a batch depends only on the previous state
 /// and the batch.
 #[derive(Debug)]
 pub(crate) struct GroupState {
     group: GroupId,
+    protocol: ProtocolVersion,
     epoch: u32,
     /// The start of the current epoch, or `None` in the first epoch.
     began: Option<EpochTransition>,
@@ -57,8 +60,8 @@ pub(crate) struct GroupState {
 pub(crate) struct AppliedBatch {
     /// The accepted mutations.
     pub(crate) accepted: Vec<BatchFrame>,
-    /// The outcome of each frame, by slot.
-    pub(crate) decisions: Vec<Result<Decision, ProposeError>>,
+    /// The other frames, in order.
+    pub(crate) skipped: Vec<Frame>,
     /// The number of rejected frames.
     pub(crate) rejected: u64,
 }
@@ -104,25 +107,34 @@ pub fn checkpoint_position(
     index: Index,
     metadata: &[u8],
 ) -> Result<Position, RestoreError> {
-    let metadata = decode_metadata(metadata)?;
+    let (_, metadata) = decode_metadata(metadata)?;
     Ok(Position { group, epoch: metadata.epoch, index, slot: u32::MAX })
 }
 
-fn decode_metadata(metadata: &[u8]) -> Result<StateMetadata, RestoreError> {
+fn decode_metadata(metadata: &[u8]) -> Result<(ProtocolVersion, StateMetadata), RestoreError> {
     // The version comes first, so that it is readable in any future format.
     let version = match metadata {
         [first, second, ..] if first & 0xf0 == 0x90 && *second < 0x80 => *second,
         _ => return Err(RestoreError::new("the checkpoint metadata is malformed")),
     };
-    if version != METADATA_VERSION {
-        return Err(RestoreError::new(format!(
-            "the checkpoint has format {version}, but this program reads format \
-             {METADATA_VERSION}; use the program that wrote it"
-        )));
-    }
-    msgpack::decode_all(metadata).map_err(|problem| {
+    let protocol =
+        version.checked_sub(METADATA_VERSION_OFFSET).and_then(ProtocolVersion::from_number);
+    let protocol = protocol.ok_or_else(|| {
+        RestoreError::new(format!(
+            "the checkpoint has format {version}, but this program reads formats {} to {}; use the \
+             program that wrote it",
+            metadata_version(ProtocolVersion::V1),
+            metadata_version(ProtocolVersion::NEWEST),
+        ))
+    })?;
+    let metadata = msgpack::decode_all(metadata).map_err(|problem| {
         RestoreError::new(format!("cannot decode checkpoint metadata: {problem}"))
-    })
+    })?;
+    Ok((protocol, metadata))
+}
+
+const fn metadata_version(protocol: ProtocolVersion) -> u8 {
+    protocol.number() + METADATA_VERSION_OFFSET
 }
 
 /// A checkpoint in progress. Its pairs are read on another thread.
@@ -153,6 +165,7 @@ impl GroupState {
     ) -> Self {
         Self {
             group,
+            protocol: ProtocolVersion::V1,
             epoch,
             began: None,
             machine,
@@ -176,7 +189,7 @@ impl GroupState {
         machine: &mut dyn CheckpointReader,
         host: &mut dyn CheckpointReader,
     ) -> Result<(), RestoreError> {
-        let metadata = decode_metadata(metadata)?;
+        let (protocol, metadata) = decode_metadata(metadata)?;
         let skips = match own {
             // The checkpoint came from another node, so it has no data about the local log.
             [] => BTreeMap::new(),
@@ -190,7 +203,7 @@ impl GroupState {
                 _ => return Err(RestoreError::new(format!("unknown host key {key:02x?}"))),
             }
         }
-        (self.epoch, self.began) = (metadata.epoch, metadata.began);
+        (self.protocol, self.epoch, self.began) = (protocol, metadata.epoch, metadata.began);
         self.log_time = LogTime::from_ms(metadata.log_time);
         planted!(LogTimeNotRestored, self.log_time = LogTime::ZERO);
         (self.accepted, self.bytes) = (metadata.accepted, metadata.bytes);
@@ -198,6 +211,16 @@ impl GroupState {
         self.sessions = sessions;
         self.skips = skips;
         Ok(())
+    }
+
+    /// Returns the agreed protocol version.
+    pub(crate) const fn protocol(&self) -> ProtocolVersion {
+        self.protocol
+    }
+
+    /// Adopts the version of the next batch. A new proposer may lag and name an older one.
+    pub(crate) fn raise_protocol(&mut self, protocol: ProtocolVersion) {
+        self.protocol = self.protocol.max(protocol);
     }
 
     /// Applies the batch at `index`, which must be the next index.
@@ -219,31 +242,30 @@ impl GroupState {
         self.log_time = before.max(stamped);
         self.sessions.expire(self.log_time);
         self.frame_outcomes.clear();
-        let mut fresh = Vec::with_capacity(frames.size_hint().0);
+        let (mut fresh, mut skipped) = (Vec::with_capacity(frames.size_hint().0), Vec::new());
+        let mut rejected = 0;
         for (slot, HashedFrame { frame, hash }) in (0..).zip(frames) {
-            let position = Position { group: self.group, epoch: self.epoch, index, slot };
+            let (id, content) = (frame.id, Content::new(&frame, hash));
+            let position = self.position_of(index, slot);
             let frame_outcome =
-                self.sessions.evaluate(&frame, hash, position, self.log_time, &*self.machine);
-            self.frame_outcomes.push((frame.id, hash, frame_outcome.clone()));
-            if frame_outcome == FrameOutcome::Fresh {
-                fresh.push(BatchFrame { slot, frame });
+                self.sessions.evaluate(content, position, self.log_time, &*self.machine);
+            match frame_outcome {
+                FrameOutcome::Fresh => fresh.push(BatchFrame { slot, frame }),
+                _ => skipped.push(frame),
             }
+            rejected += u64::from(matches!(frame_outcome, FrameOutcome::Rejected(_)));
+            self.frame_outcomes.push((id, hash, frame_outcome));
         }
         self.apply_fresh(index, &fresh);
-        let decisions = self.decisions(index, &fresh);
-        let rejected = self
-            .frame_outcomes
-            .iter()
-            .filter(|(.., frame_outcome)| matches!(frame_outcome, FrameOutcome::Rejected(_)))
-            .count();
         self.note_skips(index, fresh.len());
         if let Some(last) = fresh.last() {
             self.accepted = (index, last.slot);
         }
         let frame_outcomes =
             self.frame_outcomes.iter().map(|(id, _, frame_outcome)| (*id, frame_outcome));
-        self.history.extend(self.epoch, index, self.log_time, frame_outcomes, &self.outcomes);
-        AppliedBatch { accepted: fresh, decisions, rejected: rejected as u64 }
+        let Self { protocol, epoch, log_time, .. } = *self;
+        self.history.extend(protocol, epoch, index, log_time, frame_outcomes, &self.outcomes);
+        AppliedBatch { accepted: fresh, skipped, rejected }
     }
 
     fn apply_fresh(&mut self, index: Index, fresh: &[BatchFrame]) {
@@ -266,41 +288,47 @@ impl GroupState {
         }
     }
 
-    /// Returns the answer for each slot, once the replies are known.
-    fn decisions(&self, index: Index, fresh: &[BatchFrame]) -> Vec<Result<Decision, ProposeError>> {
-        let mut replies = fresh.iter().zip(self.outcomes.replies());
-        let position = |slot| Position { group: self.group, epoch: self.epoch, index, slot };
-        let decide =
-            |(slot, (id, hash, frame_outcome)): (u32, &(FrameId, PayloadHash, FrameOutcome))| {
-                match frame_outcome {
-                    FrameOutcome::Fresh => {
-                        let (_, reply) = replies.next().expect("one reply for each fresh frame");
-                        Ok(Decision::Accept(Commit {
-                            position: position(slot),
-                            reply: Reply::Known(reply.clone()),
-                            proof: None,
-                        }))
-                    }
-                    FrameOutcome::Session(position) => Ok(Decision::Accept(Commit {
-                        position: *position,
-                        reply: Reply::Known(Bytes::new()),
-                        proof: None,
-                    })),
-                    FrameOutcome::Rejected(rejection) => Ok(Decision::Reject(rejection.clone())),
-                    FrameOutcome::Repeated => {
-                        match self.sessions.lookup(self.group, *id, Some(*hash)) {
-                            Lookup::Decided(decision) => Ok(decision),
-                            // Settled by a later frame of the same batch.
-                            Lookup::Undecided | Lookup::Ended => Err(ProposeError::SessionEnded),
-                        }
-                    }
-                    FrameOutcome::SessionEnded => Err(ProposeError::SessionEnded),
-                    FrameOutcome::NoRoom(resource, limit) => {
-                        Err(ProposeError::Overloaded { resource: *resource, limit: *limit })
+    /// Passes each frame of the batch that was just applied to `answer`, with its decision.
+    ///
+    /// Call this at most once per batch: the replies are moved into the decisions.
+    pub(crate) fn decisions(
+        &mut self,
+        batch: &AppliedBatch,
+        mut answer: impl FnMut(Content<'_>, Result<Decision, ProposeError>),
+    ) {
+        let first = self.position_of(self.applied(), 0);
+        let accept = |position, reply| {
+            Ok(Decision::Accept(Commit { position, reply: Reply::Known(reply), proof: None }))
+        };
+        let (mut accepted, mut skipped) = (batch.accepted.iter(), batch.skipped.iter());
+        let mut replies = self.outcomes.drain_replies();
+        for (slot, (id, hash, frame_outcome)) in (0..).zip(&self.frame_outcomes) {
+            let frame = match frame_outcome {
+                FrameOutcome::Fresh => accepted.next().map(|accepted| &accepted.frame),
+                _ => skipped.next(),
+            };
+            let content = Content::new(frame.expect("each slot has a frame"), *hash);
+            let decision = match frame_outcome {
+                FrameOutcome::Fresh => {
+                    let reply = replies.next().expect("one reply for each fresh frame");
+                    accept(Position { slot, ..first }, reply)
+                }
+                FrameOutcome::Session(position) => accept(*position, Bytes::new()),
+                FrameOutcome::Rejected(rejection) => Ok(Decision::Reject(rejection.clone())),
+                FrameOutcome::Repeated => {
+                    match self.sessions.lookup(self.group, *id, Some(content)) {
+                        Lookup::Decided(decision) => Ok(decision),
+                        // Settled by a later frame of the same batch.
+                        Lookup::Undecided | Lookup::Ended => Err(ProposeError::SessionEnded),
                     }
                 }
+                FrameOutcome::SessionEnded => Err(ProposeError::SessionEnded),
+                FrameOutcome::NoRoom(resource, limit) => {
+                    Err(ProposeError::Overloaded { resource: *resource, limit: *limit })
+                }
             };
-        (0..).zip(&self.frame_outcomes).map(decide).collect()
+            answer(content, decision);
+        }
     }
 
     fn note_skips(&mut self, index: Index, fresh: usize) {
@@ -354,11 +382,6 @@ impl GroupState {
         self.sessions.has_capacity(frame)
     }
 
-    /// Returns the ids and hashes of the frames in the last applied batch, by slot.
-    pub(crate) fn last_batch_frames(&self) -> impl Iterator<Item = (FrameId, PayloadHash)> + '_ {
-        self.frame_outcomes.iter().map(|(id, hash, _)| (*id, *hash))
-    }
-
     /// Returns the slots of a retained batch whose frames were not accepted in that slot, in order.
     pub(crate) fn skipped(&self, index: Index) -> &[u32] {
         self.skips.get(&index).map_or(&[], Vec::as_slice)
@@ -383,7 +406,7 @@ impl GroupState {
     /// session and per retained batch with skipped slots.
     pub(crate) fn begin_checkpoint(&mut self) -> StateCheckpoint {
         let metadata = StateMetadata {
-            version: METADATA_VERSION,
+            version: metadata_version(self.protocol),
             epoch: self.epoch,
             log_time: self.log_time.as_ms(),
             accepted: self.accepted,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::{CheckpointPolicy, CoreConfig, Retain};
+use quorate_engine::{CheckpointPolicy, CoreConfig, ProtocolVersion, Retain};
 use quorate_replicator::{ClusterId, GroupId, NodeId};
 use quorate_storage::{Disk, LogConfig};
 
@@ -22,12 +22,18 @@ pub struct HostConfig {
     /// Whether to forward frames to the proposer when this node cannot propose them. If not, the
     /// node refuses them with an error that names the proposer.
     pub forward: bool,
+    /// The newest protocol version that this node agrees to.
+    pub protocol_max: ProtocolVersion,
     /// Whether to create a missing or empty data directory. If not, opening it fails.
     pub create_if_missing: bool,
+    /// Whether callers, the log thread and the runtime may run the node's rounds, which saves
+    /// thread switches. With `false`, or if the state machine
+    /// [may block](quorate_replicator::StateMachine::may_block), the engine thread runs all rounds.
+    pub inline_rounds: bool,
     /// Settings for snapshot transfers.
     pub snapshots: SnapshotsConfig,
-    /// The maximum number of requests queued for the engine thread. Frames and reads that the
-    /// thread has already dequeued do not count.
+    /// The maximum number of requests queued for the next round. Frames and reads that a round
+    /// has already dequeued do not count.
     pub requests_max: usize,
     /// The maximum number of frames that wait for a decision.
     pub frames_in_flight_max: usize,
@@ -63,7 +69,9 @@ impl Default for HostConfig {
             cluster: None,
             groups: 1,
             forward: core.forward,
+            protocol_max: core.protocol_max,
             create_if_missing: true,
+            inline_rounds: true,
             snapshots: SnapshotsConfig::default(),
             requests_max: 64 << 10,
             frames_in_flight_max: core.frames_in_flight_max,
@@ -75,7 +83,7 @@ impl Default for HostConfig {
             trim_on_low_space: true,
             log_time_drift_max: core.log_time_drift_max,
             log: LogConfig::default(),
-            checkpoint_cache_bytes: 64 << 20,
+            checkpoint_cache_bytes: 8 << 20,
             disk: None,
         }
     }
@@ -94,6 +102,7 @@ impl HostConfig {
         core.retain = self.retain;
         core.log_time_drift_max = self.log_time_drift_max;
         core.forward = self.forward;
+        core.protocol_max = self.protocol_max;
         core.volatile = volatile;
         core
     }

@@ -1,4 +1,4 @@
-//! A node: the [`Replicator`] in front of an engine thread.
+//! A node: the [`Replicator`] in front of its inbox.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -69,8 +69,8 @@ impl HostNode {
         self.clock.now().saturating_add(within)
     }
 
-    /// Sends a request to the engine thread and waits for the answer. Returns `lost` if the thread
-    /// exits without answering, in which case it may have executed the request.
+    /// Queues a request for the next round and waits for the answer. Returns `lost` if the node
+    /// stops without answering, in which case it may have executed the request.
     async fn request<T, E>(
         &self,
         group: usize,
@@ -146,8 +146,8 @@ impl Replicator for HostNode {
         let deadline = self.deadline(within);
         let group = self.group_index(&frame.shard);
         self.admits(group, std::slice::from_ref(&frame))?;
-        // Hash on the caller's thread too.
-        let frame = HashedFrame::from(frame);
+        // Hash a large frame on the caller's thread too.
+        let frame = HashedFrame::lazy(frame);
         self.request(
             group,
             |responder| ForGroup::Propose(frame, deadline, responder),
@@ -168,7 +168,7 @@ impl Replicator for HostNode {
             return self.propose_spread(frames, deadline).await;
         }
         self.admits(group, &frames)?;
-        let frames = frames.into_iter().map(HashedFrame::from).collect();
+        let frames = frames.into_iter().map(HashedFrame::lazy).collect();
         self.request(
             group,
             |responder| ForGroup::ProposeMany(frames, deadline, responder),
@@ -416,7 +416,7 @@ impl HostNode {
         let (mut parts, mut answers) = (Vec::new(), Vec::new());
         for (group, frames) in spread {
             let (responder, answer) = oneshot::channel();
-            let frames = frames.into_iter().map(HashedFrame::from).collect();
+            let frames = frames.into_iter().map(HashedFrame::lazy).collect();
             parts.push(SpreadPart { group, frames, responder });
             answers.push((group, answer));
         }
@@ -451,7 +451,7 @@ impl HostNode {
 
     fn begin_close(&self) {
         if !self.shared.closing.send_replace(true) {
-            self.shared.inbox.report(Command::Close);
+            self.shared.inbox.report_to_thread(Command::Close);
         }
     }
 }

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 use crate::{Frame, GroupId, LogTime, Position, RestoreError};
 
-/// The replicated state of one group on one node. The host owns it and calls it from one thread.
+/// The replicated state of one group on one node. The host owns it and calls it from one thread,
+/// unless [`may_block`](Self::may_block) returns `false`.
 ///
 /// # Contract
 ///
@@ -146,6 +147,18 @@ pub trait StateMachine: std::fmt::Debug + Send + 'static {
         let _ = group;
         None
     }
+
+    /// Returns whether the machine needs a thread of its own. Called once, when the node opens.
+    ///
+    /// The default is `true`: a running node calls the machine from one thread outside of any async
+    /// runtime, where it may do I/O or wait.
+    ///
+    /// Return `false` if the machine only computes, and keeps nothing in thread-local storage. The
+    /// host then also calls it on the threads of callers and of the runtime, one call at a time.
+    /// This saves the thread switches that dominate the latency of a lightly loaded node.
+    fn may_block(&self) -> bool {
+        true
+    }
 }
 
 /// The pairs of one checkpoint. They are read concurrently with `apply`.
@@ -180,6 +193,26 @@ pub trait CheckpointReader {
     ///
     /// The stored checkpoint cannot be read. The caller should propagate the error.
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError>;
+
+    /// Calls `visit` with the key and value of each remaining pair.
+    ///
+    /// For a machine that copies the pairs anyway, this saves the allocations of
+    /// [`next`](Self::next).
+    ///
+    /// # Errors
+    ///
+    /// The first error of `visit`, or as [`next`](Self::next). Corruption may be reported only
+    /// after the last pair.
+    #[allow(clippy::type_complexity, reason = "an alias would only hide the closure's signature")]
+    fn visit_pairs(
+        &mut self,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), RestoreError>,
+    ) -> Result<(), RestoreError> {
+        while let Some((key, value)) = self.next()? {
+            visit(&key, &value)?;
+        }
+        Ok(())
+    }
 }
 
 /// One committed batch as a state machine sees it.
@@ -249,6 +282,11 @@ impl Outcomes {
     /// For hosts: the replies so far, in order.
     pub fn replies(&self) -> &[Bytes] {
         &self.replies
+    }
+
+    /// For hosts: takes the replies, in order.
+    pub fn drain_replies(&mut self) -> impl Iterator<Item = Bytes> + '_ {
+        self.replies.drain(..)
     }
 
     /// For hosts: the changes so far, each prefixed with its length.

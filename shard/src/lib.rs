@@ -127,6 +127,7 @@ pub mod envelope;
 pub mod kv;
 pub mod limits;
 
+mod answer;
 mod builder;
 mod changes;
 mod context;
@@ -144,6 +145,7 @@ mod mark;
 mod refusal;
 mod restore;
 mod row;
+mod rows;
 mod rules;
 mod rules_version;
 mod shard;

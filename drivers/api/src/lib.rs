@@ -48,19 +48,26 @@ pub mod codec;
 pub mod msgpack;
 
 mod batch;
+mod batch_decoder;
+mod batch_encoder;
+mod batch_values;
 mod driver;
 mod engine;
 mod input;
 mod inspector;
 mod message;
 mod output;
+mod protocol_version;
 mod status;
 
-pub use batch::{BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash, StateHash};
+pub use batch::{BatchError, BatchHead, DecodedBatch, HistoryHash, StateHash};
+pub use batch_decoder::{BatchDecoder, batch_protocol};
+pub use batch_encoder::BatchEncoder;
 pub use driver::{Checkpointed, EngineDriver, Founding, Inherited, Opening};
 pub use engine::{Demand, Engine, Now};
 pub use input::{Admin, Input, ReadId, TimerId, Verdict};
 pub use inspector::Inspector;
 pub use message::Message;
 pub use output::{Deliver, Delivery, LogWrite, Outgoing, Output, Placed, ReadAnswer};
+pub use protocol_version::ProtocolVersion;
 pub use status::EngineStatus;

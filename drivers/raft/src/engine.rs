@@ -6,6 +6,8 @@
 //!   engine --> identity, admin, sleep, reads --> peers --> core --> membership, snapshots
 //! ```
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_driver_api::codec::Reader;
 use quorate_driver_api::{
@@ -25,7 +27,7 @@ use crate::peers::{Peers, Sender};
 use crate::reads::Reads;
 use crate::sleep::Sleep;
 use crate::snapshots::StagedSnapshot;
-use crate::timing::{TICK, Timing};
+use crate::timing::{BATCH_DELAY_MAX, COMMIT_TIMER, TICK, Timing};
 use crate::{packing, status, switch};
 
 /// Maximum passes over the core in one turn. A pass is repeated only if it delivered or proposed a
@@ -46,6 +48,9 @@ pub struct RaftEngine {
     reads: Reads,
     admin: AdminRequests,
     sleep: Sleep,
+    turn: Turn,
+    /// Whether all calls so far have had their output. The host settles several times per turn.
+    is_settled: bool,
     /// A fatal error, held until the end of the turn.
     fault: Option<String>,
 }
@@ -75,6 +80,8 @@ impl RaftEngine {
             reads,
             admin: AdminRequests::default(),
             sleep: Sleep::default(),
+            turn: Turn::default(),
+            is_settled: false,
             fault: None,
         };
         // Offset the ticks, or nodes that start together would always campaign together.
@@ -99,6 +106,7 @@ impl RaftEngine {
         }
         match (input, self.participation.core_mut()) {
             (Input::Timer(TICK), _) => self.tick(out),
+            (Input::Timer(COMMIT_TIMER), Some(core)) => core.on_commit_timer(),
             (Input::Message { from, message }, _) => self.receive(from, message, out)?,
             (Input::SnapshotStaged { from, index, mark, head, .. }, _) => {
                 if let Some((envelope, snapshot)) = StagedSnapshot::decode(index, mark, &head) {
@@ -145,6 +153,15 @@ impl RaftEngine {
         }
         let has_requests = !self.reads.is_idle() || !self.admin.is_idle();
         if self.sleep.tick(core, has_requests) {
+            self.put_group_to_sleep(out);
+        }
+    }
+
+    fn put_group_to_sleep(&mut self, out: &mut Output) {
+        // A heartbeat of this tick must go first, or it would wake the followers again.
+        self.end_turn(out);
+        self.turn = Turn::default();
+        if let Some(core) = self.participation.core_mut() {
             packing::send_sleep(core, &self.peers, out);
             self.sleep.fall_asleep(self.now, core, out);
         }
@@ -152,20 +169,23 @@ impl RaftEngine {
 
     /// Produces the output for all inputs of this turn.
     fn end_turn(&mut self, out: &mut Output) {
+        self.is_settled = false;
         if let Some(fault) = self.fault.take() {
             out.fault = Some(fault);
         }
         let Some(core) = self.participation.core_mut() else { return self.reads.fail_all(out) };
+        let turn = &mut self.turn;
         for _ in 0..PASSES_MAX {
             self.reads.settle(core, out);
-            let Turn { messages, snapshots, reads, changes } = core.settle(self.now, out);
-            for (request_id, index) in reads {
+            core.settle(self.now, turn, out);
+            for (request_id, index) in turn.reads.drain(..) {
                 self.reads.confirm(&request_id, index, out);
             }
             let address = |raft_id| self.peers.address(core, raft_id);
-            packing::send_messages(messages, address, out);
-            packing::send_snapshots(snapshots, address, out);
-            for &index in &changes {
+            packing::send_messages(&mut turn.messages, address, out);
+            packing::send_snapshots(&mut turn.snapshots, address, out);
+            let has_changed = !turn.changes.is_empty();
+            for index in turn.changes.drain(..) {
                 self.peers.forget_removed(core.members());
                 // Best effort: a removed node that misses this is notified when it requests votes.
                 for removed in core.after_member_change(index) {
@@ -174,9 +194,14 @@ impl RaftEngine {
             }
             let proposed = core.continue_member_change();
             self.admin.settle(core, &self.peers, out);
-            if changes.is_empty() && !proposed {
+            if !has_changed && !proposed {
+                // Reads that an answer did not cover need another request.
+                self.is_settled = self.reads.is_idle();
                 break;
             }
+        }
+        if self.sleep.is_asleep() {
+            self.turn = Turn::default();
         }
     }
 
@@ -319,14 +344,14 @@ impl RaftEngine {
 
 impl Engine for RaftEngine {
     fn step(&mut self, now: Now, input: Input, out: &mut Output) {
-        self.now = now;
+        (self.now, self.is_settled) = (now, false);
         if let Err(fault) = self.handle(input, out) {
             self.fault = Some(fault);
         }
     }
 
     fn propose(&mut self, now: Now, batch: Body, out: &mut Output) -> Result<Placed, Body> {
-        self.now = now;
+        (self.now, self.is_settled) = (now, false);
         self.wake(out);
         let Some(core) = self.participation.core_mut() else { return Err(batch) };
         // Only admin requests change members, because those entries use this driver's encoding.
@@ -336,12 +361,22 @@ impl Engine for RaftEngine {
         Ok(core.propose(batch))
     }
 
+    fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
+        self.is_settled = false;
+        if let Some(core) = self.participation.core_mut() {
+            core.set_forwarded(batch.index, node);
+        }
+    }
+
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.now = now;
-        self.end_turn(out);
+        if !self.is_settled {
+            self.end_turn(out);
+        }
     }
 
     fn trim_log(&mut self, below: Index, out: &mut Output) {
+        self.is_settled = false;
         if let Some(core) = self.participation.core_mut() {
             core.trim(below, out);
         }
@@ -359,6 +394,10 @@ impl Engine for RaftEngine {
             Some(leader) if leader != self.node => Demand::At(vec![leader]),
             _ => Demand::Nowhere,
         }
+    }
+
+    fn batch_delay_max(&self) -> Duration {
+        BATCH_DELAY_MAX
     }
 
     fn proposer(&self) -> Option<NodeId> {

@@ -1,7 +1,7 @@
 //! Builds the parts of a core from stored data.
 
 use bytes::Bytes;
-use quorate_driver_api::{Checkpointed, EngineDriver, Now, Opening, Output};
+use quorate_driver_api::{BatchDecoder, Checkpointed, EngineDriver, Now, Opening, Output};
 use quorate_replicator::OpenError;
 
 use super::HostCore;
@@ -76,12 +76,13 @@ impl<C: Responders> HostCore<C> {
         }
         Ok(Self {
             forwarder: Forwarder::new(&config, seed),
+            batcher: Batcher::new(&config),
             admission: Admission::new(config),
             responders: ResponderTable::new(),
             pool: Pool::default(),
-            batcher: Batcher::default(),
             engine,
             log,
+            decoder: BatchDecoder::default(),
             state,
             clock,
             reads: Reads::default(),

@@ -108,7 +108,7 @@ pub(crate) struct Stored {
     pub(crate) index: u64,
     mark: Bytes,
     state: [u8; 32],
-    words: Bytes,
+    pub(crate) words: Bytes,
     own: Bytes,
     machine: std::collections::BTreeMap<Bytes, Bytes>,
     host: std::collections::BTreeMap<Bytes, Bytes>,
@@ -295,7 +295,7 @@ impl Harness {
     pub(crate) fn propose(&mut self, frame: Frame, within: Duration) -> u64 {
         let responder = self.number();
         let deadline = self.now + within;
-        self.core.propose(HashedFrame::from(frame), deadline, responder, &mut self.effects);
+        self.core.propose(HashedFrame::lazy(frame), deadline, responder, &mut self.effects);
         responder
     }
 

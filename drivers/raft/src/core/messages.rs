@@ -5,6 +5,7 @@ use quorate_storage::Body;
 use quorate_storage::Index;
 use raft::eraftpb::{Message, MessageType};
 
+use super::commit_notices::is_commit_notice;
 #[cfg(test)]
 use super::entries::body_of;
 #[cfg(test)]
@@ -22,6 +23,11 @@ pub(crate) fn summarize(m: &Message) -> Summary {
         MessageType::MsgHeartbeatResponse => Summary::HeartbeatResponse { term: m.term },
         _ => Summary::Other,
     }
+}
+
+/// Returns whether the message may overtake appends. A commit notice would then have no effect.
+pub(crate) fn is_urgent(m: &Message) -> bool {
+    m.get_msg_type() != MessageType::MsgAppend && !is_commit_notice(m)
 }
 
 /// The properties of a message that matter for packing and for sleep.
@@ -45,6 +51,9 @@ pub(crate) enum Summary {
 /// Formats a message for transcripts.
 #[cfg(test)]
 pub(crate) fn format_message(m: &Message) -> String {
+    if is_commit_notice(m) {
+        return format!("commitnotice term={} index={}", m.term, m.index);
+    }
     let kind = format!("{:?}", m.get_msg_type());
     // "Msg" is the prefix of the variant names in `raft`, and must not change.
     let mut text = kind.trim_start_matches("Msg").to_lowercase();

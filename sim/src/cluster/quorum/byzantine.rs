@@ -11,7 +11,7 @@ use quorate_driver_quorum::simulation::{self, Ballot, Heard};
 use quorate_engine::engine::{
     Deliver, Demand, Engine, EngineStatus, Input, Inspector, Message, Now, Outgoing, Output, Placed,
 };
-use quorate_engine::{BatchEncoder, BatchHead, DecodedBatch};
+use quorate_engine::{BatchEncoder, BatchHead, DecodedBatch, ProtocolVersion};
 use quorate_replicator::{CallSignature, DecidedBatch, Frame, FrameId, LogTime, NodeId, ShardKey};
 use quorate_storage::{Body, Index};
 
@@ -132,6 +132,7 @@ impl ByzantineEngine {
             Scenario::Invalid if self.random.bool() => {
                 return Body::Frames(encode_non_canonical(bytes));
             }
+            Scenario::Invalid if self.random.bool() => return raised(bytes).unwrap_or(batch),
             Scenario::Invalid => {
                 let kept = self.random.usize(..bytes.len());
                 return Body::Frames(bytes.slice(..kept));
@@ -393,6 +394,13 @@ fn encode_non_canonical(batch: &Bytes) -> Bytes {
     [front, &[0xd0], rest].concat().into()
 }
 
+/// Returns the batch in the newest protocol version, which some validators may not support yet.
+fn raised(batch: &Bytes) -> Option<Body> {
+    let DecodedBatch { head, frames } = DecodedBatch::decode(batch).ok()?;
+    let newest = ProtocolVersion::NEWEST;
+    Some(Body::Frames(BatchEncoder::default().encode_as(newest, &head, frames.iter())))
+}
+
 #[deny(clippy::missing_trait_methods)]
 impl Engine for ByzantineEngine {
     fn step(&mut self, now: Now, input: Input, out: &mut Output) {
@@ -405,6 +413,10 @@ impl Engine for ByzantineEngine {
     fn propose(&mut self, now: Now, batch: Body, out: &mut Output) -> Result<Placed, Body> {
         let changed = self.batch(now, batch.clone());
         self.engine.propose(now, changed, out).map_err(|_| batch)
+    }
+
+    fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
+        self.engine.forwarded_by(batch, node);
     }
 
     fn settle(&mut self, now: Now, out: &mut Output) {
@@ -444,6 +456,10 @@ impl Engine for ByzantineEngine {
 
     fn demand(&self) -> Demand {
         self.engine.demand()
+    }
+
+    fn batch_delay_max(&self) -> Duration {
+        self.engine.batch_delay_max()
     }
 
     fn proposer(&self) -> Option<NodeId> {
