@@ -35,7 +35,7 @@ pub(super) struct Spares {
     fill_bytes: usize,
     wanted: usize,
     /// Held while a slice is filled.
-    preparing: Arc<Mutex<Option<Preparing>>>,
+    pub(super) preparing: Arc<Mutex<Option<Preparing>>>,
     /// Held for a moment, so that a commit never waits for a slice.
     list: Arc<Mutex<List>>,
 }
@@ -58,7 +58,7 @@ impl List {
 }
 
 #[derive(Debug)]
-struct Preparing {
+pub(super) struct Preparing {
     number: u64,
     /// The current name of the file, under which it is removed if the disk is full.
     name: String,
@@ -105,6 +105,16 @@ impl Spares {
         let missing = self.wanted.saturating_sub(self.ready().0) as u64;
         let needed = missing.saturating_add(HEADROOM_SEGMENTS).saturating_mul(self.segment_bytes);
         self.disk.free_bytes().is_some_and(|free| free < needed)
+    }
+
+    /// Marks the disk as full if it reports too little space for the missing spares. Filling them
+    /// would find that out too, but only after a while.
+    pub(super) fn check_space(&self) {
+        let missing = self.wanted.saturating_sub(self.ready().0) as u64;
+        let needed = missing.saturating_mul(self.segment_bytes);
+        if self.disk.free_bytes().is_some_and(|free| free < needed) {
+            self.list().full = true;
+        }
     }
 
     /// Takes a spare, and creates one if none is ready.

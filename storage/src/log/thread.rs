@@ -85,6 +85,8 @@ impl LogThread {
     ///
     /// If a thread cannot be spawned.
     pub fn start(log: Log, on_durable: OnDurable) -> std::io::Result<Self> {
+        // A node that starts on a full disk must not report that it is ready.
+        log.spares.check_space();
         let shared = Arc::new(Queue {
             state: Mutex::new(State {
                 waiting: LogQueue::new(&log),
@@ -374,14 +376,17 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::{LogConfig, LogMode, Opening, SimDisk};
+    use crate::{LogConfig, LogMode, Opening, RealDisk, SimDisk};
+
+    fn opening() -> Opening {
+        let floors = Default::default();
+        Opening { store: [7; 16], durable_lsn: 0, floors, mode: LogMode::Create }
+    }
 
     /// A log on a disk that is full.
     fn full() -> (SimDisk, Log) {
         let disk = SimDisk::new(1);
-        let floors = Default::default();
-        let opening = Opening { store: [7; 16], durable_lsn: 0, floors, mode: LogMode::Create };
-        let opened = Log::open(Arc::new(disk.clone()), LogConfig::small(), &opening);
+        let opened = Log::open(Arc::new(disk.clone()), LogConfig::small(), &opening());
         let (mut log, _) = opened.unwrap();
         disk.set_capacity(Some(disk.used()));
         assert!(!log.maintain().unwrap() && log.health() == Health::Full);
@@ -401,6 +406,22 @@ mod tests {
         };
         let stall = StallDetector::new(log.config.stall_timeout);
         Queue { state: Mutex::new(state), work: Condvar::new(), fill: Condvar::new(), stall }
+    }
+
+    #[test]
+    fn full_disk_is_known_before_the_filler_runs() {
+        let directory = tempfile::tempdir().unwrap();
+        let disk = Arc::new(RealDisk::new(directory.path()));
+        // No disk has room for these.
+        let config = LogConfig { spares: usize::MAX, ..LogConfig::small() };
+        let (log, _) = Log::open(disk, config, &opening()).unwrap();
+        let spares = log.spares.clone();
+        let paused_filler = spares.preparing.lock().unwrap();
+        let thread = LogThread::start(log, Box::new(|_| {})).unwrap();
+        let health = thread.health();
+        thread.shared.state().closing = true;
+        drop(paused_filler);
+        assert_eq!(health, Health::Full);
     }
 
     #[test]
