@@ -48,7 +48,7 @@ use crate::disk::{is_exhausted, remove_if_exists};
 use crate::{CHECKPOINT_DIR, Disk, Group, Index, OpenMode};
 use database::Database;
 use error::catch_corruption;
-use file::{Current, Paths, exists, open_checkpoint, open_database, prepare};
+use file::{Current, Paths, exists, open_checked, open_checkpoint, open_database, prepare};
 use first_error::FirstError;
 use stage::StageFile;
 use tables::{HOST, MACHINE, begin_durable, put_meta, put_pairs};
@@ -112,7 +112,7 @@ impl CheckpointStore {
                     paths.file
                 )))?;
             }
-            current = open_checkpoint(&*disk, &paths.file, mode, cache_bytes)?;
+            current = open_checked(&*disk, &paths.file, mode, cache_bytes)?;
         } else if mode == CheckpointMode::Create {
             disk.create_dir_all(CHECKPOINT_DIR)
                 .and_then(|()| disk.sync_dir(""))
@@ -325,7 +325,7 @@ impl CheckpointStore {
             found,
             newest,
         };
-        let staged = match open_checkpoint(&*self.disk, path, self.mode, self.cache_bytes) {
+        let staged = match open_checked(&*self.disk, path, self.mode, self.cache_bytes) {
             Ok(staged) => staged,
             Err(CheckpointError::Missing { .. }) => return Err(lost("missing".to_owned())),
             Err(CheckpointError::Damaged { what, .. }) => {

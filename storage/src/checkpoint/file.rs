@@ -80,6 +80,27 @@ pub(super) fn create_database(
     Ok(Database::from(database))
 }
 
+/// Like [`open_checkpoint`], but checks all pages first if the file is opened for writing.
+///
+/// The digests cover only the pairs. redb trusts its own pages, such as the list of free ones, and
+/// would carry their corruption into every later commit under a valid checksum.
+pub(super) fn open_checked(
+    disk: &dyn Disk,
+    path: &str,
+    mode: CheckpointMode,
+    cache_bytes: usize,
+) -> Result<Current, CheckpointError> {
+    if mode == CheckpointMode::Create {
+        catch_corruption(path, || {
+            // Read-only, so that a corrupt file stays as it is. `Ok(false)` is no corruption: the
+            // checksums match, but a failed commit has leaked pages.
+            let mut database = open_database(disk, path, CheckpointMode::ReadOnly, cache_bytes)?;
+            database.check_integrity().map_err(|error| redb_error(error.into(), path))
+        })?;
+    }
+    open_checkpoint(disk, path, mode, cache_bytes)
+}
+
 /// Opens a checkpoint file and reads its metadata.
 pub(super) fn open_checkpoint(
     disk: &dyn Disk,

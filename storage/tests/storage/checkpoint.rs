@@ -126,7 +126,10 @@ fn reader_returns_a_large_table_in_order_and_detects_a_bit_flip() {
     let write = CheckpointWrite { meta: meta(1), machine_pairs, host_pairs: Vec::new() };
     open(&sim(&disk)).unwrap().write(write).unwrap();
     let read = || {
-        let mut reader = PairReader::machine(&open(&sim(&disk)).unwrap().pin().unwrap().unwrap());
+        // Opening for writing would already find the flipped bit.
+        let mode = CheckpointMode::ReadOnly;
+        let store = CheckpointStore::open(sim(&disk), Group::new(0), mode, CACHE_BYTES).unwrap();
+        let mut reader = PairReader::machine(&store.pin().unwrap().unwrap());
         for number in 0..PAIRS {
             assert_eq!(reader.next_pair().unwrap().unwrap().0, key(number));
         }
@@ -141,6 +144,33 @@ fn reader_returns_a_large_table_in_order_and_detects_a_bit_flip() {
         disk.flip_bits(path, at as u64, 1);
     }
     assert!(!read());
+}
+
+/// A store that opens but cannot write makes its node stop after every restart.
+#[test]
+fn file_with_a_corrupt_sector_is_refused_or_fully_usable() {
+    let (disk, path) = (SimDisk::new(1), "checkpoint/g0.redb");
+    let store = open(&sim(&disk)).unwrap();
+    (1..=2).for_each(|index| store.write(write(index)).unwrap());
+    drop(store);
+    let mut refused = 0;
+    // The first page holds redb's header. Its loss can select the previous commit, as after a crash.
+    for (number, sector) in (0..).zip(disk.files()[path].chunks(512)).skip(8) {
+        if sector.iter().all(|byte| *byte == 0) {
+            continue;
+        }
+        let disk = disk.fork(Keep::All);
+        disk.zero(path, 512 * number..512 * (number + 1));
+        match open(&sim(&disk)) {
+            Err(CheckpointError::Damaged { .. }) => refused += 1,
+            Err(error) => panic!("sector {number}: {error}"),
+            Ok(mut store) => {
+                store.write(write(3)).unwrap_or_else(|error| panic!("sector {number}: {error}"));
+                check(&mut store, 3);
+            }
+        }
+    }
+    assert!(refused > 0);
 }
 
 #[test]
@@ -560,7 +590,7 @@ fn reset_without_its_snapshot_is_refused() {
         let disk = disk.fork(Keep::All);
         disk.zero("checkpoint/g0.stage", 4096 * page..4096 * (page + 1));
         match open(&sim(&disk)).unwrap().recover(Some(4)) {
-            // The page was free, or holds pairs, which are verified when they are read.
+            // The page was free.
             Ok(recovered) => assert!(recovered && page > 0),
             Err(CheckpointError::NoSnapshot { reset: 4, found, .. }) => {
                 assert!(found.contains("damaged") || found.contains("incomplete"), "{found}");
