@@ -8,6 +8,7 @@ use raft::eraftpb::{Message, MessageType, Snapshot};
 use super::conf::conf_state;
 use super::entries::{core_entry, core_entry_with, tag};
 use super::fetches::Fetch;
+use super::progress::end_needless_probe;
 use super::{APPEND_BYTES_MAX, APPENDS_IN_FLIGHT, BACKLOG_BYTES_MAX, Core};
 use crate::membership::{Change, ChangeEntry, RaftId, Removed, next_step};
 use crate::snapshots::StagedSnapshot;
@@ -39,8 +40,12 @@ impl Core {
             MessageType::MsgReadIndex => self.make_request_id_unique(&mut message),
             _ => {}
         }
+        let (from, kind) = (message.from, message.get_msg_type());
         // The only possible error is a response from a node that is no longer a member.
         let _ = self.raw.step(message);
+        if kind == MessageType::MsgAppendResponse {
+            end_needless_probe(&mut self.raw.raft, from);
+        }
         self.update_election_timer();
         Ok(())
     }

@@ -61,3 +61,51 @@ impl Progress {
             && raft.store().bytes_after(self.matched) <= CAUGHT_UP_BYTES
     }
 }
+
+/// Ends the probing of a follower that has the whole log.
+///
+/// `raft` probes after a snapshot, and stops when the follower acknowledges a further entry. If the
+/// snapshot ends at the last index, an idle group has no such entry.
+pub(super) fn end_needless_probe(raft: &mut Raft<Store>, follower: RaftId) {
+    let last = raft.raft_log.last_index();
+    if raft.state == StateRole::Leader
+        && let Some(progress) = raft.mut_prs().get_mut(follower)
+        && progress.state == ProgressState::Probe
+        && progress.matched == last
+    {
+        progress.become_replicate();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::SnapshotStatus;
+    use raft::eraftpb::{Message, MessageType};
+
+    use crate::core::fixture::Cluster;
+
+    /// The acknowledgement and the end of the transfer reach the leader by different paths.
+    #[test]
+    fn follower_has_caught_up_after_a_snapshot_of_the_whole_log() {
+        for is_acknowledged_first in [false, true] {
+            let mut cluster = Cluster::elected(3);
+            let leader = cluster.core(1);
+            let (term, last) = (leader.term(), leader.last_index());
+            let progress = leader.raw.raft.mut_prs().get_mut(2).unwrap();
+            progress.matched = 0;
+            progress.become_snapshot(last);
+
+            if !is_acknowledged_first {
+                leader.raw.report_snapshot(2, SnapshotStatus::Finish);
+            }
+            let mut ack = Message::default();
+            ack.set_msg_type(MessageType::MsgAppendResponse);
+            (ack.from, ack.to, ack.term, ack.index) = (2, 1, term, last);
+            leader.receive(ack).unwrap();
+            leader.raw.report_snapshot(2, SnapshotStatus::Finish);
+
+            let progress = leader.progress(2).unwrap();
+            assert!(progress.has_caught_up(&leader.raw.raft), "{progress:?}");
+        }
+    }
+}
