@@ -40,6 +40,7 @@ pub struct ShardMachine {
 impl ShardMachine {
     pub(crate) fn new(shards: Shards, core: Core, extensions: Arc<Extensions>) -> Self {
         let world = Arc::new(World::new());
+        world.set_bytes(core.bytes, core.limits.state_bytes_max);
         let world_index = shards.add(Arc::clone(&world));
         Self { shards, world_index, world, core, extensions, answer: AnswerBuffer::default() }
     }
@@ -147,7 +148,7 @@ impl StateMachine for ShardMachine {
             self.apply_run(run, batch.log_time, outcomes);
             self.core.make_room();
         }
-        self.world.set_bytes(self.core.bytes);
+        self.world.set_bytes(self.core.bytes, self.core.limits.state_bytes_max);
     }
 
     fn knows(&self, frame: &Frame) -> Result<(), String> {
@@ -197,7 +198,7 @@ impl StateMachine for ShardMachine {
         // Readers keep seeing the old state until the new one is complete.
         let (core, world) = restore(reader, self.core.limits, &self.extensions)?;
         let world = Arc::new(world);
-        world.set_bytes(core.bytes);
+        world.set_bytes(core.bytes, core.limits.state_bytes_max);
         self.core = core;
         self.world = Arc::clone(&world);
         self.shards.replace(self.world_index, world);

@@ -9,6 +9,7 @@ use quorate_replicator::{GroupId, ReadError, ShardKey};
 use crate::envelope;
 use crate::extensions::Extensions;
 use crate::shard::{ShardView, State};
+use crate::state_limit::StateLimit;
 use crate::world::World;
 
 /// A read handle to the shards of a machine. Clones refer to the same shards.
@@ -106,6 +107,16 @@ impl Shards {
     /// Returns the total bytes charged for all shards, as of the last batch.
     pub fn state_bytes(&self) -> u64 {
         self.worlds().iter().map(|world| world.bytes()).sum()
+    }
+
+    /// Returns the state size and limit of each group, as of its last batch on this node.
+    pub fn state_limits(&self) -> Vec<StateLimit> {
+        let limit = |(number, world): (u32, Arc<World>)| StateLimit {
+            group: GroupId::new(number),
+            bytes: world.bytes(),
+            bytes_max: world.bytes_max(),
+        };
+        (0..).zip(self.worlds()).map(limit).collect()
     }
 
     /// Adds the next group's `World` and returns its index.

@@ -18,6 +18,7 @@ pub(crate) struct World {
     /// The keys of `shards`, sorted.
     names: RwLock<BTreeSet<ShardKey>>,
     bytes: AtomicU64,
+    bytes_max: AtomicU64,
 }
 
 impl World {
@@ -26,6 +27,7 @@ impl World {
             shards: DashMap::new(),
             names: RwLock::new(BTreeSet::new()),
             bytes: AtomicU64::new(0),
+            bytes_max: AtomicU64::new(0),
         }
     }
 
@@ -36,7 +38,7 @@ impl World {
             by_name.insert(shard.key().clone(), Arc::clone(shard));
         }
         let names = shards.iter().map(|shard| shard.key().clone()).collect();
-        Self { shards: by_name, names: RwLock::new(names), bytes: AtomicU64::new(0) }
+        Self { shards: by_name, names: RwLock::new(names), ..Self::new() }
     }
 
     pub(crate) fn shard(&self, key: &ShardKey) -> Option<Arc<Shard>> {
@@ -58,7 +60,12 @@ impl World {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_bytes(&self, bytes: u64) {
+    pub(crate) fn bytes_max(&self) -> u64 {
+        self.bytes_max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_bytes(&self, bytes: u64, bytes_max: u64) {
+        self.bytes_max.store(bytes_max, Ordering::Relaxed);
         self.bytes.store(bytes, Ordering::Relaxed);
     }
 
