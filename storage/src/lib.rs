@@ -35,7 +35,7 @@ pub use disk::{Fault, Keep, SimDisk, is_power_cut};
 pub use log::fuzzing;
 pub use log::{
     Health, LOG_DIR, Log, LogConfig, LogError, LogFeed, LogMode, LogQueue, LogReader, LogThread,
-    OnDurable, Opening, StallDetector,
+    OnDurable, OnFlush, Opening, StallDetector,
 };
 pub use record::{Body, Entry, Group, Index, Record, Recovered, Seq, Tag};
 #[doc(hidden)]

@@ -48,7 +48,7 @@ pub use paths::LOG_DIR;
 pub use queue::{LogFeed, LogQueue};
 pub use reader::LogReader;
 pub use stall::StallDetector;
-pub use thread::{LogThread, OnDurable};
+pub use thread::{LogThread, OnDurable, OnFlush};
 
 use crate::{Disk, DiskFile, Group, Index, OpenMode, Record, Recovered, Seq};
 use format::{
@@ -128,6 +128,7 @@ pub struct Log {
     leftovers: Vec<String>,
     /// Whether the last block says that the log was closed.
     ends_closed: bool,
+    was_interrupted: bool,
     closed: bool,
     read_only: bool,
     /// Whether the disk was nearly full when the log last started a segment.
@@ -239,6 +240,7 @@ impl Log {
             free: Vec::new(),
             leftovers,
             ends_closed: found.end.as_ref().is_some_and(|end| end.closed),
+            was_interrupted: found.end.as_ref().is_some_and(|end| !end.closed),
             closed: false,
             read_only,
             low_space: false,
@@ -280,6 +282,11 @@ impl Log {
     /// The log itself ignores the value, so that runs stay deterministic.
     pub fn flush_latency(&self) -> Option<Duration> {
         self.flush_latency
+    }
+
+    /// Whether the log existed when it was opened, and its last writer had not closed it.
+    pub const fn was_interrupted(&self) -> bool {
+        self.was_interrupted
     }
 
     /// Returns the total size of the segments, excluding spares.

@@ -210,6 +210,11 @@ impl LogReader {
         self.shared.state().durable_lsn
     }
 
+    /// Returns the number of segments, excluding spares.
+    pub fn segments(&self) -> usize {
+        self.shared.state().files.len()
+    }
+
     /// Returns the current size of the tail cache.
     pub fn cache_bytes(&self) -> usize {
         self.shared.state().cache.bytes()

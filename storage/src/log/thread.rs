@@ -14,7 +14,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{Health, Log, LogError, LogFeed, LogQueue, LogReader, StallDetector};
 use crate::{Group, Record, Seq};
@@ -32,6 +32,11 @@ const FULL_RETRY_MAX: Duration = Duration::from_secs(3);
 ///
 /// Receives the last durable sequence number of each group, or the error that stopped the log.
 pub type OnDurable = Box<dyn Fn(Result<&[(Group, Seq)], &LogError>) + Send>;
+
+/// A callback that runs on the writer thread once per commit, before [`OnDurable`].
+///
+/// Receives the time that the write and the flush took, and the bytes of the records.
+pub type OnFlush = Box<dyn Fn(Duration, usize) + Send>;
 
 /// A log with a thread that commits submitted writes as soon as it can.
 ///
@@ -85,6 +90,19 @@ impl LogThread {
     ///
     /// If a thread cannot be spawned.
     pub fn start(log: Log, on_durable: OnDurable) -> std::io::Result<Self> {
+        Self::start_timed(log, on_durable, Box::new(|_, _| {}))
+    }
+
+    /// Like [`start`](Self::start), and reports each commit to `on_flush`.
+    ///
+    /// # Errors
+    ///
+    /// If a thread cannot be spawned.
+    pub fn start_timed(
+        log: Log,
+        on_durable: OnDurable,
+        on_flush: OnFlush,
+    ) -> std::io::Result<Self> {
         // A node that starts on a full disk must not report that it is ready.
         log.spares.check_space();
         let shared = Arc::new(Queue {
@@ -110,7 +128,7 @@ impl LogThread {
         let queue = Arc::clone(&shared);
         let writer = std::thread::Builder::new()
             .name("quorate-log".to_owned())
-            .spawn(move || Writer::new(log, queue, on_durable).run());
+            .spawn(move || Writer::new(log, queue, on_durable, on_flush).run());
         let writer = match writer {
             Ok(writer) => writer,
             Err(error) => {
@@ -214,6 +232,7 @@ struct Writer {
     log: Log,
     queue: Arc<Queue>,
     on_durable: OnDurable,
+    on_flush: OnFlush,
     feed: LogFeed,
     /// Whether segment maintenance has more work.
     more: bool,
@@ -222,9 +241,17 @@ struct Writer {
 }
 
 impl Writer {
-    fn new(log: Log, queue: Arc<Queue>, on_durable: OnDurable) -> Self {
+    fn new(log: Log, queue: Arc<Queue>, on_durable: OnDurable, on_flush: OnFlush) -> Self {
         let checked_segment = log.active.segment;
-        Self { log, queue, on_durable, feed: LogFeed::default(), more: true, checked_segment }
+        Self {
+            log,
+            queue,
+            on_durable,
+            on_flush,
+            feed: LogFeed::default(),
+            more: true,
+            checked_segment,
+        }
     }
 
     fn run(mut self) {
@@ -285,11 +312,13 @@ impl Writer {
     /// Commits the writes that are due, or all with `all`. Returns `false` if they do not fit.
     fn commit(&mut self, all: bool) -> Result<bool, LogError> {
         while self.log.wants_commit() || all && self.log.has_pending() {
+            let (began, pending) = (Instant::now(), self.log.pending_bytes());
             let durable = match self.queue.stall.time(|| self.log.commit(), Result::is_ok) {
                 Ok(durable) => durable,
                 Err(LogError::Full) => return Ok(false),
                 Err(error) => return Err(error),
             };
+            (self.on_flush)(began.elapsed(), pending - self.log.pending_bytes());
             // The commit has freed queue capacity, which the callback may use at once.
             self.note(all);
             (self.on_durable)(Ok(&durable));
@@ -453,7 +482,7 @@ mod tests {
     fn writer_wakes_the_filler_on_a_full_disk() {
         let (_disk, log) = full();
         let queue = Arc::new(queue(&log, false));
-        Writer::new(log, Arc::clone(&queue), Box::new(|_| {})).note(false);
+        Writer::new(log, Arc::clone(&queue), Box::new(|_| {}), Box::new(|_, _| {})).note(false);
         assert!(queue.state().wants_fill);
     }
 }
