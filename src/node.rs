@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_events::EventStore;
 use quorate_lock::Locks;
 use quorate_replicator::{
-    Clock, CloseError, Consistency, EventStream, GroupId, ReadError, Replicator,
+    Clock, CloseError, Consistency, EventStream, GroupId, Metrics, ReadError, Replicator,
     ReplicatorExt as _, Session, Status, Transport,
 };
 use quorate_shard::{Kv, Shards};
@@ -155,6 +155,11 @@ impl<S> Node<S> {
     /// Returns the current status of the node.
     pub fn status(&self) -> Status {
         self.replicator.status()
+    }
+
+    /// Returns the latencies, queue lengths and counters of the node.
+    pub fn metrics(&self) -> Metrics {
+        self.replicator.metrics()
     }
 
     /// Returns the events of the node from now on.

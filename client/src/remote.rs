@@ -20,6 +20,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::time::Instant;
+use tracing::{field, trace_span};
 
 use crate::call::Unanswered;
 use crate::link::Link;
@@ -410,6 +411,7 @@ impl Refusal for ReadError {
 #[async_trait]
 impl Replicator for Remote {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
+        let _span = trace_span!(target: "quorate::frame", "call", frame = %frame.id);
         let request = match self.trust {
             Some(_) => Request::ProposeProven(frame),
             None => Request::Propose(frame),
@@ -423,6 +425,12 @@ impl Replicator for Remote {
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
         let count = frames.len();
+        let _span = trace_span!(
+            target: "quorate::frame",
+            "call",
+            frame = frames.first().map(|first| field::display(first.id)),
+            frames = count,
+        );
         let unknown = || vec![Decision::Timeout; count];
         let request = match self.trust {
             Some(_) => Request::ProposeManyProven(frames),

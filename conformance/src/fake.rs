@@ -35,8 +35,8 @@ use async_trait::async_trait;
 use futures_core::Stream;
 use quorate_replicator::{
     AdminError, CloseError, Consistency, Cursor, DecidedBatch, Decision, Durability, Event,
-    EventStream, Frame, FrameId, GroupId, Handler, Health, MemberChange, NodeId, Pinned, Position,
-    ProposeError, ReadError, Replicator, Scope, ShardKey, Signer, Status, SubscribeError,
+    EventStream, Frame, FrameId, GroupId, Handler, Health, MemberChange, Metrics, NodeId, Pinned,
+    Position, ProposeError, ReadError, Replicator, Scope, ShardKey, Signer, Status, SubscribeError,
     Subscription,
 };
 
@@ -247,6 +247,10 @@ impl<S: Script> Replicator for FakeReplicator<S> {
 
     fn health(&self) -> Health {
         self.0.status().health
+    }
+
+    fn metrics(&self) -> Metrics {
+        Metrics::default()
     }
 
     fn signer(&self) -> io::Result<Option<Signer>> {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, DecodedBatch, Placed, batch_protocol};
 use quorate_replicator::{BatchFrame, LogTime};
 use quorate_storage::{Body, Entry, Index};
+use tracing::{Level, enabled, trace, trace_span};
 
 use crate::completion::Completion;
 use crate::hashed_frame::HashedFrame;
@@ -16,6 +17,8 @@ use crate::state::{AppliedBatch, GroupState};
 pub(crate) struct Applied {
     /// The number of frames in the batch.
     pub(crate) frames: usize,
+    /// The encoded size of the batch.
+    pub(crate) bytes: usize,
     /// The accepted mutations.
     pub(crate) accepted: Vec<BatchFrame>,
     /// The number of rejected frames.
@@ -38,6 +41,7 @@ pub(crate) fn apply(
     completed: &mut Vec<Completion>,
 ) -> Result<Applied, String> {
     let index = entry.index;
+    let _span = trace_span!(target: "quorate::frame", "apply", index).entered();
     let placed_here = pool.deliver(Placed { index, tag: entry.tag });
     let is_remote = placed_here.is_none() && matches!(entry.body, Body::Frames(_));
     let (applied, waiters, size) = match (placed_here, &entry.body) {
@@ -74,8 +78,22 @@ pub(crate) fn apply(
     if had_released {
         pool.drop_unwanted();
     }
+    if enabled!(target: "quorate::frame", Level::TRACE) {
+        trace_frames(&applied);
+    }
     let AppliedBatch { accepted, skipped, rejected } = applied;
-    Ok(Applied { frames: accepted.len() + skipped.len(), accepted, rejected, is_remote })
+    let frames = accepted.len() + skipped.len();
+    Ok(Applied { frames, bytes: size, accepted, rejected, is_remote })
+}
+
+#[cold]
+fn trace_frames(batch: &AppliedBatch) {
+    for BatchFrame { slot, frame } in &batch.accepted {
+        trace!(target: "quorate::frame", frame = %frame.id, slot, "applied");
+    }
+    for frame in &batch.skipped {
+        trace!(target: "quorate::frame", frame = %frame.id, "skipped");
+    }
 }
 
 /// Decodes a batch, and checks that this node would apply it as its proposer does.

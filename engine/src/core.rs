@@ -29,6 +29,7 @@ use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, Deliver, Demand, Input, Now, Placed};
 use quorate_replicator::Event;
 use quorate_storage::{Entry, Seq};
+use tracing::trace_span;
 
 use crate::admin::{Administration, Command};
 use crate::admission::Admission;
@@ -42,6 +43,7 @@ use crate::engine_loop::EngineLoop;
 use crate::forwarding::Forwarder;
 use crate::group_clock::GroupClock;
 use crate::log_progress::LogProgress;
+use crate::meter::Meter;
 use crate::panics::catch_panic;
 use crate::peer_set::MemberList;
 use crate::pool::Pool;
@@ -91,14 +93,21 @@ pub struct HostCore<C: Responders> {
     admin: Administration,
     /// Knows the proposer, and whether the replica is ready or has stopped.
     status: Status,
+    /// Counts and times batches.
+    meter: Meter,
 }
 
 impl<C: Responders> HostCore<C> {
     /// Performs the pending work. Returns `true` if another turn should follow immediately.
     pub fn turn(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
+        self.meter.begin_turn();
         if self.status.is_stopped() {
             return false;
         }
+        // A turn serves all callers, so it is no child of the caller whose thread runs it.
+        let Status { node, group, .. } = &self.status;
+        let _span =
+            trace_span!(target: "quorate::frame", parent: None, "turn", %node, %group).entered();
         // A panic in the state machine or the engine stops only this group, and fails its callers.
         let again = catch_panic(|| self.run(now, effects)).unwrap_or_else(|message| {
             // The simulator matches "panic", so that text must not change.
@@ -149,6 +158,7 @@ impl<C: Responders> HostCore<C> {
         self.checkpoint(now, effects);
         self.seal(effects);
         self.report(now, effects);
+        self.meter.end_turn(now, &mut self.pool);
         frames_left == 0 || self.engine.has_inputs()
     }
 
@@ -321,6 +331,7 @@ impl<C: Responders> HostCore<C> {
         let Self { decoder, state, pool, responders, .. } = self;
         let batch = apply(entry, decoder, state, pool, &mut responders.completed)?;
         self.status.count_decided(batch.accepted.len() as u64, batch.rejected);
+        self.meter.applied(batch.frames, batch.bytes);
         self.subscriptions.applied(self.state.position(), batch.accepted);
         self.observe_log_time(now, batch.is_remote);
         self.checkpoints.applied(now, mark, before, &self.state);

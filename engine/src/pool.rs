@@ -29,6 +29,7 @@ use quorate_replicator::limits::{BATCH_BYTES_MAX, BATCH_FRAMES_MAX, BATCH_RUNS_M
 use quorate_replicator::planted;
 use quorate_replicator::{Decision, Frame, LogTime, NodeId, ProposeError};
 use quorate_storage::Index;
+use tracing::{Level, enabled, trace};
 
 use crate::completion::{Completion, ResponderId};
 use crate::content::Content;
@@ -50,6 +51,17 @@ pub(crate) struct Pool {
     placed: VecDeque<PlacedBatch>,
     forwards: Forwards,
     copies: Copies,
+    /// The newest batch or forward, until the meter takes it.
+    dispatch: Option<Dispatch>,
+}
+
+/// Frames that have left the idle queue together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Dispatch {
+    /// The batch at this index.
+    Placed(Index),
+    /// The forward with this number.
+    Forwarded(u64),
 }
 
 /// A batch that the engine drives.
@@ -202,6 +214,13 @@ impl Pool {
 
     /// Records that the engine accepted a batch.
     pub(crate) fn place(&mut self, placed: Placed, stamped: LogTime, frames: Vec<Pending>) {
+        if enabled!(target: "quorate::frame", Level::TRACE) {
+            for pending in &frames {
+                let (frame, index) = (pending.frame().id, placed.index);
+                trace!(target: "quorate::frame", %frame, index, "batched");
+            }
+        }
+        self.dispatch = Some(Dispatch::Placed(placed.index));
         self.placed.push_back(PlacedBatch { placed, stamped, frames });
     }
 
@@ -271,7 +290,29 @@ impl Pool {
 
     /// Records that `frames` are forwarded to the proposer, and returns the forward's number.
     pub(crate) fn forward(&mut self, frames: Vec<Pending>) -> u64 {
-        self.forwards.push(frames, &mut self.waiters)
+        if enabled!(target: "quorate::frame", Level::TRACE) {
+            for pending in &frames {
+                trace!(target: "quorate::frame", frame = %pending.frame().id, "forwarded");
+            }
+        }
+        let number = self.forwards.push(frames, &mut self.waiters);
+        self.dispatch = Some(Dispatch::Forwarded(number));
+        number
+    }
+
+    /// Returns the newest batch or forward since the last call.
+    pub(crate) const fn take_dispatch(&mut self) -> Option<Dispatch> {
+        self.dispatch.take()
+    }
+
+    /// Returns whether a batch or forward, or one before it, is still undecided.
+    pub(crate) fn awaits(&self, dispatch: Dispatch) -> bool {
+        match dispatch {
+            Dispatch::Placed(index) => {
+                self.placed.front().is_some_and(|oldest| oldest.placed.index <= index)
+            }
+            Dispatch::Forwarded(number) => self.oldest_forward().is_some_and(|it| it <= number),
+        }
     }
 
     /// Returns the size of the frames that are forwarded but not decided.

@@ -28,6 +28,7 @@ pub(crate) struct Status {
     accepted: u64,
     rejected: u64,
     timeouts: u64,
+    pub(crate) leader_changes: u64,
 }
 
 impl Status {
@@ -51,6 +52,7 @@ impl Status {
             accepted: 0,
             rejected: 0,
             timeouts: 0,
+            leader_changes: 0,
         }
     }
 
@@ -107,6 +109,7 @@ impl Status {
         }
         if changed {
             self.proposer = leader;
+            self.leader_changes += u64::from(leader.is_some());
             events.push(Event::Leader { group: self.group, leader });
         }
         changed

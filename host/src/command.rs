@@ -14,7 +14,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::snapshots::SnapshotReport;
 use crate::waiters::{
-    AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Subscriber,
+    AdminAnswer, DecisionAnswer, ProposeAnswer, ProposeManyAnswer, ReadAnswer, Subscriber, Timed,
 };
 
 /// A request or report for the next round.
@@ -57,9 +57,9 @@ impl Command {
 /// A request or report for one group.
 #[derive(Debug)]
 pub(crate) enum ForGroup {
-    Propose(HashedFrame, Duration, oneshot::Sender<ProposeAnswer>),
-    ProposeMany(Vec<HashedFrame>, Duration, oneshot::Sender<ProposeManyAnswer>),
-    Read(Consistency, Duration, oneshot::Sender<ReadAnswer>),
+    Propose(HashedFrame, Duration, Timed<ProposeAnswer>),
+    ProposeMany(Vec<HashedFrame>, Duration, Timed<ProposeManyAnswer>),
+    Read(Consistency, Duration, Timed<ReadAnswer>),
     Decision(FrameId, Duration, oneshot::Sender<DecisionAnswer>),
     Subscribe(Scope, Cursor, Subscriber),
     Admin(Admin, Duration, oneshot::Sender<AdminAnswer>),
@@ -80,5 +80,5 @@ pub(crate) enum ForGroup {
 pub(crate) struct SpreadPart {
     pub(crate) group: usize,
     pub(crate) frames: Vec<HashedFrame>,
-    pub(crate) responder: oneshot::Sender<ProposeManyAnswer>,
+    pub(crate) responder: Timed<ProposeManyAnswer>,
 }

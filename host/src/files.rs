@@ -6,12 +6,12 @@ use quorate_engine::{Stores, StoresConfig};
 use quorate_replicator::{Durability, Env, OpenError, SessionId, StateMachine, limits};
 use quorate_storage::{
     DataDir, DataMode, Disk, Group, Health, Identity, Log, LogError, LogThread, MemoryDisk,
-    OnDurable, RealDisk, Record, Seq, StallDetector,
+    OnDurable, OnFlush, RealDisk, Record, Seq, StallDetector,
 };
 
 use crate::HostConfig;
 use crate::command::{Command, ForGroup};
-use crate::inbox::Inbox;
+use crate::shared::Shared;
 
 /// A record may fill at most half a segment. The largest record is a full batch plus one frame of
 /// maximum size.
@@ -111,24 +111,31 @@ pub(crate) fn open(
 }
 
 impl Files {
-    /// Starts the log writer, which reports durable writes to `inbox`.
+    /// Starts the log writer, which reports durable writes to the inbox.
     pub(crate) fn start(
         directory: DataDir,
         log: Log,
         durability: Durability,
-        inbox: &Arc<Inbox<Command>>,
+        shared: &Arc<Shared>,
     ) -> std::io::Result<Self> {
+        shared.status_cache().metrics.recovered_from_crash = log.was_interrupted();
         if durability == Durability::Memory {
             return Ok(Self { log: LogSide::Inline(Box::new(log)), directory });
         }
-        let inbox = Arc::clone(inbox);
+        let inbox = Arc::clone(&shared.inbox);
         let on_durable: OnDurable = Box::new(move |durable| match durable {
             Ok(durable) => inbox.report_all(durable.iter().map(|(group, seq)| {
                 Command::Group(group.number() as usize, ForGroup::Durable(*seq))
             })),
             Err(error) => inbox.report_to_thread(Command::LogFailed(error.to_string())),
         });
-        let log = LogSide::Thread(LogThread::start(log, on_durable)?);
+        let shared = Arc::clone(shared);
+        let on_flush: OnFlush = Box::new(move |duration, bytes| {
+            let metrics = &mut shared.status_cache().metrics;
+            metrics.log_flushes.record(duration);
+            metrics.log_written_bytes += bytes as u64;
+        });
+        let log = LogSide::Thread(LogThread::start_timed(log, on_durable, on_flush)?);
         Ok(Self { log, directory })
     }
 

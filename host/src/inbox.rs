@@ -204,6 +204,11 @@ impl<T> Inbox<T> {
         }
     }
 
+    /// Returns the number of commands that wait for the next round.
+    pub(crate) fn waiting(&self) -> usize {
+        self.lock().waiting.len()
+    }
+
     /// Closes the inbox and returns the commands that are still queued.
     pub(crate) fn close(&self) -> Vec<T> {
         let mut state = self.lock();

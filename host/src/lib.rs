@@ -24,6 +24,7 @@ mod group_slot;
 mod hosted;
 mod inbox;
 mod listeners;
+mod meter;
 mod network;
 mod node;
 mod offline;

@@ -11,13 +11,14 @@ use quorate_engine::engine::{Admin, Inspector};
 use quorate_engine::{HashedFrame, ProvedBatch, checkpoint_position};
 use quorate_replicator::{
     AdminError, Clock, CloseError, Consistency, Cursor, DecidedBatch, Decision, Durability,
-    EventStream, Frame, FrameId, GroupId, Handler, Health, MemberChange, NodeId, Pinned, Position,
-    ProposeError, ReadError, Replicator, Resource, Scope, ShardKey, Signer, Status, SubscribeError,
-    Subscription, Transport,
+    EventStream, Frame, FrameId, GroupId, Handler, Health, MemberChange, Metrics, NodeId, Pinned,
+    Position, ProposeError, ReadError, Replicator, Resource, Scope, ShardKey, Signer, Status,
+    SubscribeError, Subscription, Transport,
 };
 use quorate_storage::{CheckpointStore, LogReader};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
+use tracing::{field, trace_span};
 
 use crate::command::{Command, ForGroup, SpreadPart};
 use crate::inbox::Refused;
@@ -25,7 +26,7 @@ use crate::pinned::HostPinned;
 use crate::shared::Shared;
 use crate::snapshots::Snapshots;
 use crate::subscription_control::Control;
-use crate::waiters::{Recipient, Subscriber};
+use crate::waiters::{Recipient, Subscriber, Timed};
 use crate::{peer_notes, proved, subscriber};
 
 /// One node with its groups.
@@ -44,6 +45,7 @@ pub(crate) struct HostNode {
     pub(crate) transport: Option<Arc<dyn Transport>>,
     pub(crate) snapshots: Option<Arc<Snapshots>>,
     pub(crate) reader: LogReader,
+    pub(crate) segment_bytes: u64,
     /// The inspector of each group, which checks frames before they are proposed.
     pub(crate) inspectors: Vec<Option<Arc<dyn Inspector>>>,
     /// Where subscribers' tasks run.
@@ -66,7 +68,13 @@ impl HostNode {
     }
 
     fn deadline(&self, within: Duration) -> Duration {
-        self.clock.now().saturating_add(within)
+        self.begin_call(within).1
+    }
+
+    /// Returns the start and the deadline of a call.
+    fn begin_call(&self, within: Duration) -> (Duration, Duration) {
+        let now = self.clock.now();
+        (now, now.saturating_add(within))
     }
 
     /// Queues a request for the next round and waits for the answer. Returns `lost` if the node
@@ -101,10 +109,10 @@ impl HostNode {
                 positions.push(position);
                 continue;
             }
-            let deadline = self.deadline(Duration::ZERO);
+            let (began, deadline) = self.begin_call(Duration::ZERO);
             let reached = self.request(
                 group,
-                |responder| ForGroup::Read(Consistency::Local, deadline, responder),
+                |sender| ForGroup::Read(Consistency::Local, deadline, Timed { sender, began }),
                 |refused| self.read_refused(refused),
                 ReadError::Closed,
             );
@@ -121,6 +129,7 @@ impl HostNode {
     }
 
     fn propose_refused(&self, refused: Refused) -> ProposeError {
+        self.shared.status_cache().metrics.proposals_failed += 1;
         match refused {
             Refused::Full => ProposeError::Overloaded {
                 resource: Resource::Frames,
@@ -143,14 +152,16 @@ impl HostNode {
 #[async_trait]
 impl Replicator for HostNode {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
-        let deadline = self.deadline(within);
+        let _span =
+            trace_span!(target: "quorate::frame", "propose", node = %self.node, frame = %frame.id);
+        let (began, deadline) = self.begin_call(within);
         let group = self.group_index(&frame.shard);
         self.admits(group, std::slice::from_ref(&frame))?;
         // Hash a large frame on the caller's thread too.
         let frame = HashedFrame::lazy(frame);
         self.request(
             group,
-            |responder| ForGroup::Propose(frame, deadline, responder),
+            |sender| ForGroup::Propose(frame, deadline, Timed { sender, began }),
             |refused| self.propose_refused(refused),
             ProposeError::Closed { submitted: true },
         )
@@ -162,16 +173,23 @@ impl Replicator for HostNode {
         frames: Vec<Frame>,
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
-        let deadline = self.deadline(within);
+        let _span = trace_span!(
+            target: "quorate::frame",
+            "propose",
+            node = %self.node,
+            frame = frames.first().map(|first| field::display(first.id)),
+            frames = frames.len(),
+        );
+        let (began, deadline) = self.begin_call(within);
         let group = frames.first().map_or(0, |frame| self.group_index(&frame.shard));
         if self.groups > 1 && frames.iter().any(|frame| self.group_index(&frame.shard) != group) {
-            return self.propose_spread(frames, deadline).await;
+            return self.propose_spread(frames, began, deadline).await;
         }
         self.admits(group, &frames)?;
         let frames = frames.into_iter().map(HashedFrame::lazy).collect();
         self.request(
             group,
-            |responder| ForGroup::ProposeMany(frames, deadline, responder),
+            |sender| ForGroup::ProposeMany(frames, deadline, Timed { sender, began }),
             |refused| self.propose_refused(refused),
             ProposeError::Closed { submitted: true },
         )
@@ -244,10 +262,10 @@ impl Replicator for HostNode {
         level: Consistency,
         within: Duration,
     ) -> Result<Position, ReadError> {
-        let deadline = self.deadline(within);
+        let (began, deadline) = self.begin_call(within);
         self.request(
             self.group_index(shard),
-            |responder| ForGroup::Read(level, deadline, responder),
+            |sender| ForGroup::Read(level, deadline, Timed { sender, began }),
             |refused| self.read_refused(refused),
             ReadError::Closed,
         )
@@ -292,6 +310,15 @@ impl Replicator for HostNode {
     fn health(&self) -> Health {
         let health = self.shared.status_cache().health();
         self.unless_closed(health)
+    }
+
+    fn metrics(&self) -> Metrics {
+        let mut metrics = self.shared.status_cache().metrics.clone();
+        metrics.inbox_commands = self.shared.inbox.waiting() as u64;
+        metrics.log_bytes = self.reader.segments() as u64 * self.segment_bytes;
+        let store = self.checkpoints.first().and_then(Weak::upgrade);
+        metrics.disk_free_bytes = store.and_then(|store| store.free_bytes());
+        metrics
     }
 
     async fn decided(&self, group: GroupId, index: u64) -> Result<DecidedBatch, ReadError> {
@@ -402,6 +429,7 @@ impl HostNode {
     async fn propose_spread(
         &self,
         frames: Vec<Frame>,
+        began: Duration,
         deadline: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
         let group_indexes: Vec<_> =
@@ -415,9 +443,9 @@ impl HostNode {
         }
         let (mut parts, mut answers) = (Vec::new(), Vec::new());
         for (group, frames) in spread {
-            let (responder, answer) = oneshot::channel();
+            let (sender, answer) = oneshot::channel();
             let frames = frames.into_iter().map(HashedFrame::lazy).collect();
-            parts.push(SpreadPart { group, frames, responder });
+            parts.push(SpreadPart { group, frames, responder: Timed { sender, began } });
             answers.push((group, answer));
         }
         self.shared

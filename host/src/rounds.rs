@@ -19,6 +19,7 @@ use crate::evidence::EvidenceLog;
 use crate::files::Files;
 use crate::group_slot::GroupSlot;
 use crate::inbox::{Consumer, Round};
+use crate::meter::Meter;
 use crate::network::Network;
 use crate::reclaim::Reclaimer;
 use crate::runtime_time::RuntimeTime;
@@ -51,6 +52,7 @@ pub(crate) struct Rounds {
     /// `None` if retained log must stay even on a full disk.
     pub(crate) reclaimer: Option<Reclaimer>,
     pub(crate) evidence: EvidenceLog,
+    pub(crate) meter: Meter,
     /// Set by the last round: `Ok` if the node was closed, or the cause of a panic.
     pub(crate) ended: Option<Result<(), String>>,
 }
@@ -122,7 +124,10 @@ impl Rounds {
         let again = slot.core.turn(now, &mut slot.effects);
         let answers = slot.effects.answers.len();
         // Publish first, so that a caller never sees a status older than its answer.
-        self.shared.status_cache().publish(group, &slot.core);
+        let mut status_cache = self.shared.status_cache();
+        status_cache.publish(group, &slot.core);
+        self.meter.turn(now, group, slot, &mut status_cache.metrics);
+        drop(status_cache);
         if let Err(cause) = self.perform(now, group) {
             self.fail_all(&cause);
         } else if again {
@@ -183,6 +188,7 @@ impl Rounds {
     }
 
     fn report_peer(&mut self, node: NodeId, alive: bool) {
+        self.meter.peer(node, alive);
         self.schedule.wake_all();
         for slot in &mut self.groups {
             slot.core.input(Input::Peer { node, alive });

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_engine::HostCore;
-use quorate_replicator::{GroupStatus, Health};
+use quorate_replicator::{GroupMetrics, GroupStatus, Health, Metrics};
 use quorate_storage::StallDetector;
 use tokio::sync::watch;
 
@@ -37,11 +37,14 @@ pub(crate) struct StatusCache {
     pub(crate) closing: bool,
     pub(crate) full: bool,
     pub(crate) stall: Option<StallDetector>,
+    pub(crate) metrics: Metrics,
 }
 
 impl Shared {
     pub(crate) fn new(inbox: Arc<Inbox<Command>>, groups: Vec<GroupStatus>) -> Self {
         let waiting = vec![true; groups.len()];
+        let mut metrics = Metrics::default();
+        metrics.groups = vec![GroupMetrics::default(); groups.len()];
         let status_cache = StatusCache {
             groups,
             waiting,
@@ -50,6 +53,7 @@ impl Shared {
             closing: false,
             full: false,
             stall: None,
+            metrics,
         };
         Self {
             inbox,

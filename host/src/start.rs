@@ -16,6 +16,7 @@ use crate::evidence::EvidenceLog;
 use crate::files::{self, Files};
 use crate::group_slot::GroupSlot;
 use crate::inbox::Inbox;
+use crate::meter::Meter;
 use crate::network::Network;
 use crate::node::HostNode;
 use crate::placement::Placement;
@@ -77,7 +78,7 @@ pub(crate) fn start(
         }
         Arc::new(snapshots)
     });
-    let files = Files::start(opened.directory, opened.log, env.durability, &inbox)
+    let files = Files::start(opened.directory, opened.log, env.durability, &shared)
         .map_err(thread_failed)?;
     shared.status_cache().stall = files.log.stall_detector();
     let fetches = workers::fetches(reader.clone(), Arc::clone(&inbox)).map_err(thread_failed)?;
@@ -113,6 +114,7 @@ pub(crate) fn start(
         full: false,
         reclaimer: config.trim_on_low_space.then(Reclaimer::default),
         evidence: EvidenceLog::default(),
+        meter: Meter::new(Arc::clone(&shared), Arc::clone(&env.clock)),
         ended: None,
     };
     let served = Arc::clone(&inbox);
@@ -136,6 +138,7 @@ pub(crate) fn start(
         transport: env.transport,
         snapshots,
         reader: proofs,
+        segment_bytes: config.log.segment_bytes,
         inspectors,
         runtime,
     }))

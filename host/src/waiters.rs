@@ -1,6 +1,7 @@
 //! How tasks wait for the answers of a round.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_engine::{Chunk, Responders, SubscriptionEndReason, SubscriptionId};
 use quorate_replicator::{AdminError, Decision, Position, ProposeError, ReadError, SubscribeError};
@@ -13,12 +14,27 @@ use crate::subscription_control::Control;
 pub(crate) struct Waiters;
 
 impl Responders for Waiters {
-    type Propose = oneshot::Sender<ProposeAnswer>;
-    type ProposeMany = oneshot::Sender<ProposeManyAnswer>;
-    type Read = oneshot::Sender<ReadAnswer>;
+    type Propose = Timed<ProposeAnswer>;
+    type ProposeMany = Timed<ProposeManyAnswer>;
+    type Read = Timed<ReadAnswer>;
     type Decision = oneshot::Sender<DecisionAnswer>;
     type Subscribe = Subscriber;
     type Admin = oneshot::Sender<AdminAnswer>;
+}
+
+/// The reply channel of a call whose latency is measured.
+#[derive(Debug)]
+pub(crate) struct Timed<T> {
+    pub(crate) sender: oneshot::Sender<T>,
+    /// The clock reading from which the call's deadline was computed.
+    pub(crate) began: Duration,
+}
+
+impl<T> Timed<T> {
+    /// Sends the answer, or returns it if the caller has stopped waiting.
+    pub(crate) fn send(self, answer: T) -> Result<(), T> {
+        self.sender.send(answer)
+    }
 }
 
 /// The responders of a core that only replays and serves no requests.

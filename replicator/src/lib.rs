@@ -38,10 +38,12 @@ mod error;
 mod event;
 mod frame;
 mod handler;
+mod histogram;
 mod id;
 mod join;
 mod machine;
 mod member;
+mod metrics;
 mod pinned;
 mod planted;
 mod position;
@@ -67,6 +69,7 @@ pub use error::{
 pub use event::{Event, EventStream};
 pub use frame::{Frame, FrameId, FrameRole, SessionId};
 pub use handler::{Accepted, Handler, Subscription, SubscriptionControl, SubscriptionEnd};
+pub use histogram::Histogram;
 pub use id::{ClusterId, GroupId, IdError, NodeId};
 #[doc(hidden)]
 pub use join::join_unordered;
@@ -74,6 +77,7 @@ pub use machine::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Outcomes, Pair, StateMachine,
 };
 pub use member::{Member, MemberChange, MemberRole};
+pub use metrics::{GroupMetrics, Metrics, PeerMetrics, Stages};
 pub use pinned::Pinned;
 pub use position::{Cursor, Position, Scope};
 pub use proof::Proof;

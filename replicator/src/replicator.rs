@@ -14,8 +14,9 @@ use futures_core::Stream;
 use crate::limits::GROUPS_MAX;
 use crate::{
     Accepted, AdminError, CloseError, Consistency, Cursor, DecidedBatch, Decision, EventStream,
-    Frame, FrameId, GroupId, Handler, HandlerError, Health, MemberChange, NodeId, Pinned, Position,
-    ProposeError, ReadError, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Frame, FrameId, GroupId, Handler, HandlerError, Health, MemberChange, Metrics, NodeId, Pinned,
+    Position, ProposeError, ReadError, Scope, ShardKey, Signer, Status, SubscribeError,
+    Subscription,
 };
 
 /// A handle to one node, which decides frames, applies them, and notifies subscribers.
@@ -149,6 +150,13 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
     /// A session calls this after every timeout. Override it to avoid copying all groups.
     fn health(&self) -> Health {
         self.status().health
+    }
+
+    /// Returns this node's measurements. Never blocks on a group.
+    ///
+    /// They are empty for a client, and for a driver that measures nothing.
+    fn metrics(&self) -> Metrics {
+        Metrics::default()
     }
 
     /// Returns a new signer if the groups require signed frames.

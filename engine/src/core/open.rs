@@ -16,6 +16,7 @@ use crate::forwarding::Forwarder;
 use crate::group_clock::GroupClock;
 use crate::local_metadata::LocalMetadata;
 use crate::log_progress::LogProgress;
+use crate::meter::Meter;
 use crate::pool::Pool;
 use crate::reads::Reads;
 use crate::responders::{ResponderTable, Responders};
@@ -90,6 +91,7 @@ impl<C: Responders> HostCore<C> {
             checkpoints: Checkpoints::new(schedule, mark),
             admin: Administration::new(node, seed),
             status,
+            meter: Meter::default(),
         })
     }
 }

@@ -1,12 +1,13 @@
-//! Queries of the shell: status, position and decided batches.
+//! Queries of the shell: status, measurements, position and decided batches.
 
 use std::sync::Arc;
 
 use quorate_driver_api::Inspector;
-use quorate_replicator::{DecidedBatch, GroupStatus, Position, Role};
+use quorate_replicator::{DecidedBatch, GroupMetrics, GroupStatus, Position, Role};
 use quorate_storage::Index;
 
 use super::HostCore;
+use crate::meter::TurnTimes;
 use crate::proved::ProvedBatch;
 use crate::responders::Responders;
 use crate::stopped::Stopped;
@@ -47,6 +48,21 @@ impl<C: Responders> HostCore<C> {
         status.log_first = self.log.first();
         status.checkpoint = self.checkpoints.on_disk();
         status.in_flight = self.pool.frames() as u64;
+    }
+
+    /// Overwrites `metrics` with the group's counters and queue lengths.
+    pub fn update_metrics(&self, metrics: &mut GroupMetrics) {
+        self.meter.write_counters(metrics);
+        metrics.leader_changes = self.status.leader_changes;
+        metrics.pending_bytes = self.pool.load(None).bytes as u64;
+        metrics.pending_reads = self.reads.count() as u64;
+        metrics.subscriptions = self.subscriptions.len() as u64;
+        metrics.is_faulted = self.faulted().is_some();
+    }
+
+    /// Returns the durations of the stages that ended in the last turn.
+    pub const fn turn_times(&self) -> &TurnTimes {
+        &self.meter.times
     }
 
     /// Returns the cause if a fault has stopped the group.

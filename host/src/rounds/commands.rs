@@ -24,6 +24,7 @@ impl Rounds {
                     self.fail_all(&cause);
                 }
                 if self.is_current(group, &command) {
+                    self.meter.command(now, group, &command);
                     self.groups[group].handle(now, command);
                 }
             }
@@ -70,6 +71,9 @@ impl Rounds {
     fn propose_spread(&mut self, parts: Vec<SpreadPart>, deadline: Duration) {
         let refused =
             parts.iter().find_map(|part| self.groups[part.group].core.admits(&part.frames).err());
+        if refused.is_some() {
+            self.shared.status_cache().metrics.proposals_failed += 1;
+        }
         for SpreadPart { group, frames, responder } in parts {
             if let Some(error) = &refused {
                 let _ = responder.send(Err(ProposeError::clone(error)));

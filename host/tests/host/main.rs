@@ -26,6 +26,7 @@ mod faults;
 mod groups;
 mod inline_rounds;
 mod lifecycle;
+mod metrics;
 mod proofs;
 mod quorum_conformance;
 mod quorum_quic;

@@ -101,5 +101,6 @@ async fn validator_behind_all_logs_is_sent_a_snapshot() {
     cluster.start(away).await.unwrap();
     until("what it missed", LONG, || group(4).applied, |applied| *applied >= reached).await;
     assert!(group(4).log_first > missed, "its log starts after the snapshot");
+    assert!(cluster.node(away).metrics().snapshots_installed > 0);
     cluster.close().await;
 }

@@ -21,6 +21,7 @@ fn requests_are_bounded_and_reports_are_not() {
         assert_eq!(inbox.request(2), Ok(()));
         assert_eq!(inbox.request(3), Err(Refused::Full));
         inbox.report_all([4]);
+        assert_eq!(inbox.waiting(), 3);
         let engine = Guests::Nobody.run(&inbox, |commands| {
             assert_eq!(std::mem::take(commands), [1, 2, 4]);
             Round::Last

@@ -1,0 +1,92 @@
+//! The measurements of a node, beyond the counters in its status.
+
+use std::collections::BTreeMap;
+
+use crate::{Histogram, NodeId};
+
+/// The measurements of a node. Counters and histograms begin when the node starts.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Metrics {
+    /// The time from a proposal on this node to its answer, including timeouts. Each batch records
+    /// its first caller.
+    pub proposals: Histogram,
+    /// The parts of that time.
+    pub stages: Stages,
+    /// The time that read barriers take. Reads that are answered together record the first.
+    pub reads: Histogram,
+    /// The time to write and flush one block of the log. Empty with durability in memory.
+    pub log_flushes: Histogram,
+    /// The time to store a checkpoint.
+    pub checkpoints: Histogram,
+    /// Proposals that ended with an error, such as an overload or a full disk.
+    pub proposals_failed: u64,
+    /// Requests and messages that wait for the next round.
+    pub inbox_commands: u64,
+    /// The bytes of records that were flushed to the log.
+    pub log_written_bytes: u64,
+    /// The size of the log, without spare segments.
+    pub log_bytes: u64,
+    /// The free space on the disk of the data directory, if known.
+    pub disk_free_bytes: Option<u64>,
+    /// Snapshots that reached a peer.
+    pub snapshots_sent: u64,
+    /// Snapshots that did not reach a peer.
+    pub snapshots_failed: u64,
+    /// Snapshots from peers that replaced the state of a group.
+    pub snapshots_installed: u64,
+    /// Whether the previous run ended without closing the log: by a crash, a kill or a power loss.
+    pub recovered_from_crash: bool,
+    /// Each group, in the order of their ids.
+    pub groups: Vec<GroupMetrics>,
+    /// Each peer that has sent a message since the start.
+    pub peers: BTreeMap<NodeId, PeerMetrics>,
+}
+
+/// The time that frames spend in each stage. A node times batches, and not single frames.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Stages {
+    /// From the call until a round takes the frame from the inbox.
+    pub inbox: Histogram,
+    /// From then until the frame is proposed in a batch, or forwarded to the proposer.
+    pub batch: Histogram,
+    /// From proposing a batch until it is decided and durable.
+    pub commit: Histogram,
+    /// From forwarding frames until they return in a batch that is decided and durable.
+    pub forward: Histogram,
+    /// From the start of the round that delivers a batch until its answers are ready.
+    pub apply: Histogram,
+}
+
+/// The measurements of one group on a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupMetrics {
+    /// Applied batches that had frames, including those replayed from the log.
+    pub batches: u64,
+    /// The frames in those batches.
+    pub frames: u64,
+    /// The encoded size of all applied batches.
+    pub bytes: u64,
+    /// How often this node has learned of a new leader or proposer, including the first.
+    pub leader_changes: u64,
+    /// The size of the local callers' frames that await a decision.
+    pub pending_bytes: u64,
+    /// Reads that await their barrier.
+    pub pending_reads: u64,
+    /// Open subscriptions.
+    pub subscriptions: u64,
+    /// Whether a fault has stopped the group on this node.
+    pub is_faulted: bool,
+}
+
+/// The liveness of a peer's process, which sends a heartbeat even if all its groups are idle.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PeerMetrics {
+    /// Whether the peer has sent a message within about the last second.
+    pub is_alive: bool,
+    /// How often the peer has gone silent.
+    pub outages: u64,
+}
