@@ -13,6 +13,8 @@
 #[cfg(feature = "audit")]
 pub mod audit;
 pub mod builtin;
+#[cfg(feature = "ndjson")]
+pub mod ndjson;
 #[cfg(feature = "testing")]
 pub mod testing;
 

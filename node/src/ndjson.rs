@@ -1,119 +1,12 @@
-//! The line format of `import` and `export`, with one frame per line:
-//! `{"org","ns","op":"put"|"del","key","val"}`. `val` is base64; `text` can replace it.
+//! Reads a file in the [line format](quorate::ndjson) of `import` and `export`.
 
-use std::borrow::Cow;
-use std::fmt;
 use std::io::{self, BufRead};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use quorate::ShardKey;
 use quorate::limits::FRAME_BYTES_MAX;
-use serde::{Deserialize, Serialize};
+pub(crate) use quorate::ndjson::{BadLine, Line, canonical, parse};
 
 /// Maximum line length in bytes. It fits the largest frame in base64 or as heavily escaped text.
 pub(crate) const LINE_BYTES_MAX: usize = 8 * FRAME_BYTES_MAX;
-
-/// One line.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Line {
-    pub(crate) shard: ShardKey,
-    pub(crate) key: String,
-    /// The value to put; `None` deletes the key.
-    pub(crate) value: Option<Vec<u8>>,
-}
-
-/// The JSON form of a line. The field names and their canonical order must not change.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Written<'a> {
-    #[serde(borrow)]
-    org: Cow<'a, str>,
-    #[serde(borrow)]
-    ns: Cow<'a, str>,
-    op: Op,
-    #[serde(borrow)]
-    key: Cow<'a, str>,
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    text: Option<Cow<'a, str>>,
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    val: Option<Cow<'a, str>>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Op {
-    Put,
-    Del,
-}
-
-/// Why a line is not a frame.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct BadLine {
-    /// Line number, starting at 1.
-    pub(crate) line: u64,
-    /// Byte column, starting at 1; `None` if the problem concerns the whole line.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) column: Option<usize>,
-    pub(crate) reason: String,
-}
-
-impl fmt::Display for BadLine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.column {
-            Some(column) => write!(f, "{}:{column}: {}", self.line, self.reason),
-            None => write!(f, "{}: {}", self.line, self.reason),
-        }
-    }
-}
-
-/// Parses one line. `number` is used only in the error.
-pub(crate) fn parse(bytes: &[u8], number: u64) -> Result<Line, BadLine> {
-    let bad = |reason: String| BadLine { line: number, column: None, reason };
-    let written: Written<'_> = serde_json::from_slice(bytes).map_err(|error| {
-        // Strip the position that serde_json appends, because `BadLine` prints its own. The
-        // separator must match serde_json's text.
-        let words = error.to_string();
-        let reason = words.rsplit_once(" at line ").map_or(words.as_str(), |(reason, _)| reason);
-        BadLine {
-            line: number,
-            column: Some(error.column()).filter(|column| *column > 0),
-            reason: reason.into(),
-        }
-    })?;
-    let shard = ShardKey::new(&written.org, &written.ns).map_err(|error| bad(error.to_string()))?;
-    let value = match (written.op, written.text, written.val) {
-        (Op::Put, Some(_), Some(_)) => {
-            return Err(bad("has both `val` and `text`; give one of them".into()));
-        }
-        (Op::Put, None, None) => {
-            return Err(bad("a put needs `val` (base64) or `text`".into()));
-        }
-        (Op::Put, Some(text), None) => Some(text.into_owned().into_bytes()),
-        (Op::Put, None, Some(val)) => Some(
-            STANDARD
-                .decode(val.as_bytes())
-                .map_err(|error| bad(format!("`val` is not base64: {error}")))?,
-        ),
-        (Op::Del, None, None) => None,
-        (Op::Del, _, _) => return Err(bad("`del` cannot be used with `val` or `text`".into())),
-    };
-    Ok(Line { shard, key: written.key.into_owned(), value })
-}
-
-/// Returns the canonical line of a key, without a newline: `text` for UTF-8 values, else `val`.
-pub(crate) fn canonical(shard: &ShardKey, key: &str, value: &[u8]) -> String {
-    let text = std::str::from_utf8(value).ok();
-    let written = Written {
-        org: shard.org().into(),
-        ns: shard.namespace().into(),
-        op: Op::Put,
-        key: key.into(),
-        text: text.map(Cow::Borrowed),
-        val: text.is_none().then(|| STANDARD.encode(value).into()),
-    };
-    serde_json::to_string(&written).expect("strings become JSON")
-}
 
 /// Reads lines one at a time into one buffer, which never grows beyond [`LINE_BYTES_MAX`].
 #[derive(Debug)]
@@ -164,75 +57,6 @@ impl<R: BufRead> Lines<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn refused(line: &str) -> String {
-        parse(line.as_bytes(), 7).unwrap_err().to_string()
-    }
-
-    #[test]
-    fn bad_line_reports_position_and_reason() {
-        let cases = [
-            (
-                r#"{"org":"o","ns":"n","op":"put","key":"k","val":"aGk=","text":"hi"}"#,
-                "7: has both `val` and `text`; give one of them",
-            ),
-            (
-                r#"{"org":"o","ns":"n","op":"put","key":"k"}"#,
-                "7: a put needs `val` (base64) or `text`",
-            ),
-            (
-                r#"{"org":"o","ns":"n","op":"del","key":"k","text":""}"#,
-                "7: `del` cannot be used with `val` or `text`",
-            ),
-            (
-                r#"{"org":"o","ns":"n","op":"put","key":"k","val":"a-b"}"#,
-                "7: `val` is not base64: Invalid symbol 45, offset 1.",
-            ),
-            (r#"{"org":"","ns":"n","op":"del","key":"k"}"#, r#"7: organisation "" is empty"#),
-            (
-                r#"{"org":"o","ns":"../n","op":"del","key":"k"}"#,
-                r#"7: namespace "../n" holds the character '/', which names may not"#,
-            ),
-            (
-                r#"{"org":"o","ns":"n","op":"cas","key":"k"}"#,
-                "7:30: unknown variant `cas`, expected `put` or `del`",
-            ),
-            (
-                r#"{"org":"o","ns":"n","op":"del","key":"k","ttl":5}"#,
-                "7:46: unknown field `ttl`, expected one of `org`, `ns`, `op`, `key`, `text`, \
-                 `val`",
-            ),
-            (r#"{"org":"o","ns":"n","op":"del"}"#, "7:31: missing field `key`"),
-            (
-                r#"{"org":"o","ns":"n","op":"del","key":5}"#,
-                "7:38: invalid type: integer `5`, expected a string",
-            ),
-            (
-                r#"{"org":"o","org":"p","ns":"n","op":"del","key":"k"}"#,
-                "7:16: duplicate field `org`",
-            ),
-            (r#"{"org":"o","ns":"n","op":"del","key":"k"} x"#, "7:43: trailing characters"),
-            (r#"{"org":"o""#, "7:10: EOF while parsing an object"),
-            ("[1]", "7:2: invalid type: integer `1`, expected a string"),
-        ];
-        for (line, expected) in cases {
-            assert_eq!(refused(line), expected, "for {line}");
-        }
-        let not_utf8 = parse(b"{\"org\":\"\xff\"}", 7).unwrap_err();
-        assert!(not_utf8.to_string().starts_with("7:"), "{not_utf8}");
-    }
-
-    #[test]
-    fn canonical_line_round_trips() {
-        let shard = ShardKey::new("größe", "a b").unwrap();
-        for value in [&b""[..], b"plain", "\u{0}\"\\\u{7f}\u{2028}ü".as_bytes(), b"\xff\x00"] {
-            let line = canonical(&shard, "k\"\n", value);
-            let read = parse(line.as_bytes(), 1).unwrap();
-            assert_eq!((read.key.as_str(), read.value.as_deref()), ("k\"\n", Some(value)));
-            assert_eq!(read.shard, shard);
-            assert_eq!(canonical(&read.shard, &read.key, value), line);
-        }
-    }
 
     #[test]
     fn an_overlong_line_is_skipped_and_the_next_one_read() {
