@@ -1,5 +1,9 @@
 //! A put or delete as a line of JSON, as `quorate import` and the HTTP API read it:
 //! `{"org","ns","op":"put"|"del","key","val"}`. `val` is base64; `text` can replace it.
+//!
+//! A line with `seq` is read as a frame of the Go package `hanzoai/tasks`. That package omits an
+//! empty value, and stores an empty organisation as `_`. The number itself is dropped: it counts
+//! the frames of one sender, and revisions replace it.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -29,6 +33,8 @@ struct Written<'a> {
     org: Cow<'a, str>,
     #[serde(borrow)]
     ns: Cow<'a, str>,
+    #[serde(default, skip_serializing)]
+    seq: Option<u64>,
     op: Op,
     #[serde(borrow)]
     key: Cow<'a, str>,
@@ -85,11 +91,14 @@ pub fn parse(bytes: &[u8], number: u64) -> Result<Line, BadLine> {
             reason: reason.into(),
         }
     })?;
-    let shard = ShardKey::new(&written.org, &written.ns).map_err(|error| bad(error.to_string()))?;
+    let is_sequenced = written.seq.is_some();
+    let org = if is_sequenced && written.org.is_empty() { "_" } else { &written.org };
+    let shard = ShardKey::new(org, &written.ns).map_err(|error| bad(error.to_string()))?;
     let value = match (written.op, written.text, written.val) {
         (Op::Put, Some(_), Some(_)) => {
             return Err(bad("has both `val` and `text`; give one of them".into()));
         }
+        (Op::Put, None, None) if is_sequenced => Some(Vec::new()),
         (Op::Put, None, None) => {
             return Err(bad("a put needs `val` (base64) or `text`".into()));
         }
@@ -111,6 +120,7 @@ pub fn canonical(shard: &ShardKey, key: &str, value: &[u8]) -> String {
     let written = Written {
         org: shard.org().into(),
         ns: shard.namespace().into(),
+        seq: None,
         op: Op::Put,
         key: key.into(),
         text: text.map(Cow::Borrowed),
@@ -157,8 +167,8 @@ mod tests {
             ),
             (
                 r#"{"org":"o","ns":"n","op":"del","key":"k","ttl":5}"#,
-                "7:46: unknown field `ttl`, expected one of `org`, `ns`, `op`, `key`, `text`, \
-                 `val`",
+                "7:46: unknown field `ttl`, expected one of `org`, `ns`, `seq`, `op`, `key`, \
+                 `text`, `val`",
             ),
             (r#"{"org":"o","ns":"n","op":"del"}"#, "7:31: missing field `key`"),
             (
@@ -178,6 +188,12 @@ mod tests {
         }
         let not_utf8 = parse(b"{\"org\":\"\xff\"}", 7).unwrap_err();
         assert!(not_utf8.to_string().starts_with("7:"), "{not_utf8}");
+    }
+
+    #[test]
+    fn line_with_seq_may_omit_organisation_and_value() {
+        let line = parse(br#"{"org":"","ns":"n","seq":0,"op":"put","key":"k"}"#, 1).unwrap();
+        assert_eq!((line.shard.as_str(), line.value), ("_/n", Some(Vec::new())));
     }
 
     #[test]
