@@ -109,7 +109,17 @@ impl<'a> Issuer<'a> {
         let mut validity = Validity::days(days);
         // Peers refuse a TLS certificate once its authority has expired.
         validity.not_after = self.until.map_or(validity.not_after, |at| validity.not_after.min(at));
-        self.authority.issue(subject, validity).map_err(Failure::service)
+        let hosts = self.hosts_of(subject);
+        self.authority.issue_for_hosts(subject, &hosts, validity).map_err(Failure::service)
+    }
+
+    /// Returns the hosts under which HTTP clients reach a node, directly or through a tunnel.
+    fn hosts_of(&self, subject: &Subject) -> Vec<&str> {
+        let Subject::Node { node, .. } = subject else { return Vec::new() };
+        let mut hosts = vec!["localhost", "127.0.0.1"];
+        let own = self.cluster.nodes.get(node).map(|at| at.host().trim_matches(['[', ']']));
+        hosts.extend(own.filter(|own| !hosts.contains(own)));
+        hosts
     }
 
     fn directory(

@@ -86,10 +86,32 @@ impl Authority {
     ///
     /// The key or the certificate cannot be generated.
     pub fn issue(&self, subject: &Subject, validity: Validity) -> Result<Issued, CredentialError> {
+        self.issue_for_hosts(subject, &[], validity)
+    }
+
+    /// Like [`issue`](Self::issue), and adds host names or IP addresses to the certificate.
+    ///
+    /// HTTP clients require the host of their URL among them. Nodes ignore them.
+    ///
+    /// # Errors
+    ///
+    /// As [`issue`](Self::issue), or a name is not ASCII.
+    pub fn issue_for_hosts(
+        &self,
+        subject: &Subject,
+        hosts: &[&str],
+        validity: Validity,
+    ) -> Result<Issued, CredentialError> {
         let key = KeyPair::generate()?;
         let mut params = parameters(&subject.short_name(), validity);
         let uri = subject.to_string().try_into()?;
         params.subject_alt_names = vec![SanType::URI(uri)];
+        for host in hosts {
+            params.subject_alt_names.push(match host.parse() {
+                Ok(address) => SanType::IpAddress(address),
+                Err(_) => SanType::DnsName((*host).try_into()?),
+            });
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match subject {
             // A node acts as both TLS client and TLS server.

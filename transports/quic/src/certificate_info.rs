@@ -35,7 +35,7 @@ impl CertificateInfo {
         let text = files::read_public(file)?;
         let named = |error: CredentialError| CredentialError::in_file(file, error);
         let certificates = identity::certificates(&text).map_err(named)?;
-        certificates.iter().map(|der| Self::of(der).map_err(named)).collect()
+        certificates.iter().map(|der| Self::from_der(der).map_err(named)).collect()
     }
 
     /// Returns the time from `now` until expiry, or zero if the certificate has expired.
@@ -49,7 +49,12 @@ impl CertificateInfo {
         self.left(now) < validity_period / 3
     }
 
-    fn of(der: &[u8]) -> Result<Self, CredentialError> {
+    /// Reads one certificate in DER format.
+    ///
+    /// # Errors
+    ///
+    /// The certificate is malformed.
+    pub fn from_der(der: &[u8]) -> Result<Self, CredentialError> {
         let (not_before, not_after) = certificate::validity(der)?;
         // The certificate was parsed above, so the default is never used.
         let (common_name, issuer) = certificate::common_names(der).unwrap_or_default();

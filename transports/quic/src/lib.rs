@@ -63,6 +63,7 @@ mod frame_stream;
 pub mod fuzzing;
 mod handshake_limit;
 mod hello;
+mod https;
 mod identity;
 mod lane;
 mod limits;

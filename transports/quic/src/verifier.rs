@@ -84,6 +84,11 @@ impl PeerVerifier {
         })
     }
 
+    /// Returns the distinguished names of the trusted authorities.
+    pub(crate) fn authority_names(&self) -> Vec<DistinguishedName> {
+        self.authorities.iter().flat_map(|authority| authority.roots.subjects()).collect()
+    }
+
     /// Verifies the local certificate's chain as a remote end would.
     pub(crate) fn check_own(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
         let first = chain.first().ok_or("there is no certificate")?;
