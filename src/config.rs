@@ -8,6 +8,7 @@
 mod builder;
 mod check;
 mod error;
+mod http;
 mod located;
 mod origin;
 mod sections;
@@ -24,6 +25,7 @@ use toml::Value;
 
 pub use builder::ConfigBuilder;
 pub use error::ConfigError;
+pub use http::{HttpConfig, HttpTls};
 use located::{ErrorLocation, Located};
 pub use origin::{Explained, Origin};
 pub use sections::{
@@ -71,6 +73,8 @@ pub struct Config {
     pub log: LogConfig,
     /// How much log is kept for subscribers that lag behind.
     pub retain: RetainConfig,
+    /// The HTTP server.
+    pub http: HttpConfig,
     /// The text that the configuration was read from, which also holds the tables of drivers and
     /// transports.
     #[serde(skip)]

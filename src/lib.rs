@@ -50,8 +50,9 @@ pub mod certificates {
 pub use builder::NodeBuilder;
 pub use close::CloseReport;
 pub use config::{
-    CheckpointConfig, Config, ConfigBuilder, ConfigError, DriverConfig, Explained, LimitsConfig,
-    LogConfig, NodeConfig, Origin, RetainConfig, ShardConfig, SnapshotConfig, TransportConfig,
+    CheckpointConfig, Config, ConfigBuilder, ConfigError, DriverConfig, Explained, HttpConfig,
+    HttpTls, LimitsConfig, LogConfig, NodeConfig, Origin, RetainConfig, ShardConfig,
+    SnapshotConfig, TransportConfig,
 };
 pub use drivers::Drivers;
 pub use error::NodeError;

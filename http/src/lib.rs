@@ -1,1 +1,50 @@
-//! The HTTP server of a quorate node.
+//! The HTTP server of a quorate node. `docs/http.md` describes its routes.
+//!
+//! ```text
+//!  accept --> slot --> TLS --> Host and Origin --> principal --> routes --> Node
+//!  connection.rs, slots.rs     origin.rs           auth.rs       routes.rs
+//! ```
+//!
+//! 1. Every route except the health checks needs a [`Principal`].
+//! 2. The server has its own threads, so that its load does not delay the node's heartbeats.
+//! 3. Connections, request sizes and the time to send a request are bounded.
+//!
+//! ```
+//! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+//! use std::sync::Arc;
+//!
+//! use quorate::{Config, HttpTls, Node};
+//! use quorate_http::Listener;
+//!
+//! let mut config = Config::in_memory();
+//! config.http.listen = "127.0.0.1:0".into();
+//! config.http.tls = HttpTls::Off;
+//! let listener = Listener::bind(&config)?;
+//! let node = Arc::new(Node::open(config).await?);
+//! let server = listener.serve(Arc::clone(&node))?;
+//! println!("serving {}", server.url());
+//! server.close().await;
+//! node.close().await?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! # })?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+mod auth;
+mod connection;
+mod credentials;
+mod error;
+mod gate;
+mod origin;
+mod routes;
+mod server;
+mod server_error;
+mod slots;
+mod stall;
+mod state;
+mod tokens;
+mod v1;
+
+pub use auth::Principal;
+pub use server::{Listener, Server};
+pub use server_error::ServerError;

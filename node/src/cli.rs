@@ -478,6 +478,9 @@ pub(crate) struct ServeArgs {
     /// Also shut down when standard input closes, as it does when the parent process exits
     #[arg(long, hide = true)]
     pub(crate) until_stdin_ends: bool,
+    /// Serve HTTP on this port of 127.0.0.1 without authentication, as a node of `quorate dev`
+    #[arg(long, hide = true, requires = "until_stdin_ends")]
+    pub(crate) dev_http_port: Option<u16>,
 }
 
 #[derive(Debug, Args)]

@@ -7,7 +7,7 @@ use crate::cli::{ConfigCommand, Output};
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
 use crate::output::{print, print_as};
-use crate::{open, tolerance};
+use crate::{http, open, tolerance};
 
 pub(crate) fn run(
     config: &Config,
@@ -17,6 +17,7 @@ pub(crate) fn run(
     match command {
         ConfigCommand::Check => {
             builtin::check_start(config).map_err(open::failure)?;
+            http::check(config).map_err(Failure::usage)?;
             if config.driver.kind == QUORUM {
                 let genesis = builtin::genesis(config).map_err(open::failure)?;
                 let voters = genesis.validators().validators().len();

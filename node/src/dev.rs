@@ -6,9 +6,10 @@
 //!       +-- pipe --> quorate serve (n3)     `dev` leaves no process behind.
 //! ```
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::net::UdpSocket;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -60,7 +61,8 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
     let dir = &arguments.dir;
     let cluster = cluster(global, arguments)?;
     let _lock = lock(dir)?;
-    announce(&cluster, dir);
+    let http_ports = http_ports(&cluster).map_err(failed)?;
+    announce(&cluster, dir, &http_ports);
 
     let mut nodes = Vec::new();
     let mut supervisors = JoinSet::new();
@@ -70,6 +72,7 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
             directory: dir.join(node.to_string()),
             durability: global.durability.clone(),
             no_create: global.no_create,
+            http_port: http_ports.get(node).copied(),
         };
         let (end, ends) = oneshot::channel();
         nodes.push(end);
@@ -162,6 +165,21 @@ fn ports(count: u8, base: Option<u16>) -> Result<Vec<u16>, Failure> {
     ports.collect::<Result<_, _>>().map_err(Failure::service)
 }
 
+/// Returns the TCP port for each node's HTTP server: the number of its UDP port, which stays the
+/// same at each start, or a free port if that one is taken.
+fn http_ports(cluster: &Cluster) -> io::Result<BTreeMap<NodeId, u16>> {
+    if !cfg!(feature = "http") {
+        return Ok(BTreeMap::new());
+    }
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    // Keep all sockets open, so that the ports are distinct.
+    let mut sockets = Vec::new();
+    for (node, address) in &cluster.nodes {
+        sockets.push((*node, bind(address.port()).or_else(|_| bind(0))?));
+    }
+    sockets.iter().map(|(node, socket)| Ok((*node, socket.local_addr()?.port()))).collect()
+}
+
 /// Locks the directory against another `quorate dev` until the returned file is closed.
 fn lock(dir: &Path) -> Result<File, Failure> {
     let path = dir.join(LOCK_FILE);
@@ -211,7 +229,7 @@ pub(crate) fn kill(dir: &Path, node: NodeId) -> Result<(), Failure> {
     kill_process(id, Signal::KILL).map_err(|error| failed(&error))
 }
 
-fn announce(cluster: &Cluster, dir: &Path) {
+fn announce(cluster: &Cluster, dir: &Path, http_ports: &BTreeMap<NodeId, u16>) {
     let nodes = count(cluster);
     let client = shell_word(client_file(dir));
     log(&format!(
@@ -225,6 +243,15 @@ fn announce(cluster: &Cluster, dir: &Path) {
     log(&format!("  quorate --connect {client} status --watch"));
     if cluster.nodes.len() > 1 {
         log(&format!("  quorate dev kill-leader --dir {}", shell_word(dir)));
+    }
+    if let Some(port) = http_ports.values().next() {
+        let url = format!("http://127.0.0.1:{port}/v1/ns/app/greeting/kv/hello");
+        log(&format!("  curl -X PUT -d world {url}"));
+        log(&format!("  curl {url}"));
+        log("HTTP, open to every user of this machine:");
+    }
+    for (node, port) in http_ports {
+        log(&format!("  {node} http://127.0.0.1:{port}/"));
     }
 }
 
@@ -246,6 +273,7 @@ struct Supervised {
     directory: PathBuf,
     durability: Option<String>,
     no_create: bool,
+    http_port: Option<u16>,
 }
 
 impl Supervised {
@@ -293,6 +321,9 @@ impl Supervised {
             command.arg("--durability").arg(durability);
         }
         command.args(self.no_create.then_some("--no-create"));
+        if let Some(port) = self.http_port {
+            command.arg("--dev-http-port").arg(port.to_string());
+        }
         // A variable meant for one node would apply to all of them.
         for (name, _) in std::env::vars_os() {
             let name = name.to_string_lossy();

@@ -14,6 +14,7 @@ mod driver_command;
 mod exit;
 mod export;
 mod founding;
+mod http;
 mod import;
 mod init_cluster;
 mod job;

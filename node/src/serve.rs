@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! open --> serve --+-- on an event, and every second: log changes
-//!                  +-- SIGHUP: reload the TLS certificates
+//!                  +-- SIGHUP: reload the TLS certificates and the tokens
 //!                  +-- SIGTERM, SIGINT: hand over the leadership --> close --> exit
 //!                                       +-- a second signal: exit immediately
 //! ```
@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io::Read as _;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate::tls::CertificateInfo;
@@ -19,12 +20,12 @@ use quorate::{Config, EventStream, Health, Node, NodeId, PeerState, QuicConfig, 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::certs;
 use crate::cli::ServeArgs;
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
 use crate::open;
 use crate::stderr::eprint_dated;
+use crate::{certs, http};
 
 /// How often to poll for changes that have no event, such as the reason why the node waits.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,8 +57,9 @@ pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exi
         config.node.durability,
         config.node.data_dir.display()
     );
+    let listener = http::bind(&config, arguments.dev_http_port)?;
     let node = tokio::select! {
-        opened = Node::open(config) => opened.map_err(open::failure)?,
+        opened = Node::open(config) => Arc::new(opened.map_err(open::failure)?),
         _ = shutdown.next() => return Ok(Exit::Done),
     };
     let network = node.serve_clients().and_then(|()| node.quic_status());
@@ -65,8 +67,15 @@ pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exi
         Ok(network) => network,
         Err(error) => return open::close(&node, Err(open::failure(error))).await,
     };
+    let server = match listener.map(|listener| listener.serve(Arc::clone(&node))).transpose() {
+        Ok(server) => server,
+        Err(error) => return open::close(&node, Err(Failure::usage(error))).await,
+    };
     let mut status_log = StatusLog::new(node.status().node, may_found_alone);
     status_log.log(&format!("listens on {}, {about}", network.listens_on));
+    if let Some(server) = &server {
+        status_log.log(&format!("serves {}", server.url()));
+    }
     status_log.changed(&node);
     check_certificates(&status_log, &quic);
 
@@ -76,19 +85,17 @@ pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exi
     let why = loop {
         tokio::select! {
             why = shutdown.next() => break why,
-            _ = reload.recv() => match node.reload_certificates() {
-                Ok(()) => {
-                    status_log.log("reloaded its certificates; new connections use them");
-                    check_certificates(&status_log, &quic);
+            _ = reload.recv() => {
+                reload_certificates(&node, &status_log, &quic);
+                if let Some(server) = &server {
+                    reload_http(server, &status_log);
                 }
-                Err(problem) => status_log.log(&format!(
-                    "failed to reload its certificates, and keeps the old ones: {problem}"
-                )),
-            },
+            }
             () = next_event(&mut events) => {}
             _ = tick.tick() => {}
         }
         if let Health::Faulted { cause } = status_log.changed(&node).health {
+            close_http(server).await;
             return open::close(&node, Err(Failure::service(cause))).await;
         }
         if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
@@ -98,15 +105,47 @@ pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exi
     };
     status_log.log(&format!("shuts down because of {why}; another signal stops it immediately"));
     tokio::select! {
-        exit = end(&node, &status_log) => exit,
+        exit = end(&node, server, &status_log) => exit,
         why = shutdown.next() => Err(Failure::service(format!(
             "stopped immediately because of {why}; no accepted frame is lost"
         ))),
     }
 }
 
+fn reload_certificates(node: &Node, status_log: &StatusLog, quic: &QuicConfig) {
+    match node.reload_certificates() {
+        Ok(()) => {
+            status_log.log("reloaded its certificates; new connections use them");
+            check_certificates(status_log, quic);
+        }
+        Err(problem) => status_log
+            .log(&format!("failed to reload its certificates, and keeps the old ones: {problem}")),
+    }
+}
+
+fn reload_http(server: &http::Server, status_log: &StatusLog) {
+    match server.reload() {
+        Ok(()) => status_log.log("reloaded the credentials of its HTTP server"),
+        Err(problem) => status_log.log(&format!(
+            "failed to reload a file of its HTTP server, and keeps the old contents: {problem}"
+        )),
+    }
+}
+
+async fn close_http(server: Option<http::Server>) {
+    if let Some(server) = server {
+        server.close().await;
+    }
+}
+
 /// Closes the node, and logs which nodes took over its leadership.
-async fn end(node: &Node, status_log: &StatusLog) -> Result<Exit, Failure> {
+async fn end(
+    node: &Node,
+    server: Option<http::Server>,
+    status_log: &StatusLog,
+) -> Result<Exit, Failure> {
+    // Requests in flight need the node.
+    close_http(server).await;
     let report = node.close_with_report().await.map_err(Failure::service)?;
     let successors: Result<Vec<_>, _> = report.transfers.into_values().collect();
     match successors.as_deref() {

@@ -172,6 +172,9 @@ fn read(source: Source) -> Result<Config, ConfigError> {
             });
         }
     }
+    if let Some(directory) = &source.directory {
+        config.http.resolve(directory);
+    }
     config.origins = origins;
     config.source = Some(source);
     Ok(config)

@@ -79,6 +79,6 @@ impl Config {
         if sorted.len() != founders.len() || founders.contains(&0) {
             return Err(self.problem_with("node.founders", "must be distinct ids of 1 or more"));
         }
-        Ok(())
+        self.http.problem().map_or(Ok(()), |(key, problem)| Err(self.problem_with(key, problem)))
     }
 }

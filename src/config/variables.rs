@@ -55,7 +55,9 @@ fn resembles(variable: &str, key: &str) -> bool {
     let is_near = |known: &str| edit_distance(&name, known) <= known.len() / CHARACTERS_PER_TYPO;
     let Some((section, field)) = key.split_once('.') else { return false };
     let is_plugged = PLUGGED.contains(&section) && name.split('_').next() == Some(section);
-    is_plugged || is_near(field) || is_near(&format!("{section}_{field}"))
+    // Scripts may have their own variables with names as common as `QUORATE_LISTEN`.
+    let omits_section = section != "http" && is_near(field);
+    is_plugged || omits_section || is_near(&format!("{section}_{field}"))
 }
 
 /// Returns the Levenshtein distance of two names, in bytes.

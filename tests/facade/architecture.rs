@@ -57,7 +57,8 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-transport-quic",
             ]);
         }
-        "quorate-node" => allowed.push("quorate"),
+        "quorate-http" => allowed.push("quorate"),
+        "quorate-node" => allowed.extend(["quorate", "quorate-http"]),
         // Development tools may use the crates below the facade.
         "quorate-sim" | "quorate-conformance" => {
             allowed.extend(LEAVES);

@@ -10,6 +10,8 @@ mod dev;
 mod disk_faults;
 mod docs;
 mod driver_switch;
+#[cfg(feature = "http")]
+mod http;
 mod import;
 mod kv;
 mod lock;

@@ -169,6 +169,18 @@ pub struct Page<T> {
 #[serde(transparent)]
 pub struct PageToken(pub(crate) Bytes);
 
+impl PageToken {
+    /// Creates a token from bytes returned by [`as_bytes`](Self::as_bytes).
+    pub fn new(bytes: impl Into<Bytes>) -> Self {
+        Self(bytes.into())
+    }
+
+    /// Returns the token's bytes, for passing to a client.
+    pub fn as_bytes(&self) -> &Bytes {
+        &self.0
+    }
+}
+
 /// A stream in a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -1,0 +1,46 @@
+//! Identifies the sender of a request.
+
+use std::fmt;
+use std::sync::Arc;
+
+use axum::http::HeaderValue;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+/// The authenticated sender of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Principal {
+    /// The client that a TLS certificate of the cluster's authority names.
+    Certificate(Arc<str>),
+    /// The name of a token in `http.tokens_file`.
+    Token(Arc<str>),
+    /// Any local user of a development server.
+    Developer,
+}
+
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Certificate(name) => write!(f, "client {name}"),
+            Self::Token(name) => write!(f, "token {name}"),
+            Self::Developer => f.write_str("developer"),
+        }
+    }
+}
+
+/// Returns the token of an `Authorization` header.
+///
+/// Browsers cannot send a bearer token, so the password of scheme `Basic` counts as one, too.
+pub(crate) fn token(authorization: &HeaderValue) -> Option<Vec<u8>> {
+    let (scheme, rest) = authorization.to_str().ok()?.split_once(' ')?;
+    let rest = rest.trim_start();
+    if scheme.eq_ignore_ascii_case("bearer") {
+        Some(rest.into())
+    } else if scheme.eq_ignore_ascii_case("basic") {
+        let pair = STANDARD.decode(rest).ok()?;
+        pair.splitn(2, |byte| *byte == b':').nth(1).map(Vec::from)
+    } else {
+        None
+    }
+}

@@ -1,0 +1,138 @@
+//! Accepts connections, and speaks TLS and HTTP/1.1 on each.
+
+use std::convert::Infallible;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use quorate::tls::CertificateInfo;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::gate::{Gate, Handshake};
+use crate::slots::{Slot, Slots};
+use crate::stall::StallGuard;
+use crate::state::AppState;
+
+/// The largest request line with its headers. Three percent-encoded keys of maximum size fit.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// How long requests in flight may take once the server closes.
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
+
+/// The pause after a failed accept. The usual cause, a lack of file descriptors, lasts a while.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
+
+/// The first byte of a TLS handshake. No HTTP request begins with it.
+const TLS_HANDSHAKE: u8 = 22;
+
+/// A connection with or without TLS. Boxing it compiles the HTTP server only once.
+trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
+
+/// Serves connections until the server closes, and returns when all of them have ended.
+pub(crate) async fn accept(listener: TcpListener, gate: Arc<Gate>, state: AppState) {
+    let slots = Slots::new(state.config().connections_max as usize);
+    let mut connections = JoinSet::new();
+    let mut closing = pin!(state.closing());
+    loop {
+        tokio::select! {
+            biased;
+            () = &mut closing => break,
+            Some(_) = connections.join_next() => {}
+            accepted = listener.accept() => match accepted {
+                Ok((stream, _)) => {
+                    connections.spawn(run(stream, slots.admit(), Arc::clone(&gate), state.clone()));
+                }
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    tracing::warn!("cannot accept an HTTP connection: {error}");
+                    sleep(ACCEPT_PAUSE).await;
+                }
+            },
+        }
+    }
+    drop(listener);
+    let drained = async { while connections.join_next().await.is_some() {} };
+    if timeout(GRACE_PERIOD, drained).await.is_err() {
+        connections.shutdown().await;
+    }
+}
+
+async fn run(stream: TcpStream, slot: Slot, gate: Arc<Gate>, state: AppState) {
+    let client = stream.peer_addr().ok();
+    tokio::select! {
+        () = slot.evicted() => {}
+        served = serve(stream, &slot, &gate, &state) => if let Err(error) = served {
+            // Any stranger can cause this, so it is no warning.
+            tracing::debug!(?client, "an HTTP connection failed: {error}");
+        }
+    }
+}
+
+async fn serve(stream: TcpStream, slot: &Slot, gate: &Gate, state: &AppState) -> io::Result<()> {
+    let client_timeout = state.config().client_timeout;
+    let mut closing = pin!(state.closing());
+    let (socket, handshake) = tokio::select! {
+        opened = timeout(client_timeout, open(stream, gate, client_timeout)) => opened??,
+        () = &mut closing => return Ok(()),
+    };
+    let handshake = &handshake;
+    let service = service_fn(|request| async move {
+        Ok::<_, Infallible>(gate.answer(request, handshake, slot).await)
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        // This also ends a connection that is idle between requests.
+        .header_read_timeout(client_timeout)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .serve_connection(TokioIo::new(socket), service);
+    let mut connection = pin!(connection);
+    tokio::select! {
+        ended = &mut connection => return ended.map_err(io::Error::other),
+        () = expiry(handshake) => return Err(io::Error::other("its TLS certificate has expired")),
+        () = closing => connection.as_mut().graceful_shutdown(),
+    }
+    connection.await.map_err(io::Error::other)
+}
+
+/// Completes when the client's certificate expires, if it has one.
+async fn expiry(handshake: &Handshake) {
+    match handshake {
+        Handshake::Certified(certificate) => sleep(certificate.left(SystemTime::now())).await,
+        _ => std::future::pending().await,
+    }
+}
+
+/// Performs the TLS handshake, if the server has TLS.
+async fn open(
+    stream: TcpStream,
+    gate: &Gate,
+    stall_timeout: Duration,
+) -> io::Result<(Box<dyn Socket>, Handshake)> {
+    stream.set_nodelay(true)?;
+    let Some(tls) = gate.tls() else {
+        return Ok((Box::new(StallGuard::new(stream, stall_timeout)), Handshake::Anonymous));
+    };
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    let socket = StallGuard::new(stream, stall_timeout);
+    if first != [TLS_HANDSHAKE] {
+        return Ok((Box::new(socket), Handshake::Omitted));
+    }
+    let socket = tls.accept(socket).await?;
+    let handshake = match socket.get_ref().1.peer_certificates() {
+        Some([certificate, ..]) => {
+            Handshake::Certified(CertificateInfo::from_der(certificate).map_err(io::Error::other)?)
+        }
+        _ => Handshake::Anonymous,
+    };
+    Ok((Box::new(socket), handshake))
+}

@@ -1,0 +1,200 @@
+//! The one shape of all errors, and how the node's errors map to it.
+
+use axum::Json;
+use axum::http::header::{RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::{HeaderValue, StatusCode};
+use axum::response::{IntoResponse, Response};
+use quorate::kv::{KvError, KvReadError};
+use quorate::shard::Refusal;
+use quorate::{NameError, ProposeError, ReadError, SessionError};
+use serde::Serialize;
+use serde_json::{Map, Value};
+use utoipa::ToSchema;
+
+/// A failed request.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Error)]
+pub(crate) struct ApiError {
+    error: Code,
+    /// What failed, and what to do. The wording may change.
+    message: String,
+    outcome: Outcome,
+    /// Facts for programs, such as the current revision. Each operation describes its own.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    #[schema(value_type = Object, required = false)]
+    details: Map<String, Value>,
+}
+
+/// The kind of an error. It determines the status and the outcome.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[schema(as = ErrorCode)]
+pub(crate) enum Code {
+    Invalid,
+    Unauthenticated,
+    Forbidden,
+    NotFound,
+    UnknownRoute,
+    MethodNotAllowed,
+    RequestTimeout,
+    Conflict,
+    ConditionFailed,
+    TooLarge,
+    Refused,
+    ReplyLost,
+    Overloaded,
+    Unavailable,
+    OutcomeUnknown,
+    StorageFull,
+}
+
+/// Whether a failed request has taken effect. With `unknown`, it may also do so later.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Outcome {
+    NotApplied,
+    Unknown,
+    Applied,
+}
+
+impl Code {
+    fn status(self) -> StatusCode {
+        match self {
+            Self::Invalid => StatusCode::BAD_REQUEST,
+            Self::Unauthenticated => StatusCode::UNAUTHORIZED,
+            Self::Forbidden => StatusCode::FORBIDDEN,
+            Self::NotFound | Self::UnknownRoute => StatusCode::NOT_FOUND,
+            Self::MethodNotAllowed => StatusCode::METHOD_NOT_ALLOWED,
+            Self::RequestTimeout => StatusCode::REQUEST_TIMEOUT,
+            Self::Conflict => StatusCode::CONFLICT,
+            Self::ConditionFailed => StatusCode::PRECONDITION_FAILED,
+            Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            Self::Refused => StatusCode::UNPROCESSABLE_ENTITY,
+            Self::ReplyLost => StatusCode::INTERNAL_SERVER_ERROR,
+            // Clients and proxies retry status 503 by themselves, so it must have had no effect.
+            Self::Overloaded | Self::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+            Self::OutcomeUnknown => StatusCode::GATEWAY_TIMEOUT,
+            Self::StorageFull => StatusCode::INSUFFICIENT_STORAGE,
+        }
+    }
+
+    fn outcome(self) -> Outcome {
+        match self {
+            Self::OutcomeUnknown => Outcome::Unknown,
+            Self::ReplyLost => Outcome::Applied,
+            _ => Outcome::NotApplied,
+        }
+    }
+}
+
+impl ApiError {
+    pub(crate) fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { error: code, message: message.into(), outcome: code.outcome(), details: Map::new() }
+    }
+
+    /// Creates the error for a request that does not have the documented form.
+    pub(crate) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(Code::Invalid, message)
+    }
+
+    /// Creates the error for a request that has the documented form, but breaks a rule or a limit.
+    pub(crate) fn refused(message: impl Into<String>) -> Self {
+        Self::new(Code::Refused, message)
+    }
+
+    /// Adds a field to `details`.
+    pub(crate) fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
+        self.details.insert(name.into(), value.into());
+        self
+    }
+
+    pub(crate) fn outcome(&self) -> Outcome {
+        self.outcome
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let status = self.error.status();
+        let mut response = (status, Json(self)).into_response();
+        let headers = response.headers_mut();
+        if status == StatusCode::UNAUTHORIZED {
+            for challenge in ["Bearer realm=\"quorate\"", "Basic realm=\"quorate\""] {
+                headers.append(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+            }
+        } else if status == StatusCode::SERVICE_UNAVAILABLE {
+            headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        response
+    }
+}
+
+impl From<KvError> for ApiError {
+    fn from(error: KvError) -> Self {
+        match error {
+            KvError::CompareFailed { actual, .. } => {
+                Self::new(Code::ConditionFailed, error.to_string()).with("revision", actual)
+            }
+            KvError::Refused(refusal) => refusal.into(),
+            KvError::Session(SessionError::Propose(error)) => error.into(),
+            KvError::Session(SessionError::Rejected(reason)) => Self::refused(reason.to_string()),
+            // The library's message says to resume the attempt, which an HTTP client cannot do.
+            KvError::Session(SessionError::Unknown { error, .. }) => {
+                let cause = error.map_or_else(
+                    || "not decided within the deadline; /readyz may say why".into(),
+                    |error| error.to_string(),
+                );
+                let message = format!("the write may have been applied, or may still be: {cause}");
+                Self::new(Code::OutcomeUnknown, message)
+            }
+            KvError::ReplyForgotten { .. } | KvError::Answer { .. } => {
+                Self::new(Code::ReplyLost, error.to_string())
+            }
+            error if error.may_commit() => Self::new(Code::OutcomeUnknown, error.to_string()),
+            error => Self::refused(error.to_string()),
+        }
+    }
+}
+
+impl From<ProposeError> for ApiError {
+    fn from(error: ProposeError) -> Self {
+        let code = match &error {
+            error if error.may_commit() => Code::OutcomeUnknown,
+            ProposeError::Overloaded { .. } => Code::Overloaded,
+            ProposeError::StorageFull => Code::StorageFull,
+            ProposeError::TooLarge { .. } => Code::TooLarge,
+            ProposeError::Invalid { .. } => Code::Refused,
+            _ => Code::Unavailable,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+impl From<Refusal> for ApiError {
+    fn from(refusal: Refusal) -> Self {
+        let code = match refusal {
+            Refusal::StateFull { .. } => Code::StorageFull,
+            Refusal::BatchRepliesTooLarge { .. } => Code::Overloaded,
+            _ => Code::Refused,
+        };
+        Self::new(code, refusal.to_string())
+    }
+}
+
+impl From<KvReadError> for ApiError {
+    fn from(error: KvReadError) -> Self {
+        let code = match error {
+            KvReadError::Refused(refusal) => return refusal.into(),
+            KvReadError::NotReached { .. } => Code::Refused,
+            KvReadError::Read(ReadError::Overloaded { .. }) => Code::Overloaded,
+            _ => Code::Unavailable,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+impl From<NameError> for ApiError {
+    fn from(error: NameError) -> Self {
+        Self::refused(error.to_string())
+    }
+}

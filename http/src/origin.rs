@@ -1,0 +1,63 @@
+//! Keeps web pages from using a node through the browser of its operator.
+//!
+//! A page can send requests to any address, and the browser adds its client certificate or stored
+//! password. Such a request names the page in `Origin` or `Sec-Fetch-Site`. A page can also make
+//! its own host name resolve to the node (DNS rebinding); the request then has that name in `Host`.
+
+use std::net::IpAddr;
+
+use axum::http::header::{HOST, ORIGIN};
+use axum::http::{HeaderMap, Method};
+use quorate::{Config, ConfigError, NodeId, builtin};
+
+use crate::error::{ApiError, Code};
+
+/// The host names under which the server answers, in addition to all IP addresses.
+#[derive(Debug)]
+pub(crate) struct AllowedHosts(Vec<String>);
+
+impl AllowedHosts {
+    /// Returns `localhost`, the name at which peers reach the node, and `http.allowed_hosts`.
+    pub(crate) fn of(config: &Config) -> Result<Self, ConfigError> {
+        let peers = builtin::quic(config)?.peers;
+        let own = peers.get(&NodeId::new(config.node.id)).map(|address| without_port(address));
+        let listed = config.http.allowed_hosts.iter().map(String::as_str);
+        let names = listed.chain(own).chain(["localhost"]);
+        Ok(Self(names.map(|name| name.trim_end_matches('.').into()).collect()))
+    }
+
+    /// Refuses a request that a foreign web page may have caused.
+    pub(crate) fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+        let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
+        // Browsers always send `Host`. Some health checkers do not.
+        let host = text(HOST.as_str());
+        if let Some(name) = host.map(without_port).filter(|name| !self.allows(name)) {
+            let message = format!("unknown host {name:?}; add it to http.allowed_hosts");
+            return Err(ApiError::new(Code::Forbidden, message));
+        }
+        let is_foreign_origin = text(ORIGIN.as_str()).is_some_and(|origin| {
+            let pair = origin.split_once("://").zip(host);
+            !pair.is_some_and(|((_, origin), host)| origin.eq_ignore_ascii_case(host))
+        });
+        // A link to the status page is harmless: the page that has the link cannot read the answer.
+        let follows_link = method == Method::GET && text("sec-fetch-dest") == Some("document");
+        let is_foreign_site = matches!(text("sec-fetch-site"), Some("cross-site" | "same-site"));
+        if is_foreign_origin || (is_foreign_site && !follows_link) {
+            return Err(ApiError::new(Code::Forbidden, "requests of other web pages are refused"));
+        }
+        Ok(())
+    }
+
+    fn allows(&self, name: &str) -> bool {
+        // An address cannot be rebound.
+        name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || self.0.iter().any(|known| known.eq_ignore_ascii_case(name.trim_end_matches('.')))
+    }
+}
+
+fn without_port(authority: &str) -> &str {
+    match authority.rsplit_once(':') {
+        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
+        _ => authority,
+    }
+}

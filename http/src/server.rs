@@ -1,0 +1,182 @@
+//! Binds, runs and closes the server.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use quorate::{Config, HttpConfig, HttpTls, Node, builtin};
+use tokio::net::TcpSocket;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::credentials::Credentials;
+use crate::gate::Gate;
+use crate::origin::AllowedHosts;
+use crate::state::AppState;
+use crate::{ServerError, connection, routes};
+
+/// Connections that the system queues until the server accepts them.
+const BACKLOG: u32 = 1024;
+
+/// A bound address with its credentials. It refuses connections until [`serve`](Self::serve).
+///
+/// Binding comes before opening the node, so that a mistake in `[http]` is reported at once.
+#[derive(Debug)]
+pub struct Listener {
+    socket: TcpSocket,
+    address: SocketAddr,
+    config: HttpConfig,
+    hosts: AllowedHosts,
+    credentials: Credentials,
+}
+
+impl Listener {
+    /// Loads the credentials that `[http]` names, and binds `http.listen`.
+    ///
+    /// # Errors
+    ///
+    /// A setting is invalid, a file is unusable, or the address cannot be bound.
+    pub fn bind(config: &Config) -> Result<Self, ServerError> {
+        builtin::check(config)?;
+        let address = config.http.address().ok_or(ServerError::NoAddress)?;
+        Self::new(config, address, Credentials::load(config)?)
+    }
+
+    /// Binds a port of 127.0.0.1 **without TLS and authentication**, for development.
+    ///
+    /// Every user of the machine can then read and write all data. Port 0 selects a free port.
+    ///
+    /// # Errors
+    ///
+    /// A setting is invalid, or the port cannot be bound.
+    pub fn bind_for_development(config: &Config, port: u16) -> Result<Self, ServerError> {
+        builtin::check(config)?;
+        let mut config = config.clone();
+        config.http.tls = HttpTls::Off;
+        Self::new(&config, (Ipv4Addr::LOCALHOST, port).into(), Credentials::none_required())
+    }
+
+    /// Checks the files that `[http]` names, without binding the address.
+    ///
+    /// # Errors
+    ///
+    /// As [`bind`](Self::bind).
+    pub fn check(config: &Config) -> Result<(), ServerError> {
+        Credentials::load(config).map(drop)
+    }
+
+    fn new(
+        config: &Config,
+        address: SocketAddr,
+        credentials: Credentials,
+    ) -> Result<Self, ServerError> {
+        let hosts = AllowedHosts::of(config)?;
+        let failed = |error| ServerError::Bind { address, error };
+        let socket = bind(address).map_err(failed)?;
+        let address = socket.local_addr().map_err(failed)?;
+        Ok(Self { socket, address, config: config.http.clone(), hosts, credentials })
+    }
+
+    /// Starts the server's threads, and answers requests with `node`.
+    ///
+    /// # Errors
+    ///
+    /// The system refuses to start the threads, or another program has begun to use the address.
+    pub fn serve(self, node: Arc<Node>) -> Result<Server, ServerError> {
+        let Self { socket, address, config, hosts, credentials } = self;
+        let threads = Threads::start(config.threads).map_err(ServerError::Runtime)?;
+        // The socket and all tasks belong to the server's threads.
+        let _context = threads.handle.enter();
+        let socket =
+            socket.listen(BACKLOG).map_err(|error| ServerError::Bind { address, error })?;
+        let scheme = if config.tls == HttpTls::On { "https" } else { "http" };
+        let (closing, is_closing) = watch::channel(false);
+        let credentials = Arc::new(credentials);
+        let state = AppState::new(node, config, is_closing);
+        let gate = Gate::new(routes::router(state.clone()), hosts, Arc::clone(&credentials));
+        let accepting = tokio::spawn(connection::accept(socket, Arc::new(gate), state));
+        let url = format!("{scheme}://{address}");
+        Ok(Server { url, address, credentials, closing, accepting, _threads: threads })
+    }
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // A restarted node must not wait for the connections of its previous process to time out.
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+/// A running HTTP server. Dropping it ends all connections at once.
+#[derive(Debug)]
+pub struct Server {
+    url: String,
+    address: SocketAddr,
+    credentials: Arc<Credentials>,
+    closing: watch::Sender<bool>,
+    accepting: JoinHandle<()>,
+    _threads: Threads,
+}
+
+impl Server {
+    /// Returns the bound address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns the scheme and the bound address, as in `https://0.0.0.0:7480`.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Reads the TLS certificates and the tokens again.
+    ///
+    /// The tokens apply to the next request, and the certificates to the next connection.
+    ///
+    /// # Errors
+    ///
+    /// A file is unusable, and its previous contents stay in use. Unusable certificates do not keep
+    /// the tokens from being reloaded, nor the reverse.
+    pub fn reload(&self) -> Result<(), ServerError> {
+        self.credentials.reload()
+    }
+
+    /// Stops accepting, ends streams, and gives requests in flight two seconds to finish.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future ends all connections at once.
+    pub async fn close(self) {
+        self.closing.send_replace(true);
+        // If the task has panicked, its connections have ended with it.
+        let _ = self.accepting.await;
+    }
+}
+
+/// A runtime that asynchronous code may drop.
+#[derive(Debug)]
+struct Threads {
+    handle: Handle,
+    runtime: Option<Runtime>,
+}
+
+impl Threads {
+    fn start(count: u16) -> io::Result<Self> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(count.into())
+            .thread_name("quorate-http")
+            .enable_all()
+            .build()?;
+        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}

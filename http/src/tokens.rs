@@ -1,0 +1,96 @@
+//! The file of named tokens: one `NAME TOKEN` per line, and `#` before comments.
+
+use std::fmt;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate::key_file;
+
+use crate::ServerError;
+
+/// The largest file. Each request is compared with every token.
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// The shortest token. The server does not limit the rate of guesses.
+const TOKEN_BYTES_MIN: usize = 32;
+
+/// The longest name, as for the name in a client's TLS certificate.
+const NAME_BYTES_MAX: usize = 64;
+
+/// The names and hashes of the valid tokens.
+#[derive(Default)]
+pub(crate) struct Tokens(Vec<(Arc<str>, blake3::Hash)>);
+
+impl Tokens {
+    pub(crate) fn load(path: &Path) -> Result<Self, ServerError> {
+        let tokens = read(path).and_then(|text| Self::parse(&text));
+        tokens.map_err(|problem| ServerError::Tokens { path: path.into(), problem })
+    }
+
+    /// Errors name only the line number, because any word of a wrong line may be a secret.
+    fn parse(text: &str) -> Result<Self, String> {
+        let mut tokens = Self::default();
+        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+            if !line.is_empty() && !line.starts_with('#') {
+                tokens.add(line).map_err(|problem| format!("line {number}: {problem}"))?;
+            }
+        }
+        Ok(tokens)
+    }
+
+    fn add(&mut self, line: &str) -> Result<(), String> {
+        let [name, token] = line.split_whitespace().collect::<Vec<_>>()[..] else {
+            return Err("expected a name and a token, separated by a space".into());
+        };
+        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
+        if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_plain) {
+            return Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits and . _ - @"));
+        }
+        if token.len() < TOKEN_BYTES_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err(format!(
+                "a token has at least {TOKEN_BYTES_MIN} printable ASCII characters; `openssl rand \
+                 -hex 32` makes one"
+            ));
+        }
+        if self.name_of(token.as_bytes()).is_some() {
+            return Err("an earlier line has the same token".into());
+        }
+        self.0.push((name.into(), blake3::hash(token.as_bytes())));
+        Ok(())
+    }
+
+    /// Returns the name of a token. The time taken reveals nothing about the valid tokens.
+    pub(crate) fn name_of(&self, token: &[u8]) -> Option<Arc<str>> {
+        let given = blake3::hash(token);
+        let mut found = None;
+        for (name, hash) in &self.0 {
+            // `blake3::Hash` compares in constant time.
+            if *hash == given {
+                found = Some(name);
+            }
+        }
+        found.cloned()
+    }
+}
+
+impl fmt::Debug for Tokens {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tokens").field("count", &self.0.len()).finish_non_exhaustive()
+    }
+}
+
+fn read(path: &Path) -> Result<String, String> {
+    let file = File::open(path).map_err(|error| error.to_string())?;
+    let metadata = file.metadata().map_err(|error| error.to_string())?;
+    if let Some(mode) = key_file::exposed_mode(&metadata).filter(|_| !metadata.is_dir()) {
+        return Err(format!("other users can access it (mode {mode:04o}); {}", key_file::ADVICE));
+    }
+    let mut text = String::new();
+    file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(|error| error.to_string())?;
+    if text.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!("the file exceeds the limit of {FILE_BYTES_MAX} bytes"));
+    }
+    Ok(text)
+}

@@ -1,0 +1,89 @@
+//! The API under `/v1`. Each route is listed twice: in the OpenAPI document, and in the router.
+
+mod binary;
+mod body;
+mod conditions;
+mod entry;
+mod frames;
+mod keys;
+mod locks;
+mod namespaces;
+mod openapi;
+mod params;
+mod path;
+mod query;
+mod status;
+mod stream_lists;
+mod streams;
+mod transactions;
+
+use axum::Router;
+use axum::http::header::CONTENT_TYPE;
+use axum::routing::{get, post, put};
+use bytes::Bytes;
+use utoipa::OpenApi;
+
+use crate::error::ApiError;
+use crate::state::AppState;
+
+#[derive(OpenApi)]
+#[openapi(
+    paths(
+        keys::get_key,
+        keys::put_key,
+        keys::delete_key,
+        keys::list_keys,
+        keys::delete_keys,
+        transactions::transaction,
+        frames::propose_frame,
+        locks::list_locks,
+        locks::get_lock,
+        locks::acquire_lock,
+        locks::renew_lock,
+        locks::release_lock,
+        streams::read_stream,
+        streams::append_events,
+        streams::save_snapshot,
+        streams::trim_stream,
+        streams::read_feed,
+        stream_lists::list_streams,
+        stream_lists::list_label_values,
+        namespaces::list_orgs,
+        namespaces::list_namespaces,
+        status::get_status,
+    ),
+    components(schemas(ApiError))
+)]
+struct Document;
+
+pub(crate) fn routes() -> Router<AppState> {
+    let document = Bytes::from(openapi::complete(&Document::openapi()));
+    let document = async move || ([(CONTENT_TYPE, "application/json")], document);
+    let in_namespace = |rest: &str| format!("/v1/ns/{{org}}/{{ns}}/{rest}");
+    Router::new()
+        .route("/openapi.json", get(document))
+        .route("/v1/status", get(status::get_status))
+        .route("/v1/frames", post(frames::propose_frame))
+        .route("/v1/ns", get(namespaces::list_orgs))
+        .route("/v1/ns/{org}", get(namespaces::list_namespaces))
+        .route(&in_namespace("kv"), get(keys::list_keys).delete(keys::delete_keys))
+        .route(
+            &in_namespace("kv/{*key}"),
+            get(keys::get_key).put(keys::put_key).delete(keys::delete_key),
+        )
+        .route(&in_namespace("txn"), post(transactions::transaction))
+        .route(&in_namespace("locks"), get(locks::list_locks))
+        .route(&in_namespace("locks/{name}"), get(locks::get_lock))
+        .route(&in_namespace("locks/{name}/acquire"), post(locks::acquire_lock))
+        .route(&in_namespace("locks/{name}/renew"), post(locks::renew_lock))
+        .route(&in_namespace("locks/{name}/release"), post(locks::release_lock))
+        .route(&in_namespace("streams"), get(stream_lists::list_streams))
+        .route(
+            &in_namespace("streams/{name}"),
+            get(streams::read_stream).post(streams::append_events),
+        )
+        .route(&in_namespace("streams/{name}/snapshot"), put(streams::save_snapshot))
+        .route(&in_namespace("streams/{name}/trim"), post(streams::trim_stream))
+        .route(&in_namespace("labels/{name}"), get(stream_lists::list_label_values))
+        .route(&in_namespace("feed"), get(streams::read_feed))
+}

@@ -1,0 +1,49 @@
+//! Adds what all operations share to the OpenAPI document.
+
+use serde_json::{Value, json};
+use utoipa::openapi::OpenApi;
+
+/// The errors of every operation.
+const ERRORS: [(u16, &str); 5] = [
+    (400, "The request does not have the documented form."),
+    (401, "The request has no valid token or client certificate."),
+    (403, "`Host` is unknown, or another web page sent the request."),
+    (422, "The request breaks a rule or a limit."),
+    (503, "The node cannot serve the request now. It had no effect, and may be repeated."),
+];
+
+/// The further errors of operations that write.
+const WRITE_ERRORS: [(u16, &str); 5] = [
+    (408, "The body did not arrive in time."),
+    (413, "The body or the frame is too large."),
+    (500, "The write was applied, but its result is lost."),
+    (504, "The outcome is unknown: the write may have been applied, or may still be."),
+    (507, "The disk or the state is full."),
+];
+
+/// Returns the document as JSON, with its title, its authentication and the common errors.
+pub(super) fn complete(document: &OpenApi) -> String {
+    let mut document = json!(document);
+    document["info"] = json!({
+        "title": "quorate",
+        "version": env!("CARGO_PKG_VERSION"),
+        "description": "Keys, locks and event streams of a quorate cluster. Every node answers.",
+    });
+    document["components"]["securitySchemes"] = json!({
+        "token": { "type": "http", "scheme": "bearer" },
+        "certificate": { "type": "mutualTLS" },
+    });
+    document["security"] = json!([{ "token": [] }, { "certificate": [] }]);
+    let paths = document["paths"].as_object_mut().into_iter().flat_map(|paths| paths.values_mut());
+    for (method, operation) in paths.filter_map(Value::as_object_mut).flatten() {
+        let write_errors = if method == "get" { &[][..] } else { &WRITE_ERRORS };
+        for (status, description) in ERRORS.iter().chain(write_errors) {
+            let schema = json!({ "$ref": "#/components/schemas/Error" });
+            operation["responses"][status.to_string()] = json!({
+                "description": description,
+                "content": { "application/json": { "schema": schema } },
+            });
+        }
+    }
+    document.to_string()
+}

@@ -1,0 +1,92 @@
+//! The parts of a path `/v1/ns/ORG/NS/KIND/REST`.
+//!
+//! The extractors of axum refuse a path that is not UTF-8, but keys are arbitrary bytes.
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use percent_encoding::percent_decode_str;
+use quorate::ShardKey;
+use utoipa::IntoParams;
+
+use crate::error::ApiError;
+
+/// The indexes of the segments. The empty text before the first slash counts as one.
+const ORG: usize = 3;
+const NAMESPACE: usize = 4;
+const REST: usize = 6;
+
+#[derive(Debug, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct OrgPath {
+    /// The organisation.
+    #[param(min_length = 1, max_length = 128, example = "acme")]
+    pub(super) org: String,
+}
+
+#[derive(Debug, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct NamespacePath {
+    /// The namespace. It exists from its first write on.
+    #[param(value_type = String, min_length = 1, max_length = 256, example = "settings")]
+    pub(super) ns: ShardKey,
+}
+
+#[derive(Debug, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct KeyPath {
+    /// The key: 1 to 4,096 bytes, percent-encoded. Slashes need no encoding.
+    #[param(value_type = String, min_length = 1, max_length = 4096, example = "colour")]
+    pub(super) key: Vec<u8>,
+}
+
+#[derive(Debug, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct NamePath {
+    /// The name of the lock, stream or label: 1 to 512 bytes, percent-encoded.
+    #[param(min_length = 1, example = "nightly")]
+    pub(super) name: String,
+}
+
+impl<S: Sync> FromRequestParts<S> for OrgPath {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        // The rules for names are those of a shard key.
+        let shard = ShardKey::new(&segment(parts, ORG)?, "any")?;
+        Ok(Self { org: shard.org().into() })
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for NamespacePath {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        Ok(Self { ns: ShardKey::new(&segment(parts, ORG)?, &segment(parts, NAMESPACE)?)? })
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for KeyPath {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        let rest = parts.uri.path().splitn(REST + 1, '/').nth(REST).unwrap_or_default();
+        let key: Vec<u8> = percent_decode_str(rest).collect();
+        // Reads do not check the key, but a read of an impossible key is a mistake, too.
+        quorate::kv::Op::delete(&key).check()?;
+        Ok(Self { key })
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for NamePath {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        Ok(Self { name: segment(parts, REST)? })
+    }
+}
+
+fn segment(parts: &Parts, index: usize) -> Result<String, ApiError> {
+    let segment = parts.uri.path().split('/').nth(index).unwrap_or_default();
+    let decoded = percent_decode_str(segment).decode_utf8();
+    decoded.map(Into::into).map_err(|_| ApiError::invalid(format!("name {segment} is not UTF-8")))
+}

@@ -1,0 +1,84 @@
+//! The query string of a request.
+//!
+//! Keys are arbitrary bytes, which the usual form decoders would replace. An unknown parameter is
+//! an error, so that a misspelt time to live or consistency is not ignored.
+
+use std::convert::Infallible;
+use std::ops::RangeInclusive;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use percent_encoding::percent_decode_str;
+
+use crate::error::ApiError;
+
+/// The parameters of a request. A handler takes those that it knows, and then calls
+/// [`finish`](Self::finish).
+#[derive(Debug)]
+pub(super) struct Query {
+    left: Vec<(Vec<u8>, Vec<u8>)>,
+    known: Vec<&'static str>,
+}
+
+impl Query {
+    pub(super) fn bytes(&mut self, name: &'static str) -> Option<Vec<u8>> {
+        self.known.push(name);
+        let index = self.left.iter().position(|(given, _)| given == name.as_bytes())?;
+        Some(self.left.remove(index).1)
+    }
+
+    pub(super) fn text(&mut self, name: &'static str) -> Result<Option<String>, ApiError> {
+        let text = self.bytes(name).map(String::from_utf8).transpose();
+        text.map_err(|_| ApiError::invalid(format!("`{name}` is not UTF-8")))
+    }
+
+    pub(super) fn number(
+        &mut self,
+        name: &'static str,
+        range: RangeInclusive<u64>,
+    ) -> Result<Option<u64>, ApiError> {
+        let Some(text) = self.text(name)? else { return Ok(None) };
+        match text.parse() {
+            Ok(number) => in_range(name, number, range).map(Some),
+            Err(_) => Err(ApiError::invalid(format!("`{name}` must be a number, not {text:?}"))),
+        }
+    }
+
+    /// Refuses the parameters that were not taken.
+    pub(super) fn finish(self) -> Result<(), ApiError> {
+        let Some((name, _)) = self.left.first() else { return Ok(()) };
+        let name = String::from_utf8_lossy(name);
+        Err(ApiError::invalid(if self.known.contains(&&*name) {
+            format!("parameter `{name}` is given twice")
+        } else if self.known.is_empty() {
+            format!("unknown parameter {name:?}; this route has none")
+        } else {
+            format!("unknown parameter {name:?}; available parameters: {}", self.known.join(", "))
+        }))
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Query {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Infallible> {
+        let decode = |text: &str| percent_decode_str(&text.replace('+', " ")).collect();
+        let pairs = parts.uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty());
+        let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+        let left = pairs.map(|(name, value)| (decode(name), decode(value))).collect();
+        Ok(Self { left, known: Vec::new() })
+    }
+}
+
+/// Checks the range of a parameter or a field.
+pub(super) fn in_range(
+    name: &str,
+    number: u64,
+    range: RangeInclusive<u64>,
+) -> Result<u64, ApiError> {
+    if range.contains(&number) {
+        return Ok(number);
+    }
+    let (least, most) = range.into_inner();
+    Err(ApiError::invalid(format!("`{name}` must be from {least} to {most}, not {number}")))
+}

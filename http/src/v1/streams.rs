@@ -1,0 +1,284 @@
+//! Appends to event streams, and reads them.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::State;
+use axum::response::NoContent;
+use quorate::events::{self, Append, Appended, History, Place, Saved, protocol};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use utoipa::ToSchema;
+
+use super::binary::{EncodedValue, GivenValue, decode_value};
+use super::body::JsonBody;
+use super::params::{AtLeast, Freshness, Limit, Within, read_options};
+use super::path::{NamePath, NamespacePath, OrgPath};
+use super::query::Query;
+use super::stream_lists::StreamHead;
+use crate::error::{ApiError, Code};
+use crate::state::AppState;
+
+#[derive(Debug, Serialize, ToSchema)]
+struct Event {
+    /// The number of the event in its stream, from 1.
+    number: u64,
+    /// The revision of the namespace at which the event was appended.
+    revision: u64,
+    #[serde(flatten)]
+    data: EncodedValue,
+}
+
+impl From<&events::Event> for Event {
+    fn from(event: &events::Event) -> Self {
+        Self { number: event.number, revision: event.revision, data: EncodedValue::of(&event.data) }
+    }
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct AppendRequest {
+    /// Append only if this is the number of the stream's last event; 0 for a new stream.
+    expected: Option<u64>,
+    #[serde(default)]
+    #[schema(max_items = 1000)]
+    events: Vec<GivenValue>,
+    /// The new status of the stream. An empty one removes it.
+    status: Option<String>,
+    /// Labels to set. An empty value removes the label.
+    #[serde(default)]
+    labels: BTreeMap<String, String>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct EventsAppended {
+    /// The number of the stream's last event.
+    last: u64,
+    /// The revision of the namespace.
+    revision: u64,
+}
+
+/// Append events, and set the status and labels of the stream, atomically
+#[utoipa::path(
+    post,
+    path = "/v1/ns/{org}/{ns}/streams/{name}",
+    params(OrgPath, NamespacePath, NamePath, Within),
+    request_body = AppendRequest,
+    responses(
+        (status = 200, description = "The events were appended.", body = EventsAppended),
+        (status = 409, body = ApiError, description = "The last event is `details.last`. \
+            `details.missed` has the first events after `expected`."),
+    )
+)]
+pub(super) async fn append_events(
+    State(state): State<AppState>,
+    NamespacePath { ns }: NamespacePath,
+    NamePath { name }: NamePath,
+    query: Query,
+    JsonBody(request): JsonBody<AppendRequest>,
+) -> Result<Json<EventsAppended>, ApiError> {
+    let store = state.node().event_store().clone().within(Within::finish(query)?);
+    let mut append = Append::default();
+    for event in request.events {
+        append.events.push(event.decode()?.into());
+    }
+    append.status = request.status;
+    append.labels.extend(request.labels);
+    match store.append(&ns, &name, request.expected, &append).await? {
+        Appended::Done { last, revision } => Ok(Json(EventsAppended { last, revision })),
+        Appended::Conflict { last, missed } => {
+            let message =
+                format!("the last event of stream {name:?} is {last}, not the expected one");
+            let missed = json!(missed.iter().map(Event::from).collect::<Vec<_>>());
+            Err(ApiError::new(Code::Conflict, message).with("last", last).with("missed", missed))
+        }
+    }
+}
+
+/// A part of a stream. More events follow if it ends before `last`.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct StreamPage {
+    /// The revision of the namespace.
+    revision: u64,
+    #[serde(flatten)]
+    head: StreamHead,
+    /// The snapshot that replaces the events before `events`.
+    snapshot: Option<Snapshot>,
+    events: Vec<Event>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct Snapshot {
+    /// The number of the last event that the snapshot covers.
+    upto: u64,
+    #[serde(flatten)]
+    data: EncodedValue,
+}
+
+/// Read a stream
+#[utoipa::path(
+    get,
+    path = "/v1/ns/{org}/{ns}/streams/{name}",
+    params(
+        OrgPath, NamespacePath, NamePath, Freshness, AtLeast, Within,
+        ("after" = Option<u64>, Query, description = "The number of the last known event. With it, \
+            the page has a snapshot only if the next event was trimmed."),
+    ),
+    responses((status = 200, body = StreamPage,
+        description = "At most 1,000 events, and about 1 MiB. An unknown stream is empty."))
+)]
+pub(super) async fn read_stream(
+    State(state): State<AppState>,
+    NamespacePath { ns }: NamespacePath,
+    NamePath { name }: NamePath,
+    mut query: Query,
+) -> Result<Json<StreamPage>, ApiError> {
+    let after = query.number("after", 0..=u64::MAX)?;
+    // `EventStore::load` would collect all pages of the stream in the node's memory.
+    let body = (&name, after.unwrap_or(0), after.is_none());
+    let page: History =
+        state.node().kv().ask(&ns, protocol::LOAD, &body, read_options(query)?).await?;
+    Ok(Json(StreamPage {
+        revision: page.revision,
+        head: page.head.into(),
+        snapshot: page
+            .snapshot
+            .map(|it| Snapshot { upto: it.upto, data: EncodedValue::of(&it.data) }),
+        events: page.events.iter().map(Event::from).collect(),
+    }))
+}
+
+/// A snapshot. Give exactly one of `text` and `val`.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SnapshotRequest {
+    /// The number of the last event that the snapshot covers.
+    upto: u64,
+    /// The snapshot as UTF-8.
+    text: Option<String>,
+    /// The snapshot in base64.
+    val: Option<String>,
+}
+
+/// Store a snapshot of a stream
+#[utoipa::path(
+    put,
+    path = "/v1/ns/{org}/{ns}/streams/{name}/snapshot",
+    params(OrgPath, NamespacePath, NamePath, Within),
+    request_body = SnapshotRequest,
+    responses(
+        (status = 204, description = "The snapshot was stored."),
+        (status = 409, body = ApiError, description = "The stored snapshot covers more events, \
+            `details.upto`; or the stream has fewer, `details.last`."),
+    )
+)]
+pub(super) async fn save_snapshot(
+    State(state): State<AppState>,
+    NamespacePath { ns }: NamespacePath,
+    NamePath { name }: NamePath,
+    query: Query,
+    JsonBody(SnapshotRequest { upto, text, val }): JsonBody<SnapshotRequest>,
+) -> Result<NoContent, ApiError> {
+    let store = state.node().event_store().clone().within(Within::finish(query)?);
+    match store.save(&ns, &name, upto, &decode_value(text, val)?).await? {
+        Saved::Done => Ok(NoContent),
+        Saved::Older { upto } => {
+            let message = format!("the stored snapshot is newer: it covers event {upto}");
+            Err(ApiError::new(Code::Conflict, message).with("upto", upto))
+        }
+        Saved::Ahead { last } => {
+            let message = format!("stream {name:?} has no event {upto}; its last one is {last}");
+            Err(ApiError::new(Code::Conflict, message).with("last", last))
+        }
+    }
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TrimRequest {
+    /// The `next` of the slowest reader of the feed. Later events are kept.
+    read: Option<String>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct StreamTrimmed {
+    /// The number of removed events.
+    removed: u64,
+    /// Whether more events can be removed. If so, repeat the request.
+    more: bool,
+}
+
+/// Remove up to 1,000 events that the snapshot of a stream covers
+#[utoipa::path(
+    post,
+    path = "/v1/ns/{org}/{ns}/streams/{name}/trim",
+    params(OrgPath, NamespacePath, NamePath, Within),
+    request_body = TrimRequest,
+    responses((status = 200, description = "The events were removed.", body = StreamTrimmed))
+)]
+pub(super) async fn trim_stream(
+    State(state): State<AppState>,
+    NamespacePath { ns }: NamespacePath,
+    NamePath { name }: NamePath,
+    query: Query,
+    JsonBody(TrimRequest { read }): JsonBody<TrimRequest>,
+) -> Result<Json<StreamTrimmed>, ApiError> {
+    let within = Within::finish(query)?;
+    let read = read.as_deref().map_or(Ok(Place::END), parse_place)?;
+    // One operation for each request, so that an error describes all of its effect.
+    let trimmed = state.node().kv().call(&ns, protocol::TRIM, &(&name, read), within).await?;
+    let (removed, more) = trimmed.answer;
+    Ok(Json(StreamTrimmed { removed, more }))
+}
+
+/// Events of all streams of a namespace, in the order of their commits.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct FeedPage {
+    events: Vec<FeedEvent>,
+    /// The `after` of the next request, as `REVISION.NUMBER`.
+    next: String,
+    /// Whether more events follow already.
+    more: bool,
+    /// Whether events after `after` were trimmed, so that the reader has missed them.
+    lost: bool,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+struct FeedEvent {
+    stream: String,
+    #[serde(flatten)]
+    event: Event,
+}
+
+/// Read the events of all streams
+#[utoipa::path(
+    get,
+    path = "/v1/ns/{org}/{ns}/feed",
+    params(
+        OrgPath, NamespacePath, Limit, Freshness, AtLeast, Within,
+        ("after" = Option<String>, Query, description = "The `next` of the previous request."),
+    ),
+    responses((status = 200, description = "A page of about 1 MiB at most.", body = FeedPage))
+)]
+pub(super) async fn read_feed(
+    State(state): State<AppState>,
+    NamespacePath { ns }: NamespacePath,
+    mut query: Query,
+) -> Result<Json<FeedPage>, ApiError> {
+    let after = query.text("after")?.as_deref().map(parse_place).transpose()?.unwrap_or_default();
+    let Limit { limit } = Limit::take(&mut query)?;
+    let feed = state.node().event_store().feed(&ns, after, limit, read_options(query)?).await?;
+    let events =
+        feed.events.into_iter().map(|(stream, event)| FeedEvent { stream, event: (&event).into() });
+    let next = format!("{}.{}", feed.next.revision, feed.next.number);
+    Ok(Json(FeedPage { events: events.collect(), next, more: feed.more, lost: feed.lost }))
+}
+
+fn parse_place(text: &str) -> Result<Place, ApiError> {
+    let place = text.split_once('.').and_then(|(revision, number)| {
+        Some(Place { revision: revision.parse().ok()?, number: number.parse().ok()? })
+    });
+    place.ok_or_else(|| {
+        ApiError::refused(format!("{text:?} is no position in the feed; write REVISION.NUMBER"))
+    })
+}

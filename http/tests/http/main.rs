@@ -1,0 +1,13 @@
+//! The HTTP server, tested through sockets against nodes in this process.
+
+mod access;
+mod cluster;
+mod connections;
+mod events;
+mod frames;
+mod harness;
+mod keys;
+mod locks;
+mod openapi;
+mod schema;
+mod tls;

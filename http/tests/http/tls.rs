@@ -1,0 +1,122 @@
+//! The server's certificate, and the certificates of clients.
+
+use std::sync::Arc;
+
+use quorate::tls::{Authority, Issued, Subject, Validity};
+use quorate::{ClusterId, Config, HttpTls, NodeId};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+use tempfile::TempDir;
+use tokio_rustls::TlsConnector;
+
+use crate::harness::{Connection, Served, request, write_secret};
+
+const CLUSTER: ClusterId = ClusterId::new([7; 16]);
+
+fn authority() -> Authority {
+    Authority::create("test", Validity::days(1)).unwrap()
+}
+
+fn client(authority: &Authority, cluster: ClusterId) -> Issued {
+    authority.issue(&Subject::client(cluster, "ops").unwrap(), Validity::days(1)).unwrap()
+}
+
+/// Issues a node's certificate for `host`, and writes it to `NAME.pem` and `NAME.key`.
+fn issue(dir: &TempDir, name: &str, authority: &Authority, host: &str) -> Issued {
+    let subject = Subject::node(CLUSTER, NodeId::new(1));
+    let issued = authority.issue_for_hosts(&subject, &[host], Validity::days(1)).unwrap();
+    write_secret(&dir.path().join(format!("{name}.pem")), issued.certificate_pem());
+    write_secret(&dir.path().join(format!("{name}.key")), issued.key_pem().expose());
+    issued
+}
+
+/// Starts a node whose files are in `dir`, with further keys of `[http]`.
+async fn serve(dir: &TempDir, authority: &Authority, keys: &str) -> Served {
+    write_secret(&dir.path().join("authority.pem"), authority.certificate_pem());
+    let file = dir.path().join("node.toml");
+    let text = format!("node.durability = 'memory'\nhttp = {{ client_timeout = '1h', {keys} }}");
+    write_secret(&file, &text);
+    Served::with(|config| {
+        let plain =
+            std::mem::replace(config, Config::builder().file(file).unwrap().build().unwrap());
+        assert_eq!(config.http.tls, HttpTls::On);
+        (config.http.listen, config.http.tokens_file) = (plain.http.listen, plain.http.tokens_file);
+    })
+    .await
+}
+
+/// Returns the status of a request, or `None` if either side refuses the handshake.
+async fn status(
+    served: &Served,
+    (trusted, host): (&Authority, &'static str),
+    identity: Option<&Issued>,
+    headers: &[(&'static str, &str)],
+) -> Option<u16> {
+    let certificate = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+    let mut roots = RootCertStore::empty();
+    roots.add(certificate(trusted.certificate_pem())).unwrap();
+    let config = ClientConfig::builder().with_root_certificates(roots);
+    let config = match identity {
+        None => config.with_no_client_auth(),
+        Some(issued) => {
+            let key = PrivateKeyDer::from_pem_slice(issued.key_pem().expose().as_bytes()).unwrap();
+            config.with_client_auth_cert(vec![certificate(issued.certificate_pem())], key).unwrap()
+        }
+    };
+    let connector = TlsConnector::from(Arc::new(config));
+    let socket = connector.connect(host.try_into().unwrap(), served.socket().await).await.ok()?;
+    let request = request("GET", "/v1/status", headers, "");
+    Some(Connection::over(socket).await.send(request).await.ok()?.status)
+}
+
+#[tokio::test]
+async fn only_client_certificates_of_the_cluster_authenticate() {
+    let (dir, ours) = (TempDir::new().unwrap(), authority());
+    let node = issue(&dir, "node", &ours, "127.0.0.1");
+    let served = serve(&dir, &ours, "").await;
+    let server = (&ours, "127.0.0.1");
+    for (identity, expected) in [
+        (Some(&client(&ours, CLUSTER)), Some(200)),
+        (None, Some(401)),
+        (Some(&node), Some(401)),
+        (Some(&client(&ours, ClusterId::new([8; 16]))), None),
+        (Some(&client(&authority(), CLUSTER)), None),
+    ] {
+        assert_eq!(status(&served, server, identity, &[("authorization", "")]).await, expected);
+    }
+    assert_eq!(status(&served, server, None, &[]).await, Some(200), "a token suffices");
+
+    let clear = served.connect().await.send(request("GET", "/v1/status", &[], "")).await.unwrap();
+    assert!(clear.error(400, "invalid")["message"].as_str().unwrap().contains("https://"));
+}
+
+#[tokio::test]
+async fn reload_presents_the_renewed_certificate() {
+    let (dir, ours) = (TempDir::new().unwrap(), authority());
+    issue(&dir, "node", &ours, "old.example");
+    let served = serve(&dir, &ours, "").await;
+    issue(&dir, "node", &ours, "new.example");
+    assert_eq!(status(&served, (&ours, "new.example"), None, &[]).await, None);
+    served.server.reload().unwrap();
+    assert_eq!(status(&served, (&ours, "new.example"), None, &[]).await, Some(200));
+
+    // A broken key keeps the certificate in use, and does not keep a token from being revoked.
+    write_secret(&dir.path().join("node.key"), "broken");
+    write_secret(&served.dir.path().join("tokens"), "");
+    served.server.reload().unwrap_err();
+    assert_eq!(status(&served, (&ours, "new.example"), None, &[]).await, Some(401));
+}
+
+#[tokio::test]
+async fn certificate_of_another_authority_does_not_change_which_clients_are_trusted() {
+    let (dir, ours, public) = (TempDir::new().unwrap(), authority(), authority());
+    issue(&dir, "node", &ours, "localhost");
+    issue(&dir, "web", &public, "db.example");
+    let served = serve(&dir, &ours, "certificate_file = 'web.pem', key_file = 'web.key'").await;
+    for (issuer, expected) in [(&ours, Some(200)), (&public, None)] {
+        let (identity, no_token) = (client(issuer, CLUSTER), [("authorization", "")]);
+        let found = status(&served, (&public, "db.example"), Some(&identity), &no_token).await;
+        assert_eq!(found, expected);
+    }
+}

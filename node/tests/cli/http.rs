@@ -1,0 +1,73 @@
+//! `serve` and `dev` open the HTTP server.
+
+use std::fs::{self, Permissions};
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt as _;
+
+use rustix::process::Signal;
+
+use crate::common::process::{Cluster, Process};
+use crate::common::{Ended, TestDir, refused};
+
+const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+
+/// Waits until a node serves HTTP, and returns its address.
+fn address(process: &mut Process) -> String {
+    process.first("an address", |line| Some(line.split_once(" n1 serves http://")?.1.to_owned()))
+}
+
+/// Puts a key, and returns the status of the answer.
+fn put(address: &str, token: &str) -> String {
+    let mut socket = TcpStream::connect(address).unwrap();
+    let request = format!(
+        "PUT /v1/ns/app/x/kv/k?within_ms=600000 HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n"
+    );
+    socket.write_all(request.as_bytes()).unwrap();
+    let mut answer = String::new();
+    socket.read_to_string(&mut answer).unwrap();
+    answer.split(' ').nth(1).unwrap().into()
+}
+
+#[test]
+fn serve_requires_a_token_and_reloads_the_tokens() {
+    let cluster = Cluster::new(1, "local");
+    let config = fs::read_to_string(cluster.node_toml(1)).unwrap();
+    let http = "[http]\nlisten = \"127.0.0.1:0\"\ntls = \"off\"\ntokens_file = \"tokens\"\n";
+    fs::write(cluster.node_toml(1), config + http).unwrap();
+    let check = ["config", "check", "--config", "cluster/n1/node.toml"];
+    for ended in [cluster.place.run_bare(&check), Ended::of(cluster.serve_command(1))] {
+        refused(&ended, 2, &["http.tokens_file", "cluster/n1/tokens"]);
+    }
+    assert!(!cluster.place.path("cluster/n1/data").exists());
+
+    let tokens = cluster.place.write("cluster/n1/tokens", "");
+    fs::set_permissions(&tokens, Permissions::from_mode(0o600)).unwrap();
+    let mut node = cluster.serve(1);
+    let address = address(&mut node);
+    node.wait_for("is ready");
+    assert_eq!(put(&address, TOKEN), "401");
+    fs::write(&tokens, format!("ops {TOKEN}\n")).unwrap();
+    node.signal(Signal::HUP);
+    node.wait_for("reloaded the credentials of its HTTP server");
+    assert_eq!(put(&address, TOKEN), "200");
+
+    node.signal(Signal::TERM);
+    let (code, log) = node.end();
+    assert!(code == 0 && !log.contains(TOKEN), "{log}");
+}
+
+#[test]
+fn dev_prints_an_address_that_needs_no_token() {
+    let place = TestDir::new();
+    let mut command = place.bare();
+    command.args(["dev", "--durability", "memory"]);
+    let mut dev = Process::spawn(command);
+    let address = address(&mut dev);
+    let announced = format!(" n1 http://{address}/");
+    dev.first(&announced, |line| line.ends_with(&announced).then_some(()));
+    dev.first("readiness", |line| line.ends_with("n1 is ready").then_some(()));
+    assert_eq!(put(&address, "none"), "200");
+    dev.signal(Signal::TERM);
+    assert_eq!(dev.end().0, 0);
+}
