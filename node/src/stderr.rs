@@ -7,6 +7,7 @@ use std::thread::{self, JoinHandle};
 use std::time::SystemTime;
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::format::FmtSpan;
 
 /// Messages that may wait for a [`BackgroundWriter`]. Further ones are dropped.
 const QUEUED_MAX: usize = 4096;
@@ -25,6 +26,7 @@ pub(crate) fn start_logging(verbose: u8, is_long_running: bool) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default));
     let format = tracing_subscriber::fmt()
         .with_env_filter(filter)
+        .with_span_events(FmtSpan::CLOSE)
         .with_writer(|| Messages)
         .with_ansi(io::stderr().is_terminal());
     // Warnings stay short; verbose output includes the time and the module.

@@ -10,6 +10,7 @@ mod dev;
 mod disk_faults;
 mod docs;
 mod driver_switch;
+mod frame_trace;
 #[cfg(feature = "http")]
 mod http;
 mod import;
