@@ -84,4 +84,6 @@ mod manual {
     mod extending {}
     #[doc = include_str!("../docs/locks.md")]
     mod locks {}
+    #[doc = include_str!("../docs/monitoring.md")]
+    mod monitoring {}
 }

@@ -10,12 +10,15 @@ use axum::http::{Method, Uri};
 
 use crate::error::{ApiError, Code};
 use crate::state::AppState;
-use crate::v1;
+use crate::{health, metrics, page, v1};
 
 /// Builds the router. It runs in the server's runtime, so a part may spawn its tasks here.
 pub(crate) fn router(state: AppState) -> Router {
     Router::new()
         .merge(v1::routes())
+        .merge(health::routes())
+        .merge(metrics::routes())
+        .merge(page::routes(&state))
         .fallback(unknown_route)
         .method_not_allowed_fallback(unknown_method)
         .with_state(state)

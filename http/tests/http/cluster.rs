@@ -8,7 +8,7 @@ use crate::harness::Served;
 
 const KEY: &str = "/v1/ns/acme/app/kv/k";
 
-async fn member(hub: &MemoryHub, id: u64) -> Served {
+pub(crate) async fn member(hub: &MemoryHub, id: u64) -> Served {
     let mut config = Config::in_memory();
     (config.node.id, config.node.founders) = (id, vec![1, 2, 3]);
     config.driver.kind = "raft".into();

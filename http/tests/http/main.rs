@@ -8,6 +8,7 @@ mod frames;
 mod harness;
 mod keys;
 mod locks;
+mod monitoring;
 mod openapi;
 mod schema;
 mod tls;

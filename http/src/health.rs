@@ -1,0 +1,71 @@
+//! `GET /healthz` and `GET /readyz`, for orchestrators and load balancers.
+//!
+//! Both are public. They therefore omit the cause of a fault, which can quote paths or user data.
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::routing::get;
+use quorate::{Consistency, Health, Node, ReadError, ShardKey};
+
+use crate::state::AppState;
+
+/// How long a quorum may take to confirm readiness. Kubernetes waits one second by default.
+const QUORUM_TIMEOUT: Duration = Duration::from_millis(800);
+
+const FAULTED: &str = "stopped by a fault; the log of the node names the cause";
+
+pub(crate) fn routes() -> Router<AppState> {
+    Router::new().route("/healthz", get(liveness)).route("/readyz", get(readiness))
+}
+
+/// Fails only if a restart is the remedy. Restarting nodes that lack a quorum would not help.
+async fn liveness(State(state): State<AppState>) -> (StatusCode, String) {
+    answer(match state.node().replicator().health() {
+        Health::Faulted { .. } => Err(FAULTED.into()),
+        closed @ Health::Closed => Err(closed.to_string()),
+        _ => Ok("alive"),
+    })
+}
+
+async fn readiness(State(state): State<AppState>) -> (StatusCode, String) {
+    answer(check_ready(state.node()).await.map(|()| "ready"))
+}
+
+async fn check_ready(node: &Node) -> Result<(), String> {
+    check_health(node)?;
+    // A node that was just cut off still believes in its leader. The groups share their members and
+    // connections, so one barrier is enough, and lets the other idle groups sleep.
+    let shard = ShardKey::new("quorate", "ready").expect("both names are valid");
+    let barrier = node.replicator().read_barrier(&shard, Consistency::Linearizable, QUORUM_TIMEOUT);
+    let Err(error) = barrier.await else { return Ok(()) };
+    // The node may have learned the reason meanwhile.
+    check_health(node)?;
+    Err(match error {
+        ReadError::Timeout => {
+            format!("waiting: no quorum confirmed a read on this node within {QUORUM_TIMEOUT:?}")
+        }
+        ReadError::Faulted { .. } => FAULTED.into(),
+        error => error.to_string(),
+    })
+}
+
+fn check_health(node: &Node) -> Result<(), String> {
+    match node.replicator().health() {
+        Health::Ready => Ok(()),
+        Health::Faulted { .. } => Err(FAULTED.into()),
+        health => match node.metrics().groups.iter().position(|group| group.is_faulted) {
+            Some(group) => Err(format!("g{group} is {FAULTED}")),
+            None => Err(health.to_string()),
+        },
+    }
+}
+
+fn answer(outcome: Result<&str, String>) -> (StatusCode, String) {
+    match outcome {
+        Ok(state) => (StatusCode::OK, format!("{state}\n")),
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+    }
+}

@@ -1,0 +1,41 @@
+//! `GET /metrics`: the measurements of the node, for Prometheus.
+//!
+//! The node keeps its own counters, so each scrape only reads and encodes them.
+
+mod families;
+mod writer;
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use prometheus_client::encoding::text::encode;
+use prometheus_client::registry::Registry;
+
+use crate::observation::Observation;
+use crate::state::AppState;
+use families::Scrape;
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+pub(crate) fn routes() -> Router<AppState> {
+    let started = SystemTime::now();
+    Router::new().route("/metrics", get(move |State(state)| scrape(state, started)))
+}
+
+async fn scrape(state: AppState, started: SystemTime) -> impl IntoResponse {
+    let node = Arc::clone(state.node());
+    // Encoding thousands of groups would delay the other requests.
+    let text = tokio::task::spawn_blocking(move || {
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(Scrape { observed: Observation::of(&node), started }));
+        let mut text = String::new();
+        encode(&mut text, &registry).expect("every value can be encoded");
+        text
+    });
+    ([(CONTENT_TYPE, OPEN_METRICS)], text.await.expect("encoding does not panic"))
+}

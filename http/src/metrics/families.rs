@@ -1,0 +1,361 @@
+//! The metric families of a node, as `docs/monitoring.md` lists them.
+//!
+//! Label values are ids of groups and members, or fixed words. No label holds text of a user.
+
+use std::fmt;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use quorate::{GroupMetrics, GroupStatus, Health, PeerState, Role};
+
+use super::writer::{Labels, Writer, if_known, label, single};
+use crate::observation::{Observation, apply_lag};
+
+/// The values of one scrape.
+#[derive(Debug)]
+pub(super) struct Scrape {
+    pub(super) observed: Observation,
+    pub(super) started: SystemTime,
+}
+
+impl Collector for Scrape {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let to = &mut Writer(encoder);
+        self.node(to)?;
+        self.groups(to)?;
+        self.traffic(to)?;
+        self.latencies(to)?;
+        self.storage(to)?;
+        self.network(to)
+    }
+}
+
+impl Scrape {
+    fn node(&self, to: &mut Writer<'_>) -> fmt::Result {
+        let Observation { status, metrics, .. } = &self.observed;
+        let about = vec![
+            ("node", status.node.to_string()),
+            ("version", status.version.clone()),
+            ("driver", status.driver.clone()),
+            ("durability", status.durability.to_string()),
+        ];
+        to.gauges("quorate_node_info", "The identity of the node.", [(about, 1)])?;
+        to.gauges(
+            "quorate_ready",
+            "Whether the node believes that it can commit.",
+            single(u64::from(status.health == Health::Ready)),
+        )?;
+        to.gauges(
+            "quorate_start_time_seconds",
+            "When the node began to serve HTTP.",
+            single(unix_seconds(self.started)),
+        )?;
+        to.gauges(
+            "quorate_recovered_from_crash",
+            "Whether the previous run ended without closing the log.",
+            single(u64::from(metrics.recovered_from_crash)),
+        )?;
+        to.gauges(
+            "process_resident_memory_bytes",
+            "The resident memory of the process.",
+            if_known(resident_bytes()),
+        )
+    }
+
+    fn groups(&self, to: &mut Writer<'_>) -> fmt::Result {
+        let groups = &self.observed.status.groups;
+        let roles = groups.iter().map(|it| ([of_group(it), label("role", it.role)].concat(), 1));
+        to.gauges("quorate_group_role", "The role of the node in the group.", roles)?;
+        to.gauges(
+            "quorate_group_is_leader",
+            "Whether the node leads the group.",
+            self.statuses(|group| u64::from(group.role == Role::Leader)),
+        )?;
+        to.gauges(
+            "quorate_group_has_leader",
+            "Whether the node knows a leader or proposer.",
+            self.statuses(|group| u64::from(group.leader.is_some())),
+        )?;
+        to.gauges(
+            "quorate_group_faulted",
+            "Whether a fault has stopped the group on this node.",
+            self.measured(|group| u64::from(group.is_faulted)),
+        )?;
+        to.counters(
+            "quorate_group_leader_changes",
+            "New leaders or proposers that the node has learned of.",
+            self.measured(|group| group.leader_changes),
+        )?;
+        to.gauges(
+            "quorate_group_term",
+            "The term with raft, the height with quorum.",
+            self.statuses(|group| group.term),
+        )?;
+        to.gauges(
+            "quorate_group_voters",
+            "The number of voting members.",
+            self.statuses(|group| group.members.len() as u64),
+        )?;
+        to.gauges(
+            "quorate_group_protocol_version",
+            "The protocol version that the members have agreed on.",
+            self.statuses(|group| group.protocol.map_or(0, u64::from)),
+        )?;
+        to.gauges(
+            "quorate_group_applied_index",
+            "The last applied batch.",
+            self.statuses(|group| group.applied),
+        )?;
+        to.gauges(
+            "quorate_group_checkpoint_index",
+            "The last batch in the newest checkpoint.",
+            self.statuses(|group| group.checkpoint),
+        )?;
+        to.gauges(
+            "quorate_group_apply_lag_batches",
+            "Batches that are decided but not yet applied.",
+            self.statuses(apply_lag),
+        )?;
+        let lags = groups.iter().flat_map(|group| {
+            group.peers.iter().filter_map(move |peer| {
+                Some((
+                    [of_group(group), label("peer", peer.node)].concat(),
+                    self.observed.peer_lag(peer)?,
+                ))
+            })
+        });
+        to.gauges("quorate_group_peer_lag_batches", "Batches that a peer has not stored.", lags)
+    }
+
+    fn traffic(&self, to: &mut Writer<'_>) -> fmt::Result {
+        let metrics = &self.observed.metrics;
+        to.counters(
+            "quorate_group_batches",
+            "Applied batches with frames.",
+            self.measured(|group| group.batches),
+        )?;
+        to.counters(
+            "quorate_group_frames",
+            "The frames in applied batches.",
+            self.measured(|group| group.frames),
+        )?;
+        to.counters(
+            "quorate_group_batch_bytes",
+            "The size of applied batches.",
+            self.measured(|group| group.bytes),
+        )?;
+        to.counters(
+            "quorate_group_rejected_frames",
+            "Frames that were decided as rejected.",
+            self.statuses(|group| group.rejected),
+        )?;
+        to.counters(
+            "quorate_group_proposal_timeouts",
+            "Proposals on this node whose outcome stayed unknown.",
+            self.statuses(|group| group.timeouts),
+        )?;
+        to.counters(
+            "quorate_proposals_failed",
+            "Proposals on this node that ended with an error.",
+            single(metrics.proposals_failed),
+        )?;
+        to.gauges(
+            "quorate_inbox_commands",
+            "Requests and messages that wait for the next round.",
+            single(metrics.inbox_commands),
+        )?;
+        to.gauges(
+            "quorate_group_pending_frames",
+            "Frames that await a decision.",
+            self.statuses(|group| group.in_flight),
+        )?;
+        to.gauges(
+            "quorate_group_pending_bytes",
+            "The size of the frames of this node's callers that await a decision.",
+            self.measured(|group| group.pending_bytes),
+        )?;
+        to.gauges(
+            "quorate_group_pending_reads",
+            "Reads that await their barrier.",
+            self.measured(|group| group.pending_reads),
+        )?;
+        to.gauges("quorate_group_sessions", "Live sessions.", self.statuses(|it| it.sessions))?;
+        to.gauges(
+            "quorate_group_subscriptions",
+            "Open subscriptions.",
+            self.measured(|group| group.subscriptions),
+        )
+    }
+
+    fn latencies(&self, to: &mut Writer<'_>) -> fmt::Result {
+        let metrics = &self.observed.metrics;
+        to.histograms(
+            "quorate_proposal_duration_seconds",
+            "The time from a proposal to its answer, once per batch.",
+            single(&metrics.proposals),
+        )?;
+        let stages = [
+            ("inbox", &metrics.stages.inbox),
+            ("batch", &metrics.stages.batch),
+            ("commit", &metrics.stages.commit),
+            ("forward", &metrics.stages.forward),
+            ("apply", &metrics.stages.apply),
+        ];
+        to.histograms(
+            "quorate_stage_duration_seconds",
+            "The time that batches spend in a stage.",
+            stages.map(|(stage, histogram)| (label("stage", stage), histogram)),
+        )?;
+        to.histograms(
+            "quorate_read_duration_seconds",
+            "The time that read barriers take.",
+            single(&metrics.reads),
+        )
+    }
+
+    fn storage(&self, to: &mut Writer<'_>) -> fmt::Result {
+        let Observation { status, metrics, state_limits, namespaces, .. } = &self.observed;
+        to.histograms(
+            "quorate_log_flush_duration_seconds",
+            "The time to write and flush a block of the log.",
+            single(&metrics.log_flushes),
+        )?;
+        to.counters(
+            "quorate_log_written_bytes",
+            "The size of the records that were flushed to the log.",
+            single(metrics.log_written_bytes),
+        )?;
+        to.gauges("quorate_log_bytes", "The size of the log.", single(metrics.log_bytes))?;
+        to.gauges(
+            "quorate_disk_free_bytes",
+            "The free space on the disk of the data directory.",
+            if_known(metrics.disk_free_bytes),
+        )?;
+        to.gauges(
+            "quorate_disk_full",
+            "Whether the node refuses proposals because its disk is full.",
+            single(u64::from(status.health == Health::StorageFull)),
+        )?;
+        to.histograms(
+            "quorate_checkpoint_duration_seconds",
+            "The time to store a checkpoint.",
+            single(&metrics.checkpoints),
+        )?;
+        let snapshots = [
+            ("sent", metrics.snapshots_sent),
+            ("failed", metrics.snapshots_failed),
+            ("installed", metrics.snapshots_installed),
+        ];
+        to.counters(
+            "quorate_snapshots",
+            "Snapshots that were sent, failed to arrive, or were installed.",
+            snapshots.map(|(outcome, count)| (label("outcome", outcome), count)),
+        )?;
+        to.gauges(
+            "quorate_group_state_bytes",
+            "The bytes charged for the namespaces of the group.",
+            state_limits.iter().map(|it| (label("group", it.group), it.bytes)),
+        )?;
+        to.gauges(
+            "quorate_group_state_limit_bytes",
+            "The state size at which the group refuses to grow.",
+            // The encoder refuses integers beyond the range of `i64`.
+            state_limits.iter().map(|it| (label("group", it.group), it.bytes_max as f64)),
+        )?;
+        to.gauges("quorate_namespaces", "The number of namespaces.", single(*namespaces))
+    }
+
+    fn network(&self, to: &mut Writer<'_>) -> fmt::Result {
+        let observed = &self.observed;
+        let quic = observed.quic.as_ref();
+        let links = || quic.into_iter().flat_map(|quic| &quic.peers);
+        let liveness = || {
+            observed.peers().map(|peer| {
+                (
+                    label("peer", peer),
+                    observed.metrics.peers.get(&peer).copied().unwrap_or_default(),
+                )
+            })
+        };
+        to.gauges(
+            "quorate_peer_up",
+            "Whether the heartbeats of a member arrive.",
+            liveness().map(|(labels, peer)| (labels, u64::from(peer.is_alive))),
+        )?;
+        to.counters(
+            "quorate_peer_outages",
+            "How often a member has gone silent.",
+            liveness().map(|(labels, peer)| (labels, peer.outages)),
+        )?;
+        to.gauges(
+            "quorate_peer_connected",
+            "Whether a connection to the peer is established.",
+            links().map(|it| (label("peer", it.node), u64::from(it.state == PeerState::Connected))),
+        )?;
+        to.gauges(
+            "quorate_peer_round_trip_seconds",
+            "The estimated round-trip time to a connected peer.",
+            links().filter_map(|it| Some((label("peer", it.node), it.round_trip?.as_secs_f64()))),
+        )?;
+        to.counters(
+            "quorate_peer_sent_messages",
+            "Messages that were written to a connection.",
+            links().map(|it| (label("peer", it.node), it.sent)),
+        )?;
+        to.counters(
+            "quorate_peer_lost_messages",
+            "Queued messages that were discarded with a connection.",
+            links().map(|it| (label("peer", it.node), it.lost)),
+        )?;
+        to.gauges(
+            "quorate_snapshot_transfers",
+            "Snapshots that are being sent or received.",
+            if_known(quic.map(|quic| quic.transfers.len())),
+        )?;
+        to.gauges(
+            "quorate_client_connections",
+            "Clients that are connected over QUIC.",
+            if_known(quic.map(|quic| quic.clients.len())),
+        )?;
+        to.counters(
+            "quorate_refused_connections",
+            "QUIC connections that were refused.",
+            if_known(quic.map(|quic| quic.refused)),
+        )?;
+        let expiries = quic.into_iter().flat_map(|quic| {
+            [("node", quic.expiry.certificate), ("authority", quic.expiry.authority)]
+        });
+        to.gauges(
+            "quorate_certificate_expiry_time_seconds",
+            "When a TLS certificate expires.",
+            expiries.map(|(owner, at)| (label("certificate", owner), unix_seconds(at))),
+        )
+    }
+
+    /// Returns a series for each group, from its status.
+    fn statuses(&self, value: fn(&GroupStatus) -> u64) -> impl Iterator<Item = (Labels, u64)> {
+        self.observed.status.groups.iter().map(move |group| (of_group(group), value(group)))
+    }
+
+    /// Returns a series for each group, from its measurements.
+    fn measured(&self, value: fn(&GroupMetrics) -> u64) -> impl Iterator<Item = (Labels, u64)> {
+        let Observation { status, metrics, .. } = &self.observed;
+        status.groups.iter().map(of_group).zip(metrics.groups.iter().map(value))
+    }
+}
+
+fn of_group(group: &GroupStatus) -> Labels {
+    label("group", group.group)
+}
+
+fn unix_seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}
+
+/// Returns the resident memory of this process. Only Linux reports it this way.
+fn resident_bytes() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let size = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(size.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
+}

@@ -1,0 +1,76 @@
+//! `GET /`: the status page.
+//!
+//! ```text
+//!   every second, and at an election:  Observation --> History (Samples, Timeline)
+//!   for a request:                     Observation + History --> Page
+//! ```
+//!
+//! The page is one document without scripts. It shows what this node knows, and asks no other, so
+//! that it also works without a quorum. `maud` escapes all text.
+
+mod attention;
+mod cluster;
+mod history;
+mod layout;
+mod namespaces;
+mod performance;
+mod plot;
+mod samples;
+mod text;
+mod timeline;
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use axum::Router;
+use axum::extract::{RawQuery, State};
+use axum::http::header::CONTENT_SECURITY_POLICY;
+use axum::response::{Html, IntoResponse};
+use axum::routing::get;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use quorate::Node;
+
+use crate::state::AppState;
+use history::History;
+use layout::{Page, STYLE};
+
+/// Returns the route, and starts recording the history that it shows.
+pub(crate) fn routes(state: &AppState) -> Router<AppState> {
+    let history = Arc::new(History::new());
+    let (recorder, state) = (Arc::clone(&history), state.clone());
+    tokio::spawn(async move {
+        tokio::select! {
+            () = recorder.record(state.node()) => {}
+            () = state.closing() => {}
+        }
+    });
+    let handler = move |State(state), RawQuery(query)| page(state, Arc::clone(&history), query);
+    Router::new().route("/", get(handler))
+}
+
+async fn page(state: AppState, history: Arc<History>, query: Option<String>) -> impl IntoResponse {
+    let is_paused = query.as_deref() == Some("paused");
+    // Reading a namespace waits for the batch that is being applied to it.
+    let html = tokio::task::spawn_blocking(move || render(state.node(), &history, is_paused));
+    let html = html.await.expect("rendering does not panic");
+    ([(CONTENT_SECURITY_POLICY, policy())], Html(html))
+}
+
+fn render(node: &Node, history: &History, is_paused: bool) -> String {
+    let largest = &namespaces::largest(node.shards());
+    let (recorded, uptime, observed) = &history.observe(node);
+    let page =
+        Page { observed, recorded, largest, uptime: *uptime, now: SystemTime::now(), is_paused };
+    page.render().into_string()
+}
+
+/// Permits the page's own style sheet and its empty icon, and nothing else.
+fn policy() -> String {
+    let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, STYLE.as_bytes());
+    format!(
+        "default-src 'none'; style-src 'sha256-{}'; img-src data:; base-uri 'none'; \
+         form-action 'none'; frame-ancestors 'none'",
+        STANDARD.encode(hash)
+    )
+}
