@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::core::Core;
 use crate::extensions::Extensions;
 use crate::kv::KvExtension;
+use crate::retention::Retention;
 use crate::rules::{RuleBook, Rules};
 use crate::state_limit::LimitExtension;
 use crate::{Extension, Limits, ShardMachine, Shards};
@@ -15,6 +16,7 @@ pub struct ShardsBuilder {
     extensions: Vec<Arc<dyn Extension>>,
     rules: RuleBook,
     limits: Limits,
+    history_bytes: u64,
 }
 
 impl Shards {
@@ -24,6 +26,7 @@ impl Shards {
             extensions: vec![Arc::new(KvExtension), Arc::new(LimitExtension)],
             rules: RuleBook::default(),
             limits: Limits::default(),
+            history_bytes: 0,
         }
     }
 }
@@ -62,6 +65,17 @@ impl ShardsBuilder {
         self
     }
 
+    /// Sets how many bytes of changes each group keeps in memory, beyond the replicated
+    /// [change lists](Limits::changes_max). Defaults to none.
+    ///
+    /// This history belongs to one node, and starts over when the node restores a checkpoint. Nodes
+    /// may therefore use different values. `NodeBuilder` sets it to `retain.history_bytes`.
+    #[must_use]
+    pub fn history_bytes(mut self, bytes: u64) -> Self {
+        self.history_bytes = bytes;
+        self
+    }
+
     /// Returns the machine to pass to a driver, and a handle for reading its shards.
     ///
     /// # Panics
@@ -72,6 +86,8 @@ impl ShardsBuilder {
         self.extensions.push(Arc::new(self.rules.clone()));
         let extensions = Arc::new(Extensions::new(self.extensions, self.rules));
         let shards = Shards::new(Arc::clone(&extensions));
-        (ShardMachine::new(shards.clone(), Core::new(self.limits), extensions), shards)
+        let mut core = Core::new(self.limits);
+        core.retention = Retention::new(self.history_bytes);
+        (ShardMachine::new(shards.clone(), core, extensions), shards)
     }
 }

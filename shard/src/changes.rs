@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use crate::Table;
 use crate::key::Key;
 use crate::limits::CHANGE_BYTES;
 use crate::mark::Mark;
@@ -32,6 +33,24 @@ impl Written {
     /// Returns the stored bytes of the row, which are empty for a removal.
     pub(crate) fn stored(&self) -> &[u8] {
         self.row().map_or(&[], Row::stored)
+    }
+
+    pub(crate) fn view(&self, revision: u64) -> ChangeView<'_> {
+        ChangeView { revision, key: self.key(), row: self.row().map(Row::view) }
+    }
+}
+
+/// One write of the current operation.
+#[derive(Debug)]
+pub(crate) struct Write {
+    pub(crate) table: u8,
+    pub(crate) before: Option<Row>,
+    pub(crate) after: Written,
+}
+
+impl Write {
+    pub(crate) fn is_watched(&self, tables: &[Table]) -> bool {
+        tables.iter().any(|own| own.number == self.table && own.watched)
     }
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quorate_replicator::{LogTime, Outcomes, ShardKey};
 
-use crate::changes::{Change, Written};
-use crate::core::{Core, Write};
+use crate::changes::{Change, Write, Written};
+use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::fingerprint::Fingerprint;
 use crate::key::{Key, prefix_end};
@@ -247,12 +247,14 @@ impl<'a> ShardContext<'a> {
         let count = core.writes.len() as u64;
         let mut writes = std::mem::take(&mut core.writes);
         let history = state.changes.bytes();
+        core.retention.add(self.shard, state, self.tables, &mut writes);
         for write in writes.drain(..) {
+            let is_watched = write.is_watched(self.tables);
             let Write { table, after, .. } = write;
             fingerprint.write(&[table]);
             fingerprint.write(after.key());
             fingerprint.write(after.stored());
-            if self.tables.iter().any(|own| own.number == table && own.watched) {
+            if is_watched {
                 let revision = state.revision;
                 let mut change = Change { revision, table, written: after, mark: Mark::NEW };
                 core.journal.put_change(self.shard, state.changes.next_number(), &mut change);

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use crate::Limits;
-use crate::changes::Written;
+use crate::changes::Write;
 use crate::deadline::Deadline;
 use crate::histories::Histories;
 use crate::journal::Journal;
-use crate::row::Row;
+use crate::retention::Retention;
 
 /// State that spans all shards of a machine, owned by the apply thread.
 #[derive(Debug)]
@@ -19,6 +19,8 @@ pub(crate) struct Core {
     pub(crate) bytes: u64,
     /// The share of `bytes` held by change lists.
     pub(crate) histories: Histories,
+    /// The changes that only this node keeps. They are not part of `bytes`.
+    pub(crate) retention: Retention,
     /// Remaining reply budget of the current batch, in bytes.
     pub(crate) reply_budget: usize,
     /// Remaining bulk removal budget of the current batch, in rows.
@@ -29,14 +31,6 @@ pub(crate) struct Core {
     pub(crate) scratch: Vec<u8>,
 }
 
-/// One write of the current operation.
-#[derive(Debug)]
-pub(crate) struct Write {
-    pub(crate) table: u8,
-    pub(crate) before: Option<Row>,
-    pub(crate) after: Written,
-}
-
 impl Core {
     pub(crate) fn new(limits: Limits) -> Self {
         Self {
@@ -45,6 +39,7 @@ impl Core {
             deadlines: BTreeSet::new(),
             bytes: 0,
             histories: Histories::default(),
+            retention: Retention::default(),
             reply_budget: 0,
             removals: 0,
             writes: Vec::new(),

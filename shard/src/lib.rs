@@ -35,6 +35,9 @@
 //! 6. **No input can stop the machine.** Every payload gets a reply, and decoding is bounded and
 //!    does not recurse.
 //!
+//! For watches, a node can [retain](ShardsBuilder::history_bytes) more changes than the replicated
+//! list holds. That history is outside of the state, and of guarantees 3 and 5.
+//!
 //! # Without a node
 //!
 //! A machine is plain state, and can be driven by hand:
@@ -144,6 +147,8 @@ mod machine;
 mod mark;
 mod refusal;
 mod restore;
+mod retained;
+mod retention;
 mod row;
 mod rows;
 mod rules;
@@ -152,6 +157,7 @@ mod shard;
 mod shards;
 mod state_limit;
 mod table;
+mod waiters;
 mod world;
 
 pub use builder::ShardsBuilder;

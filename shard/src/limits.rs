@@ -24,6 +24,13 @@ pub const PAGE_BYTES_MAX: usize = 1 << 20;
 /// thus cost many pages instead of one slow page.
 pub const PAGE_NAMESPACES_MAX: usize = 1000;
 
+/// A page of changes ends with the revision that reaches this many examined changes, so that a
+/// rare prefix does not block the shard's frames for long.
+pub const PAGE_CHANGES_EXAMINED_MAX: usize = 16 * PAGE_KEYS_MAX;
+
+/// Maximum number of readers that wait for changes in one group of one node.
+pub const WAITERS_MAX: usize = 64 << 10;
+
 /// Maximum bytes of values in one reply. Matches the frame size limit.
 pub const REPLY_BYTES_MAX: usize = 1 << 20;
 

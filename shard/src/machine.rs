@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::{Arc, PoisonError};
+use std::task::Waker;
 
 use bytes::Bytes;
 use quorate_replicator::planted;
@@ -18,6 +19,7 @@ use crate::envelope;
 use crate::extensions::Extensions;
 use crate::limits::{BATCH_REMOVALS_MAX, BATCH_REPLY_BYTES_MAX, DUE_MAX};
 use crate::restore::restore;
+use crate::retention::Retention;
 use crate::rules::RuleBook;
 use crate::shard::{Shard, ShardView, State};
 use crate::world::World;
@@ -35,6 +37,8 @@ pub struct ShardMachine {
     core: Core,
     extensions: Arc<Extensions>,
     answer: AnswerBuffer,
+    /// The readers to wake after the current batch.
+    woken: Vec<Waker>,
 }
 
 impl ShardMachine {
@@ -42,7 +46,8 @@ impl ShardMachine {
         let world = Arc::new(World::new());
         world.set_bytes(core.bytes, core.limits.state_bytes_max);
         let world_index = shards.add(Arc::clone(&world));
-        Self { shards, world_index, world, core, extensions, answer: AnswerBuffer::default() }
+        let (answer, woken) = (AnswerBuffer::default(), Vec::new());
+        Self { shards, world_index, world, core, extensions, answer, woken }
     }
 
     /// Handles up to `DUE_MAX` due deadlines.
@@ -58,6 +63,7 @@ impl ShardMachine {
             let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
             outcomes.change(name.as_str().as_bytes());
             outcomes.change(key.as_slice());
+            let from = state.revision + 1;
             let mut context =
                 ShardContext::new(&mut self.core, &shard, &mut state, extension.tables(), now);
             extension.due(table, key.as_slice(), &mut context);
@@ -67,6 +73,8 @@ impl ShardMachine {
                 context.remove(table, key.as_slice());
             }
             context.commit(outcomes);
+            planted!(ExpiryWakesNobody, continue);
+            self.world.waiters.notify(&name, ShardView { state: &state }, from, &mut self.woken);
         }
     }
 
@@ -76,19 +84,20 @@ impl ShardMachine {
         let known = self.world.shard(name);
         let is_new = known.is_none();
         let shard = known.unwrap_or_else(|| Shard::new(name.clone(), State::new()));
-        {
-            let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
-            for frame in run {
-                self.apply_frame(&frame.frame.payload, &shard, &mut state, now, outcomes);
-            }
-            if state.revision == 0 {
-                // No operation changed the shard, so do not create the namespace.
-                return;
-            }
+        let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
+        let from = state.revision + 1;
+        for frame in run {
+            self.apply_frame(&frame.frame.payload, &shard, &mut state, now, outcomes);
+        }
+        if state.revision < from {
+            // No operation changed the shard, so do not create the namespace.
+            return;
         }
         if is_new {
-            self.world.insert(shard);
+            // A reader that registers after the notification must find the shard.
+            self.world.insert(Arc::clone(&shard));
         }
+        self.world.waiters.notify(name, ShardView { state: &state }, from, &mut self.woken);
     }
 
     /// Applies one operation, and answers it.
@@ -149,6 +158,10 @@ impl StateMachine for ShardMachine {
             self.core.make_room();
         }
         self.world.set_bytes(self.core.bytes, self.core.limits.state_bytes_max);
+        self.core.retention.trim();
+        while let Some(waker) = self.woken.pop() {
+            waker.wake();
+        }
     }
 
     fn knows(&self, frame: &Frame) -> Result<(), String> {
@@ -196,12 +209,13 @@ impl StateMachine for ShardMachine {
 
     fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
         // Readers keep seeing the old state until the new one is complete.
-        let (core, world) = restore(reader, self.core.limits, &self.extensions)?;
+        let (mut core, world) = restore(reader, self.core.limits, &self.extensions)?;
+        core.retention = Retention::new(self.core.retention.bytes_max());
         let world = Arc::new(world);
         world.set_bytes(core.bytes, core.limits.state_bytes_max);
         self.core = core;
-        self.world = Arc::clone(&world);
-        self.shards.replace(self.world_index, world);
+        self.shards.replace(self.world_index, Arc::clone(&world));
+        std::mem::replace(&mut self.world, world).waiters.close();
         Ok(())
     }
 
@@ -210,7 +224,8 @@ impl StateMachine for ShardMachine {
     }
 
     fn sibling(&mut self, group: GroupId) -> Option<Box<dyn StateMachine>> {
-        let core = Core::new(self.core.limits);
+        let mut core = Core::new(self.core.limits);
+        core.retention = Retention::new(self.core.retention.bytes_max());
         let sibling = Self::new(self.shards.clone(), core, Arc::clone(&self.extensions));
         assert_eq!(
             sibling.world_index,
@@ -222,6 +237,14 @@ impl StateMachine for ShardMachine {
 
     fn may_block(&self) -> bool {
         false
+    }
+}
+
+impl Drop for ShardMachine {
+    fn drop(&mut self) {
+        // A panic may have interrupted a batch.
+        self.woken.drain(..).for_each(Waker::wake);
+        self.world.waiters.close();
     }
 }
 

@@ -9,6 +9,7 @@ use quorate_replicator::ShardKey;
 use crate::changes::{ChangeList, ChangeView};
 use crate::limits::{DEADLINE_BYTES, NAMESPACE_BYTES, ROW_BYTES};
 use crate::mark::Mark;
+use crate::retained::Retained;
 use crate::row::{Row, RowView};
 use crate::rows::Rows;
 use crate::rules_version;
@@ -46,6 +47,7 @@ pub(crate) struct State {
     /// Bytes charged for the shard.
     pub(crate) bytes: u64,
     pub(crate) changes: ChangeList,
+    pub(crate) retained: Retained,
     pub(crate) mark: Mark,
 }
 
@@ -66,6 +68,7 @@ impl State {
             revision: 0,
             bytes: NAMESPACE_BYTES,
             changes: ChangeList::default(),
+            retained: Retained::default(),
             mark: Mark::NEW,
         }
     }
@@ -171,15 +174,32 @@ impl<'a> ShardView<'a> {
         from: u64,
     ) -> Option<impl Iterator<Item = ChangeView<'a>> + use<'a>> {
         let changes = self.state.changes.since(from)?;
-        Some(changes.filter(move |change| change.table == table).map(|change| ChangeView {
-            revision: change.revision,
-            key: change.written.key(),
-            row: change.written.row().map(Row::view),
-        }))
+        let changes = changes.filter(move |change| change.table == table);
+        Some(changes.map(|change| change.written.view(change.revision)))
     }
 
     /// Returns the oldest revision from which the change list is complete.
     pub fn changes_oldest(self) -> u64 {
         self.state.changes.compacted() + 1
+    }
+
+    /// Like [`changes`](Self::changes) for all tables, including the changes that only this node
+    /// retains. It is private, because rules get a view, and must agree on all nodes.
+    pub(crate) fn history(
+        self,
+        from: u64,
+    ) -> Option<impl Iterator<Item = (u8, ChangeView<'a>)> + use<'a>> {
+        // Both lists end with the newest change, so either is enough if it reaches back to `from`.
+        let listed = self.state.changes.since(from);
+        let retained = if listed.is_some() { None } else { Some(self.state.retained.since(from)?) };
+        let listed = listed.into_iter().flatten();
+        let retained = retained.into_iter().flatten();
+        let listed = listed.map(|it| (it.table, it.written.view(it.revision)));
+        Some(listed.chain(retained.map(|it| (it.table, it.after.view(it.revision)))))
+    }
+
+    /// Returns the oldest revision from which the [`history`](Self::history) is complete.
+    pub(crate) fn history_oldest(self) -> u64 {
+        self.changes_oldest().min(self.state.retained.oldest().unwrap_or(u64::MAX))
     }
 }

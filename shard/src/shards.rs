@@ -42,17 +42,7 @@ impl Shards {
         shard: &ShardKey,
         read: impl FnOnce(ShardView<'_>) -> T,
     ) -> Result<Option<T>, ReadError> {
-        // Clone the handle out of the map, so that no map lock is held during the read.
-        let Some(shard) = self.world_of(shard).shard(shard) else {
-            return Ok(None);
-        };
-        let state = shard.state.read().map_err(|_| ReadError::Faulted {
-            cause: format!(
-                "applying a frame of shard {} panicked; restart the node, and report this",
-                shard.key()
-            ),
-        })?;
-        Ok(Some(read(ShardView { state: &state })))
+        self.world_of(shard).read(shard, read)
     }
 
     /// Passes a query to the extension that owns its kind. The query and its reply use the same
@@ -134,7 +124,7 @@ impl Shards {
         self.worlds.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn world_of(&self, shard: &ShardKey) -> Arc<World> {
+    pub(crate) fn world_of(&self, shard: &ShardKey) -> Arc<World> {
         let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
         let groups = u32::try_from(worlds.len()).expect("groups are counted in 32 bits");
         Arc::clone(&worlds[GroupId::of(shard, groups).number() as usize])

@@ -7,9 +7,10 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use dashmap::DashMap;
 use quorate_replicator::limits::NAMESPACE_BYTES_MAX;
-use quorate_replicator::{NameError, ShardKey};
+use quorate_replicator::{NameError, ReadError, ShardKey};
 
-use crate::shard::Shard;
+use crate::shard::{Shard, ShardView};
+use crate::waiters::Waiters;
 
 /// The shards of one machine. Each restore creates a new `World`.
 pub(crate) struct World {
@@ -19,6 +20,7 @@ pub(crate) struct World {
     names: RwLock<BTreeSet<ShardKey>>,
     bytes: AtomicU64,
     bytes_max: AtomicU64,
+    pub(crate) waiters: Waiters,
 }
 
 impl World {
@@ -28,6 +30,7 @@ impl World {
             names: RwLock::new(BTreeSet::new()),
             bytes: AtomicU64::new(0),
             bytes_max: AtomicU64::new(0),
+            waiters: Waiters::default(),
         }
     }
 
@@ -43,6 +46,25 @@ impl World {
 
     pub(crate) fn shard(&self, key: &ShardKey) -> Option<Arc<Shard>> {
         self.shards.get(key).map(|shard| Arc::clone(&shard))
+    }
+
+    /// See [`Shards::read`](crate::Shards::read).
+    pub(crate) fn read<T>(
+        &self,
+        shard: &ShardKey,
+        read: impl FnOnce(ShardView<'_>) -> T,
+    ) -> Result<Option<T>, ReadError> {
+        // Clone the handle out of the map, so that no map lock is held during the read.
+        let Some(shard) = self.shard(shard) else {
+            return Ok(None);
+        };
+        let state = shard.state.read().map_err(|_| ReadError::Faulted {
+            cause: format!(
+                "applying a frame of shard {} panicked; restart the node, and report this",
+                shard.key()
+            ),
+        })?;
+        Ok(Some(read(ShardView { state: &state })))
     }
 
     pub(crate) fn insert(&self, shard: Arc<Shard>) {

@@ -1,5 +1,10 @@
 //! Reads of this node's applied state.
 
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
 use bytes::Bytes;
 use quorate_replicator::{ReadError, ShardKey};
 
@@ -8,7 +13,10 @@ use crate::kv::page::{
     Change, Changes, Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, OrgStart, Page,
     PageToken, Scan,
 };
-use crate::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX, PAGE_NAMESPACES_MAX};
+use crate::limits::{
+    PAGE_BYTES_MAX, PAGE_CHANGES_EXAMINED_MAX, PAGE_KEYS_MAX, PAGE_NAMESPACES_MAX,
+};
+use crate::row::Row;
 use crate::{ShardView, Shards};
 
 /// Reads this node's applied state, which may be stale, without waiting for other nodes.
@@ -140,7 +148,8 @@ impl Local {
 
     /// Returns the changes to keys that start with `prefix`, from revision `from` on.
     ///
-    /// Stops after `max` changes, capped at [`PAGE_KEYS_MAX`], but never splits a revision.
+    /// Stops after `max` changes, capped at [`PAGE_KEYS_MAX`], after [`PAGE_BYTES_MAX`], or after
+    /// [`PAGE_CHANGES_EXAMINED_MAX`], but never splits a revision.
     pub fn changes(
         &self,
         shard: &ShardKey,
@@ -148,30 +157,115 @@ impl Local {
         prefix: &[u8],
         max: usize,
     ) -> Result<Changes, ReadError> {
-        let max = max.clamp(1, PAGE_KEYS_MAX);
-        let read = self.shards.read(shard, |view| {
-            // Revision 0 has no changes, so treat it as 1.
-            let Some(list) = view.changes(TABLE, from.max(1)) else {
-                return Changes::Compacted { oldest: view.changes_oldest() };
-            };
-            let mut changes: Vec<Change> = Vec::new();
-            for change in list.filter(|change| change.key.starts_with(prefix)) {
-                if changes.len() >= max
-                    && changes.last().is_some_and(|last| last.revision < change.revision)
-                {
-                    let next = change.revision;
-                    return Changes::Changes { revision: view.revision(), changes, next };
-                }
-                let key = Bytes::copy_from_slice(change.key);
-                let entry = change.row.map(|row| Entry::of(key.clone(), row));
-                changes.push(Change { revision: change.revision, key, entry });
-            }
-            let next = from.max(view.revision() + 1);
-            Changes::Changes { revision: view.revision(), changes, next }
-        })?;
-        let nothing = Changes::Changes { revision: 0, changes: Vec::new(), next: from.max(1) };
-        Ok(read.unwrap_or(nothing))
+        // Revision 0 has no changes, so treat it as 1.
+        let from = from.max(1);
+        let read = self.shards.read(shard, |view| changes(view, from, prefix, max))?;
+        Ok(read.unwrap_or(Changes::Changes { revision: 0, changes: Vec::new(), next: from }))
     }
+
+    /// Like [`changes`](Self::changes), but if there are none yet, waits for one or for `timeout`.
+    ///
+    /// The result may be empty before the timeout, too. Writes to other keys do not wake the
+    /// caller, and cannot make it fall behind the history while it waits.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError::Closed`] once the machine is dropped, and [`ReadError::Overloaded`] above
+    /// [`WAITERS_MAX`](crate::limits::WAITERS_MAX).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn next_changes(
+        &self,
+        shard: &ShardKey,
+        from: u64,
+        prefix: &[u8],
+        timeout: impl Future<Output = ()>,
+    ) -> Result<Changes, ReadError> {
+        let world = self.shards.world_of(shard);
+        let waiter = world.waiters.register(shard, TABLE, prefix)?;
+        let next = match self.changes(shard, from, prefix, PAGE_KEYS_MAX)? {
+            Changes::Changes { revision, changes, next }
+                if changes.is_empty() && next > revision =>
+            {
+                next
+            }
+            found => return Ok(found),
+        };
+        let mut timeout = pin!(timeout);
+        poll_fn(|context| match waiter.poll(context) {
+            Poll::Pending => timeout.as_mut().poll(context),
+            ready @ Poll::Ready(()) => ready,
+        })
+        .await;
+        // Read the revision first: every write up to it has then notified the waiter.
+        let revision = world.read(shard, |view| view.revision())?.unwrap_or(0);
+        let changed_at = waiter.changed_at();
+        // A restore closes the waiters, too, but replaces the world first.
+        let is_current = || Arc::ptr_eq(&world, &self.shards.world_of(shard));
+        if changed_at.is_none() && world.waiters.is_closed() && is_current() {
+            return Err(ReadError::Closed);
+        }
+        let from = next.max(changed_at.unwrap_or(revision + 1));
+        self.changes(shard, from, prefix, PAGE_KEYS_MAX)
+    }
+
+    /// Reads one key as it was at `revision`.
+    ///
+    /// Returns `None` if this node has not reached the revision, or no longer
+    /// [retains](crate::ShardsBuilder::history_bytes) the changes since. The read examines these
+    /// changes, and blocks the shard's frames meanwhile.
+    pub fn get_at(
+        &self,
+        shard: &ShardKey,
+        key: &[u8],
+        revision: u64,
+    ) -> Result<Option<Got>, ReadError> {
+        let read = self.shards.read(shard, |view| {
+            let mut row = view.get(TABLE, key);
+            if revision > view.revision() {
+                return None;
+            } else if revision < view.revision() {
+                let mut later = view.state.retained.after(revision)?;
+                if let Some(first) = later.find(|it| it.table == TABLE && it.after.key() == key) {
+                    row = first.before.as_ref().map(Row::view);
+                }
+            }
+            let entry = row.map(|row| Entry::of(Bytes::copy_from_slice(key), row));
+            Some(Got { revision, entry })
+        })?;
+        Ok(read.unwrap_or_else(|| (revision == 0).then_some(Got { revision, entry: None })))
+    }
+}
+
+fn changes(view: ShardView<'_>, from: u64, prefix: &[u8], max: usize) -> Changes {
+    let Some(history) = view.history(from) else {
+        return Changes::Compacted { oldest: view.history_oldest() };
+    };
+    let (revision, max) = (view.revision(), max.clamp(1, PAGE_KEYS_MAX));
+    let mut changes = Vec::new();
+    // The revisions of the last change that was taken, and of the last that was examined.
+    let (mut last_taken, mut last_examined) = (0, 0);
+    let mut bytes = 0;
+    for (examined, (table, change)) in history.enumerate() {
+        let is_wanted = table == TABLE && change.key.starts_with(prefix);
+        let is_full = is_wanted && (changes.len() >= max || bytes >= PAGE_BYTES_MAX);
+        if is_full && last_taken < change.revision
+            || examined >= PAGE_CHANGES_EXAMINED_MAX && last_examined < change.revision
+        {
+            return Changes::Changes { revision, changes, next: change.revision };
+        }
+        last_examined = change.revision;
+        if is_wanted {
+            bytes += change.key.len() + change.row.map_or(0, |row| row.bytes().len());
+            let key = Bytes::copy_from_slice(change.key);
+            let entry = change.row.map(|row| Entry::of(key.clone(), row));
+            changes.push(Change { revision: change.revision, key, entry });
+            last_taken = change.revision;
+        }
+    }
+    Changes::Changes { revision, changes, next: from.max(revision + 1) }
 }
 
 fn entries(

@@ -27,6 +27,7 @@ mod client;
 mod error;
 mod joined;
 mod local;
+mod long_poll;
 mod op;
 mod page;
 mod pinned;
@@ -41,6 +42,7 @@ pub use apply::KvExtension;
 pub use client::Kv;
 pub use error::KvError;
 pub use local::Local;
+pub use long_poll::{LongPoll, Sleep};
 pub use op::{Compare, Condition, Op, Transaction, TransactionOp};
 pub use page::{
     Change, Changes, Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, Page, PageToken, Scan,
@@ -53,7 +55,7 @@ pub use results::{
 };
 pub use write_options::{DeleteOptions, PutOptions};
 
-/// The KV's operation kinds.
+/// The KV's operation kinds. The last of the range is taken by [`LongPoll::KIND`].
 pub(crate) mod kind {
     use std::ops::RangeInclusive;
 

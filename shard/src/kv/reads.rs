@@ -13,7 +13,7 @@ use quorate_replicator::{Consistency, ReadError, Replicator, ReplicatorExt, Shar
 use serde::{Deserialize, Serialize};
 
 use crate::kv::joined::Joined;
-use crate::kv::{Changes, Got, Local, NamespacePage, OrgPage, Page, Scan};
+use crate::kv::{Changes, Got, Local, LongPoll, NamespacePage, OrgPage, Page, Scan};
 use crate::limits::PAGE_KEYS_MAX;
 use crate::{Refusal, Shards};
 
@@ -188,6 +188,20 @@ pub trait Reads: fmt::Debug + Send + Sync + 'static {
         options: ReadOptions,
     ) -> Result<Changes, KvReadError>;
 
+    /// Returns a page of changes, like `changes`, but waits for them if there are none yet.
+    ///
+    /// The page may be empty at any time. `options` applies before the wait. The default
+    /// implementation pauses briefly, and then reads.
+    async fn next_changes(
+        &self,
+        shard: &ShardKey,
+        poll: &LongPoll,
+        options: ReadOptions,
+    ) -> Result<Changes, KvReadError> {
+        poll.pause().await;
+        self.changes(shard, poll.from, &poll.prefix, PAGE_KEYS_MAX, options).await
+    }
+
     /// The query and its reply are encoded as for [`Shards::query`](crate::Shards::query).
     async fn query(
         &self,
@@ -259,6 +273,20 @@ impl Reads for Applied {
     ) -> Result<Changes, KvReadError> {
         self.refresh(shard, options).await?;
         Ok(self.local.changes(shard, from, prefix, max)?)
+    }
+
+    async fn next_changes(
+        &self,
+        shard: &ShardKey,
+        poll: &LongPoll,
+        options: ReadOptions,
+    ) -> Result<Changes, KvReadError> {
+        self.refresh(shard, options).await?;
+        let LongPoll { from, prefix, wait, sleep } = poll;
+        if wait.is_zero() {
+            return Ok(self.local.changes(shard, *from, prefix, PAGE_KEYS_MAX)?);
+        }
+        Ok(self.local.next_changes(shard, *from, prefix, sleep(*wait)).await?)
     }
 
     async fn query(

@@ -3,6 +3,7 @@
 mod changes;
 mod client;
 mod extension;
+mod history;
 mod hostile;
 mod model;
 mod operations;
@@ -10,3 +11,4 @@ mod pages;
 mod restore;
 mod rules;
 mod support;
+mod waiting;

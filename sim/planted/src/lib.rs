@@ -180,6 +180,10 @@ bugs! {
     RefusedKept, "refused-kept", Local, "a refused operation is not undone";
     CompareIgnored, "compare-ignored", Cluster,
         "a write happens although its condition does not hold";
+    // Watches.
+    ExpiryWakesNobody, "expiry-wakes-nobody", Cluster, "an expiring key does not wake its watchers";
+    RestOfRevisionSkipped, "rest-of-revision-skipped", Cluster,
+        "a watch that resumes within a transaction skips its other changes";
 }
 
 thread_local! {

@@ -1,0 +1,85 @@
+//! The changes of one shard that this node retains for watches, beyond the replicated change list.
+
+use std::collections::VecDeque;
+
+use crate::changes::Written;
+use crate::limits::CHANGE_BYTES;
+use crate::row::Row;
+
+/// One write to a watched table, with the row that it replaced.
+#[derive(Debug)]
+pub(crate) struct Version {
+    pub(crate) revision: u64,
+    pub(crate) table: u8,
+    pub(crate) before: Option<Row>,
+    pub(crate) after: Written,
+}
+
+impl Version {
+    /// Returns the bytes charged. Rows count in full, although the table and other versions share
+    /// them.
+    fn cost(&self) -> u64 {
+        let rows = self.before.as_ref().map_or(0, Row::len) + self.after.stored().len();
+        CHANGE_BYTES + (self.after.key().len() + rows) as u64
+    }
+}
+
+/// A shard's latest versions, in the order of the writes.
+///
+/// This is not replicated state. No reply, checkpoint or rule may depend on it.
+#[derive(Debug, Default)]
+pub(crate) struct Retained {
+    list: VecDeque<Version>,
+    /// The versions after this revision are complete.
+    compacted: u64,
+    /// The writes after this revision have their `before`, so they can be undone.
+    undone_to: u64,
+}
+
+impl Retained {
+    /// Appends a version, and returns the bytes charged for it.
+    pub(crate) fn push(&mut self, version: Version) -> u64 {
+        if self.list.is_empty() {
+            // Most namespaces are small and idle, so avoid the default initial capacity of four.
+            self.list.reserve_exact(1);
+            self.compacted = version.revision - 1;
+        }
+        let cost = version.cost();
+        self.list.push_back(version);
+        cost
+    }
+
+    /// Records that the versions of `revision` lack their `before`.
+    pub(crate) fn cannot_undo(&mut self, revision: u64) {
+        self.undone_to = revision;
+    }
+
+    /// Drops the oldest version, and returns the bytes that were charged for it.
+    pub(crate) fn pop(&mut self) -> Option<u64> {
+        let version = self.list.pop_front()?;
+        self.compacted = version.revision;
+        if self.list.len() * 4 < self.list.capacity() {
+            self.list.shrink_to(self.list.len() * 2);
+        }
+        Some(version.cost())
+    }
+
+    /// Returns the oldest revision from which the list is complete, unless the list is empty.
+    pub(crate) fn oldest(&self) -> Option<u64> {
+        (!self.list.is_empty()).then_some(self.compacted + 1)
+    }
+
+    /// Returns the versions from revision `from` on, or `None` if some of them may be missing.
+    pub(crate) fn since(&self, from: u64) -> Option<impl Iterator<Item = &Version>> {
+        if from < self.oldest()? {
+            return None;
+        }
+        let start = self.list.partition_point(|version| version.revision < from);
+        Some(self.list.range(start..))
+    }
+
+    /// Returns the versions to undo for a read at `revision`, or `None` if that is not possible.
+    pub(crate) fn after(&self, revision: u64) -> Option<impl Iterator<Item = &Version>> {
+        self.since(revision + 1).filter(|_| revision >= self.undone_to)
+    }
+}

@@ -1,0 +1,81 @@
+//! The bound on the [retained changes](crate::retained) of a group, which drops the oldest first.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, PoisonError};
+
+use crate::Table;
+use crate::changes::Write;
+use crate::retained::Version;
+use crate::row::Row;
+use crate::shard::{Shard, State};
+
+/// The rows that one operation replaces may take `1 / REPLACED_PART` of the limit. A bulk delete of
+/// large values would otherwise displace all history, including its own changes.
+const REPLACED_PART: u64 = 16;
+
+/// The order and total size of the versions that the shards of a group retain.
+#[derive(Debug, Default)]
+pub(crate) struct Retention {
+    bytes_max: u64,
+    bytes: u64,
+    /// Runs of consecutive versions of one shard with their bytes, oldest first.
+    runs: VecDeque<(Arc<Shard>, u64)>,
+}
+
+impl Retention {
+    pub(crate) fn new(bytes_max: u64) -> Self {
+        Self { bytes_max, ..Self::default() }
+    }
+
+    pub(crate) fn bytes_max(&self) -> u64 {
+        self.bytes_max
+    }
+
+    /// Retains the writes of a shard's newest revision to watched tables, and takes their `before`.
+    pub(crate) fn add(
+        &mut self,
+        shard: &Arc<Shard>,
+        state: &mut State,
+        tables: &[Table],
+        writes: &mut [Write],
+    ) {
+        if self.bytes_max == 0 {
+            return;
+        }
+        let revision = state.revision;
+        let replaced: usize = writes.iter().flat_map(|write| &write.before).map(Row::len).sum();
+        let keeps_replaced = replaced as u64 <= self.bytes_max / REPLACED_PART;
+        if !keeps_replaced {
+            state.retained.cannot_undo(revision);
+        }
+        let mut bytes = 0;
+        for write in writes.iter_mut().filter(|write| write.is_watched(tables)) {
+            let before = write.before.take().filter(|_| keeps_replaced);
+            let after = write.after.clone();
+            bytes += state.retained.push(Version { revision, table: write.table, before, after });
+        }
+        self.bytes += bytes;
+        match self.runs.back_mut() {
+            Some((last, run_bytes)) if Arc::ptr_eq(last, shard) => *run_bytes += bytes,
+            _ if bytes > 0 => self.runs.push_back((Arc::clone(shard), bytes)),
+            _ => {}
+        }
+    }
+
+    /// Drops the oldest versions that exceed the limit. The caller must not hold a shard lock.
+    pub(crate) fn trim(&mut self) {
+        while self.bytes > self.bytes_max {
+            let (shard, run_bytes) = self.runs.front_mut().expect("each version is in a run");
+            let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
+            while self.bytes > self.bytes_max && *run_bytes > 0 {
+                let cost = state.retained.pop().expect("a run with charged bytes is not empty");
+                *run_bytes -= cost;
+                self.bytes -= cost;
+            }
+            drop(state);
+            if *run_bytes == 0 {
+                self.runs.pop_front();
+            }
+        }
+    }
+}

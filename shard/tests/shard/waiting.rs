@@ -1,0 +1,120 @@
+//! Reads that wait for the next changes.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::{Context, Poll, Wake, Waker};
+
+use quorate_replicator::{ReadError, ShardKey, StateMachine as _};
+use quorate_shard::Shards;
+use quorate_shard::kv::{Changes, Op};
+
+use crate::support::{Harness, shard};
+
+fn orders() -> ShardKey {
+    shard("acme/orders")
+}
+
+#[derive(Default)]
+struct Flag(AtomicBool);
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Relaxed);
+    }
+}
+
+/// A read that waits, and is polled by hand.
+struct Reader {
+    read: Pin<Box<dyn Future<Output = Result<Changes, ReadError>>>>,
+    woken: Arc<Flag>,
+    timed_out: Arc<AtomicBool>,
+}
+
+impl Reader {
+    fn waiting(harness: &Harness, from: u64, prefix: &'static [u8]) -> Self {
+        let (kv, timed_out) = (harness.shards.kv(), Arc::new(AtomicBool::new(false)));
+        let flag = Arc::clone(&timed_out);
+        let timeout =
+            poll_fn(move |_| if flag.load(Relaxed) { Poll::Ready(()) } else { Poll::Pending });
+        let read = Box::pin(async move { kv.next_changes(&orders(), from, prefix, timeout).await });
+        let mut reader = Self { read, woken: Arc::default(), timed_out };
+        assert!(reader.poll().is_pending());
+        reader
+    }
+
+    fn poll(&mut self) -> Poll<Result<Changes, ReadError>> {
+        let waker = Waker::from(Arc::clone(&self.woken));
+        self.read.as_mut().poll(&mut Context::from_waker(&waker))
+    }
+
+    fn is_woken(&self) -> bool {
+        self.woken.0.load(Relaxed)
+    }
+
+    /// Returns the revisions of the changes, and the `next` of the page.
+    #[track_caller]
+    fn page(mut self) -> (Vec<u64>, u64) {
+        assert!(self.is_woken() || self.timed_out.load(Relaxed), "the reader still sleeps");
+        match self.poll() {
+            Poll::Ready(Ok(Changes::Changes { changes, next, .. })) => {
+                (changes.iter().map(|change| change.revision).collect(), next)
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn write_wakes_only_the_readers_of_its_key() {
+    let mut harness = Harness::new(Shards::builder());
+    let [all, a, b] = [&b""[..], b"a/", b"b/"].map(|prefix| Reader::waiting(&harness, 1, prefix));
+    harness.op(&shard("acme/users"), Op::put(b"a/1", b"").encode());
+    harness.op(&orders(), Op::delete(b"a/1").encode());
+    assert!(!all.is_woken() && !a.is_woken());
+    // This write creates the namespace.
+    let passing = Op::Put { key: b"a/1", value: b"", ttl_ms: Some(5), condition: None };
+    harness.op(&orders(), passing.encode());
+    assert_eq!([all.page(), a.page()], [(vec![1], 2), (vec![1], 2)]);
+    let a = Reader::waiting(&harness, 2, b"a/");
+    harness.pass(5);
+    assert_eq!(a.page(), (vec![2], 3));
+    assert!(!b.is_woken());
+}
+
+#[test]
+fn writes_to_other_keys_do_not_compact_a_waiting_reader() {
+    let mut harness = Harness::new(Shards::builder().limit(|limits| limits.changes_max = 2));
+    let [woken, idle] = [b"a", b"b"].map(|prefix| Reader::waiting(&harness, 1, prefix));
+    for key in [b"x", b"x", b"x", b"x", b"a", b"x"] {
+        harness.op(&orders(), Op::put(key, b"").encode());
+    }
+    idle.timed_out.store(true, Relaxed);
+    assert_eq!([woken.page(), idle.page()], [(vec![5], 7), (vec![], 7)]);
+}
+
+#[test]
+fn reader_learns_of_a_change_that_was_dropped_at_once() {
+    let mut harness = Harness::new(Shards::builder());
+    let mut reader = Reader::waiting(&harness, 1, b"a");
+    harness.op(&orders(), Op::put(b"a", &[0; 300_000]).encode());
+    assert!(reader.is_woken());
+    assert_eq!(reader.poll(), Poll::Ready(Ok(Changes::Compacted { oldest: 2 })));
+}
+
+#[test]
+fn snapshot_delivers_its_changes_and_closing_ends_the_wait() {
+    let mut leader = Harness::new(Shards::builder());
+    leader.op(&orders(), Op::put(b"a", b"").encode());
+    leader.checkpoint();
+    let mut follower = Harness::new(Shards::builder());
+    let [a, b] = [b"a", b"b"].map(|prefix| Reader::waiting(&follower, 1, prefix));
+    follower.machine.restore(&mut leader.store.reader()).unwrap();
+    assert_eq!([a.page(), b.page()], [(vec![1], 2), (vec![], 2)]);
+
+    let mut reader = Reader::waiting(&follower, 2, b"");
+    drop(follower);
+    assert!(reader.is_woken());
+    assert_eq!(reader.poll(), Poll::Ready(Err(ReadError::Closed)));
+}
