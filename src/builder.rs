@@ -105,7 +105,7 @@ impl NodeBuilder {
     /// See [`Node::open`].
     pub async fn open(mut self) -> Result<Node, NodeError> {
         let shards = std::mem::replace(&mut self.shards, Shards::builder());
-        let (machine, shards) = shards.build();
+        let (machine, shards) = shards.history_bytes(self.config.retain.history_bytes).build();
         Node::with_services(self.open_replicator(Box::new(machine)).await?, shards)
     }
 

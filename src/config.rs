@@ -71,7 +71,7 @@ pub struct Config {
     pub snapshot: SnapshotConfig,
     /// The log's segment files and cache.
     pub log: LogConfig,
-    /// How much log is kept for subscribers that lag behind.
+    /// How much log and history is kept for subscribers and watches that lag behind.
     pub retain: RetainConfig,
     /// The HTTP server.
     pub http: HttpConfig,

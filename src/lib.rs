@@ -71,6 +71,8 @@ pub use quorate_replicator::*;
 pub use quorate_shard::{self as shard, Kv, Shards, kv};
 #[cfg(feature = "quic")]
 pub use quorate_transport_quic::QuicConfig;
+#[cfg(feature = "watch")]
+pub use quorate_watch as watch;
 pub use transports::{TransportKind, Transports};
 
 /// Makes the Rust examples of the manual doctests.
@@ -86,4 +88,6 @@ mod manual {
     mod locks {}
     #[doc = include_str!("../docs/monitoring.md")]
     mod monitoring {}
+    #[doc = include_str!("../docs/watch.md")]
+    mod watch {}
 }

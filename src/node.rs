@@ -11,6 +11,8 @@ use quorate_replicator::{
     ReplicatorExt as _, Session, Status, Transport,
 };
 use quorate_shard::{Kv, Shards};
+#[cfg(feature = "watch")]
+use quorate_watch::{Watch, WatchError, WatchOptions};
 
 use crate::{CloseReport, LeadershipWatch, NodeError, close};
 
@@ -82,6 +84,24 @@ impl Node<Namespaces> {
     /// Returns the key-value store. The handle and its clones share one session.
     pub fn kv(&self) -> &Kv {
         &self.state.kv
+    }
+
+    /// Starts a watch of a namespace's keys.
+    ///
+    /// # Errors
+    ///
+    /// See [`Watch::start`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    #[cfg(feature = "watch")]
+    pub async fn watch(
+        &self,
+        shard: &crate::ShardKey,
+        options: WatchOptions,
+    ) -> Result<Watch, WatchError> {
+        Watch::start(self.kv(), shard, options).await
     }
 
     /// Returns the lock service, which uses its own session.

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Event, NodeId, Replicator, Session, Status};
+use quorate_replicator::{Event, NodeId, Replicator, Session, ShardKey, Status};
 use quorate_shard::Kv;
 use quorate_transport_quic::{Identity, QuicClient};
+use quorate_watch::{Watch, WatchError, WatchOptions};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -133,6 +134,23 @@ impl Client {
     /// Returns the key-value interface, which uses one session of this client.
     pub fn kv(&self) -> &Kv {
         &self.kv
+    }
+
+    /// Starts a watch of a namespace's keys. It continues on another node after a failover.
+    ///
+    /// # Errors
+    ///
+    /// See [`Watch::start`].
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn watch(
+        &self,
+        shard: &ShardKey,
+        options: WatchOptions,
+    ) -> Result<Watch, WatchError> {
+        Watch::start(self.kv(), shard, options).await
     }
 
     /// Creates a session, which applies each proposed payload at most once.

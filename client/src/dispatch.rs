@@ -22,6 +22,7 @@ use quorate_shard::kv::{Applied, KvReadError, Local, Reads as _};
 use quorate_transport_quic::{LaneReceiver, LaneSender};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::long_polls::{self, LongPolls};
 use crate::proofs::{self, Proofs};
 use crate::protocol::{self, Answers, Request};
 
@@ -135,6 +136,7 @@ impl Dispatcher {
         receiver: &mut LaneReceiver,
     ) -> Result<(), LaneEnd> {
         let reported = proofs::Lane::default();
+        let polls = LongPolls::new(&self.reads);
         let mut running = FuturesUnordered::new();
         let mut gets = OpenGets::new();
         let mut answers = Answers::default();
@@ -183,7 +185,7 @@ impl Dispatcher {
                     continue;
                 }
             };
-            if let Some(job) = self.plan(call, capacity, &mut gets, &reported) {
+            if let Some(job) = self.plan(call, capacity, &mut gets, &reported, &polls) {
                 running.push(self.run(job));
             }
         }
@@ -203,6 +205,7 @@ impl Dispatcher {
         capacity: SemaphorePermit<'a>,
         gets: &mut OpenGets<'a>,
         lane: &'a proofs::Lane,
+        polls: &'a LongPolls<'_>,
     ) -> Option<Job<'a>> {
         match request {
             Request::Propose(frame) => Some(Job::Propose { number, frame, within, capacity }),
@@ -212,6 +215,11 @@ impl Dispatcher {
                 let gets = gets.entry((self.replicator.group(&shard), within)).or_default();
                 gets.push(Get { number, shard, key, _capacity: capacity });
                 None
+            }
+            // A long poll releases its capacity, which other calls could otherwise wait for.
+            Request::Query { shard, question, options } if long_polls::is_poll(&question) => {
+                let answer = polls.answer(shard, &question, options.within(within));
+                Some(Job::Other(Box::pin(answer.map(move |it| protocol::answer(number, &it)))))
             }
             other => Some(Job::Other(Box::pin(self.call(number, within, other, capacity, lane)))),
         }

@@ -6,13 +6,17 @@ use quorate_shard::envelope;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::long_polls;
 use crate::protocol::{
-    Notice, Parts, Received, SubscriptionMessage, decode, read_request, request,
+    Notice, Parts, Received, Request, SubscriptionMessage, decode, read_request, request,
 };
 
 /// Round-trips a client request.
 pub fn asked(message: &[u8]) -> Option<Bytes> {
     let (number, within, asked) = read_request(Bytes::copy_from_slice(message)).ok()?;
+    if let Request::Query { question, .. } = &asked {
+        drop(long_polls::decode(question));
+    }
     request(number, within, &asked).ok()
 }
 

@@ -36,6 +36,7 @@ pub mod fuzzing;
 mod heights;
 mod link;
 mod links;
+mod long_polls;
 mod proofs;
 mod protocol;
 mod reads;
@@ -43,6 +44,7 @@ mod remote;
 mod service;
 mod subscribe;
 mod trust;
+mod watches;
 
 pub use client::Client;
 pub use config::ClientConfig;

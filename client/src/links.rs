@@ -150,9 +150,14 @@ impl Links {
         })
     }
 
+    /// Returns all configured nodes.
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.dialler.nodes.keys().copied()
+    }
+
     /// Returns all configured nodes except `than`.
     pub(crate) fn others(&self, than: NodeId) -> impl Iterator<Item = NodeId> {
-        self.dialler.nodes.keys().copied().filter(move |node| *node != than)
+        self.nodes().filter(move |node| *node != than)
     }
 
     /// Opens an additional link, which lasts until it is dropped or its node stops serving.

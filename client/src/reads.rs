@@ -4,21 +4,13 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::ShardKey;
 use quorate_shard::kv::{
-    Changes, Got, KvReadError, NamespacePage, OrgPage, OrgReadOptions, Page, ReadOptions, Reads,
-    Scan,
+    Changes, Got, KvReadError, LongPoll, NamespacePage, OrgPage, OrgReadOptions, Page, ReadOptions,
+    Reads, Scan,
 };
 
 use crate::protocol::Request;
-use crate::remote::{Refusal, Remote};
-
-impl Refusal for KvReadError {
-    fn is_node_specific(&self) -> bool {
-        match self {
-            Self::Read(error) => error.is_node_specific(),
-            _ => false,
-        }
-    }
-}
+use crate::remote::Remote;
+use crate::watches;
 
 /// Converts an item limit to its wire type.
 fn count(max: usize) -> u64 {
@@ -58,6 +50,15 @@ impl Reads for Remote {
         let (shard, prefix) = (shard.clone(), Bytes::copy_from_slice(prefix));
         let request = Request::Changes { shard, from, prefix, max: count(max), options };
         self.read(request, options.within).await
+    }
+
+    async fn next_changes(
+        &self,
+        shard: &ShardKey,
+        poll: &LongPoll,
+        options: ReadOptions,
+    ) -> Result<Changes, KvReadError> {
+        watches::next_changes(self, shard, poll, options).await
     }
 
     async fn query(

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,6 +15,7 @@ use quorate_replicator::{
     FrameId, GroupId, Handler, Health, MemberChange, NodeId, Pinned, Position, ProposeError,
     ReadError, Replicator, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
+use quorate_shard::kv::KvReadError;
 use quorate_transport_quic::QuicClient;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -46,6 +47,9 @@ pub(crate) struct Remote {
     groups: u32,
     /// Verifies the proofs of accepted frames. If `None`, nodes are trusted.
     trust: Option<Trust>,
+    /// The last node that had changes which the connected one lacked. A watch needs it for many
+    /// pages in a row.
+    longer_history: Mutex<Option<Arc<Link>>>,
 }
 
 /// Why no node answered a call.
@@ -105,11 +109,16 @@ impl Remote {
         groups: u32,
         trust: Option<Trust>,
     ) -> Self {
-        Self { quic, links, groups, trust }
+        Self { quic, links, groups, trust, longer_history: Mutex::default() }
     }
 
     pub(crate) fn links(&self) -> &Arc<Links> {
         &self.links
+    }
+
+    pub(crate) fn longer_history(&self) -> MutexGuard<'_, Option<Arc<Link>>> {
+        // Every update is a single step, so poisoning is harmless.
+        self.longer_history.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Finds a node that can prove the configured `known_changes`.
@@ -405,6 +414,15 @@ pub(crate) trait Refusal: for<'de> Deserialize<'de> {
 impl Refusal for ReadError {
     fn is_node_specific(&self) -> bool {
         matches!(self, Self::Closed | Self::Faulted { .. })
+    }
+}
+
+impl Refusal for KvReadError {
+    fn is_node_specific(&self) -> bool {
+        match self {
+            Self::Read(error) => error.is_node_specific(),
+            _ => false,
+        }
     }
 }
 

@@ -279,7 +279,7 @@ impl Default for LogConfig {
     }
 }
 
-/// `[retain]`: how much log is kept, beyond what a restart needs, for subscribers that lag behind.
+/// `[retain]`: how much log and history is kept for subscribers and watches that lag behind.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -293,10 +293,19 @@ pub struct RetainConfig {
     /// Whether to trim retained log when the disk is nearly full. With `false`, the node keeps it
     /// and refuses writes once the disk is full.
     pub trim_on_low_space: bool,
+    /// Bytes of the latest changes of keys that each group keeps in memory for watches.
+    ///
+    /// Nodes may use different values. The replicated change list of each namespace is kept anyway.
+    pub history_bytes: u64,
 }
 
 impl Default for RetainConfig {
     fn default() -> Self {
-        Self { bytes: 64 << 20, age: Duration::ZERO, trim_on_low_space: true }
+        Self {
+            bytes: 64 << 20,
+            age: Duration::ZERO,
+            trim_on_low_space: true,
+            history_bytes: 64 << 20,
+        }
     }
 }

@@ -32,12 +32,12 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         }
         "quorate-shard" => allowed.push("quorate-replicator"),
         // Services of the namespaces.
-        "quorate-lock" | "quorate-events" => {
+        "quorate-lock" | "quorate-events" | "quorate-watch" => {
             allowed.extend(["quorate-replicator", "quorate-shard"]);
         }
         "quorate-client" => {
             allowed.extend(["quorate-certificate", "quorate-replicator", "quorate-shard"]);
-            allowed.push("quorate-transport-quic");
+            allowed.extend(["quorate-transport-quic", "quorate-watch"]);
         }
         _ if name.starts_with("quorate-transport-") => allowed.push("quorate-replicator"),
         "quorate" => {
@@ -48,6 +48,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-shard",
                 "quorate-lock",
                 "quorate-events",
+                "quorate-watch",
                 "quorate-client",
                 "quorate-certificate",
                 "quorate-driver-local",
@@ -73,7 +74,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-transport-memory",
             ]);
             if name == "quorate-sim" {
-                allowed.push("quorate-conformance");
+                allowed.extend(["quorate-conformance", "quorate-watch"]);
             }
         }
         // The fuzz targets cover the decoders of all these crates.

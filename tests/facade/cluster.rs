@@ -4,6 +4,8 @@ mod close;
 mod joining;
 mod leadership;
 mod paused_time;
+#[cfg(feature = "watch")]
+mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -24,3 +24,4 @@ mod raft;
 mod signed;
 mod stalled_disk;
 mod unknown;
+mod watch;

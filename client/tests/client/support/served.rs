@@ -7,7 +7,7 @@ use quorate_client::{Client, ClientConfig, ClientError, Service};
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{ClusterId, Driver, Durability, NodeId, Replicator, Transport as _};
-use quorate_shard::Shards;
+use quorate_shard::{Shards, ShardsBuilder};
 use quorate_transport_quic::{
     Authority, Clients, Identity, QuicConfig, QuicTransport, Subject, Validity,
 };
@@ -61,12 +61,22 @@ where
 
     /// Opens nodes with keys and values.
     pub(crate) async fn open_kv(found: Found<D>, nodes: usize) -> Self {
+        Self::open_shards(found, nodes, |_| Shards::builder()).await
+    }
+
+    /// Like `open_kv`, with a builder for each node's first start.
+    pub(crate) async fn open_shards(
+        found: Found<D>,
+        nodes: usize,
+        builder: fn(usize) -> ShardsBuilder,
+    ) -> Self {
         let made: Arc<Mutex<Vec<Shards>>> = Arc::default();
         let maker: Maker = {
             let made = Arc::clone(&made);
             Box::new(move || {
-                let (machine, shards) = Shards::builder().build();
-                made.lock().unwrap().push(shards);
+                let mut made = made.lock().unwrap();
+                let (machine, shards) = builder(made.len()).build();
+                made.push(shards);
                 Box::new(machine)
             })
         };
