@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use quorate::certificate::Tip;
 use quorate::certificate::{FaultModel, Scheme};
+use quorate::watch::{WatchCursor, WatchOptions};
 use quorate::{Config, ConfigError, NodeId, Origin, ShardKey};
 
 use crate::address::NodeAt;
@@ -129,6 +130,9 @@ pub(crate) enum Command {
     /// Read and write single keys
     #[command(subcommand, after_help = KV_HELP)]
     Kv(KvCommand),
+    /// Print the changes of keys as they happen, in order and without gaps
+    #[command(after_help = WATCH_HELP)]
+    Watch(WatchArgs),
     /// Run commands under cluster-wide locks
     #[command(subcommand, after_help = LOCK_HELP)]
     Lock(LockCommand),
@@ -237,6 +241,49 @@ Examples:
   quorate kv list acme/users --prefix 7 --limit 10
   quorate kv put acme/users 7 Grace --if-revision 1   only if it is at revision 1
   quorate kv put acme/users -- -7 -Ada                arguments after -- are not options";
+
+const WATCH_HELP: &str = "\
+Examples:
+  quorate watch acme/users                        all changes from now on
+  quorate watch acme/users --prefix 7 --from 1    with the history of these keys
+  quorate watch acme/users --after 18.2           resume after the line that begins with 18.2
+
+Each line has a cursor, `put` or `del`, the key and the value, separated by tabs. A key that \
+expires is deleted. The exit code is 1 if the history no longer has the changes.";
+
+#[derive(Debug, Args)]
+pub(crate) struct WatchArgs {
+    /// Organisation and namespace
+    #[arg(value_name = "ORG/NS", value_parser = shard)]
+    pub(crate) shard: ShardKey,
+    /// Only keys that start with this
+    #[arg(long, value_name = "P", default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+    /// Start with the changes of this revision [default: the next one]
+    #[arg(long, value_name = "REVISION")]
+    pub(crate) from: Option<u64>,
+    /// Resume after this cursor, from a watch of the same namespace and prefix
+    #[arg(long, value_name = "CURSOR", conflicts_with = "from")]
+    pub(crate) after: Option<WatchCursor>,
+    /// Exit after this many changes
+    #[arg(long, value_name = "CHANGES")]
+    pub(crate) limit: Option<u64>,
+    /// Exit once the watch is up to date; always so without --connect
+    #[arg(long)]
+    pub(crate) no_follow: bool,
+    /// How often to check that the watch is up to date, from 100ms to 1m
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = progress_interval)]
+    pub(crate) progress_every: Duration,
+}
+
+fn progress_interval(text: &str) -> Result<Duration, String> {
+    let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let (min, max) = (WatchOptions::INTERVAL_MIN, WatchOptions::INTERVAL_MAX);
+    (min..=max)
+        .contains(&time)
+        .then_some(time)
+        .ok_or_else(|| format!("must be from {min:?} to {max:?}"))
+}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum LockCommand {

@@ -250,19 +250,23 @@ fn missing(shard: &ShardKey, key: &str) -> Result<Exit, Failure> {
 }
 
 /// Returns an entry as JSON. Keys and values that are not UTF-8 are encoded in base64.
-fn as_json(entry: &Entry, namespace_revision: u64) -> serde_json::Value {
+pub(crate) fn as_json(entry: &Entry, namespace_revision: u64) -> serde_json::Value {
     let mut json = json!({
         "revision": entry.modified,
         "created": entry.created,
         "namespace_revision": namespace_revision,
     });
-    let mut put = |text: &str, base64: &str, bytes: &[u8]| match std::str::from_utf8(bytes) {
+    set_bytes(&mut json, "key", "key_base64", &entry.key);
+    set_bytes(&mut json, "text", "val", &entry.value);
+    json
+}
+
+/// Sets the field `text`, or the field `base64` if the bytes are not UTF-8.
+pub(crate) fn set_bytes(json: &mut serde_json::Value, text: &str, base64: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
         Ok(utf8) => json[text] = utf8.into(),
         Err(_) => json[base64] = STANDARD.encode(bytes).into(),
-    };
-    put("key", "key_base64", &entry.key);
-    put("text", "val", &entry.value);
-    json
+    }
 }
 
 /// Converts the error of a possibly conditional write.

@@ -42,6 +42,7 @@ mod tolerance;
 mod validator;
 mod verify;
 mod voting_power;
+mod watch;
 mod watchdog;
 mod within;
 
@@ -108,6 +109,7 @@ fn run(cli: &Cli) -> Result<Exit, Failure> {
             proof::write(global, shard, key, file, output)
         }
         Command::Kv(command) => in_runtime(kv::run(spec()?, command, within, output)),
+        Command::Watch(arguments) => in_runtime(watch::run(spec()?, arguments, within, output)),
         Command::Lock(command) => in_runtime(lock::run(spec()?, command, within, output)),
         Command::LockWatchdog(arguments) => in_runtime(watchdog::run(arguments)),
         Command::Status(arguments) => in_runtime(status::run(spec()?, arguments, within, output)),

@@ -23,4 +23,5 @@ mod mistakes;
 mod output_files;
 mod runbooks;
 mod serve;
+mod watch;
 mod within;

@@ -20,7 +20,7 @@ use crate::common::relay::{NetworkFaults, Relay};
 use crate::common::writer::{Observer, Writer};
 
 /// The relay treats all clients as node 0.
-const CLIENTS: u64 = 0;
+pub(crate) const CLIENTS: u64 = 0;
 
 /// Number of calls to complete before and during each fault.
 const CALLS: usize = 60;
@@ -133,7 +133,7 @@ fn kills_and_pauses(cluster: Cluster) {
 }
 
 /// Rewrites the configurations to route all traffic through the relay.
-fn behind(relay: &Relay, cluster: &Cluster) {
+pub(crate) fn behind(relay: &Relay, cluster: &Cluster) {
     let files = all(cluster).map(|node| (node, cluster.node_toml(node)));
     for (from, file) in files.chain([(CLIENTS, cluster.client_toml())]) {
         let mut text = fs::read_to_string(&file).unwrap();

@@ -8,3 +8,4 @@ mod follower_import;
 mod full_disk;
 mod kills;
 mod quorum;
+mod watch;

@@ -1,0 +1,149 @@
+//! `quorate watch`: prints the changes of keys as they happen.
+
+use std::time::Duration;
+
+use quorate::kv::{Change, KvReadError};
+use quorate::watch::{Watch, WatchCursor, WatchError, WatchEvent, WatchOptions};
+use quorate::{Kv, ReadError};
+use serde_json::{Value, json};
+
+use crate::cli::{Output, WatchArgs};
+use crate::cluster_status::status_hint;
+use crate::exit::{Exit, Failure};
+use crate::kv::{as_json, set_bytes};
+use crate::output::{print, print_as};
+use crate::stderr::eprint_line;
+use crate::target::TargetSpec;
+use crate::within::Within;
+
+pub(crate) async fn run(
+    spec: TargetSpec,
+    arguments: &WatchArgs,
+    within: Within,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let WatchArgs { shard, prefix, from, after, limit, no_follow, progress_every } = arguments;
+    let mut options = WatchOptions::default()
+        .prefix(prefix.as_bytes())
+        .progress_interval(*progress_every)
+        .within(within.time());
+    options.after = *after;
+    if let Some(revision) = from {
+        options = options.from_revision(*revision);
+    }
+    // While this process has the data directory open, no other can write to it.
+    let is_local = matches!(spec, TargetSpec::Local(_));
+    if is_local && options.after.is_none() {
+        return Err(Failure::usage(
+            "new changes come only from running nodes; pass --connect, or --from to print the \
+             history of a stopped node",
+        ));
+    }
+    let target = spec.open_existing().await?;
+    let kv = target.kv();
+    let result = async {
+        let start = Watch::start(kv, shard, options);
+        let started = within.unless_majority_lost(&target, Duration::ZERO, start).await;
+        let watch = started.map_err(Failure::service)?.map_err(|error| failure(kv, error))?;
+        eprint_line(&format!("watching {shard} after {}\n", watch.cursor()));
+        let follows = !no_follow && !is_local;
+        print_events(kv, watch, limit.unwrap_or(u64::MAX), follows, output).await
+    };
+    target.close(result.await).await
+}
+
+async fn print_events(
+    kv: &Kv,
+    mut watch: Watch,
+    mut changes_left: u64,
+    follows: bool,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let mut has_warned = false;
+    while changes_left > 0 {
+        let event = watch.next().await.map_err(|error| failure(kv, error))?;
+        let cursor = watch.cursor();
+        let (json, warning) = match &event {
+            WatchEvent::Change { change, .. } => {
+                changes_left -= 1;
+                print_as(output, || change_json(change, cursor), || change_text(change, cursor))?;
+                continue;
+            }
+            WatchEvent::Progress { .. } => (json!({ "type": "progress" }), None),
+            WatchEvent::Lagging { behind, .. } => (
+                json!({ "type": "lagging", "behind": behind }),
+                Some(format!("the watch is {behind} revisions behind")),
+            ),
+            WatchEvent::Stale { cause, .. } => (
+                json!({ "type": "stale", "message": cause.to_string() }),
+                Some(format!("changes may be delayed: {cause}")),
+            ),
+            _ => continue,
+        };
+        if output == Output::Json {
+            print(with_cursor(json, cursor))?;
+        }
+        if let Some(warning) = warning {
+            eprint_line(&format!("warning: {warning}\n"));
+            has_warned = true;
+        } else if !follows {
+            break;
+        } else if std::mem::take(&mut has_warned) {
+            eprint_line(&format!("up to date at {cursor}\n"));
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn change_json(change: &Change, cursor: WatchCursor) -> Value {
+    let Change { revision, key, entry, .. } = change;
+    let mut json = match entry {
+        Some(entry) => as_json(entry, *revision),
+        None => json!({ "revision": revision, "namespace_revision": revision }),
+    };
+    set_bytes(&mut json, "key", "key_base64", key);
+    json["type"] = if entry.is_some() { "put" } else { "del" }.into();
+    with_cursor(json, cursor)
+}
+
+fn with_cursor(mut json: Value, cursor: WatchCursor) -> Value {
+    json["cursor"] = cursor.to_string().into();
+    json
+}
+
+fn change_text(change: &Change, cursor: WatchCursor) -> String {
+    let key = escaped(&change.key);
+    match &change.entry {
+        Some(entry) => format!("{cursor}\tput\t{key}\t{}", escaped(&entry.value)),
+        None => format!("{cursor}\tdel\t{key}"),
+    }
+}
+
+/// Escapes backslashes, control characters and invalid UTF-8, so that a change is always one line.
+fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for char in chunk.valid().chars() {
+            match char.is_control() || char == '\\' {
+                true => text.extend(char.escape_default()),
+                false => text.push(char),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
+
+fn failure(kv: &Kv, error: WatchError) -> Failure {
+    match error {
+        WatchError::Compacted { .. } | WatchError::Ahead { .. } => {
+            Failure { exit: Exit::Problems, message: error.to_string() }
+        }
+        WatchError::PrefixTooLong { .. } => Failure::usage(error),
+        WatchError::Read(KvReadError::Read(ReadError::Timeout)) => Failure::service(format!(
+            "the nodes did not confirm the start in time: {}",
+            status_hint(kv)
+        )),
+        error => Failure::service(error),
+    }
+}
