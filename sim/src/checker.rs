@@ -10,7 +10,7 @@
 //! ```
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -57,6 +57,11 @@ impl Checker {
             Some(mismatch) => violation(mismatch.clone()),
             None => Ok(()),
         }
+    }
+
+    /// Returns a namespace's change of a key by its index among all that the model has made.
+    pub(crate) fn change(&self, shard: &ShardKey, index: usize) -> Option<ModelChange> {
+        self.state().model.changes.get(shard)?.get(index).cloned()
     }
 
     /// Returns the expected state after applying `index`, or `None` if the model is not there.
@@ -161,6 +166,22 @@ struct Key {
     expires: Option<u64>,
 }
 
+/// A put or a removal of a key, as a watcher must see it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ModelChange {
+    pub(crate) revision: u64,
+    pub(crate) key: Bytes,
+    /// A digest of the value that was put.
+    value: Option<u64>,
+}
+
+impl ModelChange {
+    pub(crate) fn new(revision: u64, key: &[u8], value: Option<&[u8]>) -> Self {
+        let digest = |value| BuildHasherDefault::<DefaultHasher>::new().hash_one(value);
+        Self { revision, key: Bytes::copy_from_slice(key), value: value.map(digest) }
+    }
+}
+
 /// One namespace.
 #[derive(Clone, Debug, Default)]
 struct Space {
@@ -168,28 +189,41 @@ struct Space {
     keys: BTreeMap<Vec<u8>, Key>,
     /// The value of each counter and the time of its next decrement.
     counters: BTreeMap<String, (u64, u64)>,
+    /// The changes of the current operation.
+    changes: Vec<ModelChange>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Model {
     spaces: BTreeMap<ShardKey, Space>,
+    /// All changes of keys so far. They are not in `Space`, which is copied for each operation.
+    changes: BTreeMap<ShardKey, Vec<ModelChange>>,
 }
 
 impl Model {
     /// Processes all deadlines up to `now`, each in its own revision.
     fn expire(&mut self, now: u64) {
-        for space in self.spaces.values_mut() {
-            let Space { revision, keys, counters } = space;
-            let before = keys.len();
-            keys.retain(|_, key| key.expires.is_none_or(|at| at > now));
-            *revision += (before - keys.len()) as u64;
+        for (shard, space) in &mut self.spaces {
+            let Space { revision, keys, counters, .. } = space;
+            // The order is by deadline, then keys before counters, then by name.
+            let mut deadlines = Vec::new();
+            let expired = keys.extract_if(.., |_, key| key.expires.is_some_and(|at| at <= now));
+            deadlines.extend(expired.map(|(name, key)| (key.expires, false, name)));
             counters.retain(|_, (count, due)| {
                 if *due <= now {
-                    *revision += 1;
+                    deadlines.push((Some(*due), true, Vec::new()));
                     (*count, *due) = (*count - 1, now + IDLE_MS);
                 }
                 *count > 0
             });
+            deadlines.sort_unstable();
+            for (_, is_counter, name) in deadlines {
+                *revision += 1;
+                if !is_counter {
+                    let change = ModelChange::new(*revision, &name, None);
+                    self.changes.entry(shard.clone()).or_default().push(change);
+                }
+            }
         }
     }
 
@@ -216,6 +250,7 @@ impl Model {
             }
         }
         if space.revision > 0 {
+            self.changes.entry(frame.shard.clone()).or_default().append(&mut space.changes);
             self.spaces.insert(frame.shard.clone(), space);
         }
         Ok(())
@@ -283,7 +318,15 @@ impl Space {
         let modified = self.revision + 1;
         let created = self.keys.get(key).map_or(modified, |known| known.created);
         self.keys.insert(key.into(), Key { value: value.into(), created, modified, expires });
+        self.changes.push(ModelChange::new(modified, key, Some(value)));
         created
+    }
+
+    /// Removes a key, and returns whether it existed.
+    fn remove(&mut self, key: &[u8]) -> bool {
+        let existed = self.keys.remove(key).is_some();
+        self.changes.extend(existed.then(|| ModelChange::new(self.revision + 1, key, None)));
+        existed
     }
 
     /// Applies a counter operation. Returns the reply, or `Err` if the operation is refused.
@@ -328,7 +371,7 @@ impl Space {
             self.revision += 1;
             return Reply::Put { revision: self.revision, created };
         }
-        let existed = self.keys.remove(*key).is_some();
+        let existed = self.remove(key);
         self.revision += u64::from(existed);
         Reply::Deleted { revision: self.revision, existed }
     }
@@ -339,7 +382,7 @@ impl Space {
         let more = all.len() > keys_max as usize;
         all.truncate(keys_max as usize);
         for key in &all {
-            self.keys.remove(key);
+            self.remove(key);
         }
         self.revision += u64::from(!all.is_empty());
         Reply::PrefixDeleted { revision: self.revision, removed: all.len() as u32, more }
@@ -361,7 +404,7 @@ impl Space {
                     TransactionResult::Put { created: self.put(key, value, until(ttl_ms)) }
                 }
                 TransactionOp::Delete { key } => {
-                    let existed = self.keys.remove(*key).is_some();
+                    let existed = self.remove(key);
                     changed |= existed;
                     TransactionResult::Deleted { existed }
                 }

@@ -34,6 +34,7 @@ mod swarm;
 mod turns;
 mod upgrades;
 mod watched;
+mod watcher;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -67,6 +68,7 @@ use subject::Crash;
 pub use subject::{Group, RaftSubject, Subject};
 use swarm::{MS, Swarm};
 use watched::Opens;
+use watcher::Watcher;
 
 /// A machine's stored data is verified before one in this many starts.
 const VERIFY_INTERVAL: u32 = 2;
@@ -152,6 +154,7 @@ struct Cluster<'t> {
     next_call: u64,
     oracle: Oracle,
     registers: Registers,
+    watcher: Watcher,
     invariants: Invariants,
     report: ClusterReport,
     hasher: DefaultHasher,
@@ -186,7 +189,9 @@ impl<'t> Cluster<'t> {
             .map(|client| client.writing_large(swarm.large).signing(call_keys.clone()))
             .collect();
         let honest = machines.iter().filter(|it| it.lies.is_none() && founders.contains(&it.id));
+        let oracle = Oracle::new();
         Self {
+            watcher: Watcher::new(seed, oracle.checker.clone(), swarm.large),
             upgrades: upgrades::Upgrades::new(seed, honest.map(|machine| machine.id)),
             opens,
             term_of,
@@ -213,7 +218,7 @@ impl<'t> Cluster<'t> {
             healed: Vec::new(),
             acknowledged: Vec::new(),
             next_call: 1,
-            oracle: Oracle::new(),
+            oracle,
             registers: Registers::default(),
             invariants: Invariants::default(),
             report: ClusterReport::default(),
@@ -257,6 +262,7 @@ impl<'t> Cluster<'t> {
 
     /// Processes the next event.
     fn step(&mut self) -> Checked {
+        self.watcher.step(&self.machines, self.now);
         let (at, event) = self.queue.pop().expect("the event queue is never empty");
         self.now = self.now.max(at);
         if let Some(machine_index) = event.machine_index() {

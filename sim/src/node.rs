@@ -37,6 +37,9 @@ const LOG_GROUP: Group = Group::new(0);
 /// The maximum number of maintenance steps after a commit.
 const MAINTAIN_STEPS: usize = 4;
 
+/// The history that a node retains for the watcher: a few of the largest values.
+const HISTORY_BYTES: u64 = 8 << 20;
+
 /// Identifies callers by the call numbers that the simulator assigns.
 #[derive(Debug)]
 pub(crate) enum CallNumbers {}
@@ -151,7 +154,8 @@ pub(crate) struct Node {
 
 /// Returns an empty state machine and a handle for reading its state.
 pub(crate) fn machine(checker: Option<&Checker>) -> (Box<dyn StateMachine>, Shards) {
-    let (machine, shards) = Shards::builder().extension(Counters).build();
+    let (machine, shards) =
+        Shards::builder().extension(Counters).history_bytes(HISTORY_BYTES).build();
     let machine: Box<dyn StateMachine> = Box::new(machine);
     match checker {
         Some(checker) => (Box::new(CheckedMachine { machine, checker: checker.clone() }), shards),

@@ -11,7 +11,8 @@ fn single_node_accepts_frames_without_a_violation() {
 
 #[test]
 fn raft_cluster_accepts_frames_without_a_violation() {
-    assert!(run_cluster(&RaftSubject, SEED, None).unwrap().frames > 0);
+    let report = run_cluster(&RaftSubject, SEED, None).unwrap();
+    assert!(report.frames > 0 && report.watched > 0);
 }
 
 #[test]

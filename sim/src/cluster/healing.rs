@@ -215,6 +215,7 @@ impl Cluster<'_> {
         let judged =
             std::mem::take(&mut self.registers).check(|id| oracle.may_have_happened(id))?;
         self.report.judged = judged;
+        self.report.watched = self.watcher.finish(&self.machines)?;
         self.report.answers = self.clients.iter().map(|client| client.answered).sum();
         self.report.orphans = self.clients.iter().map(|client| client.orphans).sum();
         self.report.terms = self.invariants.terms();

@@ -14,6 +14,8 @@ pub struct ClusterReport {
     pub reads: u64,
     /// Calls checked for linearizability.
     pub judged: u64,
+    /// Changes that the watcher got.
+    pub watched: u64,
     /// Injected faults of all kinds, excluding lost messages.
     pub faults: u64,
     /// Power cuts.
@@ -72,6 +74,7 @@ impl ClusterReport {
         self.answers += other.answers;
         self.reads += other.reads;
         self.judged += other.judged;
+        self.watched += other.watched;
         self.faults += other.faults;
         self.power_cuts += other.power_cuts;
         self.starts += other.starts;

@@ -83,16 +83,18 @@ impl Total {
             Self::Cluster(total) => {
                 let kinds = kinds(&total.changed);
                 let summary = format!(
-                    "{} frames, {} answers, {} reads, {} calls checked, {} faults ({} power cuts, \
-                     {} lost disks, {} corrupt logs on running nodes), {} of {} messages lost, {} \
-                     starts, {} terms, {} membership changes{kinds}, {} checkpoints, {} snapshots \
-                     installed, {} forged ones refused, {} subscribers cut off, {} unknown \
-                     outcomes, {} s of virtual time, slowest convergence {:.2} election timeouts; \
-                     {} pieces of evidence, {} tampered certificates refused, latest round {}",
+                    "{} frames, {} answers, {} reads, {} calls checked, {} changes watched, {} \
+                     faults ({} power cuts, {} lost disks, {} corrupt logs on running nodes), {} \
+                     of {} messages lost, {} starts, {} terms, {} membership changes{kinds}, {} \
+                     checkpoints, {} snapshots installed, {} forged ones refused, {} subscribers \
+                     cut off, {} unknown outcomes, {} s of virtual time, slowest convergence {:.2} \
+                     election timeouts; {} pieces of evidence, {} tampered certificates refused, \
+                     latest round {}",
                     total.frames,
                     total.answers,
                     total.reads,
                     total.judged,
+                    total.watched,
                     total.faults,
                     total.power_cuts,
                     total.wipes,
