@@ -16,6 +16,7 @@ mod status;
 mod stream_lists;
 mod streams;
 mod transactions;
+mod watch;
 
 use axum::Router;
 use axum::http::header::CONTENT_TYPE;
@@ -35,6 +36,7 @@ use crate::state::AppState;
         keys::list_keys,
         keys::delete_keys,
         transactions::transaction,
+        watch::watch_keys,
         frames::propose_frame,
         locks::list_locks,
         locks::get_lock,
@@ -72,6 +74,7 @@ pub(crate) fn routes() -> Router<AppState> {
             get(keys::get_key).put(keys::put_key).delete(keys::delete_key),
         )
         .route(&in_namespace("txn"), post(transactions::transaction))
+        .route(&in_namespace("watch"), get(watch::watch_keys))
         .route(&in_namespace("locks"), get(locks::list_locks))
         .route(&in_namespace("locks/{name}"), get(locks::get_lock))
         .route(&in_namespace("locks/{name}/acquire"), post(locks::acquire_lock))

@@ -12,3 +12,4 @@ mod monitoring;
 mod openapi;
 mod schema;
 mod tls;
+mod watch;

@@ -52,7 +52,7 @@ fn parts<'a>(document: &'a Value, schema: &'a Value) -> Vec<&'a Value> {
     }
 }
 
-fn validate(document: &Value, schema: &Value, value: &Value) -> Result<(), String> {
+pub(crate) fn validate(document: &Value, schema: &Value, value: &Value) -> Result<(), String> {
     if let Some(choices) = schema["oneOf"].as_array() {
         let results = choices.iter().map(|choice| validate(document, choice, value));
         return results.reduce(Result::or).unwrap();

@@ -1,0 +1,204 @@
+//! Watches, as server-sent events.
+
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::{HeaderMap, HeaderName};
+use axum::response::sse::{Event, Sse};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::{StreamExt as _, stream};
+use quorate::watch::{Watch, WatchCursor, WatchError, WatchEvent, WatchOptions};
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::binary::EncodedKey;
+use super::entry::Entry;
+use super::params::Within;
+use super::path::{NamespacePath, OrgPath};
+use super::query::Query;
+use crate::error::{ApiError, Code};
+use crate::state::AppState;
+
+/// The header with which a client of server-sent events resumes.
+const LAST_EVENT_ID: &str = "Last-Event-ID";
+
+/// Asks a proxy such as nginx to pass each event on at once.
+const PROXY_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
+
+/// The `data` of an event. Its `type` is also the name of the event, and `cursor` its id.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = WatchEvent)]
+struct Data {
+    #[serde(flatten)]
+    kind: Kind,
+    /// Where to resume after this event, such as `17`, or `18.2` within a transaction.
+    cursor: String,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+#[schema(as = WatchEventKind)]
+enum Kind {
+    /// A key was set.
+    Put {
+        #[serde(flatten)]
+        entry: Entry,
+    },
+    /// A key was deleted, or has expired.
+    Del {
+        #[serde(flatten)]
+        key: EncodedKey,
+        /// The revision of the change.
+        revision: u64,
+    },
+    /// The watch is up to date.
+    Progress,
+    /// The client reads too slowly. Nothing is lost yet.
+    Lagging {
+        /// The number of revisions after the cursor.
+        behind: u64,
+    },
+    /// The node cannot confirm that it is up to date. Wait for `progress`, or use another node.
+    Stale {
+        /// The cause. The wording may change.
+        message: String,
+    },
+    /// The node no longer has the next changes. This is the last event.
+    Compacted {
+        /// The oldest revision from which this node can serve a watch.
+        oldest: u64,
+    },
+}
+
+impl Kind {
+    /// Returns `None` for an event that this API does not have.
+    fn of(event: WatchEvent) -> Option<Self> {
+        Some(match event {
+            WatchEvent::Change { change, .. } => match &change.entry {
+                Some(entry) => Self::Put { entry: entry.into() },
+                None => Self::Del { key: EncodedKey::of(&change.key), revision: change.revision },
+            },
+            WatchEvent::Progress { .. } => Self::Progress,
+            WatchEvent::Lagging { behind, .. } => Self::Lagging { behind },
+            WatchEvent::Stale { cause, .. } => Self::Stale { message: cause.to_string() },
+            _ => return None,
+        })
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Put { .. } => "put",
+            Self::Del { .. } => "del",
+            Self::Progress => "progress",
+            Self::Lagging { .. } => "lagging",
+            Self::Stale { .. } => "stale",
+            Self::Compacted { .. } => "compacted",
+        }
+    }
+}
+
+/// Watch the changes of keys
+///
+/// Every change arrives once and in order. The stream ends when the node stops; resume on any node
+/// with the id of the last event.
+#[utoipa::path(
+    get,
+    path = "/v1/ns/{org}/{ns}/watch",
+    params(
+        OrgPath, NamespacePath, Within,
+        ("prefix" = Option<String>, Query, description = "Only keys that start with these bytes."),
+        ("from" = Option<u64>, Query,
+            description = "The revision of the first changes. Without it, the watch starts now."),
+        ("after" = Option<String>, Query, pattern = "^[0-9]{1,18}(\\.[1-9][0-9]{0,8})?$",
+            description = "A cursor from a watch with the same prefix. It overrides `from`."),
+        ("Last-Event-ID" = Option<String>, Header, pattern = "^[0-9]{1,18}(\\.[1-9][0-9]{0,8})?$",
+            description = "Like `after`, which it overrides."),
+        ("progress_ms" = Option<u64>, Query, minimum = 100, maximum = 60_000,
+            description = "How often to check that the watch is up to date; 5,000 by default."),
+        ("follow" = Option<bool>, Query,
+            description = "With `false`, the stream ends with the first `progress` event."),
+    ),
+    responses(
+        (status = 200, body = Data, content_type = "text/event-stream",
+            description = "Server-sent events. The schema is that of the `data` of one event."),
+        (status = 410, body = ApiError,
+            description = "The history of this node begins at revision `details.oldest`."),
+    )
+)]
+pub(super) async fn watch_keys(
+    State(state): State<AppState>,
+    NamespacePath { ns }: NamespacePath,
+    headers: HeaderMap,
+    mut query: Query,
+) -> Result<Response, ApiError> {
+    let follows = match query.text("follow")?.as_deref() {
+        None | Some("true") => true,
+        Some("false") => false,
+        Some(other) => {
+            return Err(ApiError::invalid(format!(
+                "`follow` must be true or false, not {other:?}"
+            )));
+        }
+    };
+    let watch = state.node().watch(&ns, options(&headers, query)?).await.map_err(start_error)?;
+    let events = stream::unfold(Some(watch), move |watch| async move {
+        let mut watch = watch?;
+        let kind = next(&mut watch).await?;
+        let is_last = match kind {
+            Kind::Progress => !follows,
+            Kind::Compacted { .. } => true,
+            _ => false,
+        };
+        let cursor = watch.cursor().to_string();
+        let event = Event::default().id(&cursor).event(kind.name());
+        Some((event.json_data(Data { kind, cursor }), (!is_last).then_some(watch)))
+    });
+    Ok(([(PROXY_BUFFERING, "no")], Sse::new(events.take_until(state.closing()))).into_response())
+}
+
+fn options(headers: &HeaderMap, mut query: Query) -> Result<WatchOptions, ApiError> {
+    let mut options = WatchOptions::default().prefix(&query.bytes("prefix").unwrap_or_default());
+    if let Some(revision) = query.number("from", 0..=u64::MAX)? {
+        options = options.from_revision(revision);
+    }
+    if let Some(after) = query.bytes("after") {
+        options = options.after(cursor("after", &after)?);
+    }
+    // A browser reconnects with the original URL, so the header has the last word.
+    if let Some(id) = headers.get(LAST_EVENT_ID).filter(|id| !id.is_empty()) {
+        options = options.after(cursor(LAST_EVENT_ID, id.as_bytes())?);
+    }
+    let [min, max] =
+        [WatchOptions::INTERVAL_MIN, WatchOptions::INTERVAL_MAX].map(|it| it.as_millis() as u64);
+    if let Some(ms) = query.number("progress_ms", min..=max)? {
+        options = options.progress_interval(Duration::from_millis(ms));
+    }
+    Ok(options.within(Within::finish(query)?))
+}
+
+fn cursor(name: &str, bytes: &[u8]) -> Result<WatchCursor, ApiError> {
+    let text = String::from_utf8_lossy(bytes);
+    text.parse().map_err(|error| ApiError::refused(format!("`{name}` is {text:?}; {error}")))
+}
+
+/// Returns the next event, or `None` after an error, which the client gets when it resumes.
+async fn next(watch: &mut Watch) -> Option<Kind> {
+    loop {
+        match watch.next().await.map(Kind::of) {
+            Ok(Some(kind)) => return Some(kind),
+            Ok(None) => {}
+            Err(WatchError::Compacted { oldest, .. }) => return Some(Kind::Compacted { oldest }),
+            Err(_) => return None,
+        }
+    }
+}
+
+fn start_error(error: WatchError) -> ApiError {
+    match error {
+        WatchError::Compacted { oldest, .. } => {
+            ApiError::new(Code::Compacted, error.to_string()).with("oldest", oldest)
+        }
+        WatchError::Read(error) => error.into(),
+        error => ApiError::refused(error.to_string()),
+    }
+}
