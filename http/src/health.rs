@@ -8,7 +8,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
-use quorate::{Consistency, Health, Node, ReadError, ShardKey};
+use quorate::{Consistency, GroupMetrics, Health, Node, ReadError, ShardKey};
 
 use crate::state::AppState;
 
@@ -55,11 +55,16 @@ async fn check_ready(node: &Node) -> Result<(), String> {
 fn check_health(node: &Node) -> Result<(), String> {
     match node.replicator().health() {
         Health::Ready => Ok(()),
-        Health::Faulted { .. } => Err(FAULTED.into()),
-        health => match node.metrics().groups.iter().position(|group| group.is_faulted) {
-            Some(group) => Err(format!("g{group} is {FAULTED}")),
-            None => Err(health.to_string()),
-        },
+        health => Err(public_reason(&health, &node.metrics().groups)),
+    }
+}
+
+/// Says why a node is not ready, without the cause of a fault.
+fn public_reason(health: &Health, groups: &[GroupMetrics]) -> String {
+    match (health, groups.iter().position(|group| group.is_faulted)) {
+        (Health::Faulted { .. }, _) => FAULTED.into(),
+        (_, Some(group)) => format!("g{group} is {FAULTED}"),
+        (_, None) => health.to_string(),
     }
 }
 
@@ -67,5 +72,20 @@ fn answer(outcome: Result<&str, String>) -> (StatusCode, String) {
     match outcome {
         Ok(state) => (StatusCode::OK, format!("{state}\n")),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cause_of_a_fault_stays_private() {
+        let mut groups = [GroupMetrics::default(), GroupMetrics::default()];
+        let waiting = Health::Waiting { reason: "details".into() };
+        assert_eq!(public_reason(&waiting, &groups), "waiting: details");
+        assert_eq!(public_reason(&Health::Faulted { cause: "details".into() }, &groups), FAULTED);
+        groups[1].is_faulted = true;
+        assert_eq!(public_reason(&waiting, &groups), format!("g1 is {FAULTED}"));
     }
 }

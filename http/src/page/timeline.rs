@@ -12,6 +12,9 @@ use crate::observation::Observation;
 /// The number of events that are kept.
 const EVENTS_MAX: usize = 50;
 
+/// Groups whose leaders change alike within this time share an event.
+const SHARED_WITHIN: Duration = Duration::from_secs(3);
+
 /// Something that happened, as this node saw it.
 #[derive(Debug)]
 pub(super) struct Event {
@@ -19,6 +22,8 @@ pub(super) struct Event {
     pub(super) at: Duration,
     pub(super) kind: Kind,
     pub(super) text: String,
+    /// For a change of leader, the number of groups that it covers.
+    change: Option<(Change, usize)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +65,7 @@ struct Peer {
     incarnation: Option<u64>,
 }
 
-/// How the leader of a group has changed. Groups with the same change share an event.
+/// How the leader of a group has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     Lost(NodeId),
@@ -161,12 +166,14 @@ impl Timeline {
         }
         for (change, changed) in changes {
             let (group, before) = changed[0];
-            let scope = match (groups.len(), changed.len()) {
+            let earlier = if groups.len() > 1 { self.take_recent(at, change) } else { 0 };
+            let count = earlier + changed.len();
+            let scope = match (groups.len(), count) {
                 (1, _) => String::new(),
                 (_, 1) => format!(" of {}", group.group),
-                (_, count) => format!(" of {count} groups"),
+                _ => format!(" of {count} groups"),
             };
-            let term = match (changed.len(), group.term) {
+            let term = match (count, group.term) {
                 (1, term @ 1..) => format!(" in term {term}"),
                 _ => String::new(),
             };
@@ -190,15 +197,25 @@ impl Timeline {
                     format!("{leader} replaced {previous} as the leader{scope}{term}{pause}."),
                 ),
             };
-            self.push(at, kind, text);
+            self.push(at, kind, text).change = Some((change, count));
         }
     }
 
-    fn push(&mut self, at: Duration, kind: Kind, text: String) {
+    /// Removes a recent event about the same change, and returns its number of groups.
+    fn take_recent(&mut self, at: Duration, change: Change) -> usize {
+        let position = self.events.iter().rposition(|event| {
+            event.at + SHARED_WITHIN > at && event.change.is_some_and(|(other, _)| other == change)
+        });
+        let removed = position.and_then(|position| self.events.remove(position)?.change);
+        removed.map_or(0, |(_, groups)| groups)
+    }
+
+    fn push(&mut self, at: Duration, kind: Kind, text: String) -> &mut Event {
         if self.events.len() == EVENTS_MAX {
             self.events.pop_front();
         }
-        self.events.push_back(Event { at, kind, text });
+        self.events.push_back(Event { at, kind, text, change: None });
+        self.events.back_mut().expect("an event was just added")
     }
 }
 
@@ -254,11 +271,11 @@ mod tests {
         let (timeline, mut observed) = (&mut Timeline::default(), Observation::example(100));
         observe(timeline, 0, &observed);
         for term in 2..100 {
-            observed.status.groups.iter_mut().for_each(|group| group.term = term);
-            assert_eq!(
-                observe(timeline, term, &observed),
-                ["n2 regained the leadership of 100 groups."]
-            );
+            for (second, groups, scope) in [(0, 0..40, "40 groups"), (1, 40..100, "100 groups")] {
+                observed.status.groups[groups].iter_mut().for_each(|group| group.term = term);
+                let expected = format!("n2 regained the leadership of {scope}.");
+                assert_eq!(observe(timeline, 10 * term + second, &observed), [expected]);
+            }
         }
         assert_eq!(timeline.newest_first().count(), EVENTS_MAX);
     }

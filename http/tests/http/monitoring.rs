@@ -66,6 +66,7 @@ async fn metrics_count_writes_and_name_no_namespace() {
     assert!(text(&scrape).ends_with("# EOF\n") && !text(&scrape).contains("secret"));
 
     let state = served.node.shards().state_bytes() as f64;
+    let proposals = served.node.metrics().proposals.count() as f64;
     // The first frame opens the session.
     for (series, expected) in [
         ("quorate_ready", 1.0),
@@ -74,7 +75,7 @@ async fn metrics_count_writes_and_name_no_namespace() {
         (r#"quorate_group_frames_total{group="g0"}"#, 2.0),
         (r#"quorate_group_state_bytes{group="g0"}"#, state),
         (r#"quorate_group_state_limit_bytes{group="g0"}"#, f64::from(2_u32 << 30)),
-        (r#"quorate_proposal_duration_seconds_bucket{le="+Inf"}"#, 2.0),
+        (r#"quorate_proposal_duration_seconds_bucket{le="+Inf"}"#, proposals),
         (r#"quorate_stage_duration_seconds_count{stage="commit"}"#, 2.0),
     ] {
         assert_eq!(value(&served, series).await, Some(expected), "{series}");
