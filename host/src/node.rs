@@ -15,7 +15,7 @@ use quorate_replicator::{
     Position, ProposeError, ReadError, Replicator, Resource, Scope, ShardKey, Signer, Status,
     SubscribeError, Subscription, Transport,
 };
-use quorate_storage::{CheckpointStore, LogReader};
+use quorate_storage::{CheckpointStore, Disk, LogReader};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tracing::{field, trace_span};
@@ -46,6 +46,8 @@ pub(crate) struct HostNode {
     pub(crate) snapshots: Option<Arc<Snapshots>>,
     pub(crate) reader: LogReader,
     pub(crate) segment_bytes: u64,
+    /// The data directory, for its free space.
+    pub(crate) disk: Arc<dyn Disk>,
     /// The inspector of each group, which checks frames before they are proposed.
     pub(crate) inspectors: Vec<Option<Arc<dyn Inspector>>>,
     /// Where subscribers' tasks run.
@@ -316,8 +318,7 @@ impl Replicator for HostNode {
         let mut metrics = self.shared.status_cache().metrics.clone();
         metrics.inbox_commands = self.shared.inbox.waiting() as u64;
         metrics.log_bytes = self.reader.segments() as u64 * self.segment_bytes;
-        let store = self.checkpoints.first().and_then(Weak::upgrade);
-        metrics.disk_free_bytes = store.and_then(|store| store.free_bytes());
+        metrics.disk_free_bytes = self.disk.free_bytes();
         metrics
     }
 

@@ -78,6 +78,7 @@ pub(crate) fn start(
         }
         Arc::new(snapshots)
     });
+    let disk = opened.directory.disk();
     let files = Files::start(opened.directory, opened.log, env.durability, &shared)
         .map_err(thread_failed)?;
     shared.status_cache().stall = files.log.stall_detector();
@@ -139,6 +140,7 @@ pub(crate) fn start(
         snapshots,
         reader: proofs,
         segment_bytes: config.log.segment_bytes,
+        disk,
         inspectors,
         runtime,
     }))
