@@ -78,3 +78,25 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for StallGuard<S> {
         Pin::new(&mut self.socket).poll_shutdown(context)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_reader_is_served_until_it_stops() {
+        let (server, mut client) = duplex(1);
+        let mut server = StallGuard::new(server, Duration::from_secs(30));
+        let read_slowly = async {
+            for _ in 0..4 {
+                sleep(Duration::from_secs(20)).await;
+                client.read_u8().await.unwrap();
+            }
+        };
+        let (written, ()) = tokio::join!(server.write_all(&[0; 5]), read_slowly);
+        written.unwrap();
+        assert_eq!(server.write_u8(0).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
+}

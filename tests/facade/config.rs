@@ -158,6 +158,12 @@ fn a_mistake_in_the_environment_names_the_variable() {
 }
 
 #[test]
+fn variables_that_only_resemble_a_key_of_http_are_ignored() {
+    environment(&[("QUORATE_LISTEN", "x"), ("QUORATE_THREADS", "2")]).unwrap();
+    environment(&[("QUORATE_HTTP_LISTN", "x")]).unwrap_err();
+}
+
+#[test]
 fn a_missing_file_is_named() {
     let error = Config::builder().file("no/such/file.toml").unwrap_err().to_string();
     assert!(error.starts_with("cannot read configuration file no/such/file.toml: "), "{error}");

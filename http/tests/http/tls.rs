@@ -1,6 +1,7 @@
 //! The server's certificate, and the certificates of clients.
 
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use quorate::tls::{Authority, Issued, Subject, Validity};
 use quorate::{ClusterId, Config, HttpTls, NodeId};
@@ -10,7 +11,7 @@ use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 use tokio_rustls::TlsConnector;
 
-use crate::harness::{Connection, Served, request, write_secret};
+use crate::harness::{Connection, Served, request, until, write_secret};
 
 const CLUSTER: ClusterId = ClusterId::new([7; 16]);
 
@@ -49,10 +50,19 @@ async fn serve(dir: &TempDir, authority: &Authority, keys: &str) -> Served {
 /// Returns the status of a request, or `None` if either side refuses the handshake.
 async fn status(
     served: &Served,
-    (trusted, host): (&Authority, &'static str),
+    server: (&Authority, &'static str),
     identity: Option<&Issued>,
     headers: &[(&'static str, &str)],
 ) -> Option<u16> {
+    let mut connection = connect(served, server, identity).await?;
+    Some(connection.send(request("GET", "/v1/status", headers, "")).await.ok()?.status)
+}
+
+async fn connect(
+    served: &Served,
+    (trusted, host): (&Authority, &'static str),
+    identity: Option<&Issued>,
+) -> Option<Connection> {
     let certificate = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(certificate(trusted.certificate_pem())).unwrap();
@@ -66,8 +76,20 @@ async fn status(
     };
     let connector = TlsConnector::from(Arc::new(config));
     let socket = connector.connect(host.try_into().unwrap(), served.socket().await).await.ok()?;
-    let request = request("GET", "/v1/status", headers, "");
-    Some(Connection::over(socket).await.send(request).await.ok()?.status)
+    Some(Connection::over(socket).await)
+}
+
+#[tokio::test]
+async fn connection_ends_when_its_client_certificate_expires() {
+    let (dir, ours) = (TempDir::new().unwrap(), authority());
+    issue(&dir, "node", &ours, "localhost");
+    let served = serve(&dir, &ours, "").await;
+    let not_after = SystemTime::now() + Duration::from_millis(1500);
+    let validity = Validity { not_after, ..Validity::days(1) };
+    let identity = ours.issue(&Subject::client(CLUSTER, "ops").unwrap(), validity).unwrap();
+    // On a slow machine the handshake comes too late, and already the first request fails.
+    let mut connection = connect(&served, (&ours, "localhost"), Some(&identity)).await.unwrap();
+    until(async || connection.send(request("GET", "/v1/status", &[], "")).await.is_err()).await;
 }
 
 #[tokio::test]

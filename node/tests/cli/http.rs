@@ -5,6 +5,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rustix::process::Signal;
 
 use crate::common::process::{Cluster, Process};
@@ -55,6 +57,19 @@ fn serve_requires_a_token_and_reloads_the_tokens() {
     node.signal(Signal::TERM);
     let (code, log) = node.end();
     assert!(code == 0 && !log.contains(TOKEN), "{log}");
+}
+
+#[test]
+fn certificate_of_a_node_names_its_host() {
+    let place = TestDir::new();
+    let made = place.run_bare(&["init-cluster", "--nodes", "n1=db.example:1", "--out", "cluster"]);
+    assert_eq!(made.code, 0, "{}", made.err);
+    let pem = fs::read_to_string(place.path("cluster/n1/node.pem")).unwrap();
+    let base64: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    let der = STANDARD.decode(base64).unwrap();
+    for host in [&b"db.example"[..], b"localhost", &[127, 0, 0, 1]] {
+        assert!(der.windows(host.len()).any(|bytes| bytes == host), "{host:?}");
+    }
 }
 
 #[test]
