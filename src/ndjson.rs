@@ -34,7 +34,7 @@ struct Written<'a> {
     #[serde(borrow)]
     ns: Cow<'a, str>,
     #[serde(default, skip_serializing)]
-    seq: Option<u64>,
+    seq: Option<serde_json::Number>,
     op: Op,
     #[serde(borrow)]
     key: Cow<'a, str>,

@@ -5,7 +5,9 @@ use axum::extract::{FromRequest, Request};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use quorate::limits::FRAME_BYTES_MAX;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize as _, Deserializer};
+use serde_json::{Number, Value};
 use tokio::time::timeout;
 
 use crate::error::{ApiError, Code};
@@ -70,4 +72,18 @@ impl<T: DeserializeOwned> FromRequest<AppState> for JsonBody<T> {
         let parsed = serde_json::from_slice(body.object()?);
         parsed.map(Self).map_err(|error| ApiError::invalid(format!("invalid body: {error}")))
     }
+}
+
+/// Reads an integer, or an optional one. JSON Schema counts `5000.0` as an integer, but serde does
+/// not.
+pub(super) fn integer<'de, D: Deserializer<'de>, T: DeserializeOwned>(
+    from: D,
+) -> Result<T, D::Error> {
+    let whole = |number: Number| {
+        let float = number.as_f64().filter(|float| float.fract() == 0.0);
+        let integer = number.as_i64().or_else(|| i64::try_from(float? as i128).ok());
+        integer.ok_or_else(|| D::Error::custom(format!("{number} is not a 64-bit integer")))
+    };
+    let integer = Option::<Number>::deserialize(from)?.map(whole).transpose()?;
+    T::deserialize(Value::from(integer)).map_err(D::Error::custom)
 }

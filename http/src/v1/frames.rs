@@ -32,7 +32,7 @@ impl utoipa::PartialSchema for Frame {
             "properties": {
                 "org": { "type": "string", "description": "With `seq`, empty means `_`." },
                 "ns": { "type": "string" },
-                "seq": { "type": ["integer", "null"], "minimum": 0, "description": "Not stored." },
+                "seq": { "type": ["number", "null"], "description": "Not stored." },
                 "op": { "type": "string", "enum": ["put", "del"] },
                 "key": { "type": "string" },
                 "text": { "type": ["string", "null"], "description": "The value as UTF-8." },

@@ -14,7 +14,7 @@ use super::conditions::{Conditions, entity_tag};
 use super::entry::Entry;
 use super::params::{After, AtLeast, Freshness, Limit, Within, page_token, read_options};
 use super::path::{KeyPath, NamespacePath, OrgPath};
-use super::query::Query;
+use super::query::{NUMBER_MAX, Query};
 use crate::error::{ApiError, Code};
 use crate::state::AppState;
 
@@ -101,7 +101,7 @@ struct KeyWritten {
         ("ttl_ms" = Option<u64>, Query, minimum = 1,
             description = "The time to live in milliseconds. Without it, the key never expires."),
     ),
-    request_body(content = Option<Octets>, content_type = "application/octet-stream"),
+    request_body(content = Octets, content_type = "application/octet-stream"),
     responses(
         (status = 200, description = "The key was set.", body = KeyWritten,
             headers(("ETag" = String, description = "The new revision of the key."))),
@@ -118,7 +118,7 @@ pub(super) async fn put_key(
     RawBody(value): RawBody,
 ) -> Result<Response, ApiError> {
     let mut options = PutOptions::default();
-    options.ttl_ms = query.number("ttl_ms", 1..=u64::MAX)?;
+    options.ttl_ms = query.number("ttl_ms", 1..=NUMBER_MAX)?;
     options.within = Within::finish(query)?;
     options.condition = conditions.of_write()?;
     let done = state.node().kv().put(&ns, &key, &value, options).await?;

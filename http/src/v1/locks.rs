@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout_at};
 use utoipa::ToSchema;
 
-use super::body::JsonBody;
+use super::body::{JsonBody, integer};
 use super::params::{After, AtLeast, Freshness, Limit, Within, page_token, read_options};
 use super::path::{NamePath, NamespacePath, OrgPath};
 use super::query::{Query, in_range};
@@ -36,14 +36,15 @@ pub(super) struct AcquireRequest {
     #[schema(min_length = 1, example = "worker-7")]
     holder: String,
     /// How long the lock lasts without a renewal.
+    #[serde(deserialize_with = "integer")]
     #[schema(minimum = 1, maximum = 86_400_000, example = 10_000)]
     ttl_ms: u64,
     /// How long to wait in the queue if another client holds the lock.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "integer")]
     #[schema(maximum = 86_400_000)]
     wait_ms: u64,
     /// Waiters with a higher priority are served first.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "integer")]
     priority: i32,
     /// Text that other clients see.
     #[serde(default)]
@@ -138,8 +139,10 @@ fn still_queued(cause: &str) -> ApiError {
 #[serde(deny_unknown_fields)]
 pub(super) struct RenewRequest {
     /// The token of the grant.
+    #[serde(deserialize_with = "integer")]
     token: u64,
     /// The lock lasts at least this long from now.
+    #[serde(deserialize_with = "integer")]
     #[schema(minimum = 1, maximum = 86_400_000, example = 10_000)]
     ttl_ms: u64,
 }
@@ -172,6 +175,7 @@ pub(super) async fn renew_lock(
 #[serde(deny_unknown_fields)]
 pub(super) struct ReleaseRequest {
     /// The token of the grant.
+    #[serde(deserialize_with = "integer")]
     token: u64,
 }
 

@@ -45,5 +45,8 @@ pub(super) fn complete(document: &OpenApi) -> String {
             });
         }
     }
+    // An empty body is a value, but utoipa can only say so by allowing null.
+    document["paths"]["/v1/ns/{org}/{ns}/kv/{key}"]["put"]["requestBody"]["required"] =
+        false.into();
     document.to_string()
 }

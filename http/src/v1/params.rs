@@ -9,7 +9,7 @@ use quorate::kv::{OrgReadOptions, ReadOptions};
 use quorate::shard::limits::PAGE_KEYS_MAX;
 use utoipa::IntoParams;
 
-use super::query::Query;
+use super::query::{NUMBER_MAX, Query};
 use crate::error::ApiError;
 
 /// The default of `within_ms`. It is longer than an election.
@@ -85,7 +85,7 @@ pub(super) struct AtLeast {
 
 impl AtLeast {
     fn take(query: &mut Query) -> Result<Self, ApiError> {
-        Ok(Self { at_least: query.number("at_least", 0..=u64::MAX)?.unwrap_or(0) })
+        Ok(Self { at_least: query.number("at_least", 0..=NUMBER_MAX)?.unwrap_or(0) })
     }
 }
 
@@ -122,7 +122,7 @@ impl Limit {
 #[into_params(parameter_in = Query)]
 pub(super) struct After {
     /// The `next` of the previous page.
-    #[param(value_type = String, required = false)]
+    #[param(value_type = String, required = false, pattern = "^[A-Za-z0-9_-]*$")]
     pub(super) after: Option<Vec<u8>>,
 }
 

@@ -18,16 +18,21 @@ const REST: usize = 6;
 #[derive(Debug, IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct OrgPath {
-    /// The organisation.
-    #[param(min_length = 1, max_length = 128, example = "acme")]
+    /// The organisation: at most 128 bytes, not `.` or `..`, and no white space at the ends.
+    #[param(pattern = r"^[^\x00-\x1f\x7f-\x9f/\\]+$", max_length = 128, example = "acme")]
     pub(super) org: String,
 }
 
 #[derive(Debug, IntoParams)]
 #[into_params(parameter_in = Path)]
 pub(super) struct NamespacePath {
-    /// The namespace. It exists from its first write on.
-    #[param(value_type = String, min_length = 1, max_length = 256, example = "settings")]
+    /// The namespace: a name of the same kind, of at most 256 bytes.
+    #[param(
+        value_type = String,
+        pattern = r"^[^\x00-\x1f\x7f-\x9f/\\]+$",
+        max_length = 256,
+        example = "settings"
+    )]
     pub(super) ns: ShardKey,
 }
 

@@ -12,6 +12,9 @@ use percent_encoding::percent_decode_str;
 
 use crate::error::ApiError;
 
+/// The largest number in a request. The OpenAPI document declares signed 64-bit integers.
+pub(super) const NUMBER_MAX: u64 = i64::MAX as u64;
+
 /// The parameters of a request. A handler takes those that it knows, and then calls
 /// [`finish`](Self::finish).
 #[derive(Debug)]

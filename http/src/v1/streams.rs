@@ -11,10 +11,10 @@ use serde_json::json;
 use utoipa::ToSchema;
 
 use super::binary::{EncodedValue, GivenValue, decode_value};
-use super::body::JsonBody;
+use super::body::{JsonBody, integer};
 use super::params::{AtLeast, Freshness, Limit, Within, read_options};
 use super::path::{NamePath, NamespacePath, OrgPath};
-use super::query::Query;
+use super::query::{NUMBER_MAX, Query};
 use super::stream_lists::StreamHead;
 use crate::error::{ApiError, Code};
 use crate::state::AppState;
@@ -39,6 +39,7 @@ impl From<&events::Event> for Event {
 #[serde(deny_unknown_fields)]
 pub(super) struct AppendRequest {
     /// Append only if this is the number of the stream's last event; 0 for a new stream.
+    #[serde(default, deserialize_with = "integer")]
     expected: Option<u64>,
     #[serde(default)]
     #[schema(max_items = 1000)]
@@ -133,7 +134,7 @@ pub(super) async fn read_stream(
     NamePath { name }: NamePath,
     mut query: Query,
 ) -> Result<Json<StreamPage>, ApiError> {
-    let after = query.number("after", 0..=u64::MAX)?;
+    let after = query.number("after", 0..=NUMBER_MAX)?;
     // `EventStore::load` would collect all pages of the stream in the node's memory.
     let body = (&name, after.unwrap_or(0), after.is_none());
     let page: History =
@@ -153,6 +154,7 @@ pub(super) async fn read_stream(
 #[serde(deny_unknown_fields)]
 pub(super) struct SnapshotRequest {
     /// The number of the last event that the snapshot covers.
+    #[serde(deserialize_with = "integer")]
     upto: u64,
     /// The snapshot as UTF-8.
     text: Option<String>,
@@ -197,6 +199,7 @@ pub(super) async fn save_snapshot(
 #[serde(deny_unknown_fields)]
 pub(super) struct TrimRequest {
     /// The `next` of the slowest reader of the feed. Later events are kept.
+    #[schema(pattern = r"^[0-9]+\.[0-9]+$")]
     read: Option<String>,
 }
 
@@ -235,7 +238,7 @@ pub(super) async fn trim_stream(
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct FeedPage {
     events: Vec<FeedEvent>,
-    /// The `after` of the next request, as `REVISION.NUMBER`.
+    /// The `after` of the next request.
     next: String,
     /// Whether more events follow already.
     more: bool,
@@ -256,7 +259,8 @@ struct FeedEvent {
     path = "/v1/ns/{org}/{ns}/feed",
     params(
         OrgPath, NamespacePath, Limit, Freshness, AtLeast, Within,
-        ("after" = Option<String>, Query, description = "The `next` of the previous request."),
+        ("after" = Option<String>, Query, pattern = r"^[0-9]+\.[0-9]+$",
+            description = "The `next` of the previous request."),
     ),
     responses((status = 200, description = "A page of about 1 MiB at most.", body = FeedPage))
 )]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::binary::{EncodedKey, decode_key, decode_value};
-use super::body::JsonBody;
+use super::body::{JsonBody, integer};
 use super::entry::Entry;
 use super::params::Within;
 use super::path::{NamespacePath, OrgPath};
@@ -42,6 +42,7 @@ struct Compare {
     /// The key exists, or does not.
     exists: Option<bool>,
     /// The key was last modified at this revision; 0 if it does not exist.
+    #[serde(default, deserialize_with = "integer")]
     revision: Option<u64>,
     /// The key has this value.
     text: Option<String>,
@@ -60,6 +61,7 @@ struct Step {
     text: Option<String>,
     val: Option<String>,
     /// The time to live of a put.
+    #[serde(default, deserialize_with = "integer")]
     #[schema(minimum = 1)]
     ttl_ms: Option<u64>,
 }

@@ -29,7 +29,8 @@ async fn only_the_token_of_the_holder_renews_and_releases() {
     assert_eq!(post("renew", json!({ "token": token, "ttl_ms": 9 * HOUR_MS })).await.status, 204);
     let expiry = |lock: &Value| lock["expires_log_time_ms"].as_u64().unwrap();
     assert!(expiry(&served.get(LOCK).await.json()) > expiry(&before) + HOUR_MS);
-    post("renew", json!({ "token": 99, "ttl_ms": 1 })).await.error(409, "conflict");
+    post("renew", json!({ "token": 99, "ttl_ms": 1.0 })).await.error(409, "conflict");
+    post("renew", json!({ "token": token, "ttl_ms": 1.5 })).await.error(400, "invalid");
     post("release", json!({ "token": 99 })).await.error(409, "conflict");
 
     served.post("/v1/ns/acme/jobs/locks/z/acquire", claim("bob", 0)).await.json();
