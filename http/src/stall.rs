@@ -92,11 +92,11 @@ mod tests {
         let read_slowly = async {
             for _ in 0..4 {
                 sleep(Duration::from_secs(20)).await;
-                client.read_u8().await.unwrap();
+                client.read_u8().await?;
             }
+            Ok(())
         };
-        let (written, ()) = tokio::join!(server.write_all(&[0; 5]), read_slowly);
-        written.unwrap();
+        tokio::try_join!(server.write_all(&[0; 5]), read_slowly).unwrap();
         assert_eq!(server.write_u8(0).await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

@@ -45,7 +45,7 @@ async fn client_beyond_the_limit_is_refused_but_a_health_check_is_not() {
     let refused = send("/v1/status").await;
     refused.error(503, "overloaded");
     assert_eq!(refused.header("retry-after"), "1");
-    assert_ne!(send("/healthz").await.status, 503);
+    assert_eq!(send("/healthz").await.status, 200);
     drop(first);
     until(async || send("/v1/status").await.status == 200).await;
 }
