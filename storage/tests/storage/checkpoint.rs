@@ -154,7 +154,7 @@ fn file_with_a_corrupt_sector_is_refused_or_fully_usable() {
     (1..=2).for_each(|index| store.write(write(index)).unwrap());
     drop(store);
     let mut refused = 0;
-    // The first page holds redb's header. Its loss can select the previous commit, as after a crash.
+    // Skip redb's header: its corruption can select the previous commit, as a crash does.
     for (number, sector) in (0..).zip(disk.files()[path].chunks(512)).skip(8) {
         if sector.iter().all(|byte| *byte == 0) {
             continue;
