@@ -407,7 +407,7 @@ impl Engine for RaftEngine {
     fn status(&self) -> EngineStatus {
         match self.participation.state() {
             State::NonMember(non_member) => status::of_non_member(non_member.reason()),
-            State::Member(core) => status::of_member(core, &self.peers, self.now),
+            State::Member(core) => status::of_member(core, &self.peers, &self.sleep, self.now),
         }
     }
 

@@ -36,6 +36,11 @@ impl Sleep {
         self.since.is_some()
     }
 
+    /// Returns when this node fell asleep, or `None` while it is awake.
+    pub(crate) const fn since(&self) -> Option<Now> {
+        self.since
+    }
+
     /// Advances time by one tick. Returns whether this node leads, and should put its group to
     /// sleep. `has_requests` is whether a read or an admin request is pending.
     ///

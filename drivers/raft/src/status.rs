@@ -7,12 +7,13 @@ use crate::core::{Core, CoreRole, ReplicationState};
 use crate::errors::format_nodes;
 use crate::membership::MemberEntry;
 use crate::peers::Peers;
+use crate::sleep::Sleep;
 
 pub(crate) fn of_non_member(reason: String) -> EngineStatus {
     EngineStatus { reason: Some(reason), ..EngineStatus::new(Role::Learner) }
 }
 
-pub(crate) fn of_member(core: &Core, peers: &Peers, now: Now) -> EngineStatus {
+pub(crate) fn of_member(core: &Core, peers: &Peers, sleep: &Sleep, now: Now) -> EngineStatus {
     let members = core.members();
     let role = match core.role() {
         CoreRole::Leader => Role::Leader,
@@ -27,20 +28,31 @@ pub(crate) fn of_member(core: &Core, peers: &Peers, now: Now) -> EngineStatus {
         decided: core.committed(),
         members: members.voter_nodes().collect(),
         learners: learners.map(|member| member.node).collect(),
-        peers: core.other_members().map(|member| of_peer(core, peers, member, now)).collect(),
+        peers: core
+            .other_members()
+            .map(|member| of_peer(core, peers, sleep, member, now))
+            .collect(),
         reason: reason(core, peers, now),
         ..EngineStatus::new(role)
     }
 }
 
-fn of_peer(core: &Core, peers: &Peers, member: &MemberEntry, now: Now) -> PeerStatus {
+fn of_peer(
+    core: &Core,
+    peers: &Peers,
+    sleep: &Sleep,
+    member: &MemberEntry,
+    now: Now,
+) -> PeerStatus {
     let MemberEntry { node, raft_id, .. } = *member;
     let mut status = PeerStatus::new(node);
     status.last_contact = peers.since_contact(raft_id, now);
     let Some(progress) = core.progress(raft_id) else { return status };
     status.matched = Some(progress.matched);
     status.lag = Some(core.last_index().saturating_sub(progress.matched));
-    let is_silent = !peers.had_contact_within(raft_id, core.timing().election_timeout, now);
+    // A sleeping group expects no messages.
+    let last_awake = sleep.since().unwrap_or(now);
+    let is_silent = !peers.had_contact_within(raft_id, core.timing().election_timeout, last_awake);
     status.note = match progress.state {
         _ if is_silent && peers.has_wrong_directory(node) => format!(
             "is not using its original data directory; if its disk was lost, remove {node} and \

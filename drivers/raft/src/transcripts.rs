@@ -59,6 +59,21 @@ fn followers_sleep_wherever_the_last_write_falls_between_heartbeats() {
     }
 }
 
+#[test]
+fn sleeping_leader_reports_only_unreachable_peers_as_silent() {
+    let mut group = Group::default();
+    ["group 3", "elect n1", "stabilize-quietly"].into_iter().for_each(|line| group.command(line));
+    for _ in 0..20 {
+        ["tick n1 1", "stabilize-quietly"].into_iter().for_each(|line| group.command(line));
+    }
+    ["tick n1 40", "lost n1 n3"].into_iter().for_each(|line| group.command(line));
+    group.take_events();
+    group.command("status n1");
+    let status = group.take_events().concat();
+    let peers: Vec<_> = status.lines().skip(1).map(str::trim).collect();
+    assert_eq!(peers, ["n2 matched=1", "n3 matched=1 has not responded for an election timeout"]);
+}
+
 /// Runs the commands, and returns the file with their actual output.
 fn run(file: &str) -> String {
     let mut group = Group::default();

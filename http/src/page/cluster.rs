@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
-use quorate::{GroupStatus, Health, NodeId, PeerStatus};
+use quorate::{GroupStatus, Health, NodeId};
 
 use super::text;
 use crate::observation::{Observation, apply_lag};
@@ -37,9 +37,6 @@ fn node(observed: &Observation, node: NodeId) -> Markup {
     let link = quic.iter().flat_map(|quic| &quic.peers).find(|link| link.node == node);
     let views = status.groups.iter().flat_map(|group| &group.peers);
     let notes = views.filter(|peer| peer.node == node && !peer.note.is_empty());
-    // Raft's notes describe replication, and go stale while a group sleeps.
-    let is_healthy = |peer: &PeerStatus| peer.lag == Some(0) && observed.is_alive(node);
-    let notes = notes.filter(|peer| observed.proposers_rotate() || !is_healthy(peer));
     let notes: BTreeSet<_> = notes.map(|peer| &peer.note).collect();
     html! {
         li.local[is_local] {
