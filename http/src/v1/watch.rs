@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::extract::State;
+use axum::http::header::CACHE_CONTROL;
 use axum::http::{HeaderMap, HeaderName};
 use axum::response::sse::{Event, Sse};
 use axum::response::{IntoResponse as _, Response};
@@ -153,7 +154,9 @@ pub(super) async fn watch_keys(
         let event = Event::default().id(&cursor).event(kind.name());
         Some((event.json_data(Data { kind, cursor }), (!is_last).then_some(watch)))
     });
-    Ok(([(PROXY_BUFFERING, "no")], Sse::new(events.take_until(state.closing()))).into_response())
+    // `Sse` would let caches store the values.
+    let headers = [(CACHE_CONTROL, "no-store"), (PROXY_BUFFERING, "no")];
+    Ok((headers, Sse::new(events.take_until(state.closing()))).into_response())
 }
 
 fn options(headers: &HeaderMap, mut query: Query) -> Result<WatchOptions, ApiError> {

@@ -26,6 +26,7 @@ impl Events {
         let request = request("GET", &path, &[("last-event-id", last_event_id)], "");
         let response = connection.begin(request).await.unwrap();
         assert_eq!(response.headers()["content-type"], "text/event-stream");
+        assert_eq!(response.headers()["cache-control"], "no-store");
         let body = Body::new(response.into_body()).into_data_stream();
         Self { _connection: connection, body, text: Vec::new(), document: served.document().await }
     }
