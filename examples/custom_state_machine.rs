@@ -1,9 +1,11 @@
 //! A custom state machine: a bank that never lets an account go below zero.
 //!
-//! Run it twice: the second run continues with the balances from the first.
+//! Run it twice: the second run continues with the balances from the first. Then change a rule in
+//! `apply`, and rehearse the stored history with it.
 //!
 //! ```sh
 //! cargo run --example custom_state_machine
+//! cargo run --example custom_state_machine rehearse
 //! ```
 
 use std::collections::BTreeMap;
@@ -75,8 +77,23 @@ impl StateMachine for Bank {
     }
 }
 
+/// Checks that this version of the bank gives the stored frames the outcomes that they had.
+fn rehearse() -> Result<(), Box<dyn std::error::Error>> {
+    for report in builtin::Rehearsal::new("./bank-data", &|_| Box::new(Bank::default())).run()? {
+        if let Some(difference) = report.difference {
+            println!("{difference}");
+            return Err("do not deploy this version".into());
+        }
+        println!("{} frames have the same outcome", report.frames_compared);
+    }
+    Ok(())
+}
+
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    if std::env::args().nth(1).is_some_and(|argument| argument == "rehearse") {
+        return rehearse();
+    }
     let within = Duration::from_secs(2);
     let bank = Bank::default();
     let balances = Arc::clone(&bank.balances);

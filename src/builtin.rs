@@ -9,7 +9,8 @@ pub use quorate_driver_quorum::permit_founding;
 pub use quorate_host::shell_word;
 #[cfg(feature = "hosted")]
 pub use quorate_host::{
-    DataDirInfo, GroupSwitched, MakeMachine, SwitchError, SwitchOptions, VerifyReport,
+    DataDirInfo, Difference, DifferenceKind, GroupSwitched, MakeMachine, Rehearsal,
+    RehearsalReport, ReplayedFrame, ReplayedOutcome, SwitchError, SwitchOptions, VerifyReport,
     data_dir_info,
 };
 #[cfg(feature = "hosted")]

@@ -18,7 +18,7 @@ pub(crate) struct History {
 }
 
 /// How many indexes a proposer may lag and still have its hash compared.
-const RECENT_MAX: usize = 256;
+pub(crate) const RECENT_MAX: usize = 256;
 
 impl History {
     /// Resumes the history after `index`.

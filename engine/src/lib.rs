@@ -50,6 +50,7 @@ mod pool;
 mod preview;
 mod proved;
 mod reads;
+mod replay;
 mod responders;
 mod sessions;
 mod snapshot;
@@ -80,6 +81,10 @@ pub use peer_set::{MemberList, PeerSet};
 pub use proved::ProvedBatch;
 pub use quorate_driver_api::{
     BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash, ProtocolVersion,
+};
+pub use replay::{
+    Difference, DifferenceKind, RecordedHashes, Replay, ReplayReplica, ReplayedFrame,
+    ReplayedOutcome,
 };
 pub use responders::{Answer, Responders};
 pub use sessions::SessionLimits;

@@ -22,6 +22,8 @@ use crate::history::History;
 use crate::panics::catch_panic;
 use crate::sessions::{Lookup, SessionLimits, Sessions};
 
+/// The epoch of a group that was never switched or restored.
+pub(crate) const FIRST_EPOCH: u32 = 1;
 /// Prefix of session keys in a checkpoint. It is stored, so it must not change.
 const SESSION_KEY: u8 = b's';
 /// The number of earlier epochs whose end index is remembered.

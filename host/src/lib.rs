@@ -33,6 +33,7 @@ mod pinned;
 mod placement;
 mod proved;
 mod reclaim;
+mod rehearse;
 mod rounds;
 mod runtime_time;
 mod schedule;
@@ -51,10 +52,14 @@ pub use config::HostConfig;
 pub use deprecated::*;
 pub use hosted::Hosted;
 pub use offline::MakeMachine;
-pub use quorate_engine::{CheckpointPolicy, ProtocolVersion, Retain, SessionLimits};
+pub use quorate_engine::{
+    CheckpointPolicy, Difference, DifferenceKind, ProtocolVersion, ReplayedFrame, ReplayedOutcome,
+    Retain, SessionLimits,
+};
 #[doc(hidden)]
 pub use quorate_storage::shell_word;
 pub use quorate_storage::{Disk, LogConfig};
+pub use rehearse::{Rehearsal, RehearsalReport};
 pub use snapshots::{
     OnSnapshot, SnapshotDirection, SnapshotProgress, SnapshotReport, Snapshots, SnapshotsConfig,
 };

@@ -5,6 +5,9 @@ use quorate_replicator::{Env, GroupId, OpenError, StateMachine};
 use crate::HostConfig;
 use crate::driver::ConfiguredDriver;
 
+/// How many bytes of the log are read at a time.
+pub(crate) const READ_BYTES: usize = 4 << 20;
+
 /// Creates an empty state machine for a group.
 pub type MakeMachine<'a> = &'a dyn Fn(GroupId) -> Box<dyn StateMachine>;
 

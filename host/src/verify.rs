@@ -9,10 +9,7 @@ use quorate_replicator::{GroupId, GroupStatus, NodeId, OpenError};
 use quorate_storage::{Body, DataMode, Entry, Group, LogReader, Recovered};
 
 use crate::files;
-use crate::offline::{Offline, corrupt};
-
-/// How many bytes of the log are read at a time.
-const READ_BYTES: usize = 4 << 20;
+use crate::offline::{Offline, READ_BYTES, corrupt};
 
 /// The result of successfully verifying one group.
 #[derive(Clone, Debug, PartialEq, Eq)]

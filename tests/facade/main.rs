@@ -12,6 +12,7 @@ mod driver_switch;
 mod open;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod quic;
+mod rehearse;
 mod replicated_text;
 mod runtime;
 mod services;

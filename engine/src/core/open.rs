@@ -21,12 +21,9 @@ use crate::pool::Pool;
 use crate::reads::Reads;
 use crate::responders::{ResponderTable, Responders};
 use crate::start::{Start, StoredCheckpoint};
-use crate::state::GroupState;
+use crate::state::{FIRST_EPOCH, GroupState};
 use crate::status::Status;
 use crate::subscriptions::Subscriptions;
-
-/// The epoch of a group that was never switched or restored.
-const FIRST_EPOCH: u32 = 1;
 
 impl<C: Responders> HostCore<C> {
     /// Opens a group on stored data. The first turn delivers the batches decided after the

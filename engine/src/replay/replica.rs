@@ -1,0 +1,120 @@
+//! The state of a group without an engine, which applies stored batches.
+
+use quorate_driver_api::{DecodedBatch, ProtocolVersion, StateHash};
+use quorate_replicator::{
+    Commit, Decision, Frame, FrameRole, GroupId, LogTime, Position, Rejection, Reply, RestoreError,
+    StateMachine,
+};
+use quorate_storage::Index;
+
+use super::difference::{DifferenceKind, ReplayedFrame, ReplayedOutcome};
+use crate::hashed_frame::HashedFrame;
+use crate::local_metadata::LocalMetadata;
+use crate::panics::catch_panic;
+use crate::preview::Preview;
+use crate::sessions::SessionLimits;
+use crate::start::StoredCheckpoint;
+use crate::state::{FIRST_EPOCH, GroupState};
+
+/// A state machine with its sessions and history, for a [`Replay`](crate::Replay).
+#[derive(Debug)]
+pub struct ReplayReplica {
+    state: GroupState,
+}
+
+/// Why a batch could not be applied, and the frames that can be the cause.
+pub(super) type Failed = (DifferenceKind, Vec<ReplayedFrame>);
+
+impl ReplayReplica {
+    /// Restores `checkpoint` into an empty `machine`, or begins before the first batch.
+    ///
+    /// # Errors
+    ///
+    /// The state machine cannot restore the checkpoint.
+    pub fn new(
+        group: GroupId,
+        machine: Box<dyn StateMachine>,
+        checkpoint: Option<StoredCheckpoint<'_>>,
+    ) -> Result<Self, RestoreError> {
+        let mut state = GroupState::new(group, FIRST_EPOCH, machine, SessionLimits::default());
+        if let Some(stored) = checkpoint {
+            let StoredCheckpoint { index, state: history, words, own, machine, host, .. } = stored;
+            let own = LocalMetadata::decode(&own)?;
+            let restore = || state.restore(index, history, (&words, &own.state), machine, host);
+            catch_panic(restore).map_err(|message| {
+                RestoreError::new(format!("the state machine panicked: {message}"))
+            })??;
+        }
+        Ok(Self { state })
+    }
+
+    pub(super) const fn applied(&self) -> Index {
+        self.state.applied()
+    }
+
+    pub(super) const fn history(&self) -> StateHash {
+        self.state.history_hash().history
+    }
+
+    /// Applies the next batch, and returns each of its frames with its outcome.
+    pub(super) fn apply(
+        &mut self,
+        batch: Option<&(ProtocolVersion, DecodedBatch)>,
+    ) -> Result<Vec<ReplayedFrame>, Failed> {
+        let (mut log_time, mut frames) = (LogTime::ZERO, Vec::new());
+        if let Some((protocol, batch)) = batch {
+            self.state.raise_protocol(*protocol);
+            log_time = batch.head.log_time;
+            let index = self.applied() + 1;
+            frames.extend((0..).zip(&batch.frames).map(|(slot, frame)| ReplayedFrame {
+                position: self.state.position_of(index, slot),
+                frame: frame.clone(),
+                outcome: ReplayedOutcome::NotApplied,
+            }));
+        }
+        match catch_panic(|| self.apply_frames(log_time, &mut frames)) {
+            Ok(Ok(())) => Ok(frames),
+            Ok(Err(failed)) => Err(failed),
+            Err(message) => {
+                frames.retain(|replayed| replayed.frame.role() == FrameRole::Mutation);
+                Err((DifferenceKind::Panic { message }, frames))
+            }
+        }
+    }
+
+    fn apply_frames(
+        &mut self,
+        log_time: LogTime,
+        frames: &mut [ReplayedFrame],
+    ) -> Result<(), Failed> {
+        let mut preview = Preview::new(&self.state);
+        for replayed in &*frames {
+            if let Some(reason) = preview.unknown(&replayed.frame) {
+                return Err((DifferenceKind::Unknown { reason }, vec![replayed.clone()]));
+            }
+        }
+        let hashed = frames.iter().map(|replayed| HashedFrame::lazy(replayed.frame.clone()));
+        let applied = self.state.apply(self.applied() + 1, log_time, hashed);
+        let mut frames = frames.iter_mut();
+        self.state.decisions(&applied, |_, decision| {
+            let replayed = frames.next().expect("each frame has one decision");
+            if let Ok(decision) = decision {
+                replayed.outcome = outcome(&replayed.frame, replayed.position, decision);
+            }
+        });
+        Ok(())
+    }
+}
+
+/// Returns the part that the state machine had in a decision.
+fn outcome(frame: &Frame, at: Position, decision: Decision) -> ReplayedOutcome {
+    match decision {
+        _ if frame.role() != FrameRole::Mutation => ReplayedOutcome::NotApplied,
+        // A repeated frame is answered with the position of its first copy.
+        Decision::Accept(Commit { position, reply: Reply::Known(reply), .. }) if position == at => {
+            ReplayedOutcome::Reply(reply)
+        }
+        Decision::Reject(refused @ Rejection::Refused { .. }) => ReplayedOutcome::Rejected(refused),
+        _ => ReplayedOutcome::NotApplied,
+    }
+}
