@@ -81,15 +81,8 @@ impl fmt::Display for BadLine {
 pub fn parse(bytes: &[u8], number: u64) -> Result<Line, BadLine> {
     let bad = |reason: String| BadLine { line: number, column: None, reason };
     let written: Written<'_> = serde_json::from_slice(bytes).map_err(|error| {
-        // Strip the position that serde_json appends, because `BadLine` prints its own. The
-        // separator must match serde_json's text.
-        let words = error.to_string();
-        let reason = words.rsplit_once(" at line ").map_or(words.as_str(), |(reason, _)| reason);
-        BadLine {
-            line: number,
-            column: Some(error.column()).filter(|column| *column > 0),
-            reason: reason.into(),
-        }
+        let column = Some(error.column()).filter(|column| *column > 0);
+        BadLine { line: number, column, reason: json_reason(&error) }
     })?;
     let is_sequenced = written.seq.is_some();
     let org = if is_sequenced && written.org.is_empty() { "_" } else { &written.org };
@@ -112,6 +105,13 @@ pub fn parse(bytes: &[u8], number: u64) -> Result<Line, BadLine> {
         (Op::Del, _, _) => return Err(bad("`del` cannot be used with `val` or `text`".into())),
     };
     Ok(Line { shard, key: written.key.into_owned(), value })
+}
+
+/// Returns the message of an error without its position, because [`BadLine`] prints its own.
+pub fn json_reason(error: &serde_json::Error) -> String {
+    let words = error.to_string();
+    // The separator must match serde_json's text.
+    words.rsplit_once(" at line ").map_or(words.as_str(), |(reason, _)| reason).into()
 }
 
 /// Returns the canonical line of a key, without a newline: `text` for UTF-8 values, else `val`.

@@ -4,9 +4,11 @@ use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
+use clap_complete::Shell;
 use quorate::certificate::Tip;
 use quorate::certificate::{FaultModel, Scheme};
+use quorate::events::Place;
 use quorate::watch::{WatchCursor, WatchOptions};
 use quorate::{Config, ConfigError, NodeId, Origin, ShardKey};
 
@@ -47,7 +49,7 @@ pub(crate) struct Global {
     #[arg(long, global = true)]
     pub(crate) no_create: bool,
     /// How long to wait for the nodes, as in 90s or 5m. A change that times out may still be
-    /// applied [default: 60s; status: 2s; bench: 10s]
+    /// applied [default: 60s; status, member list: 2s; bench: 10s]
     #[arg(long, global = true, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub(crate) within: Option<Duration>,
     /// Output format
@@ -122,7 +124,7 @@ pub(crate) enum Output {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Import each line of a file exactly once; an interrupted import resumes where it stopped
+    /// Import NDJSON, a JSON array or CSV exactly once; an interrupted import resumes
     #[command(after_help = IMPORT_HELP)]
     Import(ImportArgs),
     /// Print all keys and values in the format that `import` reads
@@ -133,6 +135,12 @@ pub(crate) enum Command {
     /// Print the changes of keys as they happen, in order and without gaps
     #[command(after_help = WATCH_HELP)]
     Watch(WatchArgs),
+    /// Compare, read and write several keys of a namespace atomically
+    #[command(after_help = TXN_HELP)]
+    Txn(TxnArgs),
+    /// Append to event streams, read them, and follow their feed
+    #[command(subcommand, after_help = EVENTS_HELP)]
+    Events(EventsCommand),
     /// Run commands under cluster-wide locks
     #[command(subcommand, after_help = LOCK_HELP)]
     Lock(LockCommand),
@@ -144,6 +152,9 @@ pub(crate) enum Command {
     Config(ConfigCommand),
     /// Check every stored record and checkpoint, without writing; stop the node first
     Verify,
+    /// Replay a node's history with this program, and find the first frame with another outcome
+    #[command(after_help = REHEARSE_HELP)]
+    Rehearse(RehearseArgs),
     /// Verify the decisions of driver quorum with the validators' public keys; stop the node first
     #[command(after_help = AUDIT_HELP)]
     Audit(AuditArgs),
@@ -174,6 +185,15 @@ pub(crate) enum Command {
     /// Show or renew TLS certificates
     #[command(subcommand)]
     Certs(CertsCommand),
+    /// Print the completion script for a shell
+    #[command(after_help = COMPLETIONS_HELP)]
+    Completions {
+        /// The shell
+        shell: Shell,
+    },
+    /// Print a manual page, or write all of them to a directory
+    #[command(after_help = MAN_HELP)]
+    Man(ManArgs),
 }
 
 const STATUS_HELP: &str = "\
@@ -223,8 +243,54 @@ Lines:
   {\"org\":\"acme\",\"ns\":\"users\",\"op\":\"put\",\"key\":\"8\",\"val\":\"/wA=\"}    val is base64
   {\"org\":\"acme\",\"ns\":\"users\",\"op\":\"del\",\"key\":\"7\"}
 
+A JSON array has the same objects, and a CSV file has these fields in its header. Import any other \
+objects or rows with --into and --key:
+  quorate import users.csv --into acme/users --key id
+
 You can interrupt or kill an import at any time: the same command resumes it. If the file has \
 changed or its import has completed, the command starts from the first line.";
+
+const TXN_HELP: &str = "\
+Words:
+  [if CONDITION.. then] STEP.. [else STEP..]
+
+Conditions, all of which must hold:
+  exists KEY    absent KEY    revision KEY N    value KEY VALUE
+
+Steps:
+  put KEY VALUE [ttl TIME]    del KEY    get KEY
+
+Examples:
+  quorate txn acme/bank put ann 100 put bob 0
+  quorate txn acme/bank if value ann 100 value bob 0 then put ann 70 put bob 30 else get ann
+
+The first line of the output says `succeeded` or `failed`, with the namespace's revision. Each \
+step adds a line. If a condition fails, the steps after `else` run, and the exit code is 1.";
+
+const EVENTS_HELP: &str = "\
+Examples:
+  quorate events append acme/orders order-7 created --if-last 0 --status open --label customer=ann
+  quorate events read acme/orders order-7
+  quorate events list acme/orders --status open
+  quorate --connect client.toml events follow acme/orders --after 12:3";
+
+const REHEARSE_HELP: &str = "\
+Run it with the new program before an upgrade, on a stopped node or on a copy of its data \
+directory. It writes nothing. The exit code is 1 if an outcome differs.
+
+Examples:
+  quorate rehearse --data-dir copy-of-today
+  quorate rehearse --data-dir copy-of-today --since copy-of-yesterday";
+
+const COMPLETIONS_HELP: &str = "\
+Examples:
+  quorate completions bash > ~/.local/share/bash-completion/completions/quorate
+  quorate completions fish > ~/.config/fish/completions/quorate.fish";
+
+const MAN_HELP: &str = "\
+Examples:
+  quorate man kv put | man -l -
+  quorate man --out /usr/local/share/man/man1";
 
 const LOCK_HELP: &str = "\
 Example:
@@ -613,8 +679,20 @@ fn validity_days() -> clap::builder::RangedI64ValueParser<u32> {
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// One JSON object on each line; see below
+    /// The file to import; see below
     pub(crate) file: PathBuf,
+    /// The file's format [default: detected from its beginning and its name]
+    #[arg(long, value_enum)]
+    pub(crate) format: Option<ImportFormat>,
+    /// Put each object or row into this namespace
+    #[arg(long, value_name = "ORG/NS", value_parser = shard, requires = "key")]
+    pub(crate) into: Option<ShardKey>,
+    /// With --into: the field or column that holds the key
+    #[arg(long, value_name = "FIELD", requires = "into")]
+    pub(crate) key: Option<String>,
+    /// With --into: the field or column that holds the value [default: the whole record, as JSON]
+    #[arg(long, value_name = "FIELD", requires = "into")]
+    pub(crate) value: Option<String>,
     /// Propose at most this many frames a second
     #[arg(long, value_name = "FRAMES", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) rate: Option<u64>,
@@ -628,6 +706,134 @@ pub(crate) struct ImportArgs {
     /// Start from the first line instead of resuming an unfinished import of this file
     #[arg(long)]
     pub(crate) anew: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum ImportFormat {
+    /// One JSON object on each line.
+    Ndjson,
+    /// One JSON array of objects.
+    Json,
+    /// A header and rows, separated by commas, semicolons, tabs or bars.
+    Csv,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RehearseArgs {
+    /// Begin at the checkpoint in this earlier copy of a data directory, if the log was trimmed
+    #[arg(long, value_name = "DIR")]
+    pub(crate) since: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ManArgs {
+    /// The command whose page to print, such as `kv put`
+    #[arg(value_name = "NAME")]
+    pub(crate) command: Vec<String>,
+    /// Write the pages of all commands to this directory
+    #[arg(long, value_name = "DIR", conflicts_with = "command")]
+    pub(crate) out: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TxnArgs {
+    /// Organisation and namespace
+    #[arg(value_name = "ORG/NS", value_parser = shard)]
+    pub(crate) shard: ShardKey,
+    /// Conditions and steps; see below
+    #[arg(value_name = "WORD", required = true, allow_negative_numbers = true)]
+    pub(crate) words: Vec<String>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum EventsCommand {
+    /// Append events to a stream atomically, and print the number of its last event
+    Append(EventsAppendArgs),
+    /// Print the events of a stream: number and data, with a tab between them
+    Read(EventsReadArgs),
+    /// Print the events of all streams in commit order, and wait for more: position, stream, data
+    Follow(EventsFollowArgs),
+    /// Print streams: name, number of the last event, status and labels, with tabs between them
+    List(EventsListArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("change").args(["events", "status", "label"]).multiple(true).required(true),
+    override_usage = "quorate events append [OPTIONS] <ORG/NS> <STREAM> [EVENT]...")]
+pub(crate) struct EventsAppendArgs {
+    /// Organisation and namespace
+    #[arg(value_name = "ORG/NS", value_parser = shard)]
+    pub(crate) shard: ShardKey,
+    /// The stream
+    pub(crate) stream: String,
+    /// The data of each event; - reads one from standard input
+    #[arg(value_name = "EVENT", allow_negative_numbers = true)]
+    pub(crate) events: Vec<String>,
+    /// Only if this is the number of the stream's last event; 0 for a stream without events
+    #[arg(long, value_name = "N")]
+    pub(crate) if_last: Option<u64>,
+    /// Set the stream's status; an empty one removes it
+    #[arg(long)]
+    pub(crate) status: Option<String>,
+    /// Set a label of the stream; an empty value removes it. Can be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = label)]
+    pub(crate) label: Vec<(String, String)>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EventsReadArgs {
+    /// Organisation and namespace
+    #[arg(value_name = "ORG/NS", value_parser = shard)]
+    pub(crate) shard: ShardKey,
+    /// The stream
+    pub(crate) stream: String,
+    /// Only events after this number
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub(crate) after: u64,
+    /// Read from one node without consulting the others; the result may be stale
+    #[arg(long)]
+    pub(crate) local: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EventsFollowArgs {
+    /// Organisation and namespace
+    #[arg(value_name = "ORG/NS", value_parser = shard)]
+    pub(crate) shard: ShardKey,
+    /// Only the events of this stream
+    #[arg(long)]
+    pub(crate) stream: Option<String>,
+    /// Resume after this position, which the first column shows [default: from the first event]
+    #[arg(long, value_name = "POSITION", value_parser = feed_position)]
+    pub(crate) after: Option<Place>,
+    /// Only events that are appended from now on
+    #[arg(long, conflicts_with = "after")]
+    pub(crate) new: bool,
+    /// Exit after this many events
+    #[arg(long, value_name = "EVENTS")]
+    pub(crate) limit: Option<u64>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EventsListArgs {
+    /// Organisation and namespace
+    #[arg(value_name = "ORG/NS", value_parser = shard)]
+    pub(crate) shard: ShardKey,
+    /// Only streams whose name starts with this prefix
+    #[arg(long, group = "filter")]
+    pub(crate) prefix: Option<String>,
+    /// Only streams with this status; the one that has had it longest comes first
+    #[arg(long, group = "filter")]
+    pub(crate) status: Option<String>,
+    /// Only streams with this label
+    #[arg(long, value_name = "NAME=VALUE", value_parser = label, group = "filter")]
+    pub(crate) label: Option<(String, String)>,
+    /// Maximum number of streams
+    #[arg(long, value_name = "STREAMS")]
+    pub(crate) limit: Option<u64>,
+    /// Read from one node without consulting the others; the result may be stale
+    #[arg(long)]
+    pub(crate) local: bool,
 }
 
 #[derive(Debug, Args)]
@@ -760,8 +966,20 @@ fn shard(text: &str) -> Result<ShardKey, String> {
     ShardKey::parse(text).map_err(|error| error.to_string())
 }
 
+fn label(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.into(), value.into()))
+}
+
+fn feed_position(text: &str) -> Result<Place, &'static str> {
+    let place = text.split_once(':').and_then(|(revision, number)| {
+        Some(Place { revision: revision.parse().ok()?, number: number.parse().ok()? })
+    });
+    place.ok_or("expected REVISION:NUMBER, as `events follow` prints it")
+}
+
 /// Parses a time to live of at least one millisecond, the resolution of log time.
-fn time_to_live(text: &str) -> Result<Duration, String> {
+pub(crate) fn time_to_live(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     match time.as_millis() {
         0 => {

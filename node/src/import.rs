@@ -10,23 +10,30 @@
 //!
 //! 1. A frame's serial is its line number, and the session is stored under the file's digest. A
 //!    line that is proposed again is therefore the same frame, and gets the same answer.
+//!    A row of CSV counts as its first line, and an element of a JSON array as one line.
 //! 2. A frame settles all serials below the oldest unanswered line. A resumed import asks the group
 //!    for the first unsettled serial, and continues from that line.
 //! 3. Lines with the same key are decided in file order: the contract preserves the order within a
 //!    chunk, and chunks in flight share no key.
 
 mod chunk;
+mod csv;
+mod cursor;
+mod json_array;
+mod mapping;
 mod operation;
 mod progress;
 mod rate_limit;
 mod retry;
 mod session;
+mod source;
 mod state;
 mod summary;
 mod window;
 
+use std::collections::HashMap;
 use std::fs::File;
-use std::io::{BufReader, Seek};
+use std::io::Seek;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,14 +43,16 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use self::chunk::{Answer, Chunk, ChunkResult};
+use self::cursor::Location;
 use self::progress::Progress;
 use self::rate_limit::RateLimit;
 use self::session::Session;
+use self::source::{Record, Source};
 use self::summary::Summary;
 use self::window::{CHUNK_BYTES, Window};
 use crate::cli::{ImportArgs, Output};
 use crate::exit::{Exit, Failure};
-use crate::ndjson::{BadLine, Line, Lines};
+use crate::ndjson::BadLine;
 use crate::output::print_done;
 use crate::target::{Target, TargetSpec};
 use crate::within::Within;
@@ -63,7 +72,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<Exit, Failure> {
     // Check first, so that an unreadable file does not leave an empty data directory behind.
-    check(&arguments.file)?;
+    Source::new(open_regular(&arguments.file)?, arguments)?.check_syntax()?;
     let state_dir = match &arguments.state {
         Some(state) => state.clone(),
         None => spec.import_state()?,
@@ -81,19 +90,19 @@ pub(crate) async fn run(
     target.close(result).await
 }
 
-/// Checks that the input is a readable regular file.
-fn check(file: &Path) -> Result<(), Failure> {
+/// Opens the input, which must be a regular file.
+fn open_regular(file: &Path) -> Result<File, Failure> {
     let problem =
         |problem: &dyn std::fmt::Display| Failure::usage(format!("{}: {problem}", file.display()));
     if file.as_os_str() == "-" {
         return Err(problem(&NOT_A_FILE));
     }
-    let metadata = File::open(file).and_then(|file| file.metadata());
-    let metadata = metadata.map_err(|error| problem(&error))?;
+    let opened = File::open(file).map_err(|error| problem(&error))?;
+    let metadata = opened.metadata().map_err(|error| problem(&error))?;
     match (metadata.is_dir(), metadata.is_file()) {
         (true, _) => Err(problem(&std::io::Error::from(std::io::ErrorKind::IsADirectory))),
         (false, false) => Err(problem(&NOT_A_FILE)),
-        (false, true) => Ok(()),
+        (false, true) => Ok(opened),
     }
 }
 
@@ -113,12 +122,16 @@ async fn import(
     file.rewind().map_err(named)?;
     let digest = hasher.finalize();
 
+    let source = Source::new(file, options)?;
+    let identity = source.identity(&digest);
+
     let status = replicator.status();
-    let (session, resumed) = Session::begin(replicator, state_dir, &digest, options, within)?;
+    let (session, resumed) = Session::begin(replicator, state_dir, &identity, options, within)?;
     let mut import = Import {
         file: &options.file,
-        lines: Lines::new(BufReader::with_capacity(1 << 20, file)),
+        source,
         held: None,
+        locations: HashMap::new(),
         session,
         window: Window::default(),
         rate_limit: options.rate.map(RateLimit::new),
@@ -146,9 +159,11 @@ async fn import(
 #[derive(Debug)]
 struct Import<'a> {
     file: &'a Path,
-    lines: Lines<BufReader<File>>,
+    source: Source<'a>,
     /// A line that has been read and must wait for a later chunk.
-    held: Option<(u64, Line)>,
+    held: Option<Record>,
+    /// Where the frames in flight are in the file, by serial.
+    locations: HashMap<u64, Location>,
     session: Session<'a>,
     window: Window,
     rate_limit: Option<RateLimit>,
@@ -205,12 +220,12 @@ impl Import<'_> {
     async fn next_chunk(&mut self, capacity: usize) -> Result<Option<Chunk>, Failure> {
         let mut chunk = Chunk::default();
         while chunk.frames.len() < capacity {
-            let Some((number, line)) = self.next_line()? else { break };
+            let Some(Record { serial: number, location, line }) = self.next_line()? else { break };
             // Validate before skipping, so that a resumed import reports all bad lines again.
             let payload = match operation::encode(&line) {
                 Ok(payload) => payload,
                 Err(reason) => {
-                    self.bad(BadLine { line: number, column: None, reason });
+                    self.bad(location.problem(reason));
                     continue;
                 }
             };
@@ -221,11 +236,12 @@ impl Import<'_> {
             let key = (line.shard.clone(), line.key.clone());
             let full = !chunk.frames.is_empty() && chunk.bytes + payload.len() > CHUNK_BYTES;
             if full || self.window.keys.contains(&key) {
-                self.held = Some((number, line));
+                self.held = Some(Record { serial: number, location, line });
                 break;
             }
             chunk.bytes += payload.len();
             self.summary.bytes += payload.len() as u64;
+            self.locations.insert(number, location);
             let id = self.session.frame_id(number);
             chunk.frames.push(Frame::new(id, line.shard, payload));
             chunk.keys.insert(key);
@@ -237,19 +253,15 @@ impl Import<'_> {
     }
 
     /// Returns the next valid line, and reports the bad lines before it.
-    fn next_line(&mut self) -> Result<Option<(u64, Line)>, Failure> {
+    fn next_line(&mut self) -> Result<Option<Record>, Failure> {
         if let Some(held) = self.held.take() {
             return Ok(Some(held));
         }
         loop {
-            let next = self
-                .lines
-                .next()
-                .map_err(|error| Failure::usage(format!("{}: {error}", self.file.display())))?;
-            match next {
+            match self.source.next()? {
                 None => return Ok(None),
-                Some((number, Ok(line))) => return Ok(Some((number, line))),
-                Some((_, Err(bad))) => self.bad(bad),
+                Some(Ok(record)) => return Ok(Some(record)),
+                Some(Err(bad)) => self.bad(bad),
             }
         }
     }
@@ -276,6 +288,7 @@ impl Import<'_> {
         self.window.answered(&answered);
         self.summary.timeouts += answered.timeouts;
         for (serial, outcome) in answered.outcomes {
+            let location = self.locations.remove(&serial).expect("each frame is answered once");
             self.summary.frames += 1;
             let took = u64::try_from(outcome.took.as_micros()).unwrap_or(u64::MAX);
             self.summary.latency_us.saturating_record(took);
@@ -290,13 +303,13 @@ impl Import<'_> {
                 Answer::Rejected(reason) => reason,
             };
             self.summary.rejected += 1;
-            self.show(BadLine { line: serial, column: None, reason });
+            self.show(location.problem(reason));
         }
         // Record refusals before a later frame settles them.
         if self.summary.rejected > 0 {
             self.session.record_refusal()?;
         }
-        self.progress.update(self.summary.frames, self.lines.bytes());
+        self.progress.update(self.summary.frames, self.source.bytes());
         Ok(())
     }
 }
@@ -305,7 +318,9 @@ impl Import<'_> {
 mod tests {
     use std::collections::BTreeMap;
     use std::io::Write as _;
+    use std::path::PathBuf;
 
+    use quorate::ShardKey;
     use quorate::kv::Op;
 
     use super::session::RENEW_INTERVAL;
@@ -337,7 +352,21 @@ mod tests {
                 .unwrap(),
             }
         }
-        ImportArgs { file, rate: None, report_every: Some(u64::MAX), state: None, anew: false }
+        arguments_for(file)
+    }
+
+    fn arguments_for(file: PathBuf) -> ImportArgs {
+        ImportArgs {
+            file,
+            format: None,
+            into: None,
+            key: None,
+            value: None,
+            rate: None,
+            report_every: Some(u64::MAX),
+            state: None,
+            anew: false,
+        }
     }
 
     /// Returns the serials of each key, in the order of `frames`.
@@ -397,6 +426,31 @@ mod tests {
             assert!(summary.already > 0, "seed {seed}: nothing was settled before");
             assert_eq!(summary.bad_lines, LINES / 100, "seed {seed}");
             check_applied(&node, seed);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn arrays_and_tables_resume_only_with_the_same_options() {
+        let objects: Vec<_> = (0..900).map(|n| format!(r#"{{"id":{},"n":{n}}}"#, n % 70)).collect();
+        let rows: String = (0..900).map(|n| format!("{};\"{n}\r\"\r", n % 70)).collect();
+        for content in [format!("[{}]", objects.join(",")), format!("\u{feff}id;n\r{rows}")] {
+            let directory = tempfile::tempdir().unwrap();
+            let mut arguments = arguments_for(directory.path().join("records"));
+            std::fs::write(&arguments.file, content).unwrap();
+            (arguments.into, arguments.key) = (ShardKey::new("o", "n").ok(), Some("id".into()));
+            let node = Scripted::new(13);
+            let replicator: Arc<dyn Replicator> = Arc::clone(&node) as _;
+            let state = Some(directory.path());
+            node.stop_after(Some(500));
+            import(&replicator, state, &arguments, WITHIN).await.unwrap_err();
+            node.stop_after(None);
+
+            arguments.value = Some("n".into());
+            assert_eq!(import(&replicator, state, &arguments, WITHIN).await.unwrap().accepted, 900);
+            arguments.value = None;
+            let summary = import(&replicator, state, &arguments, WITHIN).await.unwrap();
+            assert!(summary.already > 0 && summary.is_clean());
+            assert_eq!(node.applied().len(), 2 * 900);
         }
     }
 

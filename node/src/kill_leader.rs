@@ -15,6 +15,7 @@ use crate::dev;
 use crate::exit::{Exit, Failure};
 use crate::output::print_as;
 use crate::target::{connect, failure};
+use crate::within::Within;
 
 /// Writes that have to be answered before the leader is killed, and again before the end.
 const WRITES: usize = 50;
@@ -22,30 +23,34 @@ const WRITES: usize = 50;
 /// How long one write may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time limit for the election and the writes around it.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// How often to poll for the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-pub(crate) async fn run(dir: &Path, output: Output) -> Result<Exit, Failure> {
-    let config = ClientConfig::from_file(dev::running(dir)?).map_err(failure)?;
+pub(crate) async fn run(dir: &Path, within: Within, output: Output) -> Result<Exit, Failure> {
+    let mut config = ClientConfig::from_file(dev::running(dir)?).map_err(failure)?;
+    config.connect_within = within.or(config.connect_within);
     if config.nodes.len() < 2 {
         return Err(Failure::usage(
             "a single node cannot fail over; start several with `quorate dev --nodes 3`",
         ));
     }
     let client = Arc::new(connect(config).await?);
-    let result = measure(&client, dir, output).await;
+    let result = measure(&client, dir, within.time(), output).await;
     client.close().await;
     result
 }
 
-async fn measure(client: &Arc<Client>, dir: &Path, output: Output) -> Result<Exit, Failure> {
+/// `within` limits the election and the writes around it.
+async fn measure(
+    client: &Arc<Client>,
+    dir: &Path,
+    within: Duration,
+    output: Output,
+) -> Result<Exit, Failure> {
     let shard = ShardKey::new("dev", "kill-leader").expect("both names are valid");
     // Every run reuses the same keys, so that the state does not grow. The values identify the run.
     let run = SessionId::random().map_err(Failure::service)?.to_string();
-    let until = Instant::now() + FAILOVER_TIMEOUT;
+    let until = Instant::now() + within;
     let old = leader(client, until, |_| true).await?;
 
     let (stop, stopped) = watch::channel(false);
@@ -65,7 +70,8 @@ async fn measure(client: &Arc<Client>, dir: &Path, output: Output) -> Result<Exi
 
     let mut lost = Vec::new();
     for (key, number) in written.answered.iter().zip(1_u64..) {
-        let got = client.kv().get(&shard, key.as_bytes(), ReadOptions::default()).await;
+        let got =
+            client.kv().get(&shard, key.as_bytes(), ReadOptions::default().within(within)).await;
         let got = got.map_err(Failure::service)?.entry;
         if got.is_none_or(|entry| entry.value != format!("{run}/{key}")) {
             lost.push(number);
@@ -125,10 +131,7 @@ async fn wait_for(
     let waiting = counted.wait_for(|count| *count >= writes);
     match tokio::time::timeout_at(until.into(), waiting).await {
         Ok(Ok(_)) => Ok(()),
-        _ => Err(Failure::service(format!(
-            "too few writes were answered within {} s; see `quorate status`",
-            FAILOVER_TIMEOUT.as_secs()
-        ))),
+        _ => Err(Failure::service("too few writes were answered in time; see `quorate status`")),
     }
 }
 

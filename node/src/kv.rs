@@ -23,6 +23,10 @@ use crate::within::Within;
 /// How long to wait for the session to close. The result does not depend on it.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The advice after a write that the command stopped waiting for.
+pub(crate) const MAY_BE_APPLIED: &str =
+    "the write may still be applied, so read the key to find out";
+
 pub(crate) async fn run(
     spec: TargetSpec,
     command: &KvCommand,
@@ -48,11 +52,15 @@ pub(crate) async fn run(
             result.unwrap_or_else(|reason| Err(abandoned(command, &reason)))
         }
     };
+    close_session(kv).await;
+    target.close(result).await
+}
+
+pub(crate) async fn close_session(kv: &Kv) {
     if let Err(error) = kv.session().close(CLOSE_TIMEOUT).await {
         // The unused session expires eventually.
         tracing::info!(%error, "the session of this command was not closed");
     }
-    target.close(result).await
 }
 
 async fn execute(
@@ -96,12 +104,12 @@ fn abandoned(command: &KvCommand, reason: &str) -> Failure {
         KvCommand::Limit { bytes: None } => reason.to_owned(),
         KvCommand::Limit { .. } => format!("{reason}; the new limit may still be applied"),
         KvCommand::Put { .. } | KvCommand::Del { .. } => {
-            format!("{reason}; the write may still be applied, so read the key to find out")
+            format!("{reason}; {MAY_BE_APPLIED}")
         }
     })
 }
 
-fn standard_input() -> Result<Vec<u8>, Failure> {
+pub(crate) fn standard_input() -> Result<Vec<u8>, Failure> {
     let mut value = Vec::new();
     // Read one byte beyond the limit, so that an oversized value is refused instead of truncated.
     io::stdin()
@@ -111,7 +119,7 @@ fn standard_input() -> Result<Vec<u8>, Failure> {
     Ok(value)
 }
 
-fn read_options(local: bool) -> ReadOptions {
+pub(crate) fn read_options(local: bool) -> ReadOptions {
     if local { ReadOptions::local() } else { ReadOptions::default() }
 }
 
@@ -281,7 +289,7 @@ fn conditional_write_failure(kv: &Kv, key: &str, error: KvError) -> Failure {
     Failure { exit: Exit::Problems, message }
 }
 
-fn write_failure(kv: &Kv, error: KvError) -> Failure {
+pub(crate) fn write_failure(kv: &Kv, error: KvError) -> Failure {
     match error {
         KvError::Refused(_) => Failure { exit: Exit::Problems, message: error.to_string() },
         KvError::Session(SessionError::Propose(

@@ -11,6 +11,7 @@ mod cluster_status;
 mod config_command;
 mod dev;
 mod driver_command;
+mod events;
 mod exit;
 mod export;
 mod founding;
@@ -21,6 +22,7 @@ mod job;
 mod kill_leader;
 mod kv;
 mod lock;
+mod manual;
 mod member;
 mod ndjson;
 mod open;
@@ -29,6 +31,7 @@ mod output_file;
 mod process_tree;
 mod processes;
 mod proof;
+mod rehearse;
 mod runtime;
 #[cfg(test)]
 mod scripted;
@@ -37,8 +40,10 @@ mod signals;
 mod status;
 mod stderr;
 mod stored;
+mod supervisor;
 mod target;
 mod tolerance;
+mod txn;
 mod validator;
 mod verify;
 mod voting_power;
@@ -98,6 +103,7 @@ fn run(cli: &Cli) -> Result<Exit, Failure> {
     match command {
         Command::Config(command) => config_command::run(&config()?, command, output),
         Command::Verify => verify::run(&config()?, output),
+        Command::Rehearse(arguments) => rehearse::run(&config()?, arguments, output),
         Command::Audit(arguments) => {
             global.refuse_connect()?;
             audit::run(config, arguments, output)
@@ -110,11 +116,13 @@ fn run(cli: &Cli) -> Result<Exit, Failure> {
         }
         Command::Kv(command) => in_runtime(kv::run(spec()?, command, within, output)),
         Command::Watch(arguments) => in_runtime(watch::run(spec()?, arguments, within, output)),
+        Command::Txn(arguments) => in_runtime(txn::run(spec()?, arguments, within, output)),
+        Command::Events(command) => in_runtime(events::run(spec()?, command, within, output)),
         Command::Lock(command) => in_runtime(lock::run(spec()?, command, within, output)),
         Command::LockWatchdog(arguments) => in_runtime(watchdog::run(arguments)),
         Command::Status(arguments) => in_runtime(status::run(spec()?, arguments, within, output)),
         Command::Validator(ValidatorCommand::Show { files }) => {
-            in_runtime(validator::show(global, files, output))
+            in_runtime(validator::show(global, files, within, output))
         }
         Command::Validator(command) => validator::run(config, command, output),
         // An approval connects to every node, and must not wait long for one that is down.
@@ -126,7 +134,7 @@ fn run(cli: &Cli) -> Result<Exit, Failure> {
             in_node_runtime(arguments.threads, serve::run(config()?, arguments))
         }
         Command::Dev(DevArgs { command: Some(DevCommand::KillLeader { dir }), .. }) => {
-            in_runtime(kill_leader::run(dir, output))
+            in_runtime(kill_leader::run(dir, within, output))
         }
         Command::Dev(arguments) => in_runtime(dev::run(global, arguments)),
         Command::InitCluster(arguments) => {
@@ -135,5 +143,7 @@ fn run(cli: &Cli) -> Result<Exit, Failure> {
         Command::InitNode(arguments) => init_cluster::node(arguments, output),
         Command::Certs(CertsCommand::Show { files }) => certs::show(global, files),
         Command::Certs(CertsCommand::Renew(arguments)) => certs::renew(arguments, output),
+        Command::Completions { shell } => manual::completions(*shell),
+        Command::Man(arguments) => manual::man(arguments),
     }
 }

@@ -54,6 +54,7 @@ pub(crate) async fn run(
         config.nodes.remove(old);
     }
     let known = config.nodes.clone();
+    config.connect_within = within.or(config.connect_within);
     let client = connect(*config).await?;
     let result = act(&client, &known, &arguments.command, within, output).await;
     client.close().await;
@@ -157,7 +158,7 @@ async fn act(
     output: Output,
 ) -> Result<Exit, Failure> {
     let (change, done) = match command {
-        MemberCommand::List => return list(client, output).await,
+        MemberCommand::List => return list(client, within.or(STATUS_TIMEOUT), output).await,
         MemberCommand::Transfer { to, group } => {
             return transfer(client, *to, *group, within.time(), output).await;
         }
@@ -250,8 +251,8 @@ async fn transfer(
 }
 
 /// Prints the members with their role and health.
-async fn list(client: &Client, output: Output) -> Result<Exit, Failure> {
-    let statuses = client.statuses(STATUS_TIMEOUT).await;
+async fn list(client: &Client, within: Duration, output: Output) -> Result<Exit, Failure> {
+    let statuses = client.statuses(within).await;
     let Some(group) = newest(&statuses) else {
         let problems = statuses.iter().filter_map(|(_, status)| status.as_ref().err());
         return Err(Failure::service(problems.cloned().collect::<Vec<_>>().join("; ")));

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead};
 
 use quorate::limits::FRAME_BYTES_MAX;
-pub(crate) use quorate::ndjson::{BadLine, Line, canonical, parse};
+pub(crate) use quorate::ndjson::{BadLine, Line, canonical, json_reason, parse};
 
 /// Maximum line length in bytes. It fits the largest frame in base64 or as heavily escaped text.
 pub(crate) const LINE_BYTES_MAX: usize = 8 * FRAME_BYTES_MAX;
@@ -29,7 +29,10 @@ impl<R: BufRead> Lines<R> {
 
     /// Returns the next non-blank line and its number. An overlong line is skipped and reported as
     /// bad.
-    pub(crate) fn next(&mut self) -> io::Result<Option<(u64, Result<Line, BadLine>)>> {
+    pub(crate) fn next(
+        &mut self,
+        parse: impl FnOnce(&[u8], u64) -> Result<Line, BadLine>,
+    ) -> io::Result<Option<(u64, Result<Line, BadLine>)>> {
         loop {
             self.buffer.clear();
             let limit = LINE_BYTES_MAX as u64 + 1;
@@ -64,16 +67,16 @@ mod tests {
         let mut input = vec![b'x'; LINE_BYTES_MAX + 1];
         input.extend_from_slice(format!("\n\n{good}\r\n{good}").as_bytes());
         let mut lines = Lines::new(&input[..]);
-        let (number, line) = lines.next().unwrap().unwrap();
+        let (number, line) = lines.next(parse).unwrap().unwrap();
         assert_eq!(number, 1);
         assert_eq!(
             line.unwrap_err().to_string(),
             format!("1: is longer than {LINE_BYTES_MAX} bytes")
         );
         for expected in [3, 4] {
-            let (number, line) = lines.next().unwrap().unwrap();
+            let (number, line) = lines.next(parse).unwrap().unwrap();
             assert_eq!((number, line.unwrap().key.as_str()), (expected, "k"));
         }
-        assert!(lines.next().unwrap().is_none());
+        assert!(lines.next(parse).unwrap().is_none());
     }
 }

@@ -30,7 +30,10 @@ pub(crate) async fn open(mut config: Config) -> Result<Node, Failure> {
     if config.node.durability == Durability::Memory {
         tracing::warn!("durability is memory: all data is lost when this command exits");
     }
-    Node::open(config).await.map_err(failure)
+    Node::open(config).await.map_err(|error| match error {
+        NodeError::NotReady { .. } => Failure::service(format!("{error}, or pass --within")),
+        error => failure(error),
+    })
 }
 
 /// Closes the node, whatever the command's result.

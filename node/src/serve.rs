@@ -25,7 +25,7 @@ use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
 use crate::open;
 use crate::stderr::eprint_dated;
-use crate::{certs, http};
+use crate::{certs, http, supervisor};
 
 /// How often to poll for changes that have no event, such as the reason why the node waits.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,6 +78,7 @@ pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exi
     }
     status_log.changed(&node);
     check_certificates(&status_log, &quic);
+    supervisor::started();
 
     let mut events = Some(node.events());
     let mut tick = tokio::time::interval(POLL_INTERVAL);
@@ -103,6 +104,7 @@ pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exi
             check_certificates(&status_log, &quic);
         }
     };
+    supervisor::stopping();
     status_log.log(&format!("shuts down because of {why}; another signal stops it immediately"));
     tokio::select! {
         exit = end(&node, server, &status_log) => exit,
@@ -185,6 +187,7 @@ impl StatusLog {
         let (health, leaders) = (format!("is {}", status.health), leaders(&status));
         if self.health.as_ref() != Some(&health) {
             self.log(&health);
+            supervisor::status(&format!("{} {health}", self.node));
         }
         if let Some(leaders) = &leaders
             && self.leaders.as_ref() != Some(leaders)

@@ -16,6 +16,7 @@ use crate::output::{print_as, print_done};
 use crate::output_file::{Access, write_new};
 use crate::stderr::eprint_line;
 use crate::target::TargetSpec;
+use crate::within::Within;
 use crate::{open, voting_power};
 
 pub(crate) fn run(
@@ -81,6 +82,7 @@ pub(crate) fn run(
 pub(crate) async fn show(
     global: &Global,
     files: &[PathBuf],
+    within: Within,
     output: Output,
 ) -> Result<Exit, Failure> {
     let change_proposal = read_all(files)?;
@@ -90,7 +92,7 @@ pub(crate) async fn show(
         || change_proposal.to_string(),
     )?;
     if global.connect.is_some()
-        && let TargetSpec::Remote(config) = TargetSpec::of(global)?
+        && let TargetSpec::Remote(config) = within.apply_to(TargetSpec::of(global)?)
         && let Some(warning) = voting_power::warning(&config, &change_proposal).await
     {
         eprint_line(&format!("warning: {warning}\n"));

@@ -37,10 +37,15 @@ impl Within {
         self.0.unwrap_or(default)
     }
 
-    /// Applies the given time to the first contact with a cluster.
+    /// Applies the given time to the first contact with a cluster, or to opening a local node.
     pub(crate) fn apply_to(self, mut spec: TargetSpec) -> TargetSpec {
-        if let TargetSpec::Remote(config) = &mut spec {
-            config.connect_within = self.or(config.connect_within);
+        match (&mut spec, self.0) {
+            (_, None) => {}
+            (TargetSpec::Remote(config), Some(time)) => config.connect_within = time,
+            // Zero would select the default.
+            (TargetSpec::Local(config), Some(time)) => {
+                config.node.open_within = time.max(Duration::from_millis(1));
+            }
         }
         spec
     }

@@ -6,22 +6,28 @@ mod certificates;
 #[path = "../common/mod.rs"]
 mod common;
 mod connect;
+mod deploy;
 mod dev;
 mod disk_faults;
 mod docs;
 mod driver_switch;
+mod events;
 mod frame_trace;
 #[cfg(feature = "http")]
 mod http;
 mod import;
+mod import_formats;
 mod kv;
 mod lock;
 #[cfg(target_os = "linux")]
 mod lock_loss;
 mod lock_signals;
+mod manual;
 mod mistakes;
 mod output_files;
+mod rehearse;
 mod runbooks;
 mod serve;
+mod txn;
 mod watch;
 mod within;

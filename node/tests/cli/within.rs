@@ -50,3 +50,12 @@ fn commands_wait_for_a_lost_majority_only_with_within() {
     let (code, log) = patient.end();
     assert_eq!(code, 0, "{log}");
 }
+
+#[test]
+fn within_limits_the_wait_of_a_member_that_is_opened_alone() {
+    let cluster = Cluster::new(3, "raft");
+    let mut put = cluster.place.bare();
+    put.args(COMMANDS[0]).args(["--within", "0s", "--config"]).arg(cluster.node_toml(1));
+    let (code, log) = Process::spawn(put).end();
+    assert!(code == 4 && log.contains("not ready within 1ms"), "{code}: {log}");
+}

@@ -1,0 +1,31 @@
+//! What supervisors need from `serve`.
+
+use std::os::unix::net::UnixDatagram;
+
+use rustix::process::Signal;
+
+use crate::common::process::{Cluster, PATIENCE, Process};
+
+#[test]
+fn founder_reports_its_start_to_systemd_before_the_others_run() {
+    let cluster = Cluster::new(2, "raft");
+    let path = cluster.place.path("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let receive = || {
+        let mut message = [0; 4096];
+        let length = socket.recv(&mut message).unwrap();
+        String::from_utf8(message[..length].to_vec()).unwrap()
+    };
+    let mut first = cluster.serve_command(1);
+    first.env("NOTIFY_SOCKET", &path);
+    let first = Process::spawn(first);
+    assert!(receive().starts_with("STATUS=n1 is waiting"));
+    assert_eq!(receive(), "READY=1\n");
+
+    let _second = cluster.serve(2);
+    while receive() != "STATUS=n1 is ready\n" {}
+    first.signal(Signal::TERM);
+    while receive() != "STOPPING=1\n" {}
+    assert_eq!(first.end().0, 0);
+}

@@ -1,0 +1,62 @@
+//! `quorate events`.
+
+use std::fs::{self, File};
+use std::process::Command;
+
+use quorate::events::{Place, Saved};
+use quorate::{Config, Node, ShardKey};
+
+use crate::common::process::{Cluster, PATIENCE, Process, wait_until};
+use crate::common::writer::runtime;
+use crate::common::{Ended, TestDir, refused};
+
+fn arguments(words: &str) -> Vec<&str> {
+    let mut arguments: Vec<_> = words.split(' ').collect();
+    arguments.splice(..1, ["events", arguments[0], "acme/orders"]);
+    arguments
+}
+
+#[test]
+fn streams_are_appended_read_listed_and_trimmed() {
+    let place = TestDir::new();
+    let events = |words| place.run(&arguments(words));
+    assert_eq!(events("append a new paid --if-last 0 --status open --label by=ann").out, "2\n");
+    refused(&events("append a late --if-last 1"), 1, &["nothing was appended", "is 2"]);
+    let mut binary: Command = place.command(arguments("append b -"));
+    binary.stdin(File::open(place.write("event", b"\xff")).unwrap());
+    assert_eq!(Ended::of(binary).out, "1\n");
+    assert_eq!(events("append a sent").out, "3\n");
+
+    assert_eq!(events("read a --after 1").out, "2\tpaid\n3\tsent\n");
+    assert_eq!(events("read b -o json").json()["val"], "/w==");
+    refused(&events("read c"), 1, &["no stream \"c\""]);
+    assert_eq!(events("list").out, "a\t3\topen\tby=ann\nb\t1\t\n");
+    assert_eq!(events("list --label by=ann -o json").json()["stream"], "a");
+    assert_eq!(events("follow --stream a --after 1:1").out, "1:2\ta\tpaid\n3:3\ta\tsent\n");
+    assert_eq!(events("follow --new").out, "");
+
+    runtime().block_on(async {
+        let node = Node::open(Config::in_dir(place.data())).await.unwrap();
+        let (store, shard) = (node.event_store().clone(), ShardKey::parse("acme/orders").unwrap());
+        let store = store.within(PATIENCE);
+        assert_eq!(store.save(&shard, "a", 2, b"state").await.unwrap(), Saved::Done);
+        store.trim(&shard, "a", Place::END).await.unwrap();
+        node.close().await.unwrap();
+    });
+    assert_eq!(events("read a").out, "snapshot:2\tstate\n3\tsent\n");
+    refused(&events("follow --after 1:1"), 1, &["trimmed"]);
+}
+
+#[test]
+fn follower_prints_events_as_they_are_appended() {
+    let cluster = Cluster::new(1, "local").with_patient_client();
+    let _nodes = cluster.serve_all();
+    let out = cluster.place.path("out");
+    let follow = cluster.command(&arguments("follow --limit 2 --within 60s"));
+    let follow = Process::spawn_into(File::create(&out).unwrap(), follow);
+    cluster.ok(&arguments("append a one --within 60s"));
+    wait_until(|| fs::read_to_string(&out).unwrap() == "1:1\ta\tone\n");
+    cluster.ok(&arguments("append b two three --within 60s"));
+    assert_eq!(follow.end().0, 0);
+    assert_eq!(fs::read_to_string(&out).unwrap(), "1:1\ta\tone\n2:1\tb\ttwo\n");
+}
