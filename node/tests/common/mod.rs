@@ -57,7 +57,12 @@ impl TestDir {
 
     /// The binary without any argument.
     pub(crate) fn bare(&self) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        self.bare_of(env!("CARGO_BIN_EXE_quorate"))
+    }
+
+    /// Like `bare`, for another build of the binary.
+    pub(crate) fn bare_of(&self, binary: impl AsRef<std::ffi::OsStr>) -> Command {
+        let mut command = Command::new(binary);
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("QUORATE_") {
                 command.env_remove(name);

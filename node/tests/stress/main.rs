@@ -8,4 +8,5 @@ mod follower_import;
 mod full_disk;
 mod kills;
 mod quorum;
+mod upgrade;
 mod watch;

@@ -1,0 +1,168 @@
+//! A rolling restart from an older program to this one, under load, loses no acknowledged write.
+//!
+//! `QUORATE_TEST_OLD_BINARY` is the absolute path of a program with protocol version 1, such as
+//! release 0.1.0. Without it, this program plays that part with `node.protocol_max = 1`.
+
+use std::env;
+use std::path::PathBuf;
+use std::process::Command;
+
+use quorate::Status;
+use rustix::process::Signal;
+
+use crate::common::process::{Cluster, Process, free_addresses};
+use crate::common::writer::{Observer, Writer};
+use crate::common::{Ended, TestDir};
+
+/// Writes that each writer completes in each step.
+const WRITES: usize = 30;
+
+#[derive(Clone, Copy, Debug)]
+enum Program {
+    Old,
+    /// This program with `node.protocol_max = 1`.
+    HeldBack,
+    New,
+}
+
+fn old_binary() -> Option<PathBuf> {
+    env::var_os("QUORATE_TEST_OLD_BINARY").map(PathBuf::from)
+}
+
+impl Program {
+    fn command(self, place: &TestDir) -> Command {
+        let (mut command, is_held_back) = match (self, old_binary()) {
+            (Self::Old, Some(binary)) => (place.bare_of(binary), false),
+            (Self::Old | Self::HeldBack, _) => (place.bare(), true),
+            (Self::New, _) => (place.bare(), false),
+        };
+        if is_held_back {
+            command.env("QUORATE_NODE_PROTOCOL_MAX", "1");
+        }
+        command.env("QUORATE_LOG_SEGMENT_BYTES", (8 << 20).to_string());
+        // Checkpoints have a format, too.
+        command.env("QUORATE_CHECKPOINT_LOG_BYTES", (64 << 10).to_string());
+        command
+    }
+
+    /// Returns a command that works on the files of a node.
+    fn at(self, cluster: &Cluster, node: u64, name: &str) -> Command {
+        let mut command = self.command(&cluster.place);
+        command.arg(name).arg("--config").arg(cluster.node_toml(node));
+        command
+    }
+}
+
+#[track_caller]
+fn succeed(command: Command) -> String {
+    let shown = format!("{command:?}");
+    let ended = Ended::of(command);
+    assert_eq!(ended.code, 0, "{shown}: {}{}", ended.out, ended.err);
+    ended.out
+}
+
+/// A cluster that the old program founded, with writers that never pause.
+struct Upgrade {
+    nodes: Vec<Process>,
+    writers: Vec<Writer>,
+    observer: Observer,
+    cluster: Cluster,
+}
+
+impl Upgrade {
+    fn begin(driver: &str, count: usize) -> Self {
+        let cluster = Cluster { place: TestDir::new(), addresses: free_addresses(count) };
+        let named = cluster.addresses.iter().zip(1..).map(|(at, node)| format!("n{node}={at}"));
+        let mut init = Program::Old.command(&cluster.place);
+        init.args(["init-cluster", "--out", "cluster", "--driver", driver, "--nodes"]);
+        init.arg(named.collect::<Vec<_>>().join(","));
+        succeed(init);
+        let cluster = cluster.with_patient_client();
+        let serve = |node| Process::spawn(Program::Old.at(&cluster, node, "serve"));
+        let nodes = (1..=count as u64).map(serve).collect();
+        let observer = Observer::new(&cluster.client_toml());
+        observer.whole(count);
+        let writers = ["a", "b", "c"].map(|name| Writer::start(&cluster.client_toml(), name));
+        let upgrade = Self { nodes, writers: writers.into(), observer, cluster };
+        upgrade.write();
+        upgrade
+    }
+
+    fn write(&self) {
+        self.writers.iter().for_each(|writer| writer.wait_for(WRITES));
+    }
+
+    /// Restarts a node with `program`. Returns whether the old program could read its directory.
+    fn restart(&mut self, node: u64, program: Program) -> bool {
+        let at = usize::try_from(node - 1).unwrap();
+        let process = self.nodes.remove(at);
+        process.signal(Signal::TERM);
+        let (code, log) = process.end();
+        assert_eq!(code, 0, "{log}");
+        self.write();
+        succeed(Program::New.at(&self.cluster, node, "rehearse"));
+        let is_readable = Ended::of(Program::Old.at(&self.cluster, node, "verify")).code == 0;
+        self.nodes.insert(at, Process::spawn(program.at(&self.cluster, node, "serve")));
+        self.observer.whole(self.nodes.len());
+        self.write();
+        println!("n{node} runs {program:?}; the old program could read its data: {is_readable}");
+        is_readable
+    }
+
+    fn await_protocol(&self, version: u32) {
+        // A node of 0.1.0 reports none.
+        let has_it = |status: &Status| status.groups[0].protocol.map_or(1, u32::from) == version;
+        self.observer.wait_for("at that protocol version", |all| {
+            (all.len() == self.nodes.len() && all.iter().all(has_it)).then_some(())
+        });
+    }
+
+    fn old_client(&self, arguments: &[&str]) -> String {
+        let mut command = Program::Old.command(&self.cluster.place);
+        command.arg("--connect").arg(self.cluster.client_toml()).args(arguments);
+        succeed(command)
+    }
+}
+
+fn roll(driver: &str, count: u64) {
+    let mut upgrade = Upgrade::begin(driver, usize::try_from(count).unwrap());
+    if old_binary().is_some() {
+        for node in 1..=count {
+            assert!(upgrade.restart(node, Program::HeldBack));
+        }
+        assert!(upgrade.restart(1, Program::Old), "a rollback is possible");
+    }
+    for node in 2..=count {
+        assert!(upgrade.restart(node, Program::New));
+    }
+    upgrade.await_protocol(1);
+    assert!(upgrade.restart(2, Program::New), "one old member keeps all directories readable");
+
+    assert!(upgrade.restart(1, Program::New));
+    upgrade.await_protocol(2);
+    let is_readable = upgrade.restart(1, Program::HeldBack);
+    assert_eq!(is_readable, old_binary().is_none(), "the old program refuses the new format");
+    upgrade.await_protocol(2);
+    if old_binary().is_some() {
+        upgrade.old_client(&["kv", "put", "acme/old", "client", "works"]);
+        assert_eq!(upgrade.old_client(&["kv", "get", "acme/old", "client"]), "works");
+    }
+
+    let Upgrade { nodes, writers, observer, cluster } = upgrade;
+    let observers: Vec<_> =
+        (1..=count).map(|it| Observer::new(&cluster.client_of(&[it]))).collect();
+    let writes: usize = writers.into_iter().map(|writer| writer.finish(&observers)).sum();
+    observer.same_history(nodes.len());
+    cluster.close(nodes);
+    println!("{driver}: each node has all {writes} acknowledged writes, each applied once");
+}
+
+#[test]
+fn rolling_upgrade_of_raft_loses_no_acknowledged_write() {
+    roll("raft", 3);
+}
+
+#[test]
+fn rolling_upgrade_of_validators_loses_no_acknowledged_write() {
+    roll("quorum", 4);
+}
