@@ -1,0 +1,154 @@
+# A Raft cluster of three nodes. Pod quorate-N runs node nN. docs/deploy.md shows how to create the
+# Secret `quorate` from the output of `quorate init-cluster`.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+spec:
+  clusterIP: None
+  # A node becomes ready only after it has reached its peers by these names.
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: quorate
+  ports:
+    - name: quic
+      port: 7410
+      protocol: UDP
+    - name: https
+      port: 7480
+      protocol: TCP
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+spec:
+  serviceName: quorate
+  replicas: 3
+  ordinals:
+    start: 1
+  # The founders wait for each other, so the first is not ready before the last has started.
+  podManagementPolicy: Parallel
+  # A rolling update lets each node catch up before it stops the next.
+  minReadySeconds: 10
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: quorate
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: quorate
+    spec:
+      automountServiceAccountToken: false
+      # Variables such as QUORATE_HTTP_PORT, named after a Service, would be read as settings.
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels:
+                    app.kubernetes.io/name: quorate
+      containers:
+        - name: quorate
+          image: quorate:local
+          args:
+            - serve
+            - --config=/etc/quorate/n$(NODE)/node.toml
+            - --data-dir=/var/lib/quorate/data
+          env:
+            - name: NODE
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            - name: QUORATE_HTTP_LISTEN
+              value: 0.0.0.0:7480
+          ports:
+            - name: quic
+              containerPort: 7410
+              protocol: UDP
+            - name: https
+              containerPort: 7480
+              protocol: TCP
+          # Restoring a large checkpoint may take up to an hour.
+          startupProbe:
+            httpGet: { path: /healthz, port: https, scheme: HTTPS }
+            periodSeconds: 2
+            failureThreshold: 1800
+          livenessProbe:
+            httpGet: { path: /healthz, port: https, scheme: HTTPS }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: https, scheme: HTTPS }
+            periodSeconds: 5
+            timeoutSeconds: 5
+          # The state is in memory; raise the request with it.
+          resources:
+            requests:
+              cpu: 500m
+              memory: 512Mi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: config
+              mountPath: /etc/quorate
+              readOnly: true
+            - name: data
+              mountPath: /var/lib/quorate
+      volumes:
+        - name: config
+          secret:
+            secretName: quorate
+            # 0440: the node refuses a key that all users can read.
+            defaultMode: 288
+            items:
+              - { key: authority.pem, path: n1/authority.pem }
+              - { key: n1.toml, path: n1/node.toml }
+              - { key: n1.pem, path: n1/node.pem }
+              - { key: n1.key, path: n1/node.key }
+              - { key: authority.pem, path: n2/authority.pem }
+              - { key: n2.toml, path: n2/node.toml }
+              - { key: n2.pem, path: n2/node.pem }
+              - { key: n2.key, path: n2/node.key }
+              - { key: authority.pem, path: n3/authority.pem }
+              - { key: n3.toml, path: n3/node.toml }
+              - { key: n3.pem, path: n3/node.pem }
+              - { key: n3.key, path: n3/node.key }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 10Gi
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: quorate
+  labels:
+    app.kubernetes.io/name: quorate
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: quorate
