@@ -88,6 +88,8 @@ mod manual {
     mod locks {}
     #[doc = include_str!("../docs/monitoring.md")]
     mod monitoring {}
+    #[doc = include_str!("../docs/upgrade.md")]
+    mod upgrade {}
     #[doc = include_str!("../docs/watch.md")]
     mod watch {}
 }
