@@ -72,6 +72,7 @@ fn raft_regression_seeds_pass() {
         (310459, "a new leader assigned log time before it knew its predecessor's log time"),
         (400638, "a corrupt checkpoint was restored"),
         (1138, "`verify` reported the data of a killed node as corrupt"),
+        (2612260154, "a hello, which has no term, was taken for a message of the next term"),
     ] {
         println!("seed {seed}: {found}");
         run_raft(seed);

@@ -8,6 +8,11 @@ use crate::head::{Envelope, Head, encode_hello};
 use crate::membership::{ChangeEntry, Mark};
 use crate::state_record::StateRecord;
 
+/// Returns whether `head` is that of a hello, the only message without a term.
+pub fn is_hello(head: &[u8]) -> bool {
+    matches!(Head::read(head), Ok(Head::Hello(_)))
+}
+
 /// Round-trips the head of a message. Surplus bodies are ignored.
 pub fn head(bytes: &[u8], bodies: &[Bytes]) -> Option<Bytes> {
     read_head(bytes, bodies).ok()

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_driver_raft::fuzzing::is_hello;
 use quorate_engine::engine::{
     Deliver, Demand, Engine, EngineDriver, EngineStatus, Input, Inspector, Now, Opening, Output,
     Placed,
@@ -278,7 +279,8 @@ impl Watched {
                 (self.term, self.term_stored_by) = (term, state.seq);
             }
         }
-        if out.sends.iter().any(|send| send.after < self.term_stored_by) {
+        let mut with_terms = out.sends.iter().filter(|send| !is_hello(&send.message.head));
+        if with_terms.any(|send| send.after < self.term_stored_by) {
             observations.push(Observation::SentTooEarly { term: self.term });
         }
         let leads = self.engine.proposer() == Some(self.node);
