@@ -5,7 +5,7 @@ use crate::ndjson::{Lines, canonical, parse};
 pub(crate) fn check(bytes: &[u8]) {
     let mut lines = Lines::new(bytes);
     let mut before = 0;
-    while let Some((number, line)) = lines.next().expect("in-memory I/O cannot fail") {
+    while let Some((number, line)) = lines.next(parse).expect("in-memory I/O cannot fail") {
         assert!(number > before, "a line is read twice");
         before = number;
         match line {

@@ -3,7 +3,7 @@
 use std::io::{self, BufRead};
 
 use quorate::limits::FRAME_BYTES_MAX;
-pub(crate) use quorate::ndjson::{BadLine, Line, canonical, json_reason, parse};
+pub(crate) use quorate::ndjson::{BadLine, Line, canonical, parse};
 
 /// Maximum line length in bytes. It fits the largest frame in base64 or as heavily escaped text.
 pub(crate) const LINE_BYTES_MAX: usize = 8 * FRAME_BYTES_MAX;

@@ -2,10 +2,11 @@
 
 use std::io::BufRead;
 
+use quorate::ndjson::json_reason;
 use serde::de::IgnoredAny;
 
 use super::cursor::{Cursor, Location, Unreadable};
-use crate::ndjson::{BadLine, LINE_BYTES_MAX, json_reason};
+use crate::ndjson::{BadLine, LINE_BYTES_MAX};
 
 #[derive(Debug)]
 pub(super) struct Elements<R> {

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::ShardKey;
+use quorate::ndjson::json_reason;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::json_array::minified;
 use crate::cli::ImportArgs;
-use crate::ndjson::{self, Line, json_reason};
+use crate::ndjson::{self, Line};
 
 /// The columns of a file of operations. The first three are required.
 const OPERATION_COLUMNS: [&str; 6] = ["org", "ns", "key", "op", "text", "val"];
