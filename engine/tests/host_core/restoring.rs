@@ -45,8 +45,9 @@ fn corrupt_value_is_not_restored() {
         let places: Vec<_> =
             places.filter(|(_, bytes)| *bytes == damaged.as_bytes()).map(|(at, _)| at).collect();
         let flip = || places.iter().for_each(|at| disk.flip_bits(FILE, *at as u64, 1));
-        flip();
+        // Opening would find the corruption, so it comes afterwards.
         let pin = open(&disk).pin().unwrap().expect("there is a checkpoint");
+        flip();
         let mut recovered = RecoveredCheckpoint::new(pin);
         let stored = recovered.stored();
         let read = [("of the machine", stored.machine), ("of the host", stored.host)];

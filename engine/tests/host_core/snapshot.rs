@@ -354,7 +354,7 @@ fn corrupt_checkpoint_is_not_sent() {
     let host = pairs("session", 1, 10);
     drop(fill(store_on(Arc::new(disk.clone())), &pairs("key", 3, 3000), &host));
     let (path, file) = disk.files().into_iter().find(|(path, _)| path.ends_with(".redb")).unwrap();
-    // Locate a value, whose bytes redb does not verify.
+    // Locate a value, whose bytes redb does not verify when it reads them.
     let value = file.windows(3000).position(|bytes| bytes == [2; 3000]).unwrap() as u64;
     let assert_reported = |error: SnapshotError, store: &CheckpointStore| {
         assert!(error.to_string().contains("do not match its digests"), "{error}");
@@ -363,14 +363,14 @@ fn corrupt_checkpoint_is_not_sent() {
     };
     // Corrupt the value before planning, and then between planning and sending.
     let damaged = disk.fork(Keep::All);
+    let store = store_on(Arc::new(damaged.clone()));
     damaged.flip_bits(&path, value + 100, 1);
-    let store = store_on(Arc::new(damaged));
     assert_reported(SnapshotPlan::new(GROUP, &pin(&store)).unwrap_err(), &store);
     let store = store_on(Arc::new(disk.clone()));
     let plan = Arc::new(SnapshotPlan::new(GROUP, &pin(&store)).unwrap());
     drop(store);
+    let store = store_on(Arc::new(disk.clone()));
     disk.flip_bits(&path, value + 100, 1);
-    let store = store_on(Arc::new(disk));
     let mut source = SnapshotSource::new(pin(&store), plan);
     let last = source.plan().head().bytes - 1;
     assert!(source.read(0, 10).is_ok() && source.read(last, 10).is_ok());
