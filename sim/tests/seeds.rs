@@ -73,6 +73,7 @@ fn raft_regression_seeds_pass() {
         (400638, "a corrupt checkpoint was restored"),
         (1138, "`verify` reported the data of a killed node as corrupt"),
         (2612260154, "a hello, which has no term, was taken for a message of the next term"),
+        (2612261815, "a stale member list made a correct upgrade look premature"),
     ] {
         println!("seed {seed}: {found}");
         run_raft(seed);

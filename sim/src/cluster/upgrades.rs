@@ -39,12 +39,14 @@ impl Upgrades {
 
     /// Checks that the version does not rise while an old node votes. Returns `true` when the
     /// version of a mixed cluster has just risen.
-    pub(super) fn check(&mut self, status: &GroupStatus) -> Checked<bool> {
+    ///
+    /// `voters` are those that the node's engine has reported. The members in `status` may lag.
+    pub(super) fn check(&mut self, status: &GroupStatus, voters: &[NodeId]) -> Checked<bool> {
         if self.has_risen || status.protocol <= Some(ProtocolVersion::V1.number()) {
             return Ok(false);
         }
         self.has_risen = true;
-        match status.members.iter().find(|member| self.old.contains(member)) {
+        match voters.iter().find(|member| self.old.contains(member)) {
             Some(old) => violation(format!("the protocol version rose before {old} supported it")),
             None => Ok(self.is_mixed),
         }
