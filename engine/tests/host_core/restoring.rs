@@ -11,9 +11,9 @@ use quorate_storage::{
 
 const FILE: &str = "checkpoint/g0.redb";
 
-fn open(disk: &SimDisk) -> CheckpointStore {
+fn open(disk: &SimDisk, mode: CheckpointMode) -> CheckpointStore {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    CheckpointStore::open(disk, Group::new(0), CheckpointMode::Create, 1 << 20).unwrap()
+    CheckpointStore::open(disk, Group::new(0), mode, 1 << 20).unwrap()
 }
 
 fn read(from: &mut dyn CheckpointReader) -> Result<usize, String> {
@@ -37,7 +37,9 @@ fn corrupt_value_is_not_restored() {
         log_watermark: 0,
     };
     let (machine_pairs, host_pairs) = (pair("of the machine"), pair("of the host"));
-    open(&disk).write(CheckpointWrite { meta, machine_pairs, host_pairs }).unwrap();
+    open(&disk, CheckpointMode::Create)
+        .write(CheckpointWrite { meta, machine_pairs, host_pairs })
+        .unwrap();
     disk.reboot(Keep::All);
     for damaged in ["", "of the machine", "of the host"] {
         let file = &disk.files()[FILE];
@@ -45,9 +47,10 @@ fn corrupt_value_is_not_restored() {
         let places: Vec<_> =
             places.filter(|(_, bytes)| *bytes == damaged.as_bytes()).map(|(at, _)| at).collect();
         let flip = || places.iter().for_each(|at| disk.flip_bits(FILE, *at as u64, 1));
-        // Opening would find the corruption, so it comes afterwards.
-        let pin = open(&disk).pin().unwrap().expect("there is a checkpoint");
         flip();
+        // Opening for writing would already find the corruption.
+        let store = open(&disk, CheckpointMode::ReadOnly);
+        let pin = store.pin().unwrap().expect("there is a checkpoint");
         let mut recovered = RecoveredCheckpoint::new(pin);
         let stored = recovered.stored();
         let read = [("of the machine", stored.machine), ("of the host", stored.host)];
