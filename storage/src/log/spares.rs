@@ -102,17 +102,20 @@ impl Spares {
 
     /// Whether the disk is nearly full once all spares exist; `false` if its free space is unknown.
     pub(super) fn is_space_low(&self) -> bool {
+        self.lacks_room(HEADROOM_SEGMENTS)
+    }
+
+    /// Whether the disk reports too little space for the missing spares and `more` segments.
+    fn lacks_room(&self, more: u64) -> bool {
         let missing = self.wanted.saturating_sub(self.ready().0) as u64;
-        let needed = missing.saturating_add(HEADROOM_SEGMENTS).saturating_mul(self.segment_bytes);
+        let needed = missing.saturating_add(more).saturating_mul(self.segment_bytes);
         self.disk.free_bytes().is_some_and(|free| free < needed)
     }
 
     /// Marks the disk as full if it reports too little space for the missing spares. Filling them
     /// would find that out too, but only after a while.
     pub(super) fn check_space(&self) {
-        let missing = self.wanted.saturating_sub(self.ready().0) as u64;
-        let needed = missing.saturating_mul(self.segment_bytes);
-        if self.disk.free_bytes().is_some_and(|free| free < needed) {
+        if self.lacks_room(0) {
             self.list().full = true;
         }
     }
