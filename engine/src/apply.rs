@@ -8,7 +8,7 @@ use tracing::{Level, enabled, trace, trace_span};
 
 use crate::completion::Completion;
 use crate::hashed_frame::HashedFrame;
-use crate::pool::Pool;
+use crate::pool::{Pending, Pool};
 use crate::preview::Preview;
 use crate::state::{AppliedBatch, GroupState};
 
@@ -51,12 +51,14 @@ pub(crate) fn apply(
         // This node placed the batch, so it already has the frames and their waiters.
         (Some((stamped, frames)), Body::Frames(bytes)) => {
             let waiters: Vec<_> = frames.iter().map(|pending| pending.waiter).collect();
+            state.prefetch(frames.iter().map(Pending::frame));
             let frames = frames.into_iter().map(|pending| pending.hashed);
             state.raise_protocol(batch_protocol(bytes).expect("this node encoded the batch"));
             (state.apply(index, stamped, frames), waiters, bytes.len())
         }
         (None, Body::Frames(bytes)) => {
             let DecodedBatch { head, frames } = decode(index, bytes, decoder, state)?;
+            state.prefetch(frames.iter());
             let frames = frames.into_iter().map(HashedFrame::lazy);
             state.raise_protocol(batch_protocol(bytes).expect("the batch was decoded"));
             (state.apply(index, head.log_time, frames), Vec::new(), bytes.len())

@@ -329,10 +329,12 @@ impl<C: Responders> HostCore<C> {
         let (index, before) = (entry.index, self.state.extent());
         let has_subscribers = !self.subscriptions.is_empty();
         let Self { decoder, state, pool, responders, .. } = self;
-        let batch = apply(entry, decoder, state, pool, &mut responders.completed, has_subscribers)?;
+        let completed = &mut responders.completed;
+        let mut batch = apply(entry, decoder, state, pool, completed, has_subscribers)?;
         self.status.count_decided(batch.accepted.len() as u64, batch.rejected);
         self.meter.applied(batch.frames, batch.bytes);
-        self.subscriptions.applied(self.state.position(), batch.accepted, batch.replies);
+        self.subscriptions.applied(self.state.position(), &mut batch.accepted, batch.replies);
+        self.state.recycle(batch.accepted);
         self.observe_log_time(now, batch.is_remote);
         self.checkpoints.applied(now, mark, before, &self.state);
         self.reads.applied(Placed { index, tag: entry.tag });
@@ -423,6 +425,7 @@ impl<C: Responders> HostCore<C> {
         self.batcher.shrink();
         self.engine.shrink();
         self.log.shrink();
+        self.state.shrink();
         self.decoder = BatchDecoder::default();
     }
 

@@ -130,6 +130,21 @@ impl Sessions {
         }
     }
 
+    /// Loads the sessions of a batch into the CPU's cache.
+    ///
+    /// Reaching a session takes three cache misses in a row. In this short loop, the CPU overlaps
+    /// those of many sessions.
+    pub(crate) fn prefetch<'a>(&self, frames: impl Iterator<Item = &'a Frame>) {
+        let mut ids = frames.map(|frame| frame.id.session);
+        // The first session is needed at once, so a batch with only one causes no lookup here.
+        let mut previous = ids.next();
+        for id in ids.filter(|id| previous.replace(*id) != Some(*id)) {
+            if let Some(kept) = self.table.get(&id) {
+                kept.get().prefetch();
+            }
+        }
+    }
+
     /// Returns the outcome of the frame at `position`, and records the decision if there is one.
     ///
     /// The reply to a fresh frame is added later by [`reply`](Self::reply). `machine` is in its

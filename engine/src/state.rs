@@ -55,6 +55,8 @@ pub(crate) struct GroupState {
     skips: BTreeMap<Index, Vec<u32>>,
     outcomes: Outcomes,
     frame_outcomes: Vec<(FrameId, PayloadHash, FrameOutcome)>,
+    /// The empty buffer for the accepted frames of the next batch.
+    spare: Vec<BatchFrame>,
 }
 
 /// The result of applying a batch.
@@ -179,6 +181,7 @@ impl GroupState {
             skips: BTreeMap::new(),
             outcomes: Outcomes::default(),
             frame_outcomes: Vec::new(),
+            spare: Vec::new(),
         }
     }
 
@@ -225,6 +228,11 @@ impl GroupState {
         self.protocol = self.protocol.max(protocol);
     }
 
+    /// Speeds up the [`apply`](Self::apply) of these frames, and changes nothing.
+    pub(crate) fn prefetch<'a>(&self, frames: impl Iterator<Item = &'a Frame>) {
+        self.sessions.prefetch(frames);
+    }
+
     /// Applies the batch at `index`, which must be the next index.
     ///
     /// # Panics
@@ -244,7 +252,8 @@ impl GroupState {
         self.log_time = before.max(stamped);
         self.sessions.expire(self.log_time);
         self.frame_outcomes.clear();
-        let (mut fresh, mut skipped) = (Vec::with_capacity(frames.size_hint().0), Vec::new());
+        let (mut fresh, mut skipped) = (std::mem::take(&mut self.spare), Vec::new());
+        fresh.reserve(frames.size_hint().0);
         let mut rejected = 0;
         for (slot, HashedFrame { frame, hash }) in (0..).zip(frames) {
             let (id, content) = (frame.id, Content::new(&frame, hash));
@@ -289,6 +298,18 @@ impl GroupState {
         for (frame, reply) in fresh.iter().zip(self.outcomes.replies()) {
             self.sessions.reply(frame.frame.id, reply);
         }
+    }
+
+    /// Keeps the buffer of [`AppliedBatch::accepted`] for the next batch, while it is in the CPU's
+    /// cache.
+    pub(crate) fn recycle(&mut self, mut accepted: Vec<BatchFrame>) {
+        accepted.clear();
+        self.spare = accepted;
+    }
+
+    /// Releases the buffers of earlier batches.
+    pub(crate) fn shrink(&mut self) {
+        (self.spare, self.frame_outcomes) = Default::default();
     }
 
     /// Returns the replies to the accepted frames of the batch that was just applied.

@@ -125,13 +125,13 @@ impl Subscriptions {
     pub(crate) fn applied(
         &mut self,
         end: Position,
-        accepted: Vec<BatchFrame>,
+        accepted: &mut Vec<BatchFrame>,
         replies: Vec<Bytes>,
     ) {
         if self.subscribers.is_empty() {
             return;
         }
-        let accepted = accepted.into_iter().map(|BatchFrame { slot, frame }| Accepted {
+        let accepted = accepted.drain(..).map(|BatchFrame { slot, frame }| Accepted {
             position: Position { slot, ..end },
             frame,
         });

@@ -1,5 +1,7 @@
 //! The bytes that a session retains, in one allocation.
 
+use std::hint::black_box;
+
 /// An append-only buffer. Its owner moves the live spans to a new buffer when this one is full.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Buffer(Vec<u8>);
@@ -46,6 +48,11 @@ impl Buffer {
 
     pub(super) fn get(&self, span: Span) -> &[u8] {
         &self.0[span.start..][..span.len()]
+    }
+
+    /// Reads the first and the last byte.
+    pub(super) fn prefetch(&self) {
+        black_box((self.0.first().copied(), self.0.last().copied()));
     }
 
     /// Invalidates all spans.

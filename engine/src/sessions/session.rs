@@ -1,6 +1,7 @@
 //! One live session: its decided serials, and the replies that it retains.
 
 use std::collections::VecDeque;
+use std::hint::black_box;
 
 use quorate_replicator::limits::{REFUSAL_BYTES_MAX, REPLY_KEPT_BYTES_MAX};
 use quorate_replicator::planted;
@@ -63,6 +64,13 @@ pub(super) enum Outcome {
 }
 
 impl Session {
+    /// Reads the memory that the next frame of the session is likely to change.
+    pub(super) fn prefetch(&self) {
+        let oldest = self.decided.front().map(|it| (it.serial, it.reply_bytes()));
+        black_box((self.settled, self.content_bytes, oldest));
+        self.buffer.prefetch();
+    }
+
     pub(super) fn find(&self, serial: u64) -> Result<usize, usize> {
         // Fast path: serials usually arrive in order and belong at the end.
         match self.decided.back() {
@@ -204,6 +212,8 @@ impl Session {
             }
         }
         if self.decided.is_empty() {
+            // Start again at the front of both allocations, which is in the CPU's cache.
+            self.decided.clear();
             self.buffer.clear();
         }
     }
