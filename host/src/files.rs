@@ -97,10 +97,15 @@ pub(crate) fn open(
         machine: machine.name(),
     };
     let identity = identity.with_added_groups(config.added_groups);
+    let mut log = config.log.clone();
+    if env.durability == Durability::Memory {
+        // The cache would be a second copy in memory.
+        log.tail_cache_bytes = 0;
+    }
     let stores = StoresConfig {
         store: random()?,
         mode,
-        log: config.log.clone(),
+        log,
         checkpoint_cache_bytes: config.checkpoint_cache_bytes,
     };
     let stores = Stores::open(disk, &directory, &identity, stores)?;
