@@ -171,10 +171,19 @@ impl HostNode {
         refused: impl FnOnce(Refused) -> E,
         lost: E,
     ) -> Result<T, E> {
+        self.enqueue(group, make_command).map_err(refused)?.await.unwrap_or(Err(lost))
+    }
+
+    /// Queues a request for the next round, and returns the receiver of its answer.
+    #[inline]
+    fn enqueue<T>(
+        &self,
+        group: usize,
+        make_command: impl FnOnce(oneshot::Sender<T>) -> ForGroup,
+    ) -> Result<oneshot::Receiver<T>, Refused> {
         let (responder, answer) = oneshot::channel();
-        let command = Command::Group(group, make_command(responder));
-        self.shared.inbox.request(command).map_err(refused)?;
-        answer.await.unwrap_or(Err(lost))
+        self.shared.inbox.request(Command::Group(group, make_command(responder)))?;
+        Ok(answer)
     }
 
     /// Resolves a "from now" cursor to a position in each group. A subscription that ends before
@@ -249,15 +258,13 @@ impl Replicator for HostNode {
             frame.shard.clear_address();
         }
         self.admits(group, std::slice::from_ref(&frame))?;
-        // Hash a large frame on the caller's thread too.
-        let frame = HashedFrame::lazy(frame);
-        self.request(
-            group,
-            |sender| ForGroup::Propose(frame, deadline, Timed { sender, began }),
-            |refused| self.propose_refused(refused),
-            ProposeError::Closed { submitted: true },
-        )
-        .await
+        // Each call allocates this future. With `request`, it would hold two more frames.
+        let answer = self.enqueue(group, |sender| {
+            // Hash a large frame on the caller's thread too.
+            ForGroup::Propose(HashedFrame::lazy(frame), deadline, Timed { sender, began })
+        });
+        let answer = answer.map_err(|refused| self.propose_refused(refused))?;
+        answer.await.unwrap_or(Err(ProposeError::Closed { submitted: true }))
     }
 
     async fn propose_many(
