@@ -5,6 +5,7 @@
 //! bounded by the current rows plus those in the last checkpoint, however old that is. Rows are
 //! shared, not copied.
 
+use std::hint::black_box;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -98,6 +99,13 @@ impl Journal {
             in_checkpoint: mark.in_checkpoint(),
         });
         *mark = Mark { slot, generation: self.generation };
+    }
+
+    /// Reads the entry that [`put_row`](Self::put_row) would overwrite.
+    pub(crate) fn prefetch_row(&self, mark: Mark) {
+        if mark.generation == self.generation {
+            black_box(self.rows.contains(mark.slot));
+        }
     }
 
     /// Records the removal of the row with this mark.
@@ -209,6 +217,11 @@ impl<T> Slots<T> {
         let piece = self.pieces.last_mut().expect("one was added if there was none");
         piece.push(Some(entry));
         u32::try_from(first + piece.len() - 1).expect("fewer than 2^32 rows fit into memory")
+    }
+
+    fn contains(&self, slot: u32) -> bool {
+        let slot = slot as usize;
+        self.pieces.get(slot / PIECE).and_then(|piece| piece.get(slot % PIECE)?.as_ref()).is_some()
     }
 
     fn get_mut(&mut self, slot: u32) -> &mut T {

@@ -18,6 +18,7 @@ use crate::core::Core;
 use crate::deadline::Deadline;
 use crate::envelope;
 use crate::extensions::Extensions;
+use crate::kv::prefetch::prefetch;
 use crate::layout::ACCESS_KEY;
 use crate::limits::{BATCH_REMOVALS_MAX, BATCH_REPLY_BYTES_MAX, DUE_MAX};
 use crate::moves::apply::{MoveBatch, MoveContext, not_serving};
@@ -26,6 +27,7 @@ use crate::moves::step::is_step;
 use crate::placement::Phase;
 use crate::restore::restore;
 use crate::retention::Retention;
+use crate::rows::PREFETCH_KEYS;
 use crate::rules::RuleBook;
 use crate::shard::{Shard, ShardView, State};
 use crate::world::World;
@@ -96,7 +98,10 @@ impl ShardMachine {
         let shard = known.unwrap_or_else(|| Shard::new(name.clone(), State::new()));
         let mut state = self.world.write(&shard);
         let from = state.revision + 1;
-        for BatchFrame { frame, .. } in run {
+        for (number, BatchFrame { frame, .. }) in run.iter().enumerate() {
+            if number % PREFETCH_KEYS == 0 {
+                prefetch(&run[number..], &state, &self.core.journal);
+            }
             match self.core.access.admit(frame, now) {
                 Ok(Admission { operation, .. }) if access::is_change(operation) => {
                     self.core.access.apply_change(frame, operation, outcomes);

@@ -5,11 +5,13 @@
 
 mod node;
 mod path;
+mod prefetch;
 mod sorted;
 
 use std::ops::Bound;
 
 pub(crate) use node::Cell;
+pub(crate) use prefetch::PREFETCH_KEYS;
 
 use crate::row::Row;
 use node::{NODE_MAX, Node};

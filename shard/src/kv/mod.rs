@@ -32,6 +32,7 @@ mod op;
 mod page;
 mod pinned;
 mod plain_put;
+pub(crate) mod prefetch;
 mod reads;
 mod reply;
 mod results;

@@ -68,7 +68,15 @@ impl Node {
     pub(super) fn get(&self, key: &[u8]) -> Option<&Cell> {
         match self {
             Self::Leaf(cells) => cells.search(key).ok().map(|index| &cells.items()[index]),
-            Self::Branch(branch) => branch.children[branch.child_of(key)].get(key),
+            Self::Branch(branch) => branch.child(key).get(key),
+        }
+    }
+
+    /// Reads the memory that a search of this node begins with.
+    pub(super) fn prefetch(&self) {
+        match self {
+            Self::Leaf(cells) => cells.prefetch(),
+            Self::Branch(branch) => branch.separators.prefetch(),
         }
     }
 
@@ -239,6 +247,11 @@ impl Node {
 }
 
 impl Branch {
+    /// Returns the child in which `key` belongs.
+    pub(super) fn child(&self, key: &[u8]) -> &Node {
+        &self.children[self.child_of(key)]
+    }
+
     /// Returns the index of the child in which `key` belongs.
     fn child_of(&self, key: &[u8]) -> usize {
         index_after(&self.separators, key)

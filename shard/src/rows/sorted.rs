@@ -1,12 +1,17 @@
 //! The sorted list in each node of the tree.
 
 use std::cmp::Ordering;
+use std::hint::black_box;
+use std::ops::Range;
 
 use crate::key::Key;
 
 /// A list grows by at most this many items at a time. Doubling would leave a third of the memory of
 /// a large table unused.
 const GROWTH_MAX: usize = 8;
+
+/// The hints in a cache line.
+const HINTS_PER_LINE: usize = 16;
 
 /// An item of a [`Sorted`] list.
 pub(super) trait Keyed {
@@ -60,14 +65,7 @@ impl<T: Keyed> Sorted<T> {
 
     /// Returns the index of `key`, or else the index at which it belongs.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let prefix = self.prefix.as_slice();
-        let Some(rest) = key.strip_prefix(prefix) else {
-            return Err(if key < prefix { 0 } else { self.items.len() });
-        };
-        let wanted = hint(rest);
-        // Unlike a binary search, counting is vectorised and loads all cache lines at once.
-        let start = self.hints.iter().map(|hint| u32::from(*hint < wanted)).sum::<u32>() as usize;
-        let end = start + self.hints[start..].iter().take_while(|hint| **hint == wanted).count();
+        let Range { start, end } = self.with_hint_of(key);
         let Some((last, others)) = self.items[start..end].split_last() else { return Err(start) };
         // The keys of a sequence, such as a stream, share a hint, and its end is wanted most often.
         match last.key().cmp(key) {
@@ -78,6 +76,31 @@ impl<T: Keyed> Sorted<T> {
                 .map(|index| start + index)
                 .map_err(|index| start + index),
         }
+    }
+
+    /// Returns the items that may have `key`, without reading any.
+    pub(super) fn candidates(&self, key: &[u8]) -> &[T] {
+        &self.items[self.with_hint_of(key)]
+    }
+
+    /// Returns the indexes with the hint of `key`. An empty range is where `key` belongs.
+    #[inline]
+    fn with_hint_of(&self, key: &[u8]) -> Range<usize> {
+        let prefix = self.prefix.as_slice();
+        let Some(rest) = key.strip_prefix(prefix) else {
+            let index = if key < prefix { 0 } else { self.items.len() };
+            return index..index;
+        };
+        let wanted = hint(rest);
+        // Unlike a binary search, counting is vectorised and loads all cache lines at once.
+        let start = self.hints.iter().map(|hint| u32::from(*hint < wanted)).sum::<u32>() as usize;
+        start..start + self.hints[start..].iter().take_while(|hint| **hint == wanted).count()
+    }
+
+    /// Reads each cache line of the hints.
+    pub(super) fn prefetch(&self) {
+        let lines = self.hints.iter().step_by(HINTS_PER_LINE).chain(self.hints.last());
+        black_box(lines.fold(0, |all, hint| all ^ hint));
     }
 
     /// Inserts an item at the index that [`search`](Self::search) returned for its key.

@@ -1,0 +1,56 @@
+//! Looks up several keys together, so that their cache misses overlap.
+//!
+//! One lookup in a large table waits for memory several times in a row. Here each step is a short
+//! loop over all keys, in which the CPU has many loads in flight.
+
+use std::hint::black_box;
+
+use super::Rows;
+use super::node::{Cell, Node};
+
+/// The most keys of one call: about as many cache misses as a core can have in flight.
+pub(crate) const PREFETCH_KEYS: usize = 16;
+
+impl Rows {
+    /// Loads the nodes and rows for up to [`PREFETCH_KEYS`] keys into the CPU's cache. Returns the
+    /// cell that each key probably has.
+    pub(crate) fn prefetch(&self, keys: &[&[u8]]) -> [Option<&Cell>; PREFETCH_KEYS] {
+        let mut nodes = [&self.root; PREFETCH_KEYS];
+        let mut cells = [None; PREFETCH_KEYS];
+        let mut has_children = true;
+        while std::mem::take(&mut has_children) {
+            nodes.iter().take(keys.len()).for_each(|node| node.prefetch());
+            for ((node, cell), key) in nodes.iter_mut().zip(&mut cells).zip(keys) {
+                match node {
+                    Node::Branch(branch) => (*node, has_children) = (branch.child(key), true),
+                    Node::Leaf(leaf) => *cell = leaf.candidates(key).last(),
+                }
+            }
+        }
+        for cell in cells.iter().flatten() {
+            black_box(cell.row.key());
+        }
+        cells
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mark::Mark;
+    use crate::row::{HEADER_BYTES, Row};
+
+    #[test]
+    fn prefetch_reaches_the_row_of_each_key_at_any_height() {
+        let mut rows = Rows::default();
+        let key = |number: u16| number.wrapping_mul(7919).to_be_bytes();
+        for len in 0..1000 {
+            // The last key is not in the table yet.
+            let keys: Vec<_> = (len % 70..=len).step_by(70).map(key).collect();
+            let keys: Vec<_> = keys.iter().map(|key| &key[..]).collect();
+            let found = rows.prefetch(&keys).into_iter().flatten().map(|cell| cell.row.key());
+            assert_eq!(found.collect::<Vec<_>>(), keys[..keys.len() - 1], "{len} rows");
+            rows.insert(Cell { row: Row::new(&key(len), &[0; HEADER_BYTES]), mark: Mark::NEW });
+        }
+    }
+}
