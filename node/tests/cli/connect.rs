@@ -11,7 +11,7 @@ use std::time::Instant;
 use serde_json::Value;
 
 use crate::common::process::{Cluster, PATIENCE, Process};
-use crate::common::{Ended, TestDir};
+use crate::common::{Ended, TestDir, frames_answered};
 
 #[track_caller]
 fn refused(ended: &Ended, code: i32, words: &str) {
@@ -79,10 +79,7 @@ fn killed_import_resumes_through_the_client() {
         .spawn()
         .unwrap();
     // By then the window has advanced, so the early lines are settled.
-    let far = |line: &String| {
-        let count = line.split_once(" frames answered").and_then(|(count, _)| count.parse().ok());
-        count.is_some_and(|count: usize| count >= LINES / 2)
-    };
+    let far = |line: &String| frames_answered(line).is_some_and(|count| count >= LINES / 2);
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
     let answered = lines.find(far);
     child.kill().unwrap();

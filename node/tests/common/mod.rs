@@ -21,6 +21,11 @@ use tempfile::TempDir;
 pub(crate) const UNICODE: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/data/unicode.ndjson");
 
+/// Returns the count in a line of `import --report-every`, or `None` for another line.
+pub(crate) fn frames_answered(line: &str) -> Option<usize> {
+    line.split_once(" frames answered")?.0.parse().ok()
+}
+
 /// A temporary working directory for the binary.
 pub(crate) struct TestDir {
     directory: TempDir,

@@ -11,16 +11,13 @@ use serde_json::Value;
 
 use crate::common::process::{Cluster, Process};
 use crate::common::writer::Observer;
-use crate::common::{Ended, UNICODE, budget};
+use crate::common::{Ended, UNICODE, budget, frames_answered};
 
 const NODES: usize = 3;
 
 /// Waits until the import reports this many answered lines.
 fn answered(import: &mut Process, lines: usize) {
-    import.next("a report", |line| {
-        let count: usize = line.split_once(" frames answered")?.0.parse().ok()?;
-        (count >= lines).then_some(())
-    });
+    import.next("a report", |line| (frames_answered(line)? >= lines).then_some(()));
 }
 
 /// Kills the leader, never `follower`, and restarts it after the election.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::common::mount::Mount;
-use crate::common::{Ended, TestDir, refused};
+use crate::common::{Ended, TestDir, frames_answered, refused};
 
 const LINES: usize = 12_000;
 const VALUE_BYTES: usize = 4000;
@@ -43,7 +43,7 @@ impl FullDisk {
         let answered = import
             .err
             .lines()
-            .filter_map(|line| line.split_once(" frames answered")?.0.parse().ok())
+            .filter_map(frames_answered)
             .max()
             .expect("nothing was accepted before the disk was full");
         Some(Self { disk, place, config, file, answered })
