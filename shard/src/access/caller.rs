@@ -1,6 +1,7 @@
 //! Proposes frames in the name of a principal.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::io;
 use std::pin::Pin;
 use std::slice;
@@ -24,6 +25,9 @@ use crate::Shards;
 
 /// The driver whose nodes do not trust each other. Compared with a node's status.
 const BYZANTINE_DRIVER: &str = "quorum";
+
+/// The future of [`Replicator::propose`].
+type Proposal<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'a>>;
 
 /// A node's replicator, as one authenticated principal may use it.
 ///
@@ -77,28 +81,45 @@ impl Caller {
     /// # Cancel safety
     ///
     /// As [`Replicator::propose`].
-    pub async fn submit(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
-        let started = Instant::now();
-        let left = || within.saturating_sub(started.elapsed());
-        let mut outcome = self.propose_once(&frame, within).await;
-        // The rare steps are boxed, so that this future stays small.
-        if is_denied(&outcome) && Box::pin(self.refresh(slice::from_ref(&frame), &left)).await {
-            outcome = self.propose_once(&frame, left()).await;
-        }
-        match outcome {
-            Ok(Decision::Reject(Rejection::IdReused)) => {
-                Ok(Box::pin(self.resolve_reuse(frame, left())).await)
-            }
-            outcome => outcome,
+    #[expect(clippy::manual_async_fn, reason = "its future would hold the frame twice")]
+    pub fn submit(
+        &self,
+        frame: Frame,
+        within: Duration,
+    ) -> impl Future<Output = Result<Decision, ProposeError>> + Send {
+        async move {
+            let started = Instant::now();
+            // The rare steps are boxed, so that this future stays small.
+            let rest = match self.propose_once(&frame, within).await {
+                outcome if is_denied(&outcome) || is_reused(&outcome) => {
+                    Box::pin(self.reconsider(frame, outcome, started, within))
+                }
+                outcome => return outcome,
+            };
+            rest.await
         }
     }
 
-    async fn propose_once(
+    /// Checks a denial or a reused id, either of which may be due to a change of the policy.
+    async fn reconsider(
         &self,
-        frame: &Frame,
+        frame: Frame,
+        mut outcome: Result<Decision, ProposeError>,
+        started: Instant,
         within: Duration,
     ) -> Result<Decision, ProposeError> {
-        self.replicator.propose(self.prepare(frame)?, within).await
+        let left = || within.saturating_sub(started.elapsed());
+        if is_denied(&outcome) && self.refresh(slice::from_ref(&frame), &left).await {
+            outcome = self.propose_once(&frame, left()).await;
+        }
+        if is_reused(&outcome) { Ok(self.resolve_reuse(frame, left()).await) } else { outcome }
+    }
+
+    fn propose_once(&self, frame: &Frame, within: Duration) -> Proposal<'_> {
+        match self.prepare(frame) {
+            Ok(frame) => self.replicator.propose(frame, within),
+            Err(error) => Box::pin(ready(Err(error))),
+        }
     }
 
     async fn propose_many_once(
@@ -200,6 +221,10 @@ fn is_denied<T>(outcome: &Result<T, ProposeError>) -> bool {
     matches!(outcome, Err(ProposeError::Invalid { reason }) if Denial::from_reason(reason).is_some())
 }
 
+const fn is_reused(outcome: &Result<Decision, ProposeError>) -> bool {
+    matches!(outcome, Ok(Decision::Reject(Rejection::IdReused)))
+}
+
 /// Removes what a decision reveals about a namespace.
 fn without_reply(mut decision: Decision) -> Decision {
     match &mut decision {
@@ -218,7 +243,7 @@ impl Replicator for Caller {
         &'life0 self,
         frame: Frame,
         within: Duration,
-    ) -> Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'async_trait>>
+    ) -> Proposal<'async_trait>
     where
         'life0: 'async_trait,
         Self: 'async_trait,
