@@ -5,17 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::{BoxFuture, Either, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use quorate_replicator::{
-    Consistency, Decision, Frame, GroupId, ProposeError, Replicator as _, ShardKey,
-};
+use quorate_replicator::{Consistency, Decision, GroupId, ProposeError, Replicator as _, ShardKey};
 use quorate_shard::kv::{ReadOptions, Reads as _};
 use quorate_transport_quic::{LaneReceiver, LaneSender};
 use tokio::sync::{Semaphore, SemaphorePermit};
@@ -76,22 +73,10 @@ struct Get<'a> {
 /// The gets whose barrier has not begun, by group and timeout.
 type OpenGets<'a> = BTreeMap<(GroupId, Duration), Vec<Get<'a>>>;
 
-/// Work that runs concurrently with other work of its lane.
-enum Job<'a> {
-    Propose {
-        number: u64,
-        frame: Frame,
-        within: Duration,
-        capacity: SemaphorePermit<'a>,
-    },
-    /// One barrier for gets of the same group.
-    Barrier {
-        gets: Vec<Get<'a>>,
-        within: Duration,
-    },
-    /// Any other call. It is boxed, so that the frequent jobs stay small.
-    Other(Pin<Box<dyn Future<Output = Vec<Bytes>> + Send + 'a>>),
-}
+/// Work that runs concurrently with other work of its lane: a proposal `P`, or anything else.
+///
+/// Every job takes the memory of the largest, so only the most frequent kind is not boxed.
+type Job<'a, P> = Either<P, BoxFuture<'a, Finished<'a>>>;
 
 /// The result of a [`Job`].
 enum Finished<'a> {
@@ -160,12 +145,12 @@ impl Dispatcher {
                 () = ready(()), if !gets.is_empty() => {
                     // A get that is read later needs a later barrier.
                     while let Some(((_, within), gets)) = gets.pop_first() {
-                        running.push(self.run(Job::Barrier { gets, within }));
+                        running.push(Job::Right(self.barrier(gets, within).boxed()));
                     }
                     continue;
                 }
                 Some(finished) = running.next(), if !running.is_empty() => {
-                    let mut next = Some(finished);
+                    let mut next: Option<Finished<'_>> = Some(finished);
                     while let Some(finished) = next {
                         unanswered -= finished.calls();
                         self.answer(finished, &mut answers, sender).await?;
@@ -176,7 +161,7 @@ impl Dispatcher {
                 }
             };
             if let Some(job) = self.plan(call, capacity, &mut gets, &reported, &polls) {
-                running.push(self.run(job));
+                running.push(job);
             }
         }
         Ok(())
@@ -196,9 +181,14 @@ impl Dispatcher {
         gets: &mut OpenGets<'a>,
         lane: &'a proofs::Lane,
         polls: &'a LongPolls<'_>,
-    ) -> Option<Job<'a>> {
+    ) -> Option<Job<'a, impl Future<Output = Finished<'a>> + use<'a>>> {
         match request {
-            Request::Propose(frame) => Some(Job::Propose { number, frame, within, capacity }),
+            Request::Propose(frame) => {
+                Some(Job::Left(self.replicator.submit(frame, within).map(move |decision| {
+                    drop(capacity);
+                    Finished::Proposed(number, decision)
+                })))
+            }
             Request::Get { shard, key, options }
                 if options.consistency == Consistency::Linearizable
                     && options.at_least == 0
@@ -211,36 +201,28 @@ impl Dispatcher {
             // A long poll releases its capacity, which other calls could otherwise wait for.
             Request::Query { shard, question, options } if long_polls::is_poll(&question) => {
                 let answer = polls.answer(shard, &question, options.within(within));
-                Some(Job::Other(Box::pin(answer.map(move |it| protocol::answer(number, &it)))))
+                let encoded = answer.map(move |it| protocol::answer(number, &it));
+                Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
             }
-            other => Some(Job::Other(Box::pin(self.call(number, within, other, capacity, lane)))),
+            other => {
+                let encoded = self.call(number, within, other, capacity, lane);
+                Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
+            }
         }
     }
 
-    async fn run<'a>(&self, job: Job<'a>) -> Finished<'a> {
-        match job {
-            Job::Propose { number, frame, within, capacity } => {
-                let decision = self.replicator.submit(frame, within).await;
-                drop(capacity);
-                Finished::Proposed(number, decision)
-            }
-            Job::Barrier { gets, within } => {
-                let barrier = self.reads.barrier(&gets[0].shard, within).await;
-                if gets.iter().all(|get| self.reads.is_at_home(&get.shard)) {
-                    return Finished::Barrier(gets, barrier);
-                }
-                // The barrier has revealed a move, so each get needs one of its own.
-                let options = ReadOptions::default().within(within);
-                let separately = gets.into_iter().map(|get| async move {
-                    protocol::answer(
-                        get.number,
-                        &self.reads.get(&get.shard, &get.key, options).await,
-                    )
-                });
-                Finished::Separate(join_all(separately).await)
-            }
-            Job::Other(call) => Finished::Encoded(call.await),
+    /// Runs one barrier for gets of the same group.
+    async fn barrier<'a>(&self, gets: Vec<Get<'a>>, within: Duration) -> Finished<'a> {
+        let barrier = self.reads.barrier(&gets[0].shard, within).await;
+        if gets.iter().all(|get| self.reads.is_at_home(&get.shard)) {
+            return Finished::Barrier(gets, barrier);
         }
+        // The barrier has revealed a move, so each get needs one of its own.
+        let options = ReadOptions::default().within(within);
+        let separately = gets.into_iter().map(|get| async move {
+            protocol::answer(get.number, &self.reads.get(&get.shard, &get.key, options).await)
+        });
+        Finished::Separate(join_all(separately).await)
     }
 
     /// Adds the answers of a job to `answers`, and sends each write that fills.

@@ -67,6 +67,9 @@ enum CallError {
     Closed,
 }
 
+/// An answer, and the link on which it arrived.
+type Asked<T> = Result<(T, Arc<Link>), CallError>;
+
 impl CallError {
     fn into_read_error(self) -> ReadError {
         match self {
@@ -156,11 +159,7 @@ impl Remote {
     /// Sends a request until a node answers with a `T`, or until the deadline.
     ///
     /// Only the decoding happens here, because this method is compiled once per answer type.
-    async fn ask<T: DeserializeOwned>(
-        &self,
-        call: &mut Call,
-        request: &Request,
-    ) -> Result<(T, Arc<Link>), CallError> {
+    async fn ask<T: DeserializeOwned>(&self, call: &mut Call, request: &Request) -> Asked<T> {
         loop {
             let (body, link) = self.send(call, request).await?;
             match protocol::decode(&body) {
@@ -171,11 +170,7 @@ impl Remote {
     }
 
     /// Sends a request to the connected node, and fails over until the deadline.
-    async fn send(
-        &self,
-        call: &mut Call,
-        request: &Request,
-    ) -> Result<(Bytes, Arc<Link>), CallError> {
+    async fn send(&self, call: &mut Call, request: &Request) -> Asked<Bytes> {
         let mut linked = self.links.linked();
         loop {
             let link = match linked.take() {
@@ -278,15 +273,34 @@ impl Remote {
     /// Proposes until there is a decision, a definite refusal, or a timeout.
     async fn submit<T: DeserializeOwned + Decisions>(
         &self,
-        request: Request,
+        request: &Request,
         within: Duration,
         unknown: impl Fn() -> T,
     ) -> Result<T, ProposeError> {
         let mut call = Call::new(within);
+        let first = match self.ask(&mut call, request).await {
+            Ok((Ok(decided), _)) if self.trust.is_none() => return Ok(decided),
+            asked => asked,
+        };
+        Box::pin(self.verify_or_retry(call, request, first, unknown)).await
+    }
+
+    /// Continues [`submit`](Self::submit) after a first answer that is an error or needs a proof.
+    async fn verify_or_retry<T: DeserializeOwned + Decisions>(
+        &self,
+        mut call: Call,
+        request: &Request,
+        first: Asked<Result<T, ProposeError>>,
+        unknown: impl Fn() -> T,
+    ) -> Result<T, ProposeError> {
+        let mut first = Some(first);
         loop {
-            let mut asked = self.ask::<Result<T, ProposeError>>(&mut call, &request).await;
+            let mut asked = match first.take() {
+                Some(asked) => asked,
+                None => self.ask(&mut call, request).await,
+            };
             if let Ok((answer, link)) = &mut asked
-                && !self.is_credible(&call, &request, answer, link).await
+                && !self.is_credible(&call, request, answer, link).await
             {
                 tracing::warn!(node = %link.node, "other nodes do not confirm a refusal");
                 call.may_have_been_read = true;
@@ -298,7 +312,7 @@ impl Remote {
             }
             let (error, link) = match asked {
                 Ok((Ok(mut decided), link)) => {
-                    let verified = self.verify(&call, &request, decided.decisions(), &link).await;
+                    let verified = self.verify(&call, request, decided.decisions(), &link).await;
                     // The node may have proposed the frames, regardless of its answer.
                     call.may_have_been_read = true;
                     match verified {
@@ -468,12 +482,14 @@ impl Refusal for KvReadError {
 #[async_trait]
 impl Replicator for Remote {
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
-        let _span = trace_span!(target: "quorate::frame", "call", frame = %frame.id);
+        // Borrowing the frame would keep a copy of it in the future.
+        let id = frame.id;
+        let _span = trace_span!(target: "quorate::frame", "call", frame = %id);
         let request = match self.trust {
             Some(_) => Request::ProposeProven(frame),
             None => Request::Propose(frame),
         };
-        self.submit(request, within, || Decision::Timeout).await
+        self.submit(&request, within, || Decision::Timeout).await
     }
 
     async fn propose_many(
@@ -493,7 +509,7 @@ impl Replicator for Remote {
             Some(_) => Request::ProposeManyProven(frames),
             None => Request::ProposeMany(frames),
         };
-        self.submit(request, within, unknown).await
+        self.submit(&request, within, unknown).await
     }
 
     async fn decision(
