@@ -1,24 +1,28 @@
 //! Packs waiting frames into batches for the engine, and wakes the engine when they stall.
 //!
 //! The number of batches in flight follows the load, up to the engine's demand. The first batch is
-//! offered at once. A further one is offered when it is large enough, or when the previous one has
-//! been undecided for [`batch_delay_max`](quorate_driver_api::Engine::batch_delay_max).
+//! offered at once. A further one is offered when it is large enough, or when the previous one is
+//! still undecided [`batch_delay_max`](quorate_driver_api::Engine::batch_delay_max) after its
+//! flush. Under steady load, a small batch also [waits for the callers](gathering) of the previous.
+
+mod gathering;
 
 use std::time::Duration;
 
 use quorate_driver_api::{BatchEncoder, BatchHead, Demand, Input, Now};
 use quorate_replicator::planted;
-use quorate_storage::Body;
+use quorate_storage::{Body, Seq};
 
 use crate::config::CoreConfig;
 use crate::deadline::sooner;
 use crate::engine_loop::EngineLoop;
 use crate::group_clock::GroupClock;
-use crate::pool::{Pending, Pool};
+use crate::pool::{Pending, Pool, local_calls};
 use crate::preview::Preview;
 use crate::reads::Markers;
 use crate::state::GroupState;
 use crate::upgrade::Upgrade;
+use gathering::Gathering;
 
 /// How long frames may stay unplaced before the core notifies the engine.
 const WAITING_AFTER: Duration = Duration::from_millis(100);
@@ -27,10 +31,14 @@ const WAITING_AFTER: Duration = Duration::from_millis(100);
 /// This gives the proposer time to get the frame decided.
 const COPIES_WAIT_AFTER: Duration = Duration::from_secs(1);
 
-/// A batch with this many frames, or this many bytes, is never held back. Its frames then cost
-/// about as much as the messages and flushes of the batch.
+/// A batch with this many frames, or this many bytes, does not wait for the previous one. Its
+/// frames then cost about as much as the messages and flushes of the batch.
 const LARGE_BATCH_FRAMES: usize = 64;
 const LARGE_BATCH_BYTES: usize = 64 << 10;
+
+/// How long a small batch waits for the flush of the previous one, during which the log could not
+/// begin it anyway. The limit lets other nodes decide batches while this node's disk stalls.
+const FLUSH_WAIT_MAX: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(crate) struct Batcher {
@@ -40,9 +48,12 @@ pub(crate) struct Batcher {
     /// Since when frames have been waiting unplaced.
     waiting_since: Option<Now>,
     /// Until when a small batch waits for the decision of the previous one.
-    hold_until: Now,
-    /// Whether the last offer held frames back.
-    is_holding: bool,
+    previous_until: Now,
+    /// The write of the previous batch, until it is durable.
+    previous_write: Option<Seq>,
+    gathering: Gathering,
+    /// Until when the last offer held frames back, if it did.
+    held_until: Option<Now>,
 }
 
 impl Batcher {
@@ -51,8 +62,10 @@ impl Batcher {
             upgrade: Upgrade::new(config.node, config.protocol_max),
             encoder: BatchEncoder::default(),
             waiting_since: None,
-            hold_until: Now::ZERO,
-            is_holding: false,
+            previous_until: Now::ZERO,
+            previous_write: None,
+            gathering: Gathering::new(),
+            held_until: None,
         }
     }
 
@@ -66,7 +79,10 @@ impl Batcher {
         state: &GroupState,
         clock: &GroupClock,
     ) -> bool {
-        self.is_holding = false;
+        self.held_until = None;
+        if self.gathering.is_in_round() && pool.placed() == 0 {
+            self.gathering.end_round(now, pool.idle_calls());
+        }
         // A deadline of the state machine needs a batch to advance log time, even an empty one.
         let is_due =
             pool.placed() == 0 && state.next_deadline().is_some_and(|at| at <= clock.estimate(now));
@@ -78,9 +94,11 @@ impl Batcher {
         pool.adopt_copies();
         let mut offered = false;
         for _ in 0..batches {
-            if !needs_batch && self.should_hold(now, pool) {
-                self.is_holding = pool.has_idle();
-                break;
+            if !needs_batch {
+                self.held_until = self.hold(now, pool);
+                if self.held_until.is_some() {
+                    break;
+                }
             }
             let frames = take_harmless(pool, state);
             if frames.is_empty() && !needs_batch {
@@ -98,20 +116,46 @@ impl Batcher {
             // The frames of one forward are adjacent.
             let runs = frames.chunk_by(|one, next| one.from == next.from);
             runs.filter_map(|run| run[0].from).for_each(|node| engine.forwarded_by(placed, node));
+            let delay_max = engine.get().batch_delay_max();
+            if !delay_max.is_zero() {
+                self.previous_until = now + FLUSH_WAIT_MAX + delay_max;
+                self.gathering.begin_round(now, local_calls(&frames));
+            }
             pool.place(placed, log_time, frames);
             markers.mark(placed);
             self.waiting_since = None;
-            self.hold_until = now + engine.get().batch_delay_max();
             (offered, needs_batch) = (true, false);
         }
         offered
     }
 
-    /// Returns whether the waiting frames should share a batch with later ones.
-    fn should_hold(&self, now: Now, pool: &Pool) -> bool {
-        pool.placed() > 0
-            && now < self.hold_until
-            && !pool.has_idle_at_least(LARGE_BATCH_FRAMES, LARGE_BATCH_BYTES)
+    /// Notes the last write that the engine has issued for the batches just offered.
+    pub(crate) const fn written(&mut self, seq: Seq) {
+        self.previous_write = Some(seq);
+    }
+
+    /// Notes that the log is durable up to `seq`.
+    pub(crate) fn durable(&mut self, now: Now, seq: Seq, engine: &EngineLoop) {
+        if self.previous_write.take_if(|write| *write <= seq).is_some() {
+            self.previous_until = self.previous_until.min(now + engine.get().batch_delay_max());
+        }
+    }
+
+    /// Returns until when the idle frames wait to share a batch with later ones, if they do.
+    fn hold(&mut self, now: Now, pool: &Pool) -> Option<Now> {
+        let is_below = |batches: usize| {
+            pool.has_idle()
+                && !pool
+                    .has_idle_at_least(batches * LARGE_BATCH_FRAMES, batches * LARGE_BATCH_BYTES)
+        };
+        if pool.placed() > 0 {
+            Some(self.previous_until).filter(|until| now < *until && is_below(1))
+        } else if self.gathering.is_waiting() && is_below(2) {
+            // The wait merges two small batches that would take turns.
+            self.gathering.hold(now, pool.idle_calls())
+        } else {
+            None
+        }
     }
 
     /// Notifies the engine when frames or a deadline have waited for a batch for a while.
@@ -150,8 +194,8 @@ impl Batcher {
         state: &GroupState,
         clock: &GroupClock,
     ) -> Option<Now> {
-        if self.is_holding && matches!(demand, Demand::Here { .. }) {
-            return Some(self.hold_until);
+        if self.held_until.is_some() && matches!(demand, Demand::Here { .. }) {
+            return self.held_until;
         }
         let deadline = state.next_deadline();
         // Waking for a deadline is useless while a batch is in flight or this node cannot propose.
@@ -282,10 +326,46 @@ mod tests {
         let mut harness = Harness::new();
         assert!(harness.propose(Now::ZERO, 1..=1));
         assert_eq!(harness.wake_at(Now::ZERO), None);
-        assert!(!harness.propose(DELAY / 2, 2..=2));
-        assert_eq!(harness.wake_at(DELAY / 2), Some(DELAY));
-        assert!(harness.offer(DELAY));
-        assert_eq!(harness.wake_at(DELAY), None);
+        harness.batcher.written(7);
+        let flushed = 3 * DELAY;
+        for (durable, until) in [(6, FLUSH_WAIT_MAX + DELAY), (7, flushed + DELAY)] {
+            harness.batcher.durable(flushed, durable, &harness.engine);
+            assert!(!harness.propose(flushed, 2..=2));
+            assert_eq!(harness.wake_at(flushed), Some(until));
+        }
+        assert!(harness.offer(flushed + DELAY));
+        assert_eq!(harness.wake_at(flushed + DELAY), None);
+    }
+
+    #[test]
+    fn callers_that_take_turns_come_to_share_one_batch() {
+        let (mut harness, mut now) = (Harness::new(), Now::ZERO);
+        assert!(harness.propose(now, 1..=1));
+        // The caller of each batch returns during the round of the other caller.
+        let last = (1..10).find(|&index| {
+            assert!(!harness.propose(now, index + 1..=index + 1));
+            now += DELAY / 2;
+            harness.pool.deliver(placed(index.into(), 0));
+            !harness.offer(now)
+        });
+        let last = last.expect("a batch waits for the answered caller");
+        assert_eq!(harness.wake_at(now), Some(now + DELAY / 2));
+        assert!(harness.propose(now, 100..=100));
+        let (_, frames) = harness.pool.deliver(placed(u64::from(last) + 1, 0)).unwrap();
+        assert_eq!(serials(&frames), [u64::from(last) + 1, 100]);
+    }
+
+    #[test]
+    fn lone_caller_never_waits_whatever_the_size_of_its_calls() {
+        let (mut harness, mut now) = (Harness::new(), Now::ZERO);
+        for index in 1..50 {
+            let frames = (0..50 - index).map(|slot| frame(100 * index + slot)).collect();
+            harness.pool.add_many(frames, ResponderId(index), LATER);
+            assert!(harness.offer(now), "call {index}");
+            now += DELAY / 2;
+            harness.pool.deliver(placed(index.into(), 0));
+            assert!(!harness.offer(now));
+        }
     }
 
     #[test]

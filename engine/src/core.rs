@@ -285,10 +285,12 @@ impl<C: Responders> HostCore<C> {
         if !self.can_advance() {
             return false;
         }
-        let Self { batcher, engine, pool, reads, state, clock, .. } = self;
+        let Self { batcher, engine, log, pool, reads, state, clock, .. } = self;
+        batcher.durable(now, log.durable(), engine);
         let offered = batcher.offer(now, engine, pool, &mut reads.markers, state, clock);
         if offered {
             self.settle(now, effects);
+            self.batcher.written(self.engine.last_seq());
         }
         offered
     }

@@ -41,7 +41,7 @@ use waiters::Waiters;
 
 pub(crate) use calls::CallId;
 pub(crate) use load::Load;
-pub(crate) use pending::Pending;
+pub(crate) use pending::{Pending, local_calls};
 
 /// Moves frames between the queues of the diagram above.
 #[derive(Debug, Default)]
@@ -93,6 +93,11 @@ impl Pool {
     pub(crate) fn has_idle_at_least(&self, frames: usize, bytes: usize) -> bool {
         self.idle.len() >= frames
             || self.idle.iter().map(|pending| cost(pending.frame())).sum::<usize>() >= bytes
+    }
+
+    /// Returns the number of this node's calls with frames to offer.
+    pub(crate) fn idle_calls(&self) -> usize {
+        local_calls(&self.idle)
     }
 
     /// Adds a call with one frame.

@@ -52,11 +52,12 @@ pub trait Engine: fmt::Debug + Send {
     /// [`settle`](Self::settle) and does not cache the result.
     fn demand(&self) -> Demand;
 
-    /// Returns how long the host may hold back a small batch while an earlier one is undecided.
+    /// Returns how long the host may hold back a small batch, so that more frames share it.
     ///
-    /// The time counts from the previous proposal. Frames that arrive meanwhile share the batch,
-    /// which pays if a batch costs much more than a frame. The default is zero: the host offers
-    /// frames as soon as there is [demand](Self::demand).
+    /// The batch waits for the flush of the previous one, and then at most this long for its
+    /// decision. Under steady load, it also waits briefly for the callers that were just answered.
+    /// That pays if a batch costs much more than a frame. The default is zero: the host offers
+    /// frames as soon as there is [demand](Self::demand), and never waits.
     fn batch_delay_max(&self) -> Duration {
         Duration::ZERO
     }

@@ -9,9 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct LocalConfig {
     /// Maximum number of batches being written at once, from 1 to 64.
     ///
-    /// With 1, frames accumulate while the previous batch is written, which gives the largest
-    /// batches. With 2, batching overlaps with the hand-over to the writer. Higher values only make
-    /// batches smaller.
+    /// A small batch always waits while the previous one is written. With 2, a large one does not,
+    /// so the writer finds it ready. With 1, batches are largest.
     pub batches_in_flight: u32,
 }
 

@@ -1,6 +1,7 @@
 //! The local engine, which assigns each batch an index and delivers the batch once it is durable.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_driver_api::{
@@ -12,6 +13,10 @@ use quorate_replicator::{AdminError, NodeId, Role};
 use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
 
 use crate::LocalConfig;
+
+/// A batch is decided with its flush, so the value does not matter. Any but zero lets the host fill
+/// small batches.
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(1);
 
 /// The local driver.
 #[derive(Clone, Copy, Debug, Default)]
@@ -154,6 +159,10 @@ impl Engine for LocalEngine {
 
     fn proposer(&self) -> Option<NodeId> {
         Some(self.node)
+    }
+
+    fn batch_delay_max(&self) -> Duration {
+        BATCH_DELAY_MAX
     }
 
     fn status(&self) -> EngineStatus {

@@ -20,6 +20,13 @@ impl Pending {
     }
 }
 
+/// Counts this node's calls among `frames`, in which those of one call are adjacent.
+pub(crate) fn local_calls<'a>(frames: impl IntoIterator<Item = &'a Pending>) -> usize {
+    let mut last = None;
+    let calls = frames.into_iter().filter(|it| it.from.is_none()).map(|it| it.waiter.call);
+    calls.filter(|call| last.replace(*call) != Some(*call)).count()
+}
+
 /// The call that waits for a frame.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Waiter {
