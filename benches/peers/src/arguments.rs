@@ -30,6 +30,9 @@ pub(crate) struct Arguments {
     /// The binary of quorate. By default, Cargo builds it from this repository.
     #[arg(long, value_name = "PATH")]
     pub(crate) quorate: Option<PathBuf>,
+    /// Another binary of quorate that takes turns in the rows over the network. May be repeated.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) compare: Vec<PathBuf>,
     /// The binary of etcd, 3.5 or newer. By default, that in PATH if there is one.
     #[arg(long, value_name = "PATH")]
     pub(crate) etcd: Option<PathBuf>,

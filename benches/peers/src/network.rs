@@ -56,6 +56,12 @@ fn row(bench: &mut Bench, runtime: &Runtime, id: &str, work: Work, directory: &P
     let connections = work.pace.clients().min(CONNECTIONS_MAX);
     let program = bench.programs.quorate()?;
     let mut stores = vec![quorate::start(runtime, &program, directory, connections)?];
+    for (number, other) in bench.programs.compared.iter().enumerate() {
+        let directory = directory.join(format!("compared-{number}"));
+        std::fs::create_dir(&directory)?;
+        let store = quorate::start(runtime, &other.path, &directory, connections)?;
+        stores.push(Store { name: other.path.display().to_string(), ..store });
+    }
     if let Some(program) = &bench.programs.etcd {
         stores.push(etcd::start(runtime, &program.path, directory, connections)?);
     }
@@ -65,7 +71,7 @@ fn row(bench: &mut Bench, runtime: &Runtime, id: &str, work: Work, directory: &P
         // An unmeasured turn warms up caches, heaps and congestion windows.
         load::run(runtime, &store.connections, work, time / 2);
     }
-    let mut systems: Vec<_> = stores.iter().map(|store| Measured::new(store.name)).collect();
+    let mut systems: Vec<_> = stores.iter().map(|store| Measured::new(&store.name)).collect();
     for _ in 0..bench.arguments.turns.get() {
         for (store, measured) in stores.iter_mut().zip(&mut systems) {
             interrupt::check()?;

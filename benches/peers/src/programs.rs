@@ -22,17 +22,20 @@ pub(crate) struct Program {
 #[derive(Debug)]
 pub(crate) struct Programs {
     quorate: Option<Program>,
+    /// Other builds of quorate.
+    pub(crate) compared: Vec<Program>,
     pub(crate) etcd: Option<Program>,
 }
 
 impl Programs {
     pub(crate) fn new(arguments: &Arguments) -> Result<Self> {
         let quorate = arguments.quorate.as_deref().map(Program::at).transpose()?;
+        let compared = arguments.compare.iter().map(|it| Program::at(it)).collect::<Result<_>>()?;
         let etcd = match &arguments.etcd {
             Some(path) => Some(Program::at(path)?),
             None => Program::at(Path::new("etcd")).ok(),
         };
-        Ok(Self { quorate, etcd })
+        Ok(Self { quorate, compared, etcd })
     }
 
     /// Returns the binary of quorate. It is built only if a row needs it, which takes minutes.

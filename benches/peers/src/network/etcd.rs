@@ -49,7 +49,7 @@ pub(super) fn start(
     let leader = server::wait_for(&mut servers, pause, |_| runtime.block_on(leader(clients)))?;
     let connect = |_| Ok(Arc::new(runtime.block_on(Channel::connect(leader))?) as _);
     let connections = (0..connections).map(connect).collect::<Result<_>>()?;
-    Ok(Store { name: "etcd", connections, servers })
+    Ok(Store { name: "etcd".into(), connections, servers })
 }
 
 fn free_addresses(count: u64) -> Result<Vec<SocketAddr>> {

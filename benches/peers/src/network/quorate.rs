@@ -40,7 +40,7 @@ pub(super) fn start(
         Ok(Arc::new(Link { client, shard: shard.clone() }) as _)
     };
     let connections = (0..connections).map(connect).collect::<Result<_>>()?;
-    Ok(Store { name: "quorate", connections, servers })
+    Ok(Store { name: "quorate".into(), connections, servers })
 }
 
 /// Returns the leader, if all nodes are ready.

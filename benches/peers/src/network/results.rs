@@ -16,7 +16,8 @@ const HEADING: Heading = Heading {
         "Each row starts three new servers of each system on the loopback interface, with default \
          settings, and puts all keys. Both systems answer a put once a majority has synced it to \
          disk, and gets are linearizable. quorate uses QUIC with mutual TLS; etcd uses gRPC \
-         without TLS. The other system is idle during a turn.",
+         without TLS. The other systems are idle during a turn. A ratio is to the last system of \
+         its row.",
         "One generator drives both systems. All clients call the leader, over at most 16 \
          connections, with one request in flight each. Keys are uniformly random. In a closed \
          loop, a client sends its next request when it has its answer. In an open loop, requests \
@@ -49,7 +50,7 @@ const PERCENTILES: [f64; 7] = [10.0, 50.0, 75.0, 90.0, 99.0, 99.9, 100.0];
 
 /// The turns of one system in one row.
 pub(super) struct Measured {
-    name: &'static str,
+    name: String,
     pub(super) turns: Vec<Turn>,
 }
 
@@ -95,8 +96,8 @@ impl Turn {
 }
 
 impl Measured {
-    pub(super) fn new(name: &'static str) -> Self {
-        Self { name, turns: Vec::new() }
+    pub(super) fn new(name: &str) -> Self {
+        Self { name: name.into(), turns: Vec::new() }
     }
 
     fn median(&self, what: impl Fn(&Turn) -> f64) -> f64 {
@@ -116,15 +117,15 @@ impl Measured {
     }
 }
 
-/// Reports a row. The second system, if there is one, is the baseline of the first.
+/// Reports a row. The last system is the baseline of the others.
 pub(super) fn report(report: &mut Report, id: &str, work: Work, systems: &[Measured]) {
     for (index, system) in systems.iter().enumerate() {
-        let baseline = systems.get(index + 1).map(Measured::rates);
+        let baseline = systems[index + 1..].last().map(Measured::rates);
         let max_us = system.turns.iter().map(|turn| turn.latency_us.max()).max().unwrap_or(0);
         let errors: Vec<_> = system.turns.iter().flat_map(|turn| &turn.errors).collect();
         let cells = vec![
             id.into(),
-            system.name.into(),
+            system.name.clone(),
             figure(system.median(Turn::rate)),
             ratio(&system.rates(), baseline.as_deref()),
             spread(&system.rates()),
@@ -140,7 +141,7 @@ pub(super) fn report(report: &mut Report, id: &str, work: Work, systems: &[Measu
         ];
         report.line(&HEADING, cells);
         if let Some(first) = errors.first() {
-            let (count, name) = (errors.len(), system.name);
+            let (count, name) = (errors.len(), &system.name);
             report
                 .problem(format!("{id}: {count} requests to {name} failed; the first: {first:#}"));
         }
@@ -150,7 +151,7 @@ pub(super) fn report(report: &mut Report, id: &str, work: Work, systems: &[Measu
 
 fn plot(report: &mut Report, work: Work, system: &Measured) {
     let mut point = |title, (x, at): (&'static str, &str), y, value| {
-        report.point(&HEADING, Axes { title, x, y }, system.name, at, value);
+        report.point(&HEADING, Axes { title, x, y }, &system.name, at, value);
     };
     let title = |put, get| match work.operation {
         Operation::Put => put,

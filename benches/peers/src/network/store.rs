@@ -23,7 +23,7 @@ pub(super) trait Connection: Send + Sync {
 
 /// A running cluster, and connections to its leader.
 pub(super) struct Store {
-    pub(super) name: &'static str,
+    pub(super) name: String,
     pub(super) connections: Vec<Arc<dyn Connection>>,
     pub(super) servers: Vec<Server>,
 }

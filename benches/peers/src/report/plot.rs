@@ -9,7 +9,13 @@ use crate::common::median::range;
 const SIZE: (u32, u32) = (520, 340);
 
 /// Colours that readers with a colour vision deficiency can distinguish.
-const COLOURS: [RGBColor; 3] = [RGBColor(0, 114, 178), RGBColor(213, 94, 0), RGBColor(0, 158, 115)];
+const COLOURS: [RGBColor; 5] = [
+    RGBColor(0, 114, 178),
+    RGBColor(213, 94, 0),
+    RGBColor(0, 158, 115),
+    RGBColor(204, 121, 167),
+    RGBColor(230, 159, 0),
+];
 
 /// The labels of a plot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +88,7 @@ impl Plot {
             .y_desc(format!("{} (log scale)", self.axes.y))
             .label_style(("sans-serif", 14))
             .draw()?;
-        for ((series, name), colour) in self.series.iter().enumerate().zip(COLOURS) {
+        for ((series, name), colour) in self.series.iter().enumerate().zip(COLOURS.iter().cycle()) {
             let own = self.points.iter().filter(|point| point.series == series);
             let own = own.map(|point| (point.category as f64, point.value));
             let style = colour.filled().stroke_width(2);
