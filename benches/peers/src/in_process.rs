@@ -59,7 +59,7 @@ enum Pair {
 }
 
 /// The rows, each with its number of calls in flight.
-const ROWS: [(Pair, Call, usize, Durability); 11] = {
+const ROWS: [(Pair, Call, usize, Durability); 12] = {
     use Call::{Many, One, Read};
     use Durability::{Disk, Memory};
     [
@@ -71,6 +71,7 @@ const ROWS: [(Pair, Call, usize, Durability); 11] = {
         (Pair::RaftAndOpenraft, Read, 1024, Memory),
         (Pair::LocalAlone, One, 1, Memory),
         (Pair::LocalAndRawWriter, One, 1, Disk),
+        (Pair::LocalAndRawWriter, One, 16, Disk),
         (Pair::QuorumAndRaft, One, 1024, Memory),
         (Pair::QuorumAndRaft, Many(1000), 4, Memory),
         (Pair::QuorumAndRaft, Many(1000), 4, Disk),
