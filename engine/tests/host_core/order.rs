@@ -24,8 +24,9 @@ fn nothing_is_accepted_before_it_is_durable() {
 fn frames_that_arrive_during_a_write_form_one_batch() {
     let mut harness = Harness::open(config());
     harness.open_session(1);
-    // Two batches may be in flight. The remaining frames accumulate in a third.
-    for serial in 1..=100 {
+    // Two batches may be in flight: the first frame, and a large one of 64. The remaining frames
+    // accumulate in a third.
+    for serial in 1..=200 {
         harness.propose(frame(1, serial, "x"), Duration::from_secs(1));
         harness.turn();
     }
@@ -36,7 +37,7 @@ fn frames_that_arrive_during_a_write_form_one_batch() {
         .map(|(_, answer)| answer.unwrap().accepted().unwrap().position)
         .collect();
     assert!(positions.is_sorted(), "positions are in the order of proposing");
-    assert_eq!(positions.last().map(|last| (last.index, last.slot)), Some((4, 97)));
+    assert_eq!(positions.last().map(|last| (last.index, last.slot)), Some((4, 134)));
 }
 
 #[test]
@@ -87,13 +88,13 @@ fn frames_that_were_never_offered_are_dropped_with_their_call() {
         harness.propose(frame(1, serial, "x"), Duration::from_millis(100));
         harness.turn();
     }
-    // Two batches of one frame are placed, eight frames wait.
+    // The first frame is placed, and nine wait for its flush.
     harness.pass(100);
     harness.turn();
-    assert_eq!(harness.core.status().in_flight, 2);
+    assert_eq!(harness.core.status().in_flight, 1);
     harness.run();
     assert_eq!(harness.core.status().in_flight, 0);
-    assert_eq!(harness.core.status().accepted, 2);
+    assert_eq!(harness.core.status().accepted, 1);
 }
 
 #[test]
@@ -307,4 +308,21 @@ fn a_node_that_restarts_often_trims_its_log() {
     }
     let kept: usize = harness.entries.len() * payload.len();
     assert!((4 << 20..8 << 20).contains(&kept), "{kept} bytes since {}", harness.first);
+}
+
+#[test]
+fn small_batch_waits_a_limited_time_for_a_stalled_flush() {
+    let mut harness = Harness::open(config());
+    harness.open_session(1);
+    for serial in 1..=2 {
+        harness.propose(frame(1, serial, "x"), Duration::from_millis(100));
+        harness.turn();
+    }
+    assert_eq!(harness.core.wake_at(harness.now), Some(harness.now + Duration::from_millis(11)));
+    harness.pass(11);
+    harness.turn();
+    // Only placed frames outlive their calls.
+    harness.pass(100);
+    harness.turn();
+    assert_eq!(harness.core.status().in_flight, 2);
 }

@@ -13,8 +13,8 @@ use crate::harness::*;
 fn close_fails_pending_and_later_calls() {
     let mut harness = Harness::open(config());
     harness.open_session(1);
-    // Two batches are placed, the third frame waits.
-    let calls: Vec<_> = (1..=3)
+    // The first frame is placed, and the second waits for its flush.
+    let calls: Vec<_> = (1..=2)
         .map(|serial| {
             let responder = harness.propose(frame(1, serial, "x"), Duration::from_secs(1));
             harness.turn();
@@ -26,10 +26,7 @@ fn close_fails_pending_and_later_calls() {
     harness.turn();
     harness.proposed.sort_by_key(|(responder, _)| *responder);
     let closed = |submitted| Err(ProposeError::Closed { submitted });
-    assert_eq!(
-        harness.proposed,
-        [(calls[0], closed(true)), (calls[1], closed(true)), (calls[2], closed(false))]
-    );
+    assert_eq!(harness.proposed, [(calls[0], closed(true)), (calls[1], closed(false))]);
     harness.proposed.clear();
     assert_eq!(harness.decide(frame(1, 9, "x")), closed(false));
     harness.core.read(harness.now, Consistency::Local, harness.now, 1, &mut harness.effects);
