@@ -14,8 +14,8 @@ pub(crate) const COMMIT_TIMER: TimerId = TimerId(2);
 /// two calls of a busy client, and is the most that a subscriber on a follower is delayed.
 pub(crate) const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
-/// How long a small batch may wait for the commit of the previous one. This exceeds a round in a
-/// local network, and is small against the round trips that pipelining has to hide.
+/// How long a small batch may wait for the commit of the previous one, once that is flushed. This
+/// exceeds a round trip in a local network, and is small against those that pipelining has to hide.
 pub(crate) const BATCH_DELAY_MAX: Duration = Duration::from_millis(2);
 
 /// Ticks after which an unanswered hello is sent again.
