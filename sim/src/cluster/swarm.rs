@@ -169,7 +169,7 @@ impl Swarm {
         let timeout = MS * [300, 500, 1000][rng.usize(..3)];
         // Bulk runs use long lists of small frames to reach a high frame count.
         let bulk = rng.u8(..8) == 0;
-        let settings = Settings {
+        let mut settings = Settings {
             checkpoint_bytes: if bulk {
                 [256 << 10, 1 << 40][rng.usize(..2)]
             } else {
@@ -194,6 +194,10 @@ impl Swarm {
         } else {
             1
         };
+        // Tighten a low limit to two calls, so that leaders often refuse repeated forwards.
+        if settings.frames_in_flight_max < 1 << 16 {
+            settings.frames_in_flight_max = (2 * list_max).max(4);
+        }
         let mut kinds = Vec::new();
         for (kind, weight) in KINDS {
             if rng.u8(..5) > 1 {
