@@ -12,11 +12,15 @@ use cluster::{Cluster, limits};
 use quorate_conformance::budget;
 use quorate_replicator::{Bytes, Channel, NodeId, SendError, Transport};
 use quorate_transport_quic::QuicTransport;
+use tokio::sync::Mutex;
 
 const TWO: NodeId = NodeId::new(2);
 
 /// The allowed growth after the warm-up, for the allocator and for tables that were not yet full.
 const GROWTH_BYTES_MAX: u64 = 8 << 20;
+
+/// Each test measures the whole process, so it must not see the growth of another.
+static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// The resource use of the process.
 #[derive(Debug)]
@@ -60,6 +64,7 @@ impl Usage {
 
 #[tokio::test]
 async fn reconnects_leave_nothing_behind() {
+    let _alone = ONE_AT_A_TIME.lock().await;
     let cycles = budget(20, 60, 1_000);
     let mut limits = limits();
     (limits.backoff_min, limits.backoff_max) = (Duration::from_millis(1), Duration::from_millis(5));
@@ -105,6 +110,7 @@ async fn reconnects_leave_nothing_behind() {
 
 #[tokio::test]
 async fn messages_leave_nothing_behind() {
+    let _alone = ONE_AT_A_TIME.lock().await;
     let messages = budget(60_000, 300_000, 24_000_000);
     let nodes = Cluster::new(limits()).nodes(2);
     let receivers: Vec<_> = nodes.iter().map(|node| Receiver::at(node)).collect();
@@ -136,6 +142,7 @@ async fn messages_leave_nothing_behind() {
 
 #[tokio::test]
 async fn a_dead_peer_has_a_small_backlog() {
+    let _alone = ONE_AT_A_TIME.lock().await;
     // The limits of a real node.
     let cluster = Cluster::new(quorate_transport_quic::Limits::default());
     let one = cluster.node(1, 1);
