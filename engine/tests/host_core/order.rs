@@ -6,6 +6,7 @@ use quorate_engine::{CheckpointPolicy, HashedFrame, Retain};
 use quorate_replicator::*;
 
 use crate::harness::*;
+use crate::scripted::{self, LONG};
 
 #[test]
 fn nothing_is_accepted_before_it_is_durable() {
@@ -325,4 +326,26 @@ fn small_batch_waits_a_limited_time_for_a_stalled_flush() {
     harness.pass(100);
     harness.turn();
     assert_eq!(harness.core.status().in_flight, 2);
+}
+
+#[test]
+fn delay_of_a_small_batch_counts_from_the_flush_of_the_previous_one() {
+    let (script, mut harness) = scripted::open();
+    script.with(|script| {
+        (script.writes_batches, script.batch_delay_max) = (true, Duration::from_millis(2));
+    });
+    harness.propose(Frame::open_session(session(1), shard()), LONG);
+    script.take(&mut harness);
+    harness.propose(frame(1, 1, "x"), LONG);
+    script.with(|script| script.wants = true);
+    let batches_after = |harness: &mut Harness, ms| {
+        harness.pass(ms);
+        harness.turn();
+        script.with(|script| script.proposed.len())
+    };
+    assert_eq!(batches_after(&mut harness, 0), 1);
+    assert_eq!(batches_after(&mut harness, 5), 1, "the first batch is not durable yet");
+    harness.run();
+    assert_eq!(batches_after(&mut harness, 1), 1);
+    assert_eq!(batches_after(&mut harness, 1), 2, "the first batch is still undecided");
 }

@@ -26,6 +26,9 @@ pub(crate) struct Script {
     pub(crate) other_proposers: Vec<NodeId>,
     /// The voters in the status.
     pub(crate) voters: Vec<NodeId>,
+    /// Whether the engine writes the batches that it accepts.
+    pub(crate) writes_batches: bool,
+    pub(crate) batch_delay_max: Duration,
     /// The agreed maximum clock drift.
     pub(crate) drift: Option<Duration>,
     /// Whether members may lie about log time.
@@ -121,14 +124,21 @@ impl Engine for ScriptedEngine {
         }
     }
 
-    fn propose(&mut self, _: Now, body: Body, _: &mut Output) -> Result<Placed, Body> {
+    fn propose(&mut self, _: Now, body: Body, out: &mut Output) -> Result<Placed, Body> {
         let mut script = self.0.0.lock().unwrap();
         script.wants = false;
         self.1 += 1;
         let index = script.delivered + 1;
         let entry = Entry { index, tag: tag(self.1), head: Bytes::new(), body };
+        if script.writes_batches {
+            out.write(true, Record::Put(entry.clone()));
+        }
         script.proposed.push(entry.clone());
         Ok(Placed { index, tag: entry.tag })
+    }
+
+    fn batch_delay_max(&self) -> Duration {
+        self.0.0.lock().unwrap().batch_delay_max
     }
 
     fn log_time_drift_max(&self) -> Option<Duration> {
