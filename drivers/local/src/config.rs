@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 pub struct LocalConfig {
     /// Maximum number of batches being written at once, from 1 to 64.
     ///
-    /// A small batch always waits while the previous one is written. With 2, a large one does not,
-    /// so the writer finds it ready. With 1, batches are largest.
+    /// A small batch waits for the flush of the previous one, for about 10 ms at most. With 2, a
+    /// large one does not, so the writer finds it ready. With 1, batches are largest.
     pub batches_in_flight: u32,
 }
 

@@ -14,8 +14,8 @@ use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
 
 use crate::LocalConfig;
 
-/// A batch is decided with its flush, so the value does not matter. Any but zero lets the host fill
-/// small batches.
+/// A batch is decided with its flush, so this only extends the wait for a stalled disk. Any value
+/// but zero lets the host fill small batches.
 const BATCH_DELAY_MAX: Duration = Duration::from_millis(1);
 
 /// The local driver.
