@@ -29,7 +29,7 @@ pub(crate) fn gather(
         true => "a debug build: its figures mean nothing",
         false => "release with fat LTO and one codegen unit, mimalloc",
     };
-    vec![
+    let mut facts = vec![
         ("date", humantime::format_rfc3339_seconds(SystemTime::now()).to_string()),
         ("processor", format!("{cores} cores, {}", field("/proc/cpuinfo", "model name"))),
         ("memory", field("/proc/meminfo", "MemTotal")),
@@ -43,7 +43,9 @@ pub(crate) fn gather(
         ("openraft", "0.10.0-alpha.37".into()),
         ("turns", format!("{} of {:?} for each system and row", arguments.turns, arguments.time)),
         ("command", Vec::from_iter(std::env::args()).join(" ")),
-    ]
+    ];
+    facts.extend(programs.compared.iter().map(|program| ("compared build", describe(program))));
+    facts
 }
 
 /// Returns the value of the first line `name: value` of a file.
