@@ -9,7 +9,6 @@ mod common;
 mod connect;
 mod deploy;
 mod dev;
-mod disk_faults;
 mod docs;
 mod driver_switch;
 mod events;

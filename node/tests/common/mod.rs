@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "each test file uses a part of this")]
 
+pub(crate) mod imported;
 pub(crate) mod load;
 pub(crate) mod mount;
 pub(crate) mod process;
@@ -13,7 +14,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-pub(crate) use quorate_conformance::budget;
 use serde_json::Value;
 use tempfile::TempDir;
 

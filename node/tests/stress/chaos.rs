@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fastrand::Rng;
+use quorate_conformance::budget;
 use rustix::process::Signal;
 
-use crate::common::budget;
 use crate::common::load::Load;
 use crate::common::process::{Cluster, Process};
 use crate::common::relay::{NetworkFaults, Relay};

@@ -5,9 +5,9 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_conformance::budget;
 use rustix::process::Signal;
 
-use crate::common::budget;
 use crate::common::process::{Cluster, Process};
 use crate::common::writer::{Observer, Writer};
 

@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 
 use quorate::ShardKey;
+use quorate_conformance::budget;
 use serde_json::Value;
 
 use crate::common::process::{Cluster, Process};
 use crate::common::writer::Observer;
-use crate::common::{Ended, UNICODE, budget, frames_answered};
+use crate::common::{Ended, UNICODE, frames_answered};
 
 const NODES: usize = 3;
 

@@ -4,9 +4,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate_conformance::budget;
 use rustix::process::Signal;
 
-use crate::common::budget;
 use crate::common::process::{Cluster, Process};
 use crate::common::writer::{Observer, Writer};
 

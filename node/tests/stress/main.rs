@@ -3,9 +3,11 @@
 mod chaos;
 #[path = "../common/mod.rs"]
 mod common;
+mod disk_faults;
 mod failover;
 mod follower_import;
 mod full_disk;
+mod killed_import;
 mod kills;
 mod quorum;
 mod upgrade;

@@ -7,11 +7,12 @@ use std::path::Path;
 use quorate::certificate::{Certificate, FaultModel, Genesis, Scheme, SigningKey, audit_history};
 use quorate::kv::Op;
 use quorate::{Role, ShardKey};
+use quorate_conformance::budget;
 use rustix::process::Signal;
 
 use crate::common::process::{Cluster, PATIENCE, Process, free_addresses};
 use crate::common::writer::{Observer, Writer, connect, runtime};
-use crate::common::{Ended, TestDir, budget};
+use crate::common::{Ended, TestDir};
 
 const NODES: usize = 4;
 

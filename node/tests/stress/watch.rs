@@ -3,8 +3,9 @@
 use std::fs;
 use std::net::SocketAddr;
 
+use quorate_conformance::budget;
+
 use crate::chaos::{CLIENTS, behind};
-use crate::common::budget;
 use crate::common::process::Cluster;
 use crate::common::relay::{NetworkFaults, Relay};
 use crate::common::watcher::Watched;

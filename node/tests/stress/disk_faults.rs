@@ -13,9 +13,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use fastrand::Rng;
 use quorate::kv::PutOptions;
 use quorate::{Client, ShardKey};
+use quorate_conformance::budget;
 use tokio::runtime::Runtime;
 
-use crate::common::budget;
 use crate::common::process::{Cluster, PATIENCE, Process, through};
 use crate::common::writer::{Observer, connect, runtime};
 
