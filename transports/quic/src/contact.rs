@@ -8,8 +8,9 @@
 //! 2. Within an incarnation, a hello is accepted if the peer dialled after the active connection
 //!    was established, because the peer must have lost that connection. An earlier hello is stale.
 //! 3. If both nodes dial and there is no connection yet, the dial of the lower node id wins, and
-//!    the other is refused as crossed. This priority lasts only for [`CROSSING`], in case that dial
-//!    never arrives.
+//!    the other is refused as crossed. This priority begins when the dial sends its hello, and
+//!    lasts for [`CROSSING`], in case that hello never arrives. A dial that is still in its
+//!    handshake gives way: if it began while the peer was down, it retransmits only after a second.
 
 use std::time::Duration;
 
@@ -29,11 +30,18 @@ pub(crate) struct Contact {
     attempt: u64,
     /// How often this node has dialled the peer.
     dials: u64,
-    /// The number and start time of the dial in flight.
-    dialling: Option<(u64, Duration)>,
+    dialling: Option<Dial>,
     linked: Option<Linked>,
     /// The number of connections established so far.
     generation: u64,
+}
+
+/// The dial in flight.
+#[derive(Clone, Copy, Debug)]
+struct Dial {
+    attempt: u64,
+    /// When the dial sent its hello, or `None` during its handshake.
+    hello_at: Option<Duration>,
 }
 
 /// The active connection.
@@ -80,20 +88,30 @@ impl Contact {
     }
 
     /// Records the start of a dial. Returns `false` if a connection is already active.
-    pub(crate) fn begin_dial(&mut self, now: Duration, attempt: u64) -> bool {
+    pub(crate) fn begin_dial(&mut self, attempt: u64) -> bool {
         let begins = self.linked.is_none();
         if begins {
             self.attempt = attempt;
             self.dials += 1;
-            self.dialling = Some((attempt, now));
+            self.dialling = Some(Dial { attempt, hello_at: None });
         }
         begins
+    }
+
+    /// Records that a dial sends its hello. Returns `false` if another connection has won: the dial
+    /// must then end without a hello, or the peer could select it.
+    pub(crate) fn begin_hello(&mut self, now: Duration, attempt: u64) -> bool {
+        let Some(dial) = self.dialling.as_mut().filter(|dial| dial.attempt == attempt) else {
+            return false;
+        };
+        dial.hello_at = Some(now);
+        true
     }
 
     /// Handles the hello that answers a local dial. Returns the connection's generation, or `None`
     /// if another connection won.
     pub(crate) fn answered(&mut self, attempt: u64, theirs: &Hello) -> Option<u64> {
-        let current = self.dialling.is_some_and(|(dialling, _)| dialling == attempt);
+        let current = self.dialling.is_some_and(|dial| dial.attempt == attempt);
         if !current || self.linked.is_some() {
             return None;
         }
@@ -102,7 +120,7 @@ impl Contact {
 
     /// Records the end of a dial, successful or not.
     pub(crate) fn end_dial(&mut self, attempt: u64) {
-        self.dialling = self.dialling.filter(|(dialling, _)| *dialling != attempt);
+        self.dialling = self.dialling.filter(|dial| dial.attempt != attempt);
     }
 
     /// Handles the hello of an incoming connection.
@@ -119,7 +137,7 @@ impl Contact {
             if theirs.incarnation == linked.incarnation && theirs.attempt <= linked.attempt {
                 return HelloOutcome::Late;
             }
-        } else if let Some((_, since)) = self.dialling
+        } else if let Some(Dial { hello_at: Some(since), .. }) = self.dialling
             && self.me < peer
             && now.saturating_sub(since) < CROSSING
         {
@@ -183,7 +201,8 @@ mod tests {
     fn lower_id_wins_when_dials_cross() {
         let (mut one, mut two) = (contact(1, 2), contact(2, 1));
         let (of_one, of_two) = (11, 22);
-        assert!(one.begin_dial(NOW, of_one) && two.begin_dial(NOW, of_two));
+        assert!(one.begin_dial(of_one) && two.begin_dial(of_two));
+        assert!(one.begin_hello(NOW, of_one) && two.begin_hello(NOW, of_two));
         assert_eq!(one.greeted(NOW, &hello(2, 1, 5, of_two)), HelloOutcome::Crossed);
         assert_eq!(two.greeted(NOW, &hello(1, 2, 7, of_one)), HelloOutcome::Accept(1));
         assert_eq!(one.answered(of_one, &hello(2, 1, 5, of_two)), Some(1));
@@ -194,13 +213,22 @@ mod tests {
     }
 
     #[test]
-    fn unanswered_dial_does_not_block_incoming_dial() {
+    fn dial_in_its_handshake_gives_way_and_sends_no_hello() {
         let mut one = contact(1, 2);
         let attempt = 7;
-        assert!(one.begin_dial(NOW, attempt));
+        assert!(one.begin_dial(attempt));
+        assert_eq!(one.greeted(NOW, &hello(2, 1, 5, 1)), HelloOutcome::Accept(1));
+        assert!(!one.begin_hello(NOW, attempt));
+    }
+
+    #[test]
+    fn unanswered_hello_does_not_block_incoming_dial() {
+        let mut one = contact(1, 2);
+        let attempt = 7;
+        assert!(one.begin_dial(attempt) && one.begin_hello(NOW, attempt));
         assert_eq!(one.greeted(NOW + CROSSING, &hello(2, 1, 5, 1)), HelloOutcome::Accept(1));
         assert_eq!(one.answered(attempt, &hello(2, 1, 5, 1)), None);
-        assert!(!one.begin_dial(NOW, 8));
+        assert!(!one.begin_dial(8));
     }
 
     #[test]
@@ -213,7 +241,7 @@ mod tests {
         one.lost(1);
         assert!(one.is_active(2));
         one.lost(2);
-        assert!(one.begin_dial(NOW, 1));
+        assert!(one.begin_dial(1));
     }
 
     #[test]

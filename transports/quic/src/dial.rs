@@ -35,7 +35,7 @@ pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
     while !peer.is_removed() {
         let began = Instant::now();
         let attempt = node.next_dial();
-        let begins = peer.contact(|contact| contact.begin_dial(node.now(), attempt));
+        let begins = peer.contact(|contact| contact.begin_dial(attempt));
         let ended = match begins {
             true => dial_and_serve(&node, &peer, attempt).await,
             false => {
@@ -126,6 +126,13 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
             because(reason)
         }
     };
+    let give_way = || {
+        close(&connection, CloseCode::Crossed, "both nodes dialled; the other dial won");
+        Failure::Overtaken
+    };
+    if !peer.contact(|contact| contact.begin_hello(node.now(), attempt)) {
+        return Err(give_way());
+    }
     let hello = node.hello(peer.id, attempt).encode();
     let body = greet(&connection, hello, Kind::Hello, node.limits.stall_timeout).await;
     let theirs = body.and_then(|body| Ok(Hello::decode(body)?)).map_err(&failed)?;
@@ -135,10 +142,7 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
     }
     let generation = peer
         .link(&connection, |contact| contact.answered(attempt, &theirs), |number| *number)
-        .ok_or_else(|| {
-            close(&connection, CloseCode::Crossed, "both nodes dialled; the other dial won");
-            Failure::Overtaken
-        })?;
+        .ok_or_else(give_way)?;
     node.limits.open(&connection);
     Ok(Arc::new(Link {
         connection,

@@ -202,16 +202,19 @@ async fn the_wrong_node_at_an_address_is_named() {
 }
 
 #[tokio::test]
-async fn a_peer_that_only_one_side_can_dial_is_connected() {
+async fn unanswered_dial_does_not_delay_the_dial_of_the_peer() {
     let cluster = Cluster::new(limits());
-    // The lower id, whose dials have priority, cannot reach the other node.
+    // The lower id, whose dials have priority, cannot reach the other node. A dial that began while
+    // the peer was restarting looks the same.
     let (one, two) = (cluster.node(1, 1), cluster.node(2, 1));
     let nowhere = Relay::to(two.local_addr()).await;
     nowhere.set_open(false);
-    one.add_peer(TWO, nowhere.at.to_string());
-    two.add_peer(NodeId::new(1), one.local_addr().to_string());
     let _receivers = (Receiver::at(&one), Receiver::at(&two));
+    one.add_peer(TWO, nowhere.at.to_string());
+    until("n1 dials", || one.status().peers[0].dials > 0).await;
+    two.add_peer(NodeId::new(1), one.local_addr().to_string());
     connected(&one, &two).await;
+    assert_eq!(two.status().peers[0].dials, 1);
     close(&[one, two]).await;
 }
 
