@@ -8,7 +8,7 @@
 //! - A14 to A17 and A21: input from a compromised member.
 //! - A12, A13 and all memory measurements: see `attack_memory.rs`.
 //!
-//! The client cases have no numbers.
+//! The client cases and the case of crossed hellos have no numbers.
 
 mod cluster;
 

@@ -1,8 +1,9 @@
 //! A6, A8, A9, A21: a compromised member sends a hello with a false identity or extreme values.
 
-use quorate_replicator::{ClusterId, PeerState};
+use quorate_replicator::{ClusterId, NodeId, PeerState};
 
-use super::attacker::{dial, tls_client};
+use super::TIMEOUT;
+use super::attacker::{dial, listener, tls_client, tls_server};
 use super::honest::{BAD, GOOD, HONEST, Honest, STRANGER};
 use super::wire::{self, Hello};
 use crate::cluster::limits;
@@ -99,4 +100,22 @@ async fn a21_extreme_hello_values_do_not_lock_out_the_member() {
     let again = honest.connect_as_bad(&credentials).await;
     let _stream = again.write_uni(&wire::channel(1)).await;
     honest.assert_unharmed("A21").await;
+}
+
+#[tokio::test]
+async fn hello_that_crosses_the_hello_of_a_lower_id_is_refused() {
+    let mut limits = limits();
+    (limits.handshake_timeout, limits.idle_timeout) = (TIMEOUT, TIMEOUT);
+    let honest = Honest::open(limits);
+    let higher = HONEST + 1;
+    let credentials = honest.credentials(higher);
+    let server = listener(tls_server(&credentials));
+    honest.node.add_peer(NodeId::new(higher), server.local_addr().unwrap().to_string());
+    let line = dial(honest.at(), tls_client(Some(&credentials))).await.unwrap();
+
+    let dialled = server.accept().await.unwrap().await.unwrap();
+    let _unanswered_hello = dialled.accept_bi().await.unwrap();
+    let _hello = line.write_bi(&Hello { node: higher, ..honest.hello() }.frame()).await;
+    let end = line.end().await;
+    assert!(end.contains("both nodes dialled, and this one has priority"), "{end}");
 }
