@@ -47,8 +47,9 @@ pub use tables::Changes;
 use crate::disk::{is_exhausted, remove_if_exists};
 use crate::{CHECKPOINT_DIR, Disk, Group, Index, OpenMode};
 use database::Database;
-use error::catch_corruption;
-use file::{Current, Paths, exists, open_checked, open_checkpoint, open_database, prepare};
+use file::{
+    Current, Paths, check_pages, exists, open_checked, open_checkpoint, open_database, prepare,
+};
 use first_error::FirstError;
 use stage::StageFile;
 use tables::{HOST, MACHINE, begin_durable, put_meta, put_pairs};
@@ -219,32 +220,29 @@ impl CheckpointStore {
         Pin::new(database, latest, &self.paths.file, Arc::clone(&self.first_error)).map(Some)
     }
 
-    /// Checks all pairs against the digests, and runs redb's integrity check.
+    /// Checks all pages against their checksums, and all pairs against the digests.
     ///
     /// # Errors
     ///
     /// [`CheckpointError::Damaged`] if a check fails, [`CheckpointError::Pinned`] if a pin exists.
     pub fn verify(&mut self) -> Result<Summary, CheckpointError> {
         self.first_error.check()?;
-        let damaged = |what: &str| CheckpointError::Damaged {
-            path: self.paths.file.clone(),
-            what: what.to_owned(),
-        };
-        let Some(pin) = self.pin()? else { return Ok(Summary::default()) };
-        let summary = pin.summary();
-        if !catch_corruption(&self.paths.file, || reader::matches_summary(&pin))? {
-            return Err(damaged("its pairs do not match its digests"));
-        }
-        drop(pin);
+        let path = &self.paths.file;
+        // The pages come first: reading a corrupt one would look like a failure of the disk.
         let current = self.current.get_mut().unwrap_or_else(PoisonError::into_inner);
-        let Some(database) = current.database.as_mut().and_then(Arc::get_mut) else {
-            return Err(CheckpointError::Pinned);
-        };
-        match catch_corruption(&self.paths.file, || Ok(database.check_integrity()))? {
-            Ok(true) => Ok(summary),
-            Ok(false) => Err(damaged("its pages failed the integrity check")),
-            Err(error) => Err(self.first_error.fault("check a checkpoint", error)),
+        if let Some(database) = &mut current.database {
+            let database = Arc::get_mut(database).ok_or(CheckpointError::Pinned)?;
+            check_pages(database, path).map_err(|error| match error {
+                CheckpointError::Damaged { .. } => error,
+                _ => self.open_failed("check a checkpoint", error),
+            })?;
         }
+        let Some(pin) = self.pin()? else { return Ok(Summary::default()) };
+        if !reader::matches_summary(&pin)? {
+            let what = "its pairs do not match its digests".to_owned();
+            return Err(CheckpointError::Damaged { path: path.clone(), what });
+        }
+        Ok(pin.summary())
     }
 
     /// Starts receiving a snapshot into a separate file, replacing any earlier stage.

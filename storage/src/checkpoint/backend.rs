@@ -13,6 +13,12 @@ use crate::DiskFile;
 /// in one burst and delay the log's small syncs.
 const SYNC_INTERVAL_BYTES: u64 = 1 << 20;
 
+/// redb reads past the end only if the file was truncated or a page number is corrupt. The disk
+/// works, so the error blames the data.
+fn beyond_the_end() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "a page is beyond the end of the file")
+}
+
 /// redb on a [`DiskFile`].
 #[derive(Debug)]
 pub(super) struct FileBackend {
@@ -44,7 +50,10 @@ impl StorageBackend for FileBackend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read_at(offset, out)
+        self.file.read_at(offset, out).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => beyond_the_end(),
+            _ => error,
+        })
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
@@ -134,7 +143,7 @@ impl StorageBackend for OverlayBackend {
     fn read(&self, offset: u64, mut out: &mut [u8]) -> io::Result<()> {
         self.with(|overlay| {
             if offset + out.len() as u64 > overlay.len {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+                return Err(beyond_the_end());
             }
             for (page, from, bytes) in pages(offset, out.len()) {
                 let (now, rest) = std::mem::take(&mut out).split_at_mut(bytes);

@@ -83,22 +83,34 @@ pub(super) fn create_database(
 /// Like [`open_checkpoint`], but checks all pages first if the file is opened for writing.
 ///
 /// The digests cover only the pairs. redb trusts its own pages, such as the list of free ones, and
-/// would carry their corruption into every later commit under a valid checksum.
+/// would carry their corruption into every later commit under a valid checksum. A reader does not
+/// need those pages, so it can still rescue the pairs.
 pub(super) fn open_checked(
     disk: &dyn Disk,
     path: &str,
     mode: CheckpointMode,
     cache_bytes: usize,
 ) -> Result<Current, CheckpointError> {
+    let check = || {
+        // Read-only, so that a corrupt file stays as it is.
+        let open = || open_database(disk, path, CheckpointMode::ReadOnly, cache_bytes);
+        check_pages(&mut catch_corruption(path, open)?, path)
+    };
     if mode == CheckpointMode::Create {
-        catch_corruption(path, || {
-            // Read-only, so that a corrupt file stays as it is. `Ok(false)` is no corruption: the
-            // checksums match, but a failed commit has leaked pages.
-            let mut database = open_database(disk, path, CheckpointMode::ReadOnly, cache_bytes)?;
-            database.check_integrity().map_err(|error| redb_error(error.into(), path))
-        })?;
+        check()?;
     }
-    open_checkpoint(disk, path, mode, cache_bytes)
+    match open_checkpoint(disk, path, mode, cache_bytes) {
+        // A corrupt format number must not pass for a later version.
+        Err(error @ CheckpointError::Newer { .. }) => check().and(Err(error)),
+        opened => opened,
+    }
+}
+
+/// Checks all pages against their checksums.
+pub(super) fn check_pages(database: &mut Database, path: &str) -> Result<(), CheckpointError> {
+    // `Ok(false)` is no corruption: the checksums match, but a failed commit has leaked pages.
+    let checked = catch_corruption(path, || Ok(database.check_integrity()))?;
+    checked.map(drop).map_err(|error| redb_error(error.into(), path))
 }
 
 /// Opens a checkpoint file and reads its metadata.

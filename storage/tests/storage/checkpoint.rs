@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_storage::{
     CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, Disk, Fault,
-    Group, Keep, MemoryDisk, PairReader, Pin, RealDisk, SimDisk, Staged,
+    Group, Keep, MemoryDisk, OpenMode, PairReader, Pin, RealDisk, SimDisk, Staged, Summary,
 };
 
 const CACHE_BYTES: usize = 1 << 20;
@@ -29,6 +29,11 @@ fn open(disk: &Arc<dyn Disk>) -> Result<CheckpointStore, CheckpointError> {
 
 fn sim(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
+}
+
+/// Verifies the file without writing to it, as `quorate verify` does.
+fn verify(disk: &SimDisk) -> Result<Summary, CheckpointError> {
+    CheckpointStore::open(sim(disk), Group::new(0), CheckpointMode::ReadOnly, CACHE_BYTES)?.verify()
 }
 
 fn key(number: u64) -> Bytes {
@@ -146,31 +151,82 @@ fn reader_returns_a_large_table_in_order_and_detects_a_bit_flip() {
     assert!(!read());
 }
 
-/// A store that opens but cannot write makes its node stop after every restart.
-#[test]
-fn file_with_a_corrupt_sector_is_refused_or_fully_usable() {
-    let (disk, path) = (SimDisk::new(1), "checkpoint/g0.redb");
+const FILE: &str = "checkpoint/g0.redb";
+
+/// Returns a disk with a closed file at index 2, and the offsets of the sectors that hold data.
+fn closed_file() -> (SimDisk, Vec<u64>) {
+    let disk = SimDisk::new(1);
     let store = open(&sim(&disk)).unwrap();
     (1..=2).for_each(|index| store.write(write(index)).unwrap());
     drop(store);
-    let mut refused = 0;
+    let file = &disk.files()[FILE];
     // Skip redb's header: its corruption can select the previous commit, as a crash does.
-    for (number, sector) in (0..).zip(disk.files()[path].chunks(512)).skip(8) {
-        if sector.iter().all(|byte| *byte == 0) {
-            continue;
+    let sectors = (0..).step_by(512).zip(file.chunks(512)).skip(8);
+    let used = sectors.filter(|(_, sector)| sector.iter().any(|byte| *byte != 0));
+    (disk, used.map(|(offset, _)| offset).collect())
+}
+
+/// Returns whether a damaged [`closed_file`] is refused. Otherwise it must be fully usable: a store
+/// that opens but cannot write makes its node stop after every restart.
+///
+/// A refusal must blame the file. After an I/O error, the operator would check the disk and retry.
+fn is_refused(disk: &SimDisk, damage: &str) -> bool {
+    let is_damaged = |error: CheckpointError| {
+        assert!(matches!(error, CheckpointError::Damaged { .. }), "{damage}: {error}");
+        true
+    };
+    let fails_to_verify = verify(disk).is_err_and(is_damaged);
+    match open(&sim(disk)) {
+        Err(error) => {
+            assert!(fails_to_verify, "{damage}: `verify` misses it: {error}");
+            is_damaged(error)
         }
-        let disk = disk.fork(Keep::All);
-        disk.zero(path, 512 * number..512 * (number + 1));
-        match open(&sim(&disk)) {
-            Err(CheckpointError::Damaged { .. }) => refused += 1,
-            Err(error) => panic!("sector {number}: {error}"),
-            Ok(mut store) => {
-                store.write(write(3)).unwrap_or_else(|error| panic!("sector {number}: {error}"));
-                check(&mut store, 3);
-            }
+        Ok(mut store) => {
+            store.write(write(3)).unwrap_or_else(|error| panic!("{damage}: {error}"));
+            check(&mut store, 3);
+            false
         }
     }
-    assert!(refused > 0);
+}
+
+#[test]
+fn file_with_a_corrupt_sector_is_refused_or_fully_usable() {
+    let (disk, sectors) = closed_file();
+    let refused = sectors.into_iter().filter(|&at| {
+        let disk = disk.fork(Keep::All);
+        disk.zero(FILE, at..at + 512);
+        is_refused(&disk, &format!("zeros at byte {at}"))
+    });
+    assert!(refused.count() > 0);
+}
+
+#[test]
+fn file_with_a_flipped_bit_is_refused_or_fully_usable() {
+    let (disk, sectors) = closed_file();
+    let file = &disk.files()[FILE];
+    let position = meta(2).position;
+    let has_meta = |at: &u64| {
+        file[*at as usize..][..512].windows(position.len()).any(|bytes| *bytes == position)
+    };
+    // Corrupt metadata can look like a later format, or like a file without a checkpoint.
+    let metadata = sectors.iter().copied().filter(has_meta).flat_map(|at| at..at + 64);
+    let sample = sectors.iter().flat_map(|&at| at..at + 512).step_by(251);
+    let refused = metadata.chain(sample).filter(|&at| {
+        let disk = disk.fork(Keep::All);
+        disk.flip_bits(FILE, at, 0x10);
+        is_refused(&disk, &format!("a flip at byte {at}"))
+    });
+    assert!(refused.count() > 0);
+}
+
+#[test]
+fn truncated_file_is_refused() {
+    let (disk, sectors) = closed_file();
+    for len in [0, 1, 100, 4096].into_iter().chain(sectors) {
+        let disk = disk.fork(Keep::All);
+        disk.open(FILE, OpenMode::Write).unwrap().set_len(len).unwrap();
+        assert!(is_refused(&disk, &format!("{len} bytes left")), "{len} bytes left");
+    }
 }
 
 #[test]
@@ -407,7 +463,9 @@ fn write_can_be_retried_after_a_full_disk() {
             let pin = store.pin().unwrap();
             disk.fail_at(disk.ops() + at, Fault::Full);
             let large = write(before + 1);
-            match store.write(&large) {
+            let written = store.write(&large);
+            verify(&disk.fork(Keep::All)).unwrap_or_else(|error| panic!("full at {at}: {error}"));
+            match written {
                 Ok(()) => break,
                 Err(CheckpointError::NoRoom { .. }) => waited += 1,
                 // A failed sync loses data and cannot be retried.
