@@ -129,6 +129,7 @@ fn raft_regression_seeds_pass() {
         (1138, "`verify` reported the data of a killed node as corrupt"),
         (2612260154, "a hello, which has no term, was taken for a message of the next term"),
         (2612261815, "a stale member list made a correct upgrade look premature"),
+        (26125632, "a corrupt page number in a checkpoint was reported as a disk error"),
     ] {
         println!("seed {seed}: {found}");
         run_raft(seed);
@@ -296,6 +297,14 @@ fn quorum_regression_seeds_pass() {
         println!("{}, seed {seed}: {found}", scenario.name());
         run_quorum(scenario, seed);
     }
+}
+
+/// In this seed, operators once removed a validator while one was Byzantine and another had a
+/// corrupt log that it had not noticed yet. The remaining six could not tolerate both.
+#[test]
+fn operators_count_a_corrupt_disk_as_a_fault() {
+    let outcome = run_cluster(&QuorumSubject::new(None), 26125494, None);
+    assert_eq!(outcome.err().map(|violation| violation.to_string()), None);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Operators pursue one change at a time, or two competing ones. They never propose a validator set
-//! that cannot tolerate the run's Byzantine nodes and lost disks.
+//! that cannot tolerate the run's Byzantine nodes, and its lost and corrupted disks.
 
 use quorate_certificate::{ChangeProposal, NewKey, Scheme, ValidatorChange, ValidatorSet};
 use quorate_engine::engine::Admin;
@@ -121,7 +121,9 @@ impl Cluster<'_> {
     /// Picks a new change proposal, and prepares the nodes and keys for it.
     fn propose_change(&mut self, base: &ValidatorSet) -> Checked {
         let Some(change_proposal) = self.next_change_proposal(base)? else { return Ok(()) };
-        if !self.votes.as_mut().is_some_and(|votes| votes.may_propose(&change_proposal)) {
+        let corrupted = self.machines.iter().filter(|machine| machine.corrupted);
+        let corrupted = corrupted.map(|machine| machine.id).collect();
+        if !self.votes.as_mut().is_some_and(|it| it.may_propose(&change_proposal, &corrupted)) {
             return Ok(());
         }
         self.log_event(|_| format!("operators propose: {change_proposal}"));

@@ -248,15 +248,20 @@ impl Votes {
     }
 
     /// Returns whether operators may propose `change_proposal`, and if so records the resulting
-    /// set. The change must be valid, and the set must tolerate the Byzantine nodes and lost disks.
-    pub(crate) fn may_propose(&mut self, change_proposal: &ChangeProposal) -> bool {
+    /// set. The change must be valid, and the set must tolerate the Byzantine nodes, the lost disks
+    /// and the `corrupted` nodes, which may lose theirs at the next start.
+    pub(crate) fn may_propose(
+        &mut self,
+        change_proposal: &ChangeProposal,
+        corrupted: &BTreeSet<NodeId>,
+    ) -> bool {
         let Some(base) = self.base() else { return false };
         let Ok(changed) = base.change(&self.of.genesis.key_chain(), change_proposal.changes())
         else {
             return false;
         };
         let epoch = base.epoch();
-        if !self.is_tolerated_by(&changed, &BTreeSet::new()) {
+        if !self.is_tolerated_by(&changed, corrupted) {
             return false;
         }
         if self.possible.0 != epoch {
