@@ -228,19 +228,22 @@ impl CheckpointStore {
     pub fn verify(&mut self) -> Result<Summary, CheckpointError> {
         self.first_error.check()?;
         let path = &self.paths.file;
+        let damaged =
+            |what: &str| CheckpointError::Damaged { path: path.clone(), what: what.to_owned() };
         // The pages come first: reading a corrupt one would look like a failure of the disk.
         let current = self.current.get_mut().unwrap_or_else(PoisonError::into_inner);
         if let Some(database) = &mut current.database {
             let database = Arc::get_mut(database).ok_or(CheckpointError::Pinned)?;
-            check_pages(database, path).map_err(|error| match error {
-                CheckpointError::Damaged { .. } => error,
-                _ => self.open_failed("check a checkpoint", error),
-            })?;
+            match check_pages(database, path) {
+                Ok(true) => {}
+                Ok(false) => return Err(damaged("its pages failed the integrity check")),
+                Err(error @ CheckpointError::Damaged { .. }) => return Err(error),
+                Err(error) => return Err(self.open_failed("check a checkpoint", error)),
+            }
         }
         let Some(pin) = self.pin()? else { return Ok(Summary::default()) };
         if !reader::matches_summary(&pin)? {
-            let what = "its pairs do not match its digests".to_owned();
-            return Err(CheckpointError::Damaged { path: path.clone(), what });
+            return Err(damaged("its pairs do not match its digests"));
         }
         Ok(pin.summary())
     }

@@ -97,6 +97,7 @@ pub(super) fn open_checked(
         check_pages(&mut catch_corruption(path, open)?, path)
     };
     if mode == CheckpointMode::Create {
+        // A repair is no reason to refuse: the checksums match, but a failed commit leaked pages.
         check()?;
     }
     match open_checkpoint(disk, path, mode, cache_bytes) {
@@ -106,11 +107,10 @@ pub(super) fn open_checked(
     }
 }
 
-/// Checks all pages against their checksums.
-pub(super) fn check_pages(database: &mut Database, path: &str) -> Result<(), CheckpointError> {
-    // `Ok(false)` is no corruption: the checksums match, but a failed commit has leaked pages.
+/// Checks all pages against their checksums. Returns `false` if redb had to repair the file.
+pub(super) fn check_pages(database: &mut Database, path: &str) -> Result<bool, CheckpointError> {
     let checked = catch_corruption(path, || Ok(database.check_integrity()))?;
-    checked.map(drop).map_err(|error| redb_error(error.into(), path))
+    checked.map_err(|error| redb_error(error.into(), path))
 }
 
 /// Opens a checkpoint file and reads its metadata.

@@ -219,6 +219,30 @@ fn file_with_a_flipped_bit_is_refused_or_fully_usable() {
     assert!(refused.count() > 0);
 }
 
+/// redb writes valid checksums, so only the digests can reveal this change.
+#[test]
+fn verify_detects_a_changed_pair_in_valid_pages() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("copy");
+    let (disk, _) = closed_file();
+    std::fs::write(&path, &disk.files()[FILE]).unwrap();
+    let database = redb::Database::open(&path).unwrap();
+    let transaction = database.begin_write().unwrap();
+    let table = redb::TableDefinition::<&[u8], &[u8]>::new("machine");
+    transaction.open_table(table).unwrap().insert(&*key(0), &b"changed"[..]).unwrap();
+    transaction.commit().unwrap();
+    drop(database);
+
+    let file = disk.open(FILE, OpenMode::Write).unwrap();
+    file.set_len(0).unwrap();
+    file.write_at(0, &std::fs::read(&path).unwrap()).unwrap();
+    let error = verify(&disk).unwrap_err();
+    assert!(
+        error.to_string().contains("is damaged: its pairs do not match its digests"),
+        "{error}"
+    );
+}
+
 #[test]
 fn truncated_file_is_refused() {
     let (disk, sectors) = closed_file();
