@@ -37,6 +37,7 @@ mod consistency;
 mod decision;
 mod driver;
 mod error;
+mod error_kind;
 mod event;
 mod frame;
 mod handler;
@@ -79,6 +80,7 @@ pub use error::{
     AdminError, CloseError, HandlerError, OpenError, ProposeError, ReadError, Resource,
     RestoreError, SubscribeError,
 };
+pub use error_kind::{Error, ErrorKind};
 pub use event::{Event, EventStream};
 pub use frame::{Frame, FrameId, FrameRole, SessionId};
 pub use handler::{Accepted, Handler, Subscription, SubscriptionControl, SubscriptionEnd};
