@@ -9,7 +9,7 @@ use quorate_certificate::{
     Audit, AuditError, AuditReport, BodyKind, Decided, DecidedFrame, Evidence, Genesis, Header,
     HistoryError, HistoryWriter, ProvenFrame, ValidatorHistory, ValueId, frames_of,
 };
-use quorate_replicator::GroupId;
+use quorate_replicator::{ErrorKind, GroupId, into_error};
 use quorate_storage::{
     Body, CheckpointMode, CheckpointStore, DataDir, DataDirError, DataMode, Entry, Group, Index,
     LogConfig, LogError, LogReader, RealDisk,
@@ -96,11 +96,23 @@ pub enum StoredAuditError {
 }
 
 impl StoredAuditError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Directory { .. } | Self::Driver { .. } | Self::Group { .. } => ErrorKind::Invalid,
+            Self::Log { .. } | Self::Differs { .. } | Self::Audit(_) | Self::Export { .. } => {
+                ErrorKind::Fault
+            }
+        }
+    }
+
     /// Returns `true` if the data failed verification, and `false` if the audit could not run.
     pub const fn is_refusal(&self) -> bool {
         matches!(self, Self::Audit(_) | Self::Differs { .. })
     }
 }
+
+into_error!(StoredAuditError);
 
 /// Verifies every decided batch that a stopped node retains in its log.
 ///

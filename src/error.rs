@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{OpenError, ReadError};
+use quorate_replicator::{ErrorKind, OpenError, ReadError, into_error};
 
 use crate::ConfigError;
 
@@ -50,6 +50,22 @@ pub enum NodeError {
     #[error(transparent)]
     Switch(quorate_host::SwitchError),
 }
+
+impl NodeError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Config(_) | Self::Transport { .. } => ErrorKind::Invalid,
+            Self::Open(error) => error.kind(),
+            Self::NotReady { .. } => ErrorKind::Unavailable,
+            Self::Stopped(_) | Self::Random(_) => ErrorKind::Fault,
+            #[cfg(feature = "hosted")]
+            Self::Switch(error) => error.kind(),
+        }
+    }
+}
+
+into_error!(NodeError);
 
 #[cfg(feature = "hosted")]
 impl From<quorate_host::SwitchError> for NodeError {

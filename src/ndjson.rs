@@ -73,6 +73,10 @@ impl fmt::Display for BadLine {
     }
 }
 
+impl std::error::Error for BadLine {}
+
+quorate_replicator::into_error!(BadLine, Invalid);
+
 /// Parses one line. `number` is used only in the error.
 ///
 /// # Errors

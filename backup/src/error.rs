@@ -1,6 +1,6 @@
 //! The errors of backups and restores.
 
-use quorate::{BackupSourceError, NodeError};
+use quorate::{BackupSourceError, ErrorKind, NodeError, into_error};
 use quorate_objects::StoreError;
 
 /// Why an operation on backups failed.
@@ -54,7 +54,21 @@ pub enum BackupError {
 }
 
 impl BackupError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Store(StoreError::Location { .. } | StoreError::Name { .. })
+            | Self::Refused { .. } => ErrorKind::Invalid,
+            Self::Store(_) | Self::Corrupt { .. } | Self::Thread(_) => ErrorKind::Fault,
+            Self::Source(error) => error.kind(),
+            Self::Restore(error) => error.kind(),
+            Self::Busy { .. } | Self::Expired { .. } => ErrorKind::Unavailable,
+        }
+    }
+
     pub(crate) fn corrupt(store: &impl ToString, object: String, problem: &'static str) -> Self {
         Self::Corrupt { location: store.to_string(), object, problem }
     }
 }
+
+into_error!(BackupError);

@@ -18,6 +18,8 @@ pub struct BackupId {
 #[non_exhaustive]
 pub struct BackupIdError;
 
+quorate::into_error!(BackupIdError, Invalid);
+
 impl BackupId {
     /// Returns the id of an encoded manifest.
     pub(crate) fn of(number: u64, manifest: &[u8]) -> Self {

@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use quorate_replicator::NodeId;
+use quorate_replicator::{ErrorKind, NodeId, into_error};
 
 /// An error while connecting to a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -48,8 +48,22 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Config { .. }
+            | Self::Identity(_)
+            | Self::ProvesNothing { .. }
+            | Self::Runtime(_) => ErrorKind::Invalid,
+            Self::Unreachable { .. } => ErrorKind::Unavailable,
+            Self::Random(_) => ErrorKind::Fault,
+        }
+    }
+
     /// Creates a configuration error for a file or one of its fields.
     pub(crate) fn config(place: impl Display, problem: impl Into<String>) -> Self {
         Self::Config { file: place.to_string(), problem: problem.into() }
     }
 }
+
+into_error!(ClientError);

@@ -12,9 +12,9 @@ use bytes::Bytes;
 use futures_util::stream;
 use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
-    DecidedBatch, Decision, Event, EventStream, Frame, FrameId, FrameRole, GroupId, Handler,
-    Health, MemberChange, NodeId, Pinned, Position, ProposeError, ReadError, Replicator, Scope,
-    ShardKey, Signer, Status, SubscribeError, Subscription,
+    DecidedBatch, Decision, ErrorKind, Event, EventStream, Frame, FrameId, FrameRole, GroupId,
+    Handler, Health, MemberChange, NodeId, Pinned, Position, ProposeError, ReadError, Replicator,
+    Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 use quorate_shard::kv::KvReadError;
 use quorate_transport_quic::QuicClient;
@@ -383,7 +383,8 @@ impl Remote {
                 ProposeError::NotLeader { .. } if !call.is_over() => {}
                 _ if !call.may_have_been_read => return Err(error),
                 // An earlier attempt may have succeeded despite this refusal.
-                ProposeError::Overloaded { .. } | ProposeError::StorageFull if !call.is_over() => {}
+                _ if !call.is_over()
+                    && matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Full) => {}
                 _ => return Ok(unknown()),
             }
             self.pause(&call).await;

@@ -24,7 +24,9 @@ use quorate_engine::{
     Effects, GroupStores, HandOver, HandOverError, HostCore, Inheritance, RecoveredCheckpoint,
     Start, Stores, StoresConfig,
 };
-use quorate_replicator::{ClusterId, Durability, GroupId, NodeId, OpenError, Position, SessionId};
+use quorate_replicator::{
+    ClusterId, Durability, ErrorKind, GroupId, NodeId, OpenError, Position, SessionId, into_error,
+};
 use quorate_storage::{
     CheckpointMode, CheckpointStore, DataDir, DataMode, Disk as _, Group, Identity, RealDisk,
 };
@@ -206,6 +208,21 @@ pub enum SwitchError {
         backup: String,
     },
 }
+
+impl SwitchError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Open(error) => error.kind(),
+            Self::Unsure { .. } | Self::Same { .. } => ErrorKind::Conflict,
+            Self::InMemory | Self::Backup { .. } => ErrorKind::Invalid,
+            Self::Write { .. } | Self::Differs { .. } => ErrorKind::Fault,
+            Self::InForce { .. } => ErrorKind::OutcomeUnknown,
+        }
+    }
+}
+
+into_error!(SwitchError);
 
 /// The state that a driver has left for another to [take over](crate::Hosted::take_over).
 ///

@@ -9,7 +9,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{CalendarTime, ClusterId, Consistency, GroupId, LogTime, NodeId, Position, Timeline};
+use crate::{
+    CalendarTime, ClusterId, Consistency, ErrorKind, GroupId, LogTime, NodeId, Position, Timeline,
+    denial_prefix, into_error,
+};
 
 /// What a backup requests from a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,8 +161,19 @@ pub struct BackupSourceError {
 }
 
 impl BackupSourceError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        // A client puts the name of the node before the problem.
+        match self.problem.contains(denial_prefix::FORBIDDEN) {
+            true => ErrorKind::Denied,
+            false => ErrorKind::Unavailable,
+        }
+    }
+
     /// Creates an error with this message.
     pub fn new(problem: impl fmt::Display) -> Self {
         Self { problem: problem.to_string() }
     }
 }
+
+into_error!(BackupSourceError);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Position, Proof};
+use crate::{ErrorKind, Position, Proof, into_error};
 
 /// The outcome of a proposed frame.
 ///
@@ -95,6 +95,10 @@ pub struct DecidedBatch {
     pub proof: Bytes,
 }
 
+/// Begins the reason of a [`Moved`](crate::Moved). This text is hashed into the history and parsed
+/// by clients, so it must not change. It is short enough that a session never forgets it.
+pub(crate) const MOVED_PREFIX: &str = "the namespace has moved to group g";
+
 /// Why a frame was decided as rejected. Final, and the same on all nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
@@ -116,3 +120,17 @@ pub enum Rejection {
         reason: String,
     },
 }
+
+impl Rejection {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::IdReused => ErrorKind::Invalid,
+            Self::Expired => ErrorKind::Unavailable,
+            Self::Refused { reason } if reason.starts_with(MOVED_PREFIX) => ErrorKind::Unavailable,
+            Self::Refused { reason } => ErrorKind::Invalid.unless_denial(reason),
+        }
+    }
+}
+
+into_error!(Rejection);

@@ -8,7 +8,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use serde::de::DeserializeOwned;
 
-use crate::{Clock, Durability, NodeId, OpenError, Replicator, StateMachine, Transport};
+use crate::{
+    Clock, Durability, ErrorKind, NodeId, OpenError, Replicator, StateMachine, Transport,
+    into_error,
+};
 
 /// A named factory for a [`Replicator`], with its own configuration type.
 #[async_trait]
@@ -237,6 +240,8 @@ pub struct Unregistered {
     pub way_out: Option<String>,
 }
 
+into_error!(Unregistered, Invalid);
+
 fn advice_text(known: &[&str], way_out: &Option<String>) -> String {
     match (way_out, known) {
         (Some(way_out), _) => way_out.clone(),
@@ -264,3 +269,15 @@ pub enum RegistryError {
     #[error(transparent)]
     Open(#[from] OpenError),
 }
+
+impl RegistryError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Unregistered(_) | Self::Config { .. } => ErrorKind::Invalid,
+            Self::Open(error) => error.kind(),
+        }
+    }
+}
+
+into_error!(RegistryError);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{NameError, NodeId, Position};
+use crate::{ErrorKind, NameError, NodeId, Position, into_error};
 
 /// A limited resource that can be exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
@@ -106,6 +106,23 @@ pub enum ProposeError {
 }
 
 impl ProposeError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Closed { submitted: true } | Self::Faulted { submitted: true, .. } => {
+                ErrorKind::OutcomeUnknown
+            }
+            Self::Overloaded { .. } | Self::NotLeader { .. } | Self::Unreachable { .. } => {
+                ErrorKind::Unavailable
+            }
+            Self::StorageFull => ErrorKind::Full,
+            Self::TooLarge { .. } => ErrorKind::Invalid,
+            Self::Invalid { reason } => ErrorKind::Invalid.unless_denial(reason),
+            Self::SessionEnded | Self::Closed { .. } => ErrorKind::Closed,
+            Self::Faulted { .. } => ErrorKind::Fault,
+        }
+    }
+
     /// Returns whether this call's frame may still be committed. Earlier calls with the same id are
     /// not taken into account.
     pub fn may_commit(&self) -> bool {
@@ -121,6 +138,8 @@ impl ProposeError {
         }
     }
 }
+
+into_error!(ProposeError);
 
 impl From<NameError> for ProposeError {
     fn from(error: NameError) -> Self {
@@ -221,6 +240,27 @@ pub enum ReadError {
     },
 }
 
+impl ReadError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Timeout
+            | Self::TooStale { .. }
+            | Self::Overloaded { .. }
+            | Self::NotJoined { .. }
+            | Self::Moving { .. } => ErrorKind::Unavailable,
+            Self::Unreachable { problem } => ErrorKind::Unavailable.unless_denial(problem),
+            Self::NoCheckpoint | Self::NoProof { .. } => ErrorKind::Conflict,
+            // The forgotten decision may have been a rejection.
+            Self::Forgotten => ErrorKind::OutcomeUnknown,
+            Self::Closed => ErrorKind::Closed,
+            Self::Checkpoint { .. } | Self::Faulted { .. } => ErrorKind::Fault,
+        }
+    }
+}
+
+into_error!(ReadError);
+
 /// Why a membership change or leadership transfer failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -267,6 +307,22 @@ pub enum AdminError {
         cause: String,
     },
 }
+
+impl AdminError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Unsupported { .. } => ErrorKind::Invalid,
+            Self::Refused { reason } => ErrorKind::Invalid.unless_denial(reason),
+            Self::NotLeader { .. } | Self::Unreachable { .. } => ErrorKind::Unavailable,
+            Self::Unfinished { .. } => ErrorKind::OutcomeUnknown,
+            Self::Closed => ErrorKind::Closed,
+            Self::Faulted { .. } => ErrorKind::Fault,
+        }
+    }
+}
+
+into_error!(AdminError);
 
 /// Why a subscription could not begin.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -318,6 +374,22 @@ pub enum SubscribeError {
     },
 }
 
+impl SubscribeError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Compacted { .. } => ErrorKind::Conflict,
+            Self::Ahead { .. } => ErrorKind::Invalid,
+            Self::Overloaded { .. } => ErrorKind::Unavailable,
+            Self::Unreachable { problem } => ErrorKind::Unavailable.unless_denial(problem),
+            Self::Closed => ErrorKind::Closed,
+            Self::Faulted { .. } => ErrorKind::Fault,
+        }
+    }
+}
+
+into_error!(SubscribeError);
+
 /// Converts a failure to read the node's current position.
 impl From<ReadError> for SubscribeError {
     fn from(error: ReadError) -> Self {
@@ -351,6 +423,8 @@ impl HandlerError {
         Self(cause.into())
     }
 }
+
+into_error!(HandlerError, Fault);
 
 /// Why a node could not be opened. Nothing was changed on disk unless the message says so.
 #[derive(Debug, thiserror::Error)]
@@ -395,6 +469,18 @@ pub enum OpenError {
     NoRuntime,
 }
 
+impl OpenError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Config { .. } | Self::Driver { .. } | Self::NoRuntime => ErrorKind::Invalid,
+            Self::Directory { .. } | Self::Corrupt { .. } | Self::Restore(_) => ErrorKind::Fault,
+        }
+    }
+}
+
+into_error!(OpenError);
+
 /// Why a state machine could not restore a checkpoint.
 #[derive(Debug, thiserror::Error)]
 #[error("checkpoint cannot be restored: {problem}")]
@@ -410,6 +496,8 @@ impl RestoreError {
     }
 }
 
+into_error!(RestoreError, Fault);
+
 /// An error reported while closing. The node is closed regardless.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -421,3 +509,5 @@ pub enum CloseError {
         cause: String,
     },
 }
+
+into_error!(CloseError, Fault);

@@ -1,6 +1,8 @@
 //! What a caller should do about an error, and one error type that covers all operations.
 
-use std::fmt;
+use std::{fmt, io};
+
+use crate::denial_prefix;
 
 /// What an error means for the caller. Every error of the facade has a `kind()`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -27,6 +29,19 @@ pub enum ErrorKind {
     Closed,
     /// A node has stopped, or data is unreadable. An operator has to act.
     Fault,
+}
+
+impl ErrorKind {
+    /// Returns the kind of the access denial that `reason` spells out, or else `self`.
+    pub(crate) fn unless_denial(self, reason: &str) -> Self {
+        let denials = [
+            (denial_prefix::FORBIDDEN, Self::Denied),
+            (denial_prefix::RATE_LIMIT, Self::Unavailable),
+            (denial_prefix::SIZE_LIMIT, Self::Full),
+            (denial_prefix::UNSAFE_CHANGE, Self::Invalid),
+        ];
+        denials.into_iter().find(|(prefix, _)| reason.starts_with(prefix)).map_or(self, |it| it.1)
+    }
 }
 
 /// An error of any operation. Every error of the facade converts into it, so `?` works across
@@ -75,4 +90,45 @@ impl std::error::Error for Error {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         self.cause.source()
     }
+}
+
+/// Lets `?` work on the files and sockets of an application, too.
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        use io::ErrorKind as Io;
+        let kind = match error.kind() {
+            Io::ConnectionRefused | Io::HostUnreachable | Io::NetworkUnreachable => {
+                ErrorKind::Unavailable
+            }
+            Io::AlreadyExists | Io::AddrInUse => ErrorKind::Conflict,
+            Io::NotFound | Io::InvalidInput | Io::AddrNotAvailable => ErrorKind::Invalid,
+            Io::PermissionDenied => ErrorKind::Denied,
+            Io::StorageFull | Io::QuotaExceeded => ErrorKind::Full,
+            _ => ErrorKind::Fault,
+        };
+        Self::new(kind, error)
+    }
+}
+
+/// Converts an error type that has a `kind()` into [`Error`]. With a second argument, it also
+/// defines a `kind()` that always returns this variant of [`ErrorKind`].
+#[doc(hidden)]
+#[macro_export]
+macro_rules! into_error {
+    ($error:ty) => {
+        impl From<$error> for $crate::Error {
+            fn from(error: $error) -> Self {
+                Self::new(error.kind(), error)
+            }
+        }
+    };
+    ($error:ty, $kind:ident) => {
+        impl $error {
+            #[doc = concat!("Returns the kind, which is always `", stringify!($kind), "`.")]
+            pub fn kind(&self) -> $crate::ErrorKind {
+                $crate::ErrorKind::$kind
+            }
+        }
+        $crate::into_error!($error);
+    };
 }

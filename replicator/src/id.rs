@@ -182,6 +182,8 @@ pub enum IdError {
     },
 }
 
+crate::into_error!(IdError, Invalid);
+
 fn excerpt(text: &str) -> String {
     text.chars().take(64).collect()
 }

@@ -26,6 +26,8 @@
 //! 5. **Bounded.** Every queue has a limit in [`limits`] or in the driver's configuration, and
 //!    reaching the limit produces a typed result.
 
+#[doc(hidden)]
+pub mod denial_prefix;
 pub mod key_file;
 pub mod limits;
 

@@ -2,11 +2,8 @@
 
 use std::fmt;
 
+use crate::decision::MOVED_PREFIX;
 use crate::{GroupId, Rejection};
-
-/// This text is hashed into the history and parsed by clients, so it must not change. It is short
-/// enough that a session never forgets it.
-const PREFIX: &str = "the namespace has moved to group g";
 
 /// A group has rejected a frame, because its namespace is in another group or on the way there.
 ///
@@ -31,7 +28,7 @@ impl Moved {
 
     /// Recognises the text of this rejection.
     pub fn from_reason(reason: &str) -> Option<Self> {
-        let number = reason.strip_prefix(PREFIX)?.parse().ok()?;
+        let number = reason.strip_prefix(MOVED_PREFIX)?.parse().ok()?;
         Some(Self::to(GroupId::new(number)))
     }
 
@@ -46,6 +43,6 @@ impl Moved {
 
 impl fmt::Display for Moved {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}", self.to.number())
+        write!(f, "{MOVED_PREFIX}{}", self.to.number())
     }
 }

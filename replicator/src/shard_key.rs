@@ -192,6 +192,8 @@ pub struct NameError {
     problem: String,
 }
 
+crate::into_error!(NameError, Invalid);
+
 #[cfg(test)]
 mod tests {
     use super::*;

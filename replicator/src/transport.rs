@@ -7,7 +7,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use crate::{Member, NodeId};
+use crate::{ErrorKind, Member, NodeId, into_error};
 
 /// Carries messages between the nodes of one cluster.
 ///
@@ -168,6 +168,19 @@ pub enum SendError {
     Closed,
 }
 
+impl SendError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::UnknownPeer(_) | Self::TooLarge(_) => ErrorKind::Invalid,
+            Self::QueueFull => ErrorKind::Unavailable,
+            Self::Closed => ErrorKind::Closed,
+        }
+    }
+}
+
+into_error!(SendError);
+
 /// Identifies a bulk body, so that an interrupted transfer can be resumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct BulkId(pub u128);
@@ -248,3 +261,17 @@ pub enum BulkError {
     #[error("the transport is closed")]
     Closed,
 }
+
+impl BulkError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::UnknownPeer(_) => ErrorKind::Invalid,
+            Self::Refused(_) | Self::Unreachable(_) => ErrorKind::Unavailable,
+            Self::Source(_) => ErrorKind::Fault,
+            Self::Closed => ErrorKind::Closed,
+        }
+    }
+}
+
+into_error!(BulkError);

@@ -147,6 +147,8 @@ pub enum AnswerError {
     Malformed,
 }
 
+quorate_replicator::into_error!(AnswerError, ReplyLost);
+
 /// A list that fails to decode once it exceeds `MAX` items, so that a small input cannot cause a
 /// large allocation.
 #[derive(Clone, Debug, PartialEq, Eq)]

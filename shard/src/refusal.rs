@@ -3,6 +3,7 @@
 //! Variant names are hashed into the history, and application rules may hash the error texts.
 //! Neither may change.
 
+use quorate_replicator::{ErrorKind, into_error};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Denial;
@@ -87,6 +88,22 @@ pub enum Refusal {
 }
 
 impl Refusal {
+    /// Returns what the error means for the caller. An extension's own refusal is a conflict.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::StateFull { .. } => ErrorKind::Full,
+            Self::UnknownVersion { .. }
+            | Self::UnknownKind { .. }
+            | Self::Malformed { .. }
+            | Self::KeyEmpty
+            | Self::KeyTooLarge { .. }
+            | Self::TooMany { .. }
+            | Self::ReplyTooLarge { .. } => ErrorKind::Invalid,
+            Self::Other { .. } => self.denial().map_or(ErrorKind::Conflict, |it| it.kind()),
+            Self::BatchRepliesTooLarge { .. } => ErrorKind::Unavailable,
+        }
+    }
+
     /// Checks `count` against `limit`. `what` names the quantity.
     ///
     /// # Errors
@@ -112,6 +129,8 @@ impl Refusal {
         }
     }
 }
+
+into_error!(Refusal);
 
 /// Uses a variant that clients of release 0.1.0 can decode.
 impl From<Denial> for Refusal {

@@ -55,6 +55,8 @@ pub enum ConfigError {
     },
 }
 
+quorate_replicator::into_error!(ConfigError, Invalid);
+
 /// Returns the known name that shares the longest prefix plus suffix with `name`.
 fn nearest<'a>(name: &str, known: &'a [String]) -> &'a str {
     let shared = |candidate: &str| {

@@ -10,6 +10,7 @@ mod config;
 mod custom_driver;
 mod deprecated;
 mod driver_switch;
+mod error_kinds;
 mod moves;
 mod open;
 mod problems;

@@ -4,10 +4,12 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Commit, Decision, Frame, Moved, ProposeError, Replicator, ShardKey, Signer};
+use quorate::{
+    Commit, Decision, ErrorKind, Frame, Moved, ProposeError, Replicator, ShardKey, Signer,
+};
 use tokio::time::Instant;
 
-use super::retry::{ATTEMPT_TIMEOUT, Backoff, is_transient};
+use super::retry::{ATTEMPT_TIMEOUT, Backoff};
 use crate::exit::Failure;
 
 /// Frames that are proposed together, in the order of their serials.
@@ -102,7 +104,7 @@ impl Chunk {
                         frames_per_call = 1;
                         continue;
                     }
-                    Err(error) if is_transient(&error) => error.to_string(),
+                    Err(error) if error.kind() == ErrorKind::Unavailable => error.to_string(),
                     Err(error) => {
                         return Err(Failure::service(format!(
                             "{error}; run the same command again to resume"

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use quorate::ProposeError;
-
 /// How long one attempt may take.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -26,14 +24,4 @@ impl Backoff {
         tokio::time::sleep(self.0).await;
         self.0 = (self.0 * 2).min(PAUSE_MAX);
     }
-}
-
-/// Returns whether a retry may succeed.
-pub(super) fn is_transient(error: &ProposeError) -> bool {
-    matches!(
-        error,
-        ProposeError::Overloaded { .. }
-            | ProposeError::NotLeader { .. }
-            | ProposeError::Unreachable { .. }
-    )
 }

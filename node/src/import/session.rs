@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use quorate::limits::SESSION_IDLE_MS;
 use quorate::{
-    Consistency, Decision, Frame, FrameId, GroupId, Moved, ProposeError, ReadError, Rejection,
-    Replicator, SessionId, ShardKey, Signer,
+    Consistency, Decision, ErrorKind, Frame, FrameId, GroupId, Moved, ProposeError, ReadError,
+    Rejection, Replicator, SessionId, ShardKey, Signer,
 };
 use tokio::time::Instant;
 
 use super::chunk::{Chunk, ChunkResult, sign};
 use super::operation;
 use super::pass::Pass;
-use super::retry::{ATTEMPT_TIMEOUT, Backoff, is_transient};
+use super::retry::{ATTEMPT_TIMEOUT, Backoff};
 use super::state::ImportState;
 use super::window::WINDOW_FRAMES;
 use crate::cli::ImportArgs;
@@ -270,11 +270,8 @@ impl<'a> Session<'a> {
                 Ok(decision) => return Ok(Some(decision)),
                 Err(ReadError::Forgotten) => return Ok(None),
                 // An election is in progress, or a node is restarting.
-                Err(
-                    ReadError::Timeout
-                    | ReadError::Overloaded { .. }
-                    | ReadError::Unreachable { .. },
-                ) if Instant::now() < deadline => {}
+                Err(error)
+                    if error.kind() == ErrorKind::Unavailable && Instant::now() < deadline => {}
                 Err(error) => return Err(Failure::service(error)),
             }
             backoff.wait().await;
@@ -316,7 +313,7 @@ impl<'a> Session<'a> {
                     Ok(Decision::Timeout | Decision::Undecided) => {
                         "no decision in time".to_string()
                     }
-                    Err(error) if is_transient(&error) => error.to_string(),
+                    Err(error) if error.kind() == ErrorKind::Unavailable => error.to_string(),
                     Err(ProposeError::SessionEnded) => return Err(Failure::service(SESSION_GONE)),
                     Err(error) => return Err(Failure::service(error)),
                 };

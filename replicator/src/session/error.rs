@@ -1,7 +1,7 @@
 //! Errors of a session.
 
 use super::attempt::Attempt;
-use crate::{Health, ProposeError, Rejection};
+use crate::{ErrorKind, Health, ProposeError, Rejection, into_error};
 
 /// Why a proposal failed or has an unknown outcome.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +28,17 @@ pub enum SessionError {
 }
 
 impl SessionError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Rejected(rejection) => rejection.kind(),
+            // The session continues under a new id.
+            Self::Propose(ProposeError::SessionEnded) => ErrorKind::Unavailable,
+            Self::Propose(error) => error.kind(),
+            Self::Unknown { .. } => ErrorKind::OutcomeUnknown,
+        }
+    }
+
     /// Returns whether the payload may have been committed, or may still be.
     pub fn may_commit(&self) -> bool {
         match self {
@@ -51,6 +62,8 @@ impl SessionError {
     }
 }
 
+into_error!(SessionError);
+
 /// Why closing a session failed. Groups in which it stays open end it after the idle timeout.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -62,6 +75,18 @@ pub enum SessionCloseError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
 }
+
+impl SessionCloseError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Timeout => ErrorKind::OutcomeUnknown,
+            Self::Propose(error) => error.kind(),
+        }
+    }
+}
+
+into_error!(SessionCloseError);
 
 fn reason_text(attempt: &Attempt, error: &Option<ProposeError>) -> String {
     match error {

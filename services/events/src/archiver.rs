@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::ShardKey;
+use quorate_replicator::{ErrorKind, ShardKey, into_error};
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions, WaitingQuery};
 
 use crate::limits::LEASE_MS_MIN;
@@ -114,6 +114,19 @@ pub enum ArchiveError {
         cause: StorageError,
     },
 }
+
+impl ArchiveError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Read(error) => error.kind(),
+            Self::Write(error) => error.kind(),
+            Self::Storage { .. } => ErrorKind::Unavailable,
+        }
+    }
+}
+
+into_error!(ArchiveError);
 
 /// Moves the [closed](EventStore::archive) streams of a namespace to an [`Archive`].
 ///

@@ -5,7 +5,7 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_replicator::ShardKey;
+use quorate_replicator::{Error, ErrorKind, ShardKey};
 use quorate_shard::kv::{KvError, KvReadError};
 use serde_bytes::Bytes as ByteString;
 
@@ -118,9 +118,29 @@ pub enum ExecuteError<E = Infallible> {
 }
 
 impl<E> ExecuteError<E> {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Rejected(_) | Self::Contended { .. } => ErrorKind::Conflict,
+            Self::Read(error) => error.kind(),
+            Self::Write(error) => error.kind(),
+            Self::Decode { .. } => ErrorKind::Fault,
+            Self::Encode(_) => ErrorKind::Invalid,
+        }
+    }
+
     /// Returns whether the command may have taken effect, or may still do so.
     pub fn may_commit(&self) -> bool {
         matches!(self, Self::Write(error) if error.may_commit())
+    }
+}
+
+impl<E> From<ExecuteError<E>> for Error
+where
+    ExecuteError<E>: std::error::Error + Send + Sync + 'static,
+{
+    fn from(error: ExecuteError<E>) -> Self {
+        Self::new(error.kind(), error)
     }
 }
 

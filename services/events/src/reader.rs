@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{Consistency, InFlight, ProposeError, ReadError, SessionError, ShardKey};
+use quorate_replicator::{Consistency, ErrorKind, InFlight, ShardKey, into_error};
 use quorate_shard::Refusal;
 use quorate_shard::kv::{KvError, KvReadError, Sleep, WaitingQuery};
 use tokio::time::Instant;
@@ -68,24 +68,26 @@ pub enum SubscriptionError {
 }
 
 impl SubscriptionError {
-    /// Returns whether the cause, such as an election or a lost connection, passes by itself.
-    pub fn is_transient(&self) -> bool {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Read(KvReadError::Read(error)) => {
-                !matches!(error, ReadError::Closed | ReadError::Faulted { .. })
-            }
-            Self::Group(KvError::Session(SessionError::Propose(error))) => matches!(
-                error,
-                ProposeError::Overloaded { .. }
-                    | ProposeError::NotLeader { .. }
-                    | ProposeError::Unreachable { .. }
-            ),
-            // A sync may be repeated, whatever its outcome was.
-            Self::Group(error) => error.may_commit(),
-            Self::Lost | Self::Read(_) => false,
+            Self::Lost => ErrorKind::Conflict,
+            Self::Read(error) => error.kind(),
+            Self::Group(error) => error.kind(),
         }
     }
+
+    /// Returns whether the cause, such as an election or a lost connection, passes by itself.
+    pub fn is_transient(&self) -> bool {
+        // A sync may be repeated, whatever its outcome was.
+        matches!(
+            self.kind(),
+            ErrorKind::Unavailable | ErrorKind::OutcomeUnknown | ErrorKind::ReplyLost
+        )
+    }
 }
+
+into_error!(SubscriptionError);
 
 #[derive(Debug)]
 pub(crate) struct Reader {

@@ -1,6 +1,6 @@
 //! Optimistic read-modify-write of a stream, with retries on conflict.
 
-use quorate_replicator::ShardKey;
+use quorate_replicator::{ErrorKind, ShardKey, into_error};
 use quorate_shard::kv::{KvError, KvReadError};
 
 use crate::backoff::ATTEMPTS_MAX;
@@ -49,11 +49,22 @@ pub enum UpdateError {
 }
 
 impl UpdateError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Read(error) => error.kind(),
+            Self::Write(error) => error.kind(),
+            Self::Contended => ErrorKind::Conflict,
+        }
+    }
+
     /// Returns whether the update may have taken effect, or may still do so.
     pub fn may_commit(&self) -> bool {
         matches!(self, Self::Write(error) if error.may_commit())
     }
 }
+
+into_error!(UpdateError);
 
 impl EventStore {
     /// Computes an append from a stream's current state and applies it at most once.

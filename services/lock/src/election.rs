@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{InFlight, ReadError, ShardKey};
+use quorate_replicator::{ErrorKind, InFlight, ShardKey};
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions};
 use tokio::time::{Instant, sleep};
 
@@ -145,9 +145,7 @@ impl Election {
                 Ok(leader) => return Ok(leader),
                 Err(error) => {
                     let deadline = give_up_at.get_or_insert_with(|| self.locks.deadline());
-                    let is_transient =
-                        matches!(&error, KvReadError::Read(error) if *error != ReadError::Closed);
-                    if !is_transient || Instant::now() >= *deadline {
+                    if error.kind() != ErrorKind::Unavailable || Instant::now() >= *deadline {
                         return Err(error);
                     }
                     sleep(RETRY_DELAY).await;

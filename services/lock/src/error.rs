@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{ProposeError, SessionError};
+use quorate_replicator::{ErrorKind, ProposeError, SessionError, into_error};
 use quorate_shard::kv::KvError;
 
 /// Why acquiring or releasing a lock failed.
@@ -40,6 +40,19 @@ pub enum LockError {
 }
 
 impl LockError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Held { .. } => ErrorKind::Conflict,
+            Self::QueueFull => ErrorKind::Unavailable,
+            Self::Kv(error) => error.kind(),
+            Self::LeaseEnded => ErrorKind::Closed,
+            Self::Unanswered(_) | Self::RuntimeEnded | Self::RefusedLater(_) => {
+                ErrorKind::OutcomeUnknown
+            }
+        }
+    }
+
     /// Returns whether a request of the failed call may have taken effect, or may still do so.
     ///
     /// A waiter that is known to have left the queue has no effect.
@@ -63,6 +76,8 @@ impl LockError {
         }
     }
 }
+
+into_error!(LockError);
 
 impl From<KvError> for LockError {
     fn from(error: KvError) -> Self {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{Attempt, ProposeError, SessionError};
+use quorate_replicator::{Attempt, ErrorKind, ProposeError, SessionError};
 use quorate_shard::kv::KvError;
 
 /// The timeout of a single request.
@@ -13,19 +13,14 @@ pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Returns whether the error is a timeout or a transient failure.
 pub(crate) fn is_retryable(error: &KvError) -> bool {
-    let KvError::Session(error) = error else { return false };
     match error {
-        SessionError::Unknown { error: None, .. } => true,
-        SessionError::Unknown { error: Some(error), .. } | SessionError::Propose(error) => {
-            matches!(
-                error,
-                ProposeError::Overloaded { .. }
-                    | ProposeError::NotLeader { .. }
-                    | ProposeError::Unreachable { .. }
-                    | ProposeError::SessionEnded
-            )
-        }
-        _ => false,
+        // A request of a lock may be repeated whatever its outcome was, even in a new session.
+        KvError::Session(SessionError::Unknown { error, .. }) => match error {
+            None | Some(ProposeError::SessionEnded) => true,
+            Some(cause) => cause.kind() == ErrorKind::Unavailable,
+        },
+        // The caller learns of a rate limit: rapid retries would starve its other writes.
+        error => error.kind() == ErrorKind::Unavailable && error.denial().is_none(),
     }
 }
 

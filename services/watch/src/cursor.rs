@@ -91,3 +91,5 @@ impl FromStr for WatchCursor {
 #[error("expected the cursor of a watch, such as 17 or 18.2")]
 #[non_exhaustive]
 pub struct ParseCursorError;
+
+quorate_replicator::into_error!(ParseCursorError, Invalid);

@@ -1,5 +1,6 @@
 //! Why a watch cannot start or continue.
 
+use quorate_replicator::{ErrorKind, into_error};
 use quorate_shard::kv::KvReadError;
 
 /// Why a watch cannot start or continue.
@@ -43,6 +44,19 @@ pub enum WatchError {
     #[error(transparent)]
     Read(KvReadError),
 }
+
+impl WatchError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Compacted { .. } => ErrorKind::Conflict,
+            Self::Ahead { .. } | Self::PrefixTooLong { .. } => ErrorKind::Invalid,
+            Self::Read(error) => error.kind(),
+        }
+    }
+}
+
+into_error!(WatchError);
 
 impl From<KvReadError> for WatchError {
     fn from(error: KvReadError) -> Self {

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Bytes, Consistency, ReadError, ShardKey};
+use quorate_replicator::{Bytes, Consistency, ErrorKind, ReadError, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::{Changes, KvReadError, LongPoll, ReadOptions, Reads};
 use quorate_shard::limits::KEY_BYTES_MAX;
@@ -214,7 +214,7 @@ impl Watch {
 
     /// Plans the retry of a failed request, unless the error is final.
     fn recover(&mut self, cause: ReadError, is_check: bool) -> Result<(), WatchError> {
-        if matches!(cause, ReadError::Closed | ReadError::Faulted { .. }) {
+        if cause.kind() != ErrorKind::Unavailable {
             return Err(WatchError::Read(cause.into()));
         }
         if is_check {

@@ -6,6 +6,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use quorate_replicator::{ErrorKind, denial_prefix, into_error};
+
 /// Begins the detail of a [lockout](Denial::is_lockout). This text is parsed, and must not change.
 const LOCKOUT: &str = "the rules are from another driver";
 
@@ -38,17 +40,26 @@ impl DenialKind {
     const ALL: [Self; 4] = [Self::Forbidden, Self::RateLimit, Self::SizeLimit, Self::UnsafeChange];
 
     const fn prefix(self) -> &'static str {
-        // These texts are parsed and hashed into the history, and must not change.
         match self {
-            Self::Forbidden => "access denied: ",
-            Self::RateLimit => "rate limit exceeded: ",
-            Self::SizeLimit => "size limit exceeded: ",
-            Self::UnsafeChange => "unsafe policy change: ",
+            Self::Forbidden => denial_prefix::FORBIDDEN,
+            Self::RateLimit => denial_prefix::RATE_LIMIT,
+            Self::SizeLimit => denial_prefix::SIZE_LIMIT,
+            Self::UnsafeChange => denial_prefix::UNSAFE_CHANGE,
         }
     }
 }
 
 impl Denial {
+    /// Returns what the error means for the caller. The field `kind` names the cause.
+    pub fn kind(&self) -> ErrorKind {
+        match self.kind {
+            DenialKind::Forbidden => ErrorKind::Denied,
+            DenialKind::RateLimit => ErrorKind::Unavailable,
+            DenialKind::SizeLimit => ErrorKind::Full,
+            DenialKind::UnsafeChange => ErrorKind::Invalid,
+        }
+    }
+
     pub(crate) fn new(kind: DenialKind, detail: impl fmt::Display) -> Self {
         Self { kind, message: format!("{}{detail}", kind.prefix()) }
     }
@@ -90,3 +101,5 @@ impl Denial {
         wait.parse().ok().filter(|_| self.kind == DenialKind::RateLimit).map(Duration::from_millis)
     }
 }
+
+into_error!(Denial);

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorate_replicator::GroupId;
+use quorate_replicator::{ErrorKind, GroupId, into_error};
 
 use super::denial::Denial;
 use super::policy_error::PolicyError;
@@ -44,6 +44,18 @@ pub enum AccessError {
 }
 
 impl AccessError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Invalid(error) => error.kind(),
+            Self::Read(error) => error.kind(),
+            Self::Write(error) => error.kind(),
+            Self::Signing(_) | Self::Differs { .. } => ErrorKind::Fault,
+            Self::Contended => ErrorKind::Conflict,
+            Self::Unfinished { .. } => ErrorKind::OutcomeUnknown,
+        }
+    }
+
     /// Returns whether the change may have taken effect in some group. If so,
     /// [`Access::sync`](super::Access::sync) gives all groups the same policy.
     pub fn may_commit(&self) -> bool {
@@ -63,3 +75,5 @@ impl AccessError {
         }
     }
 }
+
+into_error!(AccessError);

@@ -4,3 +4,5 @@
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PolicyError(pub(super) String);
+
+quorate_replicator::into_error!(PolicyError, Invalid);

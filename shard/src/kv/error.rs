@@ -1,7 +1,8 @@
-//! The error of a write.
+//! The error of a write, and the kinds of failed writes and reads.
 
-use quorate_replicator::{Position, ProposeError, Rejection, SessionError};
+use quorate_replicator::{ErrorKind, Position, ProposeError, Rejection, SessionError, into_error};
 
+use super::reads::KvReadError;
 use crate::Refusal;
 use crate::access::Denial;
 use crate::envelope::AnswerError;
@@ -42,6 +43,16 @@ pub enum KvError {
 }
 
 impl KvError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::CompareFailed { .. } => ErrorKind::Conflict,
+            Self::Refused(refusal) => refusal.kind(),
+            Self::Session(error) => error.kind(),
+            Self::ReplyForgotten { .. } | Self::Answer { .. } => ErrorKind::ReplyLost,
+        }
+    }
+
     /// Returns whether the operation may have taken effect, or may still do so.
     pub fn may_commit(&self) -> bool {
         match self {
@@ -63,6 +74,22 @@ impl KvError {
         }
     }
 }
+
+into_error!(KvError);
+
+impl KvReadError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Read(error) => error.kind(),
+            Self::NotReached { .. } => ErrorKind::Invalid,
+            Self::Refused(refusal) => refusal.kind(),
+            Self::Answer { .. } => ErrorKind::Fault,
+        }
+    }
+}
+
+into_error!(KvReadError);
 
 fn actual_text(actual: &u64) -> String {
     match actual {

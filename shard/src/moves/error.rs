@@ -1,6 +1,6 @@
 //! The error of a move.
 
-use quorate_replicator::{GroupId, ShardKey};
+use quorate_replicator::{ErrorKind, GroupId, ShardKey, into_error};
 
 use crate::access::AccessError;
 use crate::kv::{KvError, KvReadError};
@@ -65,3 +65,21 @@ pub enum MoveError {
     #[error("cannot copy the access policy to all groups: {0}")]
     Policy(#[from] AccessError),
 }
+
+impl MoveError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::NotFound { .. } | Self::Refused { .. } | Self::Untrusted => ErrorKind::Invalid,
+            Self::Busy { .. } | Self::Overtaken { .. } => ErrorKind::Conflict,
+            Self::Inconsistent { .. } => ErrorKind::Fault,
+            Self::Step(error) if error.kind() == ErrorKind::Denied => ErrorKind::Denied,
+            // Earlier steps may have taken effect, whatever became of this one.
+            Self::Step(_) => ErrorKind::OutcomeUnknown,
+            Self::Read(error) => error.kind(),
+            Self::Policy(error) => error.kind(),
+        }
+    }
+}
+
+into_error!(MoveError);

@@ -82,6 +82,8 @@ impl CredentialError {
     }
 }
 
+quorate_replicator::into_error!(CredentialError, Invalid);
+
 impl From<rcgen::Error> for CredentialError {
     fn from(error: rcgen::Error) -> Self {
         Self::Making { problem: error.to_string() }

@@ -152,6 +152,8 @@ pub enum SubjectError {
     ClientName(String),
 }
 
+quorate_replicator::into_error!(SubjectError, Invalid);
+
 /// Truncates untrusted text for an error message.
 fn excerpt(text: &str) -> String {
     text.chars().take(120).collect()
