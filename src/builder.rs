@@ -137,7 +137,20 @@ impl NodeBuilder {
     ///
     /// See [`Node::open`].
     pub async fn open_with(self, machine: impl StateMachine) -> Result<Node<()>, NodeError> {
-        self.open_replicator(Box::new(machine)).await.map(Node::without_services)
+        self.open_boxed(Box::new(machine)).await
+    }
+
+    /// Like [`open_with`](Self::open_with), for a machine from a factory.
+    ///
+    /// # Errors
+    ///
+    /// See [`Node::open`].
+    ///
+    /// # Cancel safety
+    ///
+    /// See [`Node::open`].
+    pub async fn open_boxed(self, machine: Box<dyn StateMachine>) -> Result<Node<()>, NodeError> {
+        self.open_replicator(machine).await.map(Node::without_services)
     }
 
     async fn open_replicator(self, machine: Box<dyn StateMachine>) -> Result<Opened, NodeError> {

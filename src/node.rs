@@ -25,7 +25,8 @@ use crate::{CloseReport, LeadershipWatch, NodeError, close};
 
 /// A node embedded in this program. It replicates, stores and applies frames, and serves reads.
 ///
-/// `S` is [`Namespaces`] for the built-in key-value store, or `()` for a custom state machine.
+/// `S` is [`Namespaces`] for the built-in key-value store, or `()` for a custom state machine. A
+/// reference or an `Arc` of either coerces to one of `Node<dyn Debug + Send + Sync>`.
 ///
 /// Dropping the node without calling [`close`](Self::close) loses no accepted frames, but the data
 /// directory is only released some time later. A clone of one of its handles, such as its [`Kv`],
@@ -46,7 +47,7 @@ use crate::{CloseReport, LeadershipWatch, NodeError, close};
 /// # })?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Node<S = Namespaces> {
+pub struct Node<S: ?Sized = Namespaces> {
     replicator: Arc<dyn Replicator>,
     transport: Option<Arc<dyn Transport>>,
     clock: Arc<dyn Clock>,
@@ -54,6 +55,8 @@ pub struct Node<S = Namespaces> {
     locks: Option<Locks>,
     cooler: Option<Cooler>,
     problems: Arc<Problems>,
+    #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]
+    access_staleness_max: Duration,
     state: S,
 }
 
@@ -64,8 +67,6 @@ pub struct Namespaces {
     locks: Locks,
     event_store: EventStore,
     shards: Shards,
-    #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]
-    access_staleness_max: Duration,
 }
 
 /// The parts of an open node that do not depend on its state machine.
@@ -83,7 +84,16 @@ impl Node<()> {
             shards: None,
             reports: Arc::default(),
         });
-        Self { replicator, transport, clock, locks: None, cooler: None, problems, state: () }
+        Self {
+            replicator,
+            transport,
+            clock,
+            locks: None,
+            cooler: None,
+            problems,
+            access_staleness_max: Duration::ZERO,
+            state: (),
+        }
     }
 }
 
@@ -108,9 +118,17 @@ impl Node<Namespaces> {
             shards: Some(shards.clone()),
             reports,
         });
-        let state =
-            Namespaces { kv, locks: locks.clone(), event_store, shards, access_staleness_max };
-        Ok(Self { replicator, transport, clock, locks: Some(locks), cooler, problems, state })
+        let state = Namespaces { kv, locks: locks.clone(), event_store, shards };
+        Ok(Self {
+            replicator,
+            transport,
+            clock,
+            locks: Some(locks),
+            cooler,
+            problems,
+            access_staleness_max,
+            state,
+        })
     }
 
     /// Returns the key-value store. The handle and its clones share one session.
@@ -168,28 +186,35 @@ impl Node<Namespaces> {
     /// The node's other handles have every right.
     #[cfg(feature = "quic")]
     pub fn authorizer(&self, principal: &str) -> Authorizer {
-        let Namespaces { shards, access_staleness_max, .. } = &self.state;
-        Authorizer::new(Arc::clone(&self.replicator), shards, principal, *access_staleness_max)
+        let replicator = Arc::clone(&self.replicator);
+        Authorizer::new(replicator, self.shards(), principal, self.access_staleness_max)
     }
+}
 
+impl<S: ?Sized> Node<S> {
     /// Starts serving clients on the address that peers connect to.
     ///
     /// The node refuses clients before this call, and again once it is closed or dropped.
+    ///
+    /// A custom state machine has no access rules: every client TLS certificate of the cluster
+    /// grants full access. Such a node refuses the requests of keys, locks and events.
     ///
     /// # Errors
     ///
     /// Fails if the node does not use the QUIC transport.
     #[cfg(feature = "quic")]
     pub fn serve_clients(&self) -> Result<(), NodeError> {
-        let service = Service::new(Arc::clone(&self.replicator), &self.state.shards)
-            .problems(Arc::clone(&self.problems) as _)
-            .access_staleness_max(self.state.access_staleness_max);
-        self.quic()?.serve_clients(Arc::new(service));
+        let replicator = Arc::clone(&self.replicator);
+        let service = match &self.problems.shards {
+            Some(shards) => {
+                Service::new(replicator, shards).access_staleness_max(self.access_staleness_max)
+            }
+            None => Service::for_custom_machine(replicator),
+        };
+        self.quic()?.serve_clients(Arc::new(service.problems(Arc::clone(&self.problems) as _)));
         Ok(())
     }
-}
 
-impl<S> Node<S> {
     /// Returns the replicator, the driver-independent interface for proposing frames.
     pub fn replicator(&self) -> &Arc<dyn Replicator> {
         &self.replicator
@@ -338,7 +363,7 @@ impl<S> Node<S> {
     }
 }
 
-impl<S> Drop for Node<S> {
+impl<S: ?Sized> Drop for Node<S> {
     fn drop(&mut self) {
         // Break the reference cycle between client service, replicator and transport.
         #[cfg(feature = "quic")]
@@ -348,11 +373,11 @@ impl<S> Drop for Node<S> {
     }
 }
 
-impl<S: fmt::Debug> fmt::Debug for Node<S> {
+impl<S: fmt::Debug + ?Sized> fmt::Debug for Node<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node")
             .field("replicator", &self.replicator)
-            .field("state", &self.state)
+            .field("state", &&self.state)
             .finish()
     }
 }

@@ -121,14 +121,21 @@ impl Client {
         let groups = links.groups().expect("a node is connected");
         let trust = genesis.map(|genesis| Trust::new(genesis, config.known_changes.clone()));
         let trust = trust.map(|trust| trust.with_principal_key(principal_key));
-        let remote = Arc::new(Remote::new(Arc::clone(&quic), links, groups, trust));
+        let remote = |trust, marks_proposals| {
+            let (quic, links) = (Arc::clone(&quic), Arc::clone(&links));
+            Arc::new(Remote::new(quic, links, groups, trust, marks_proposals))
+        };
+        // The node refuses frames without the mark, so no write of `kv` reaches such a machine.
+        let unmarked = link.has_custom_machine.then(|| remote(None, false));
+        let remote = remote(trust, link.has_custom_machine);
         if let Err(problem) = remote.find_known_changes(config.connect_within).await {
             remote.links().close();
             quic.close().await;
             return Err(ClientError::config("known_changes", problem));
         }
-        let session = Session::new(Arc::clone(&remote) as _).map_err(ClientError::Random)?;
-        let kv = Kv::with_reads(Arc::new(session), Arc::clone(&remote) as _);
+        let of_kv = unmarked.unwrap_or_else(|| Arc::clone(&remote));
+        let session = Session::new(Arc::clone(&of_kv) as _).map_err(ClientError::Random)?;
+        let kv = Kv::with_reads(Arc::new(session), of_kv);
         Ok(Self { config, quic, remote, kv })
     }
 
@@ -141,6 +148,9 @@ impl Client {
     }
 
     /// Returns the key-value interface, which uses one session of this client.
+    ///
+    /// A cluster with a custom state machine refuses its calls, and those of all services built on
+    /// it. Propose to such a machine with a [`session`](Self::session).
     pub fn kv(&self) -> &Kv {
         &self.kv
     }

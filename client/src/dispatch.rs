@@ -12,12 +12,13 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use quorate_replicator::{Consistency, Decision, GroupId, ProposeError, Replicator as _, ShardKey};
-use quorate_shard::kv::{ReadOptions, Reads as _};
+use quorate_replicator::{Consistency, Decision, GroupId, ProposeError, Replicator, ShardKey};
+use quorate_shard::kv::{ReadOptions, Reads as _, answer_query};
 use quorate_transport_quic::{LaneReceiver, LaneSender};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::authorizer::{AuthorizedReads, AuthorizedReplicator, Authorizer, Barrier};
+use crate::authorizer::{AuthorizedReads, Authorizer, Barrier};
+use crate::custom_machine;
 use crate::long_polls::{self, LongPolls};
 use crate::problem_source::ProblemSource;
 use crate::proofs::{self, Proofs};
@@ -32,8 +33,10 @@ const WRITE_BYTES: usize = 1 << 20;
 /// Executes the calls of one lane. It has no handle that could bypass the rights of its client.
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
-    replicator: Arc<AuthorizedReplicator>,
-    reads: Arc<AuthorizedReads>,
+    /// The replicator of `client`, if there is one.
+    replicator: Arc<dyn Replicator>,
+    /// `None` with a custom state machine, which has neither namespaces nor access rules.
+    client: Option<Authorizer>,
     proofs: Arc<Proofs>,
     /// The remaining byte budget for the requests in flight of all clients.
     capacity: Arc<Semaphore>,
@@ -83,7 +86,7 @@ type Job<'a, P> = Either<P, BoxFuture<'a, Finished<'a>>>;
 /// The result of a [`Job`].
 enum Finished<'a> {
     Proposed(u64, Result<Decision, ProposeError>),
-    Barrier(Vec<Get<'a>>, Barrier),
+    Barrier(&'a AuthorizedReads, Vec<Get<'a>>, Barrier),
     /// The answers of gets that could not share their barrier after all.
     Separate(Vec<Vec<Bytes>>),
     Encoded(Vec<Bytes>),
@@ -93,7 +96,7 @@ impl Finished<'_> {
     /// Returns the number of calls that this answers.
     const fn calls(&self) -> usize {
         match self {
-            Self::Barrier(gets, _) => gets.len(),
+            Self::Barrier(_, gets, _) => gets.len(),
             Self::Separate(answers) => answers.len(),
             Self::Proposed(..) | Self::Encoded(_) => 1,
         }
@@ -102,12 +105,13 @@ impl Finished<'_> {
 
 impl Dispatcher {
     pub(crate) fn new(
-        client: Authorizer,
+        replicator: Arc<dyn Replicator>,
+        client: Option<Authorizer>,
         proofs: Arc<Proofs>,
         capacity: Arc<Semaphore>,
         problems: Option<Arc<dyn ProblemSource>>,
     ) -> Self {
-        Self { replicator: client.replicator, reads: client.reads, proofs, capacity, problems }
+        Self { replicator, client, proofs, capacity, problems }
     }
 
     /// Runs calls concurrently, and answers them in completion order.
@@ -118,7 +122,7 @@ impl Dispatcher {
         receiver: &mut LaneReceiver,
     ) -> Result<(), LaneEnd> {
         let reported = proofs::Lane::default();
-        let polls = LongPolls::new(&self.reads);
+        let polls = self.client.as_ref().map(|client| LongPolls::new(&client.reads));
         let mut running = FuturesUnordered::new();
         let mut gets = OpenGets::new();
         let mut answers = Answers::default();
@@ -149,10 +153,10 @@ impl Dispatcher {
                     };
                     (call, capacity)
                 }
-                () = ready(()), if !gets.is_empty() => {
+                Some(client) = ready(&self.client), if !gets.is_empty() => {
                     // A get that is read later needs a later barrier.
                     while let Some(((_, within), gets)) = gets.pop_first() {
-                        running.push(Job::Right(self.barrier(gets, within).boxed()));
+                        running.push(Job::Right(Self::barrier(&client.reads, gets, within).boxed()));
                     }
                     continue;
                 }
@@ -160,14 +164,14 @@ impl Dispatcher {
                     let mut next: Option<Finished<'_>> = Some(finished);
                     while let Some(finished) = next {
                         unanswered -= finished.calls();
-                        self.answer(finished, &mut answers, sender).await?;
+                        Self::answer(finished, &mut answers, sender).await?;
                         next = running.next().now_or_never().flatten();
                     }
                     sender.send(answers.take()).await.map_err(ended)?;
                     continue;
                 }
             };
-            if let Some(job) = self.plan(call, capacity, &mut gets, &reported, &polls) {
+            if let Some(job) = self.plan(call, capacity, &mut gets, &reported, polls.as_ref()) {
                 running.push(job);
             }
         }
@@ -187,31 +191,33 @@ impl Dispatcher {
         capacity: SemaphorePermit<'a>,
         gets: &mut OpenGets<'a>,
         lane: &'a proofs::Lane,
-        polls: &'a LongPolls<'_>,
+        polls: Option<&'a LongPolls<'_>>,
     ) -> Option<Job<'a, impl Future<Output = Finished<'a>> + use<'a>>> {
-        match request {
-            Request::Propose(frame) => {
-                Some(Job::Left(self.replicator.submit(frame, within).map(move |decision| {
+        match (request, self.client.as_ref().zip(polls)) {
+            (Request::Propose(frame), Some((client, _))) => {
+                Some(Job::Left(client.replicator.submit(frame, within).map(move |decision| {
                     drop(capacity);
                     Finished::Proposed(number, decision)
                 })))
             }
-            Request::Get { shard, key, options }
+            (Request::Get { shard, key, options }, Some((client, _)))
                 if options.consistency == Consistency::Linearizable
                     && options.at_least == 0
-                    && self.reads.is_at_home(&shard) =>
+                    && client.reads.is_at_home(&shard) =>
             {
                 let gets = gets.entry((self.replicator.group(&shard), within)).or_default();
                 gets.push(Get { number, shard, key, _capacity: capacity });
                 None
             }
             // A long poll releases its capacity, which other calls could otherwise wait for.
-            Request::Query { shard, question, options } if long_polls::is_poll(&question) => {
+            (Request::Query { shard, question, options }, Some((_, polls)))
+                if long_polls::is_poll(&question) =>
+            {
                 let answer = polls.answer(number, shard, &question, options.within(within));
                 let encoded = answer.map(move |it| protocol::answer(number, &it));
                 Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
             }
-            other => {
+            (other, _) => {
                 let encoded = self.call(number, within, other, capacity, lane);
                 Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
             }
@@ -219,22 +225,25 @@ impl Dispatcher {
     }
 
     /// Runs one barrier for gets of the same group.
-    async fn barrier<'a>(&self, gets: Vec<Get<'a>>, within: Duration) -> Finished<'a> {
-        let barrier = self.reads.barrier(&gets[0].shard, within).await;
-        if gets.iter().all(|get| self.reads.is_at_home(&get.shard)) {
-            return Finished::Barrier(gets, barrier);
+    async fn barrier<'a>(
+        reads: &'a AuthorizedReads,
+        gets: Vec<Get<'a>>,
+        within: Duration,
+    ) -> Finished<'a> {
+        let barrier = reads.barrier(&gets[0].shard, within).await;
+        if gets.iter().all(|get| reads.is_at_home(&get.shard)) {
+            return Finished::Barrier(reads, gets, barrier);
         }
         // The barrier has revealed a move, so each get needs one of its own.
         let options = ReadOptions::default().within(within);
         let separately = gets.into_iter().map(|get| async move {
-            protocol::answer(get.number, &self.reads.get(&get.shard, &get.key, options).await)
+            protocol::answer(get.number, &reads.get(&get.shard, &get.key, options).await)
         });
         Finished::Separate(join_all(separately).await)
     }
 
     /// Adds the answers of a job to `answers`, and sends each write that fills.
     async fn answer(
-        &self,
         finished: Finished<'_>,
         answers: &mut Answers,
         sender: &mut LaneSender,
@@ -243,9 +252,9 @@ impl Dispatcher {
             Finished::Proposed(number, decision) => answers.push(number, &decision),
             Finished::Separate(separate) => answers.extend(separate.concat()),
             Finished::Encoded(messages) => answers.extend(messages),
-            Finished::Barrier(gets, barrier) => {
+            Finished::Barrier(reads, gets, barrier) => {
                 for get in gets {
-                    answers.push(get.number, &self.reads.get_after(&barrier, &get.shard, &get.key));
+                    answers.push(get.number, &reads.get_after(&barrier, &get.shard, &get.key));
                     if let Some(write) = full_write(answers) {
                         sender.send(write).await.map_err(ended)?;
                     }
@@ -267,7 +276,13 @@ impl Dispatcher {
         _capacity: SemaphorePermit<'_>,
         lane: &proofs::Lane,
     ) -> Vec<Bytes> {
-        let Self { replicator, reads, proofs, .. } = self;
+        let Self { replicator, client, proofs, .. } = self;
+        let request = match custom_machine::admit(request, client.is_none()) {
+            Ok(request) => request,
+            Err(refusal) => return protocol::answer(number, &Err::<(), _>(refusal)),
+        };
+        let reads =
+            || client.as_ref().map(|it| &*it.reads).ok_or_else(custom_machine::refused_read);
         let size = |max: u64| usize::try_from(max).unwrap_or(usize::MAX);
         match request {
             Request::Propose(frame) => {
@@ -277,7 +292,7 @@ impl Dispatcher {
                 protocol::answer(number, &replicator.propose_many(frames, within).await)
             }
             Request::ProposeProven(frame) => {
-                let mut answer = replicator.submit(frame, within).await;
+                let mut answer = replicator.propose(frame, within).await;
                 let accepted = answer.as_mut().map(std::slice::from_mut).unwrap_or_default();
                 let batches = proofs.add(accepted).await;
                 // No await from here on: a height must be sent before other answers that need it.
@@ -303,35 +318,39 @@ impl Dispatcher {
                 protocol::answer(number, &replicator.read_barrier(&shard, level, within).await)
             }
             Request::Get { shard, key, options } => {
-                protocol::answer(number, &reads.get(&shard, &key, options.within(within)).await)
+                let got = async { reads()?.get(&shard, &key, options.within(within)).await };
+                protocol::answer(number, &got.await)
             }
             Request::Scan { shard, scan, options } => {
-                protocol::answer(number, &reads.scan(&shard, &scan, options.within(within)).await)
+                let page = async { reads()?.scan(&shard, &scan, options.within(within)).await };
+                protocol::answer(number, &page.await)
             }
             Request::Changes { shard, from, prefix, max, options } => {
                 let options = options.within(within);
-                let changes = reads.changes(&shard, from, &prefix, size(max), options).await;
-                protocol::answer(number, &changes)
+                let changes =
+                    async { reads()?.changes(&shard, from, &prefix, size(max), options).await };
+                protocol::answer(number, &changes.await)
             }
             Request::Query { shard, question, options } => {
                 let options = options.within(within);
-                let answer =
-                    quorate_shard::kv::answer_query(&**reads, &shard, question, options).await;
-                protocol::answer(number, &answer)
+                let answer = async { answer_query(reads()?, &shard, question, options).await };
+                protocol::answer(number, &answer.await)
             }
             Request::Orgs { after, max, options } => {
                 let options = options.within(within);
-                let orgs = reads.orgs(after.as_deref(), size(max), options).await;
-                protocol::answer(number, &orgs)
+                let orgs = async { reads()?.orgs(after.as_deref(), size(max), options).await };
+                protocol::answer(number, &orgs.await)
             }
             Request::Namespaces { org, after, max, options } => {
                 let options = options.within(within);
-                let page = reads.namespaces(&org, after.as_deref(), size(max), options).await;
-                protocol::answer(number, &page)
+                let page =
+                    async { reads()?.namespaces(&org, after.as_deref(), size(max), options).await };
+                protocol::answer(number, &page.await)
             }
             Request::ScanOrg { org, scan, options } => {
                 let options = options.within(within);
-                protocol::answer(number, &reads.scan_org(&org, &scan, options).await)
+                let page = async { reads()?.scan_org(&org, &scan, options).await };
+                protocol::answer(number, &page.await)
             }
             Request::ChangeMembers(change) => {
                 protocol::answer(number, &replicator.change_members(change, within).await)
@@ -351,7 +370,9 @@ impl Dispatcher {
                 protocol::answer(number, &data)
             }
             Request::Problems => {
-                protocol::answer(number, &replicator.problems(self.problems.as_deref()))
+                let may_monitor = client.as_ref().is_none_or(|it| it.check_monitor().is_ok());
+                let source = self.problems.as_deref().filter(|_| may_monitor);
+                protocol::answer(number, &source.map(ProblemSource::problems).unwrap_or_default())
             }
             Request::Campaign { group } => {
                 protocol::answer(number, &replicator.campaign(group, within).await)
@@ -361,7 +382,8 @@ impl Dispatcher {
             | Request::SubscribeWithReplies { .. }
             | Request::Taken
             | Request::Backup { .. }
-            | Request::BackupWithOrigin { .. } => {
+            | Request::BackupWithOrigin { .. }
+            | Request::ForCustomMachine(_) => {
                 let reason = "this lane accepts only calls; open another lane".into();
                 protocol::answer(number, &Err::<(), _>(ProposeError::Invalid { reason }))
             }

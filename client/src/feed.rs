@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_transport_quic::{Lane, LaneReceiver, LaneSender};
 use serde::de::DeserializeOwned;
 
-use crate::protocol::{self, Parts, Received, Request, WITH_ADDED_GROUPS, WITH_TIMELINE};
+use crate::protocol::{self, Parts, Received, Request, WITH_ADDED_GROUPS, WITH_NEW_NOTICES};
 
 /// The client's end of a streaming lane.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ impl Feed {
     /// Sends a request without waiting for an answer.
     pub(crate) async fn send(&mut self, request: &Request) -> Result<(), String> {
         let (number, within) = match request {
-            Request::Watch => (WITH_ADDED_GROUPS, WITH_TIMELINE),
+            Request::Watch => (WITH_ADDED_GROUPS, WITH_NEW_NOTICES),
             _ => (0, Duration::ZERO),
         };
         let message = protocol::request(number, within, request);

@@ -24,13 +24,14 @@
 //! 5. **Pipelining.** All calls share long-lived streams. Answers arrive in any order, and long
 //!    answers use a separate stream.
 //! 6. **Access rules.** The service reaches its node only through the [`Authorizer`] of the name in
-//!    the client's TLS certificate.
+//!    the client's TLS certificate. A custom state machine has no access rules.
 
 mod authorizer;
 mod backup;
 mod call;
 mod client;
 mod config;
+mod custom_machine;
 mod decoder;
 mod dispatch;
 mod error;

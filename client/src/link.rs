@@ -28,6 +28,7 @@ pub(crate) struct Link {
     pub(crate) pages: Calls,
     /// Whether the node is recent enough to report timelines.
     pub(crate) knows_timelines: bool,
+    pub(crate) has_custom_machine: bool,
     quic: ClientLink,
     status: watch::Receiver<Status>,
     /// Set to the reason when a task of the link ends.
@@ -59,11 +60,12 @@ impl Link {
         let calls = Calls::start(lane().await?, &mut tasks);
         let pages = Calls::start(lane().await?, &mut tasks);
         let mut notices = Feed::open(lane().await?, &Request::Watch).await?;
-        let mut timeline = None;
+        let (mut timeline, mut has_custom_machine) = (None, false);
         let status = loop {
             match notices.next().await? {
                 Notice::Status(status) => break in_timeline(*status, timeline),
                 Notice::Timeline(reported) => timeline = Some(reported),
+                Notice::CustomMachine => has_custom_machine = true,
                 Notice::Event(_) => {}
             }
         };
@@ -76,6 +78,7 @@ impl Link {
                         updates.send_replace(in_timeline(*status, timeline));
                     }
                     Ok(Notice::Timeline(reported)) => timeline = Some(reported),
+                    Ok(Notice::CustomMachine) => {}
                     Ok(Notice::Event(event)) => {
                         // Fails only if there is no listener.
                         let _ = events.send(event);
@@ -99,7 +102,16 @@ impl Link {
             tasks.shutdown().await;
             ended.send_replace(Some(reason));
         });
-        Ok(Arc::new(Self { node, calls, pages, knows_timelines, quic: link, status, lost }))
+        Ok(Arc::new(Self {
+            node,
+            calls,
+            pages,
+            knows_timelines,
+            has_custom_machine,
+            quic: link,
+            status,
+            lost,
+        }))
     }
 
     /// Returns the node's status, with the protocol versions, member data and problems if it

@@ -67,9 +67,9 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// send 0, and released nodes ignore the number.
 pub(crate) const WITH_ADDED_GROUPS: u64 = 1;
 
-/// The timeout field of a [`Request::Watch`] whose client understands [`Notice::Timeline`].
-/// Released clients send 0, and released nodes ignore the field.
-pub(crate) const WITH_TIMELINE: Duration = Duration::from_millis(1);
+/// The timeout field of a [`Request::Watch`] whose client understands [`Notice::Timeline`] and
+/// [`Notice::CustomMachine`]. Released clients send 0, and released nodes ignore the field.
+pub(crate) const WITH_NEW_NOTICES: Duration = Duration::from_millis(1);
 
 /// Upper bound of a call's timeout on the node.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -176,6 +176,9 @@ pub(crate) enum Request {
         request: BackupRequest,
         within: Duration,
     },
+    /// A proposal whose frames are meant for a [custom state machine](crate::custom_machine). Only
+    /// a node that sends [`Notice::CustomMachine`] accepts it.
+    ForCustomMachine(Box<Self>),
 }
 
 /// The header and certificate of a decided batch.
@@ -202,6 +205,8 @@ pub(crate) enum Notice {
     Event(Event),
     /// The timeline of the statuses that follow. Sent at the start, and after each change.
     Timeline(Timeline),
+    /// The node has no namespaces. Sent before the first status.
+    CustomMachine,
 }
 
 /// A node's message on a [`Request::Subscribe`] lane, after a `Result<Cursor, SubscribeError>`.
@@ -469,5 +474,7 @@ mod tests {
     fn deep_nesting_is_rejected() {
         let deep = vec![0x91_u8; 1 << 16];
         assert!(decode::<Request>(&deep).is_err());
+        let marks = b"\x81\xb0ForCustomMachine".repeat(1 << 16);
+        assert!(decode::<Request>(&marks).is_err());
     }
 }

@@ -52,6 +52,8 @@ pub(crate) struct Remote {
     groups: u32,
     /// Verifies the proofs of accepted frames. If `None`, nodes are trusted.
     trust: Option<Trust>,
+    /// Whether proposals are marked as meant for a [custom state machine](crate::custom_machine).
+    marks_proposals: bool,
     confirmer: Confirmer,
     /// The last node that had changes which the connected one lacked. A watch needs it for many
     /// pages in a row.
@@ -119,12 +121,26 @@ impl Remote {
         links: Arc<Links>,
         groups: u32,
         trust: Option<Trust>,
+        marks_proposals: bool,
     ) -> Self {
         let confirmer = Confirmer::new(Arc::clone(&links));
         let probed = Arc::clone(&links);
         let runtime_probe = tokio::spawn(async move { probed.closed().await });
         let longer_history = Mutex::default();
-        Self { quic, links, groups, trust, confirmer, longer_history, runtime_probe }
+        Self {
+            quic,
+            links,
+            groups,
+            trust,
+            marks_proposals,
+            confirmer,
+            longer_history,
+            runtime_probe,
+        }
+    }
+
+    fn marked(&self, proposal: Request) -> Request {
+        if self.marks_proposals { Request::ForCustomMachine(Box::new(proposal)) } else { proposal }
     }
 
     /// Returns the problem if the tasks that keep the client connected have ended.
@@ -456,6 +472,7 @@ fn proven_frames(request: &Request) -> &[Frame] {
     match request {
         Request::ProposeProven(frame) => std::slice::from_ref(frame),
         Request::ProposeManyProven(frames) => frames,
+        Request::ForCustomMachine(marked) => proven_frames(marked),
         _ => &[],
     }
 }
@@ -503,10 +520,10 @@ impl Replicator for Remote {
         // Borrowing the frame would keep a copy of it in the future.
         let id = frame.id;
         let _span = trace_span!(target: "quorate::frame", "call", frame = %id);
-        let request = match self.trust {
+        let request = self.marked(match self.trust {
             Some(_) => Request::ProposeProven(frame),
             None => Request::Propose(frame),
-        };
+        });
         self.submit(&request, within, || Decision::Timeout).await
     }
 
@@ -523,17 +540,17 @@ impl Replicator for Remote {
             frames = count,
         );
         let unknown = || vec![Decision::Timeout; count];
-        let request = match self.trust {
+        let request = self.marked(match self.trust {
             Some(_) => Request::ProposeManyProven(frames),
             None => Request::ProposeMany(frames),
-        };
+        });
         self.submit(&request, within, unknown).await
     }
 
     fn end_session(&self, close: Frame) {
         if let Some(link) = self.links.linked().filter(|_| close.role() == FrameRole::CloseSession)
         {
-            link.calls.send(&Request::Propose(close));
+            link.calls.send(&self.marked(Request::Propose(close)));
         }
     }
 

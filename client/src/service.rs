@@ -39,7 +39,8 @@ const BATCHES_AHEAD: usize = 8;
 #[derive(Debug)]
 pub struct Service {
     replicator: Arc<dyn Replicator>,
-    shards: Shards,
+    /// `None` with a custom state machine.
+    shards: Option<Shards>,
     access_staleness_max: Duration,
     proofs: Arc<Proofs>,
     problems: Option<Arc<dyn ProblemSource>>,
@@ -50,11 +51,19 @@ pub struct Service {
 impl Service {
     /// Creates a service. `shards` must belong to the state machine of `replicator`.
     pub fn new(replicator: Arc<dyn Replicator>, shards: &Shards) -> Self {
+        Self { shards: Some(shards.clone()), ..Self::for_custom_machine(replicator) }
+    }
+
+    /// Creates the service of a node with a custom state machine. Every client has full access.
+    ///
+    /// It refuses the requests of keys, locks and events, and all proposals of older clients, which
+    /// it cannot tell from those.
+    pub fn for_custom_machine(replicator: Arc<dyn Replicator>) -> Self {
         Self {
             proofs: Arc::new(Proofs::new(Arc::clone(&replicator))),
             problems: None,
             replicator,
-            shards: shards.clone(),
+            shards: None,
             access_staleness_max: Authorizer::STALENESS_MAX,
             capacity: Arc::new(Semaphore::new(REQUEST_BYTES_TOTAL)),
         }
@@ -87,20 +96,27 @@ impl Service {
 #[async_trait]
 impl Clients for Service {
     async fn serve(&self, client: &ClientName, lane: Lane) {
-        let (replicator, staleness) = (Arc::clone(&self.replicator), self.access_staleness_max);
-        let authorizer = Authorizer::new(replicator, &self.shards, client.as_str(), staleness);
+        let authorizer = self.shards.as_ref().map(|shards| {
+            let (replicator, staleness) = (Arc::clone(&self.replicator), self.access_staleness_max);
+            Authorizer::new(replicator, shards, client.as_str(), staleness)
+        });
+        let replicator: Arc<dyn Replicator> = match &authorizer {
+            Some(authorizer) => Arc::clone(&authorizer.replicator) as _,
+            None => Arc::clone(&self.replicator),
+        };
         let (mut sender, mut receiver) = lane.split();
         let served = match next(&mut receiver).await {
             Ok(Some(Call { number, request: Request::Watch, within, .. })) => {
                 let with_added_groups = number == protocol::WITH_ADDED_GROUPS;
-                let with_timeline = within == protocol::WITH_TIMELINE;
-                let replicator = &*authorizer.replicator;
-                watch(replicator, with_added_groups, with_timeline, &mut sender, &mut receiver)
-                    .await
+                let with_timeline = within == protocol::WITH_NEW_NOTICES;
+                let first =
+                    (with_timeline && authorizer.is_none()).then_some(Notice::CustomMachine);
+                let (sender, receiver) = (&mut sender, &mut receiver);
+                watch(&*replicator, with_added_groups, with_timeline, first, sender, receiver).await
             }
             Ok(Some(Call { number, request: Request::Subscribe { scope, from }, .. })) => {
                 let frames = FrameSender::new(number, sender, false);
-                subscribe(&*authorizer.replicator, scope, from, frames, &mut receiver).await
+                subscribe(&*replicator, scope, from, frames, &mut receiver).await
             }
             Ok(Some(Call {
                 number,
@@ -108,18 +124,23 @@ impl Clients for Service {
                 ..
             })) => {
                 let frames = FrameSender::new(number, sender, true);
-                subscribe(&*authorizer.replicator, scope, from, frames, &mut receiver).await
+                subscribe(&*replicator, scope, from, frames, &mut receiver).await
             }
             Ok(Some(Call { request: Request::Backup { request, within }, .. })) => {
-                backup::serve(&*authorizer.replicator, request, within, false, &mut sender).await
+                backup::serve(&*replicator, request, within, false, &mut sender).await
             }
             Ok(Some(Call { request: Request::BackupWithOrigin { request, within }, .. })) => {
-                backup::serve(&*authorizer.replicator, request, within, true, &mut sender).await
+                backup::serve(&*replicator, request, within, true, &mut sender).await
             }
             Ok(Some(call)) => {
                 let (proofs, capacity) = (Arc::clone(&self.proofs), Arc::clone(&self.capacity));
-                let dispatcher =
-                    Dispatcher::new(authorizer, proofs, capacity, self.problems.clone());
+                let dispatcher = Dispatcher::new(
+                    replicator,
+                    authorizer,
+                    proofs,
+                    capacity,
+                    self.problems.clone(),
+                );
                 dispatcher.serve(call, &mut sender, &mut receiver).await
             }
             Ok(None) => Ok(()),
@@ -131,11 +152,12 @@ impl Clients for Service {
     }
 }
 
-/// Streams the node's events and status changes.
+/// Streams the node's events and status changes, after the notice `first`.
 async fn watch(
     replicator: &dyn Replicator,
     with_added_groups: bool,
     with_timeline: bool,
+    mut first: Option<Notice>,
     sender: &mut LaneSender,
     receiver: &mut LaneReceiver,
 ) -> Result<(), LaneEnd> {
@@ -145,7 +167,7 @@ async fn watch(
     let mut reported: Option<Status> = None;
     let mut more = true;
     loop {
-        let mut messages = Vec::new();
+        let mut messages = first.take().map_or_else(Vec::new, |it| protocol::answer(0, &it));
         tokio::select! {
             _ = ticks.tick() => {}
             event = events.next(), if more => match event {

@@ -11,8 +11,8 @@ use futures_util::StreamExt as _;
 use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
     DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, Handler, Health, MemberChange,
-    Metrics, NodeId, Pinned, Position, Problem, ProposeError, ReadError, Replicator,
-    ReplicatorExt as _, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Replicator, ReplicatorExt as _,
+    Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 use quorate_shard::access::{Caller, Right};
 use quorate_shard::kv::{KvReadError, ReadOptions};
@@ -20,7 +20,6 @@ use tokio::time::Instant;
 
 use super::rights::{Need, Rights, read_error};
 use super::{status, subscription};
-use crate::problem_source::ProblemSource;
 
 /// The replicator of one principal. The state machine checks its writes when it applies them.
 #[derive(Debug)]
@@ -32,12 +31,6 @@ pub(crate) struct AuthorizedReplicator {
 impl AuthorizedReplicator {
     pub(super) fn new(caller: Caller, rights: Arc<Rights>) -> Self {
         Self { caller, rights }
-    }
-
-    /// Returns the problems that `source` finds, if the principal may monitor the node.
-    pub(crate) fn problems(&self, source: Option<&dyn ProblemSource>) -> Vec<Problem> {
-        let permitted = source.filter(|_| self.rights.check_monitor().is_ok());
-        permitted.map(ProblemSource::problems).unwrap_or_default()
     }
 
     /// Like [`propose`](Replicator::propose), without allocating another future.

@@ -1,0 +1,65 @@
+//! Keeps the requests of keys, locks and events away from a custom state machine.
+//!
+//! Such a machine may give any payload a meaning, so a node cannot recognise a put by its bytes. A
+//! client therefore marks the proposals that are meant for the machine, and the node refuses all
+//! others. Released clients mark none.
+
+use quorate_replicator::ProposeError;
+use quorate_shard::Refusal;
+use quorate_shard::kv::KvReadError;
+
+use crate::protocol::Request;
+
+const NO_NAMESPACES: &str = "this cluster runs a custom state machine, and has no keys, locks, \
+                             events or access rules; use its application's own client";
+
+/// Removes the mark of a request.
+///
+/// # Errors
+///
+/// The request is a proposal for the other kind of node.
+pub(crate) fn admit(request: Request, has_custom_machine: bool) -> Result<Request, ProposeError> {
+    let reason = match request {
+        Request::ForCustomMachine(marked) if has_custom_machine => return Ok(*marked),
+        Request::ForCustomMachine(_) => {
+            "the frame is for a custom state machine, which this node does not run"
+        }
+        Request::Propose(_)
+        | Request::ProposeMany(_)
+        | Request::ProposeProven(_)
+        | Request::ProposeManyProven(_)
+            if has_custom_machine =>
+        {
+            NO_NAMESPACES
+        }
+        other => return Ok(other),
+    };
+    Err(ProposeError::Invalid { reason: reason.into() })
+}
+
+/// Returns the answer to a read of namespaces, as a variant that released clients can decode.
+pub(crate) fn refused_read() -> KvReadError {
+    KvReadError::Refused(Refusal::malformed(NO_NAMESPACES))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_replicator::{Frame, SessionId, ShardKey};
+
+    use super::*;
+
+    #[test]
+    fn each_kind_of_proposal_reaches_only_its_kind_of_node() {
+        let frame = Frame::open_session(SessionId::new([7; 16]), ShardKey::new("a", "b").unwrap());
+        for plain in [
+            Request::Propose(frame.clone()),
+            Request::ProposeMany(vec![frame.clone()]),
+            Request::ProposeProven(frame.clone()),
+            Request::ProposeManyProven(vec![frame]),
+        ] {
+            let marked = Request::ForCustomMachine(Box::new(plain.clone()));
+            assert!(admit(plain.clone(), false).is_ok() && admit(plain, true).is_err());
+            assert!(admit(marked.clone(), true).is_ok() && admit(marked, false).is_err());
+        }
+    }
+}
