@@ -104,12 +104,12 @@ impl Gate {
             .map_err(|problem| ApiError::new(Code::Unauthenticated, problem))?;
         let (router, state) = self.routers.of(principal.name())?;
         let activity = if method.is_safe() { Activity::Reading } else { Activity::Writing };
-        if !slot.begin(principal.name(), claim(&state, path), activity) {
+        if !slot.begin(principal.name(), claim(state.as_ref(), path), activity) {
             let message = "too many connections; close one, or raise http.connections_max";
             return Err(ApiError::new(Code::Overloaded, message));
         }
         conditions::refuse_unsupported(method, path, headers)?;
-        if idempotency::applies(method, headers) {
+        if let Some(state) = state.filter(|_| idempotency::applies(method, headers)) {
             return Ok((
                 idempotency::router(self.routers.routes(), state, principal.name()),
                 token,
@@ -145,10 +145,11 @@ impl Gate {
     }
 }
 
-fn claim(state: &AppState, path: &str) -> Claim {
-    if !state.authorizer().has_any_right() {
+fn claim(state: Option<&AppState>, path: &str) -> Claim {
+    let rules = state.map(AppState::authorizer);
+    if rules.is_some_and(|it| !it.has_any_right()) {
         Claim::Nothing
-    } else if routes::is_for_operators(path) && state.monitored().is_ok() {
+    } else if routes::is_for_operators(path) && rules.is_none_or(|it| it.check_monitor().is_ok()) {
         Claim::FreeSlot
     } else {
         Claim::FairShare

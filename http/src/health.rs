@@ -8,8 +8,9 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::routing::get;
-use quorate::{Consistency, GroupMetrics, Health, Node, ReadError, ShardKey};
+use quorate::{Consistency, GroupMetrics, Health, ReadError, ShardKey};
 
+use crate::served::AnyNode;
 use crate::state::ServerState;
 
 /// How long a quorum may take to confirm readiness. Kubernetes waits one second by default.
@@ -34,7 +35,7 @@ async fn readiness(State(state): State<ServerState>) -> (StatusCode, String) {
     answer(check_ready(state.node()).await.map(|()| "ready"))
 }
 
-async fn check_ready(node: &Node) -> Result<(), String> {
+async fn check_ready(node: &AnyNode) -> Result<(), String> {
     check_health(node)?;
     // A node that was just cut off still believes in its leader. The groups share their members and
     // connections, so one barrier is enough, and lets the other idle groups sleep.
@@ -52,7 +53,7 @@ async fn check_ready(node: &Node) -> Result<(), String> {
     })
 }
 
-fn check_health(node: &Node) -> Result<(), String> {
+fn check_health(node: &AnyNode) -> Result<(), String> {
     match node.replicator().health() {
         Health::Ready => Ok(()),
         health => Err(public_reason(&health, &node.metrics().groups)),

@@ -42,6 +42,7 @@ mod observation;
 mod origin;
 mod page;
 mod routes;
+mod served;
 mod server;
 mod server_error;
 mod services;

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use quorate::shard::{ColdStatus, StateLimit};
-use quorate::{GroupStatus, Metrics, Node, NodeId, PeerStatus, QuicStatus, Status};
+use quorate::{GroupStatus, Metrics, NodeId, PeerStatus, QuicStatus, Shards, Status};
+
+use crate::served::Served;
 
 /// A reading of a node's local state. Taking it sends no message, and waits for no round.
 #[derive(Debug)]
@@ -13,19 +15,21 @@ pub(crate) struct Observation {
     /// `None` if the node has another transport, or none.
     pub(crate) quic: Option<QuicStatus>,
     pub(crate) state_limits: Vec<StateLimit>,
-    pub(crate) namespaces: usize,
+    /// `None` if the node has a custom state machine.
+    pub(crate) namespaces: Option<usize>,
     pub(crate) cold: ColdStatus,
 }
 
 impl Observation {
-    pub(crate) fn of(node: &Node) -> Self {
+    pub(crate) fn of(served: &Served) -> Self {
+        let (node, shards) = (&served.node, served.shards());
         Self {
             status: node.status(),
             metrics: node.metrics(),
             quic: node.quic_status().ok(),
-            state_limits: node.shards().state_limits(),
-            namespaces: node.shards().count(),
-            cold: node.shards().cold_status(),
+            state_limits: shards.map(Shards::state_limits).unwrap_or_default(),
+            namespaces: shards.map(Shards::count),
+            cold: shards.map(Shards::cold_status).unwrap_or_default(),
         }
     }
 
@@ -96,7 +100,7 @@ impl Observation {
             metrics,
             quic: None,
             state_limits: Vec::new(),
-            namespaces: 0,
+            namespaces: Some(0),
             cold: ColdStatus::default(),
         }
     }

@@ -24,52 +24,57 @@ mod verdict;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use axum::Router;
-use axum::extract::{RawQuery, State};
 use axum::http::header::CONTENT_SECURITY_POLICY;
 use axum::response::{Html, IntoResponse};
-use axum::routing::get;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use quorate::Node;
+use quorate::Authorizer;
 
 use crate::error::ApiError;
-use crate::state::{AppState, ServerState};
-use history::History;
+use crate::state::{Monitor, ServerState};
+pub(crate) use history::History;
 use layout::{Page, STYLE};
 use links::Links;
 
-/// Returns the route, and starts recording the history that it shows.
-pub(crate) fn routes(state: &ServerState) -> Router<AppState> {
+/// Starts recording the history that the page shows.
+pub(crate) fn record_history(state: &ServerState) -> Arc<History> {
     let history = Arc::new(History::new());
     let (recorder, state) = (Arc::clone(&history), state.clone());
     tokio::spawn(async move {
         tokio::select! {
-            () = recorder.record(state.node()) => {}
+            () = recorder.record(state.served()) => {}
             () = state.closing() => {}
         }
     });
-    let handler = move |State(state), RawQuery(query)| page(state, Arc::clone(&history), query);
-    Router::new().route("/", get(handler))
+    history
 }
 
-async fn page(
-    state: AppState,
+pub(crate) async fn show(
+    monitor: Monitor,
     history: Arc<History>,
     query: Option<String>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let node = Arc::clone(state.monitored()?);
+    let server = monitor.permitted()?.clone();
     let is_paused = query.as_deref() == Some("paused");
     // Reading a namespace waits for the batch that is being applied to it.
-    let html = tokio::task::spawn_blocking(move || render(&node, &state, &history, is_paused));
+    let html = tokio::task::spawn_blocking(move || {
+        render(&server, monitor.authorizer(), &history, is_paused)
+    });
     let html = html.await.expect("rendering does not panic");
     Ok(([(CONTENT_SECURITY_POLICY, policy())], Html(html)))
 }
 
-fn render(node: &Node, state: &AppState, history: &History, is_paused: bool) -> String {
-    let largest = &namespaces::largest(node.shards(), state.authorizer());
-    let (recorded, uptime, observed) = &history.observe(node);
-    let (links, now) = (Links::new(state.config(), observed), SystemTime::now());
+fn render(
+    server: &ServerState,
+    reader: Option<&Authorizer>,
+    history: &History,
+    is_paused: bool,
+) -> String {
+    let readable = server.served().shards().zip(reader);
+    let largest =
+        &readable.map_or_else(Vec::new, |(shards, reader)| namespaces::largest(shards, reader));
+    let (recorded, uptime, observed) = &history.observe(server.served());
+    let (links, now) = (Links::new(server.config(), observed), SystemTime::now());
     let page = Page { observed, recorded, largest, links, uptime: *uptime, now, is_paused };
     page.render().into_string()
 }

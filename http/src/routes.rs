@@ -4,15 +4,20 @@
 //! [public](is_public), it goes to the router of its principal, whose [`AppState`] has only that
 //! principal's rights. The server sets no deadline for a response, so a route may stream until
 //! [`AppState::closing`] completes.
+//!
+//! A node with a custom state machine has only the routes that [monitor](monitoring) it.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
 
 use axum::Router;
+use axum::extract::{FromRef, RawQuery, State};
 use axum::http::{Method, Uri};
+use axum::routing::get;
 
 use crate::error::{ApiError, Code};
-use crate::state::{AppState, ServerState};
+use crate::state::{AppState, Monitor, ServerState};
 use crate::{health, metrics, page, v1};
 
 /// Maximum number of cached routers. Each has a session, which its principal's requests share.
@@ -24,6 +29,8 @@ pub(crate) struct Routers {
     server: ServerState,
     public: Router,
     routes: Router<AppState>,
+    /// The router of all principals of a custom state machine.
+    monitoring_only: Router,
     by_principal: Mutex<BTreeMap<Box<str>, (Router, AppState)>>,
 }
 
@@ -31,14 +38,17 @@ impl Routers {
     /// Builds the routes. This runs in the server's runtime, so a part may spawn its tasks here.
     pub(crate) fn new(server: ServerState) -> Self {
         let public = health::routes().method_not_allowed_fallback(unknown_method);
-        let routes = Router::new()
+        let history = page::record_history(&server);
+        let routes = monitoring(Arc::clone(&history))
             .merge(v1::routes())
-            .merge(metrics::routes())
-            .merge(page::routes(&server))
             .fallback(unknown_route)
             .method_not_allowed_fallback(unknown_method);
+        let monitoring_only = monitoring(history)
+            .fallback(no_namespaces)
+            .method_not_allowed_fallback(unknown_method)
+            .with_state(Monitor::without_rules(server.clone()));
         let public = public.with_state(server.clone());
-        Self { server, public, routes, by_principal: Mutex::default() }
+        Self { server, public, routes, monitoring_only, by_principal: Mutex::default() }
     }
 
     pub(crate) fn public(&self) -> Router {
@@ -50,13 +60,17 @@ impl Routers {
         self.routes.clone()
     }
 
-    pub(crate) fn of(&self, principal: &str) -> Result<(Router, AppState), ApiError> {
+    /// Returns the router of a principal, and its state if the node has namespaces.
+    pub(crate) fn of(&self, principal: &str) -> Result<(Router, Option<AppState>), ApiError> {
+        let Some(node) = &self.server.served().standard else {
+            return Ok((self.monitoring_only.clone(), None));
+        };
         // Every update is a single step, so poisoning is harmless.
         let mut routers = self.by_principal.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = routers.get(principal) {
-            return Ok(known.clone());
+        if let Some((router, state)) = routers.get(principal) {
+            return Ok((router.clone(), Some(state.clone())));
         }
-        let state = AppState::new(self.server.clone(), principal).map_err(|error| {
+        let state = AppState::new(self.server.clone(), node, principal).map_err(|error| {
             ApiError::new(Code::Unavailable, format!("cannot create a session: {error}"))
         })?;
         if routers.len() == PRINCIPALS_MAX {
@@ -65,8 +79,21 @@ impl Routers {
         }
         let router = self.routes.clone().with_state(state.clone());
         routers.insert(principal.into(), (router.clone(), state.clone()));
-        Ok((router, state))
+        Ok((router, Some(state)))
     }
+}
+
+/// Returns the routes that show the node itself.
+fn monitoring<S>(history: Arc<page::History>) -> Router<S>
+where
+    S: Clone + Send + Sync + 'static,
+    Monitor: FromRef<S>,
+{
+    let started = SystemTime::now();
+    Router::new()
+        .route("/", get(move |State(monitor), RawQuery(query)| page::show(monitor, history, query)))
+        .route("/metrics", get(move |State(monitor)| metrics::scrape(monitor, started)))
+        .merge(v1::monitoring())
 }
 
 /// Returns whether a path needs no authentication. Probes of an orchestrator have no credentials.
@@ -92,6 +119,15 @@ pub(crate) fn is_stream(method: &Method, path: &str) -> bool {
 
 async fn unknown_route(uri: Uri) -> ApiError {
     let message = format!("no route matches {}; /openapi.json lists the routes", uri.path());
+    ApiError::new(Code::UnknownRoute, message)
+}
+
+async fn no_namespaces(uri: Uri) -> ApiError {
+    let message = format!(
+        "no route matches {}; this node runs a custom state machine, and serves only /, /metrics, \
+         /healthz, /readyz and /v1/status",
+        uri.path()
+    );
     ApiError::new(Code::UnknownRoute, message)
 }
 

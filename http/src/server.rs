@@ -1,5 +1,6 @@
 //! Binds, runs and closes the server.
 
+use std::fmt::Debug;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
@@ -14,6 +15,7 @@ use crate::credentials::Credentials;
 use crate::gate::Gate;
 use crate::origin::AllowedHosts;
 use crate::routes::Routers;
+use crate::served::{AnyNode, Served};
 use crate::state::ServerState;
 use crate::{ServerError, connection};
 
@@ -83,10 +85,21 @@ impl Listener {
 
     /// Starts the server's threads, and answers requests with `node`.
     ///
+    /// With a custom state machine, the server has only the health checks, the metrics, the status
+    /// and its page. Every authenticated principal may use them.
+    ///
     /// # Errors
     ///
     /// The system refuses to start the threads, or another program has begun to use the address.
-    pub fn serve(self, node: Arc<Node>) -> Result<Server, ServerError> {
+    pub fn serve<S: Debug + Send + Sync + 'static>(
+        self,
+        node: Arc<Node<S>>,
+    ) -> Result<Server, ServerError> {
+        self.start(Served::new(node))
+    }
+
+    /// Not generic, so that it is compiled once.
+    fn start(self, served: Served) -> Result<Server, ServerError> {
         let Self { socket, address, config, hosts, credentials } = self;
         let threads = Threads::start(config.threads).map_err(ServerError::Runtime)?;
         // The socket and all tasks belong to the server's threads.
@@ -96,19 +109,12 @@ impl Listener {
         let scheme = if config.tls == HttpTls::On { "https" } else { "http" };
         let (closing, is_closing) = watch::channel(false);
         let credentials = Arc::new(credentials);
-        let state = ServerState::new(Arc::clone(&node), config, is_closing);
+        let node = Arc::downgrade(&served.node);
+        let state = ServerState::new(served, config, is_closing);
         let gate = Gate::new(Routers::new(state.clone()), hosts, Arc::clone(&credentials));
         let accepting = tokio::spawn(connection::accept(socket, Arc::new(gate), state));
         let url = format!("{scheme}://{address}");
-        Ok(Server {
-            node: Arc::downgrade(&node),
-            url,
-            address,
-            credentials,
-            closing,
-            accepting,
-            _threads: threads,
-        })
+        Ok(Server { node, url, address, credentials, closing, accepting, _threads: threads })
     }
 }
 
@@ -123,7 +129,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
 /// A running HTTP server. Dropping it ends all connections at once.
 #[derive(Debug)]
 pub struct Server {
-    node: Weak<Node>,
+    node: Weak<AnyNode>,
     url: String,
     address: SocketAddr,
     credentials: Arc<Credentials>,

@@ -3,11 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
+use axum::extract::FromRef;
 use quorate::shard::IdempotencyKey;
 use quorate::{Authorizer, HttpConfig, Node};
 use tokio::sync::watch;
 
 use crate::error::ApiError;
+use crate::served::{AnyNode, Served};
 use crate::services::Services;
 use crate::slots::Slots;
 
@@ -17,7 +19,7 @@ pub(crate) struct ServerState(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    node: Arc<Node>,
+    served: Served,
     config: HttpConfig,
     slots: Arc<Slots>,
     is_closing: watch::Receiver<bool>,
@@ -25,16 +27,20 @@ struct Shared {
 
 impl ServerState {
     pub(crate) fn new(
-        node: Arc<Node>,
+        served: Served,
         config: HttpConfig,
         is_closing: watch::Receiver<bool>,
     ) -> Self {
         let slots = Slots::new(config.connections_max as usize);
-        Self(Arc::new(Shared { node, config, slots, is_closing }))
+        Self(Arc::new(Shared { served, config, slots, is_closing }))
     }
 
-    pub(crate) fn node(&self) -> &Arc<Node> {
-        &self.0.node
+    pub(crate) fn node(&self) -> &AnyNode {
+        &self.0.served.node
+    }
+
+    pub(crate) fn served(&self) -> &Served {
+        &self.0.served
     }
 
     pub(crate) fn config(&self) -> &HttpConfig {
@@ -68,8 +74,8 @@ struct Authorized {
 }
 
 impl AppState {
-    pub(crate) fn new(server: ServerState, principal: &str) -> io::Result<Self> {
-        let authorizer = server.node().authorizer(principal);
+    pub(crate) fn new(server: ServerState, node: &Node, principal: &str) -> io::Result<Self> {
+        let authorizer = node.authorizer(principal);
         let services = Services::new(authorizer.kv()?)?;
         Ok(Self(Arc::new(Authorized { server, authorizer, services })))
     }
@@ -86,12 +92,6 @@ impl AppState {
         &self.0.services
     }
 
-    /// Returns the node for its status and its metrics, if the principal may monitor it.
-    pub(crate) fn monitored(&self) -> Result<&Arc<Node>, ApiError> {
-        self.0.authorizer.check_monitor()?;
-        Ok(self.0.server.node())
-    }
-
     pub(crate) fn authorizer(&self) -> &Authorizer {
         &self.0.authorizer
     }
@@ -100,12 +100,38 @@ impl AppState {
         self.0.server.config()
     }
 
-    pub(crate) fn slots(&self) -> &Slots {
-        self.0.server.slots()
-    }
-
     /// See [`ServerState::closing`].
     pub(crate) fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
         self.0.server.closing()
+    }
+}
+
+/// The state of the routes that show the node itself, which exist for every state machine.
+#[derive(Clone, Debug)]
+pub(crate) struct Monitor {
+    server: ServerState,
+    /// `None` with a custom state machine, which has no access rules.
+    authorizer: Option<Authorizer>,
+}
+
+impl Monitor {
+    pub(crate) const fn without_rules(server: ServerState) -> Self {
+        Self { server, authorizer: None }
+    }
+
+    /// Returns the server with its node, if the principal may monitor that.
+    pub(crate) fn permitted(&self) -> Result<&ServerState, ApiError> {
+        self.authorizer.iter().try_for_each(Authorizer::check_monitor)?;
+        Ok(&self.server)
+    }
+
+    pub(crate) const fn authorizer(&self) -> Option<&Authorizer> {
+        self.authorizer.as_ref()
+    }
+}
+
+impl FromRef<AppState> for Monitor {
+    fn from_ref(state: &AppState) -> Self {
+        Self { server: state.0.server.clone(), authorizer: Some(state.0.authorizer.clone()) }
     }
 }

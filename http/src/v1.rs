@@ -28,13 +28,14 @@ mod transactions;
 mod watch;
 
 use axum::Router;
+use axum::extract::FromRef;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::{delete, get, post, put};
 use bytes::Bytes;
 use utoipa::OpenApi;
 
 use crate::error::ApiError;
-use crate::state::AppState;
+use crate::state::{AppState, Monitor};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -88,13 +89,20 @@ use crate::state::AppState;
 )]
 struct Document;
 
+/// Returns the routes that exist for every state machine.
+pub(crate) fn monitoring<S: Clone + Send + Sync + 'static>() -> Router<S>
+where
+    Monitor: FromRef<S>,
+{
+    Router::new().route("/v1/status", get(status::get_status))
+}
+
 pub(crate) fn routes() -> Router<AppState> {
     let document = Bytes::from(openapi::complete(&Document::openapi()));
     let document = async move || ([(CONTENT_TYPE, "application/json")], document);
     let in_namespace = |rest: &str| format!("/v1/ns/{{org}}/{{ns}}/{rest}");
     Router::new()
         .route("/openapi.json", get(document))
-        .route("/v1/status", get(status::get_status))
         .route("/v1/access", get(access::get_policy))
         .route("/v1/access/grant", post(access::grant_rights))
         .route("/v1/access/revoke", post(access::revoke_rights))

@@ -275,7 +275,7 @@ impl Scrape {
             // The encoder refuses integers beyond the range of `i64`.
             state_limits.iter().map(|it| (label("group", it.group), it.bytes_max as f64)),
         )?;
-        to.gauges("quorate_namespaces", "The number of namespaces.", single(*namespaces))
+        to.gauges("quorate_namespaces", "The number of namespaces.", if_known(*namespaces))
     }
 
     fn cold(&self, to: &mut Writer<'_>) -> fmt::Result {

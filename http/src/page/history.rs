@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use futures_util::future::ready;
-use quorate::{Event, Node};
+use quorate::Event;
 use tokio::time::MissedTickBehavior;
 
 use super::samples::{SAMPLE_INTERVAL, Samples};
 use super::timeline::Timeline;
 use crate::observation::Observation;
+use crate::served::Served;
 
 /// The shortest time between two observations. Thousands of groups may elect at once.
 const OBSERVATION_PAUSE: Duration = Duration::from_millis(50);
@@ -36,32 +37,35 @@ impl History {
         Self { started: Instant::now(), recorded: Mutex::default() }
     }
 
-    /// Observes `node` until the future is dropped.
-    pub(crate) async fn record(&self, node: &Node) {
-        let has_elections = !Observation::of(node).proposers_rotate();
+    /// Observes the node until the future is dropped.
+    pub(crate) async fn record(&self, served: &Served) {
+        let has_elections = !Observation::of(served).proposers_rotate();
         let is_election = |event: &Event| has_elections && matches!(event, Event::Leader { .. });
-        let elections = node.events().filter(|event| ready(is_election(event)));
+        let elections = served.node.events().filter(|event| ready(is_election(event)));
         let mut elections = elections.ready_chunks(EVENTS_PER_OBSERVATION);
         let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 _ = ticks.tick() => {
-                    let (mut recorded, at, observed) = self.observe(node);
+                    let (mut recorded, at, observed) = self.observe(served);
                     recorded.samples.add(at, &observed);
                 }
                 // An election is often over before the next tick.
-                Some(_) = elections.next() => drop(self.observe(node)),
+                Some(_) = elections.next() => drop(self.observe(served)),
             }
             tokio::time::sleep(OBSERVATION_PAUSE).await;
         }
     }
 
     /// Brings the timeline up to date. Also returns the time since the start, and the observation.
-    pub(super) fn observe(&self, node: &Node) -> (MutexGuard<'_, Recorded>, Duration, Observation) {
+    pub(super) fn observe(
+        &self,
+        served: &Served,
+    ) -> (MutexGuard<'_, Recorded>, Duration, Observation) {
         // Locking first keeps the observations in order. A panic loses at most one of them.
         let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
-        let (at, observed) = (self.started.elapsed(), Observation::of(node));
+        let (at, observed) = (self.started.elapsed(), Observation::of(served));
         recorded.timeline.observe(at, &observed);
         (recorded, at, observed)
     }

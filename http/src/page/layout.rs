@@ -155,7 +155,7 @@ impl Page<'_> {
     }
 
     fn namespaces(&self) -> Markup {
-        let total = self.observed.namespaces;
+        let Some(total) = self.observed.namespaces else { return html! {} };
         html! {
             section {
                 h2 { "Largest namespaces" }

@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use super::query::Query;
 use crate::error::ApiError;
-use crate::state::AppState;
+use crate::state::Monitor;
 
 /// The status of the node that answers.
 #[derive(Debug, Serialize, ToSchema)]
@@ -90,11 +90,11 @@ struct Peer {
     responses((status = 200, description = "The status. It needs no quorum.", body = Status))
 )]
 pub(super) async fn get_status(
-    State(state): State<AppState>,
+    State(monitor): State<Monitor>,
     query: Query,
 ) -> Result<Json<Status>, ApiError> {
     query.finish()?;
-    let status = state.monitored()?.status();
+    let status = monitor.permitted()?.node().status();
     Ok(Json(Status {
         node: status.node.number(),
         timeline: status.timeline().map(|timeline| timeline.id.to_string()),
