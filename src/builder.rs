@@ -7,6 +7,7 @@ use quorate_replicator::{
     Clock, Env, Health, MonotonicClock, NodeId, OpenError, ReadError, Registry, RegistryError,
     Replicator, SessionId, StateMachine, Transport,
 };
+use quorate_shard::state::Replicated;
 use quorate_shard::{Shards, ShardsBuilder};
 
 use crate::cold::{self, Cooler};
@@ -28,6 +29,8 @@ pub struct NodeBuilder {
     transport: Option<Arc<dyn Transport>>,
     clock: Arc<dyn Clock>,
     shards: ShardsBuilder,
+    /// Each registers one type, whichever `shards` are set later.
+    types: Vec<fn(ShardsBuilder) -> ShardsBuilder>,
 }
 
 impl NodeBuilder {
@@ -40,6 +43,7 @@ impl NodeBuilder {
             transport: None,
             clock: Arc::new(MonotonicClock::new()),
             shards: builtin::shards(),
+            types: Vec::new(),
             config,
         }
     }
@@ -97,6 +101,15 @@ impl NodeBuilder {
         self
     }
 
+    /// Registers a [replicated type](crate::state). Every node of a cluster needs it.
+    ///
+    /// [`open`](Self::open) panics as [`ShardsBuilder::register`] does.
+    #[must_use]
+    pub fn register<T: Replicated>(mut self) -> Self {
+        self.types.push(ShardsBuilder::register::<T>);
+        self
+    }
+
     /// Opens a key-value node.
     ///
     /// # Errors
@@ -108,6 +121,7 @@ impl NodeBuilder {
     /// See [`Node::open`].
     pub async fn open(mut self) -> Result<Node, NodeError> {
         let shards = with_verifier(std::mem::replace(&mut self.shards, Shards::builder()));
+        let shards = self.types.iter().fold(shards, |shards, register| register(shards));
         let shards = cold::configure(shards, &self.config);
         let (machine, shards) = shards.history_bytes(self.config.retain.history_bytes).build();
         let reports = Arc::<Reports>::default();
@@ -154,7 +168,7 @@ impl NodeBuilder {
     }
 
     async fn open_replicator(self, machine: Box<dyn StateMachine>) -> Result<Opened, NodeError> {
-        let Self { mut config, drivers, registry, transports, transport, clock, shards: _ } = self;
+        let Self { mut config, drivers, registry, transports, transport, clock, .. } = self;
         config.check()?;
         match &registry {
             Some(registry) => check_driver_names(&config, registry)?,

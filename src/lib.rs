@@ -6,6 +6,7 @@
 //! the drivers that its Cargo features select.
 //!
 //! - [`Node`] embeds a node in your program.
+//! - [`state`] replicates your own Rust types on it.
 //! - [`Config`] describes every setting.
 //! - [`builtin`] lists the drivers and transports of this build. [`Drivers`] and [`Transports`] add
 //!   custom ones.
@@ -15,6 +16,7 @@ pub mod audit;
 pub mod builtin;
 #[cfg(feature = "ndjson")]
 pub mod ndjson;
+pub mod state;
 #[cfg(feature = "testing")]
 pub mod testing;
 

@@ -14,7 +14,9 @@ use quorate_replicator::{
 };
 use quorate_shard::access::{Access, Caller};
 use quorate_shard::moves::Moves;
+use quorate_shard::state::Replicated;
 use quorate_shard::{Kv, Shards};
+use quorate_state::{Activator, State, Types};
 #[cfg(feature = "watch")]
 use quorate_watch::{Watch, WatchError, WatchOptions};
 
@@ -54,6 +56,8 @@ pub struct Node<S: ?Sized = Namespaces> {
     /// The locks to close with the node; `None` with a custom state machine.
     locks: Option<Locks>,
     cooler: Option<Cooler>,
+    /// `None` without replicated types.
+    activator: Option<Activator>,
     problems: Arc<Problems>,
     #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]
     access_staleness_max: Duration,
@@ -90,6 +94,7 @@ impl Node<()> {
             clock,
             locks: None,
             cooler: None,
+            activator: None,
             problems,
             access_staleness_max: Duration::ZERO,
             state: (),
@@ -112,6 +117,14 @@ impl Node<Namespaces> {
         let kv = Kv::new(Arc::new(session), &shards);
         let locks = Locks::new(kv.clone()).map_err(NodeError::Random)?;
         let event_store = EventStore::new(kv.clone());
+        let mut activator = None;
+        if !shards.types().is_empty() {
+            // Its own session ends with the task.
+            let session = Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?;
+            let reports = Arc::clone(&reports);
+            let report = move |problem| reports.set(ProblemKind::TypeNotActive, problem);
+            activator = Some(Activator::start(Kv::new(Arc::new(session), &shards), report));
+        }
         let problems = Arc::new(Problems {
             replicator: Arc::clone(&replicator),
             transport: transport.clone(),
@@ -125,6 +138,7 @@ impl Node<Namespaces> {
             clock,
             locks: Some(locks),
             cooler,
+            activator,
             problems,
             access_staleness_max,
             state,
@@ -152,6 +166,17 @@ impl Node<Namespaces> {
         options: WatchOptions,
     ) -> Result<Watch, WatchError> {
         Watch::start(self.kv(), shard, options).await
+    }
+
+    /// Returns the value of a [registered](crate::NodeBuilder::register) type in a namespace. The
+    /// handle shares the session of [`kv`](Self::kv).
+    pub fn state<T: Replicated>(&self, namespace: &crate::ShardKey) -> State<T> {
+        State::new(self.kv().clone(), namespace)
+    }
+
+    /// Returns the versions of the cluster's replicated types.
+    pub fn types(&self) -> Types {
+        Types::new(self.kv().clone())
     }
 
     /// Returns the lock service, which uses its own session.
@@ -353,7 +378,8 @@ impl<S: ?Sized> Node<S> {
     ///
     /// See [`close`](Self::close).
     pub async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
-        let Self { replicator, transport, locks, clock, cooler, .. } = self;
+        let Self { replicator, transport, locks, clock, cooler, activator, .. } = self;
+        activator.iter().for_each(Activator::stop);
         let report =
             close::close(&**replicator, transport.as_deref(), locks.as_ref(), &**clock).await;
         if let Some(cooler) = cooler {

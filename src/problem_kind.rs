@@ -34,6 +34,8 @@ pub enum ProblemKind {
     CertificateReloadFailed,
     /// The last reload of the HTTP server's certificates or tokens failed.
     HttpReloadFailed,
+    /// A group does not use a version or command of a [replicated type](crate::state) yet.
+    TypeNotActive,
 }
 
 impl ProblemKind {
@@ -53,6 +55,7 @@ impl ProblemKind {
         Self::CertificateExpiring,
         Self::CertificateReloadFailed,
         Self::HttpReloadFailed,
+        Self::TypeNotActive,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -72,6 +75,7 @@ impl ProblemKind {
             Self::CertificateExpiring => "certificate_expiring",
             Self::CertificateReloadFailed => "certificate_reload_failed",
             Self::HttpReloadFailed => "http_reload_failed",
+            Self::TypeNotActive => "type_not_active",
         }
     }
 
@@ -121,6 +125,10 @@ impl ProblemKind {
             Self::CertificateReloadFailed | Self::HttpReloadFailed => {
                 "The previous contents stay in use, but the node would not start again. Correct \
                  the file, and send SIGHUP."
+            }
+            Self::TypeNotActive => {
+                "The group keeps the previous version until all members run the same program. If \
+                 one stays away, or nodes cannot write, see `quorate type activate --help`."
             }
         }
     }

@@ -7,6 +7,8 @@ use quorate_replicator::{Event, NodeId, Replicator, Session, ShardKey, Status};
 use quorate_shard::Kv;
 use quorate_shard::access::Access;
 use quorate_shard::moves::Moves;
+use quorate_shard::state::Replicated;
+use quorate_state::{State, Types};
 use quorate_transport_quic::{Identity, QuicClient};
 use quorate_watch::{Watch, WatchError, WatchOptions};
 use tokio::sync::broadcast;
@@ -153,6 +155,16 @@ impl Client {
     /// it. Propose to such a machine with a [`session`](Self::session).
     pub fn kv(&self) -> &Kv {
         &self.kv
+    }
+
+    /// Returns the value of a replicated type in a namespace.
+    pub fn state<T: Replicated>(&self, namespace: &ShardKey) -> State<T> {
+        State::new(self.kv.clone(), namespace)
+    }
+
+    /// Returns the versions of the cluster's replicated types.
+    pub fn types(&self) -> Types {
+        Types::new(self.kv.clone())
     }
 
     /// Returns a client for the access policy, which acts as the principal of this client.

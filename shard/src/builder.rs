@@ -9,6 +9,8 @@ use crate::extensions::Extensions;
 use crate::kv::KvExtension;
 use crate::retention::Retention;
 use crate::rules::{RuleBook, Rules};
+use crate::state::Replicated;
+use crate::state::extension::TypesExtension;
 use crate::state_limit::LimitExtension;
 use crate::{ColdFile, ColdLimits, Extension, Limits, ShardMachine, Shards};
 
@@ -17,6 +19,7 @@ use crate::{ColdFile, ColdLimits, Extension, Limits, ShardMachine, Shards};
 pub struct ShardsBuilder {
     extensions: Vec<Arc<dyn Extension>>,
     rules: RuleBook,
+    types: TypesExtension,
     limits: Limits,
     history_bytes: u64,
     cold: Option<(Box<dyn ColdFile>, ColdLimits)>,
@@ -29,6 +32,7 @@ impl Shards {
         ShardsBuilder {
             extensions: vec![Arc::new(KvExtension), Arc::new(LimitExtension)],
             rules: RuleBook::default(),
+            types: TypesExtension::default(),
             limits: Limits::default(),
             history_bytes: 0,
             cold: None,
@@ -38,6 +42,18 @@ impl Shards {
 }
 
 impl ShardsBuilder {
+    /// Registers a [replicated type](crate::state).
+    ///
+    /// # Panics
+    ///
+    /// If its name is invalid or taken, its version is 0, or it exceeds the
+    /// [limits](crate::limits::TYPES_MAX).
+    #[must_use]
+    pub fn register<T: Replicated>(mut self) -> Self {
+        self.types.0.add::<T>();
+        self
+    }
+
     /// Plugs in a service.
     #[must_use]
     pub fn extension(mut self, extension: impl Extension) -> Self {
@@ -109,7 +125,9 @@ impl ShardsBuilder {
     /// number.
     pub fn build(mut self) -> (ShardMachine, Shards) {
         self.extensions.push(Arc::new(self.rules.clone()));
-        let extensions = Arc::new(Extensions::new(self.extensions, self.rules));
+        let mut extensions = Extensions::new(self.extensions, self.rules);
+        extensions.types = self.types;
+        let extensions = Arc::new(extensions);
         let cooling =
             self.cold.map(|(file, limits)| Cooling::new(file, limits, Arc::clone(&extensions)));
         let shards = Shards::new(Arc::clone(&extensions), cooling);

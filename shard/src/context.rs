@@ -215,6 +215,11 @@ impl<'a> ShardContext<'a> {
         result
     }
 
+    /// Returns the state beyond the rows. A rollback does not undo changes to it.
+    pub(crate) const fn parts(&mut self) -> (&mut Core, &Arc<Shard>, &mut State) {
+        (self.core, self.shard, self.state)
+    }
+
     pub(crate) fn has_writes(&self) -> bool {
         !self.core.writes.is_empty()
     }

@@ -9,6 +9,7 @@ use crate::deadline::Deadline;
 use crate::histories::Histories;
 use crate::journal::Journal;
 use crate::retention::Retention;
+use crate::state::checkpoint::TypesState;
 
 /// State that spans all shards of a machine, owned by the apply thread.
 #[derive(Debug)]
@@ -17,6 +18,7 @@ pub(crate) struct Core {
     /// The group's protocol version at the current batch.
     pub(crate) protocol: u8,
     pub(crate) access: AccessState,
+    pub(crate) types: TypesState,
     pub(crate) journal: Journal,
     pub(crate) deadlines: BTreeSet<Deadline>,
     /// Total bytes charged for all shards.
@@ -43,6 +45,7 @@ impl Core {
             limits,
             protocol: 1,
             access: AccessState::default(),
+            types: TypesState::new(),
             journal: Journal::new(),
             deadlines: BTreeSet::new(),
             bytes: 0,

@@ -7,6 +7,7 @@ use crate::idempotency::replies::Replies;
 use crate::layout::TABLE_MAX;
 use crate::moves::step::is_step;
 use crate::rules::RuleBook;
+use crate::state::extension::TypesExtension;
 use crate::{Extension, KINDS_FREE_FROM, Refusal, TABLES_FREE_FROM, envelope};
 
 /// The registered extensions, looked up by operation kind or table number.
@@ -14,6 +15,7 @@ use crate::{Extension, KINDS_FREE_FROM, Refusal, TABLES_FREE_FROM, envelope};
 pub(crate) struct Extensions {
     list: Vec<Arc<dyn Extension>>,
     pub(crate) rules: RuleBook,
+    pub(crate) types: TypesExtension,
 }
 
 impl Extensions {
@@ -45,13 +47,13 @@ impl Extensions {
                 assert!(shared.is_none(), "{} and {} share a table", one.name(), other.name());
             }
         }
-        Self { list, rules }
+        Self { list, rules, types: TypesExtension::default() }
     }
 
-    /// Returns the joined names of all extensions, which form the machine's name.
+    /// Returns the joined names of all extensions and types, which form the machine's name.
     pub(crate) fn names(&self) -> String {
-        let names: Vec<_> = self.list.iter().map(|extension| extension.name()).collect();
-        names.join("+")
+        let names = self.list.iter().map(|extension| extension.name().to_owned());
+        names.chain(self.types.0.components()).collect::<Vec<_>>().join("+")
     }
 
     /// Returns the extension that handles an operation, with the operation's kind and body.
@@ -60,8 +62,7 @@ impl Extensions {
         payload: &'a [u8],
     ) -> Result<(&dyn Extension, u16, &'a [u8]), Refusal> {
         let (kind, body) = envelope::open_op(payload)?;
-        let mut list = self.list.iter().map(AsRef::as_ref);
-        let extension = list.find(|extension| extension.kinds().contains(&kind));
+        let extension = self.all().find(|extension| extension.kinds().contains(&kind));
         Ok((extension.ok_or(Refusal::UnknownKind { kind })?, kind, body))
     }
 
@@ -80,8 +81,12 @@ impl Extensions {
     }
 
     pub(crate) fn of_table(&self, table: u8) -> Option<&dyn Extension> {
-        let mut list = self.list.iter().map(AsRef::as_ref).chain([&Replies as &dyn Extension]);
+        let mut list = self.all().chain([&Replies as &dyn Extension]);
         list.find(|own| own.tables().iter().any(|own| own.number == table))
+    }
+
+    fn all(&self) -> impl Iterator<Item = &dyn Extension> {
+        self.list.iter().map(AsRef::as_ref).chain([&self.types as &dyn Extension])
     }
 }
 

@@ -10,9 +10,12 @@
 //! SHARD | 0xff | number BE  change: revision, table, key, row
 //! 0x02                      the group's state limit in bytes, u64 LE
 //! 0x03                      the revision above which new namespaces begin, u64 LE, unless it is 0
+//! 0x04                      the active types, and those that members have announced, if any
+//! VALUE | key               a part of a value of a replicated type; see `state/image.rs`
 //! 0x1e                      the access policy and the use of its rates, if there is a policy
 //!
 //! SHARD = 0x01 | org | 0x00 | namespace | 0x00
+//! VALUE = 0x05 | org | 0x00 | namespace | 0x00 | type | 0x00
 //! ```
 //!
 //! Names contain no control characters, so a zero byte terminates them without escaping. Pairs
@@ -36,6 +39,8 @@ const FORMAT_KEY: [u8; 1] = [0];
 const SHARDS: u8 = 1;
 const STATE_LIMIT_KEY: [u8; 1] = [2];
 const FLOOR_KEY: [u8; 1] = [3];
+pub(crate) const CATALOG_KEY: &[u8] = &[4];
+const VALUES: u8 = 5;
 pub(crate) const ACCESS_KEY: &[u8] = &[0x1e];
 const END: u8 = 0;
 /// Precedes the jumps in a head. No MessagePack value, and so no placement, begins with this byte.
@@ -115,6 +120,15 @@ pub(crate) fn change_key(shard: &ShardKey, number: u64) -> Vec<u8> {
     row_key(shard, CHANGES, &number.to_be_bytes())
 }
 
+pub(crate) fn value_key(shard: &ShardKey, name: &str, key: &[u8]) -> Vec<u8> {
+    let mut bytes = shard_start(shard, name.len() + 1 + key.len());
+    bytes[0] = VALUES;
+    bytes.extend_from_slice(name.as_bytes());
+    bytes.push(END);
+    bytes.extend_from_slice(key);
+    bytes
+}
+
 /// A parsed checkpoint key.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CheckpointKey<'a> {
@@ -122,6 +136,8 @@ pub(crate) enum CheckpointKey<'a> {
     Shard { shard: ShardKey, part: Part<'a> },
     StateLimit,
     Floor,
+    Catalog,
+    Value { shard: ShardKey, name: &'a str, key: &'a [u8] },
     Access,
 }
 
@@ -156,11 +172,18 @@ fn parse_key(key: &[u8]) -> Option<CheckpointKey<'_>> {
     if key == ACCESS_KEY {
         return Some(CheckpointKey::Access);
     }
-    let rest = key.strip_prefix(&[SHARDS])?;
+    if key == CATALOG_KEY {
+        return Some(CheckpointKey::Catalog);
+    }
+    let (first, rest) = key.split_first()?;
     let (org, rest) = split_name(rest)?;
     let (namespace, rest) = split_name(rest)?;
     let shard = ShardKey::new(org, namespace).ok()?;
-    Some(CheckpointKey::Shard { shard, part: parse_part(rest)? })
+    match *first {
+        SHARDS => Some(CheckpointKey::Shard { shard, part: parse_part(rest)? }),
+        VALUES => split_name(rest).map(|(name, key)| CheckpointKey::Value { shard, name, key }),
+        _ => None,
+    }
 }
 
 /// Parses the bytes that follow the [prefix of a shard](shard_start).

@@ -28,11 +28,11 @@
 //!    A restored machine behaves exactly like the original. Machines that applied the same batches
 //!    produce byte-identical checkpoints, regardless of their earlier checkpoints.
 //! 4. **Starting a checkpoint takes constant time.** The journal that enables this is bounded by
-//!    the size of the state.
+//!    the size of the state. The plain fields of [replicated types](state) are the exception.
 //! 5. **The state is bounded.** At most [`Limits::state_bytes_max`] bytes are charged, counted the
 //!    same way on all nodes. Growth beyond the limit is refused at apply time, and deletes still
 //!    succeed. Change history is evicted to make room for data. The limit is itself replicated
-//!    state.
+//!    state. A value of a replicated type is charged a fixed amount.
 //! 6. **No input can stop the machine.** Every payload gets a reply, and decoding is bounded and
 //!    does not recurse.
 //!
@@ -133,6 +133,7 @@ pub mod envelope;
 pub mod kv;
 pub mod limits;
 pub mod moves;
+pub mod state;
 
 mod answer;
 mod builder;
@@ -174,6 +175,7 @@ mod shard_loader;
 mod shards;
 mod state_limit;
 mod table;
+mod transact;
 mod waiters;
 mod world;
 

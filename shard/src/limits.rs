@@ -49,6 +49,22 @@ pub const ANSWER_BYTES_FREE: usize = 64;
 /// batch.
 pub const DUE_MAX: usize = 10_000;
 
+/// Maximum number of [replicated types](crate::state) in a program. Their names are part of the
+/// machine's name, which is limited.
+pub const TYPES_MAX: usize = 16;
+
+/// Maximum length of the name of a replicated type, in bytes.
+pub const TYPE_NAME_BYTES_MAX: usize = 48;
+
+/// Maximum number of variants of a type's command. One frame lists them all.
+pub const COMMANDS_MAX: usize = 1024;
+
+/// Maximum nesting of a type's command or query, so that decoding it cannot overflow the stack.
+pub const REQUEST_DEPTH_MAX: usize = 64;
+
+/// Maximum number of members whose types a group records.
+pub(crate) const MEMBERS_MAX: usize = 1024;
+
 /// Bytes charged for each namespace, even an empty one.
 pub const NAMESPACE_BYTES: u64 = 1024;
 

@@ -32,8 +32,11 @@ use crate::retention::Retention;
 use crate::rows::PREFETCH_KEYS;
 use crate::rules::RuleBook;
 use crate::shard::{Shard, ShardView, State};
+use crate::state::apply::{KINDS as TYPE_KINDS, TypeOperation};
+use crate::state::extension::validate as validate_command;
+use crate::transact::transact;
 use crate::world::World;
-use crate::{Refusal, Shards, Table};
+use crate::{Refusal, Shards};
 
 /// The state machine that applies frames to shards.
 ///
@@ -56,7 +59,7 @@ pub struct ShardMachine {
 
 impl ShardMachine {
     pub(crate) fn new(shards: Shards, core: Core, extensions: Arc<Extensions>) -> Self {
-        let world = Arc::new(World::new(shards.group_cooling()));
+        let world = Arc::new(World::new(shards.group_cooling(), &core.types.group));
         world.set_bytes(core.bytes, core.limits.state_bytes_max);
         let world_index = shards.add(Arc::clone(&world));
         shards.policies.set(world_index, core.access.policy());
@@ -238,6 +241,22 @@ impl ShardMachine {
         let Self { core, world, totals, answer, .. } = self;
         let limits = |limit| totals.limits(core.access.policy(), limit, world, shard.key(), state);
         let limits = admission.limit.map(limits).unwrap_or_default();
+        if TYPE_KINDS.contains(&kind) {
+            let registry = &self.extensions.types.0;
+            let operation = TypeOperation {
+                registry,
+                core,
+                shard,
+                state,
+                outcomes,
+                admission,
+                limits,
+                now,
+                position,
+            };
+            let applied = operation.apply(kind, body, answer.begin());
+            return self.reply(applied, outcomes);
+        }
         let applied = transact(core, shard, state, extension.tables(), now, outcomes, |context| {
             let (answer, stored) = (answer.begin(), context.stored_bytes());
             let apply = |context: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
@@ -259,37 +278,6 @@ impl ShardMachine {
     }
 }
 
-/// Commits what `apply` writes to a shard, or rolls it back after a refusal.
-#[inline]
-fn transact(
-    core: &mut Core,
-    shard: &Arc<Shard>,
-    state: &mut State,
-    tables: &'static [Table],
-    now: LogTime,
-    outcomes: &mut Outcomes,
-    apply: impl FnOnce(&mut ShardContext<'_>) -> Result<(), Refusal>,
-) -> Result<(), Refusal> {
-    // A namespace is charged from its first revision on, and that charge must fit the limit.
-    let charge = if state.revision == 0 { state.bytes } else { 0 };
-    core.bytes += charge;
-    let mut context = ShardContext::new(core, shard, state, tables, now);
-    let applied = apply(&mut context);
-    if applied.is_ok() {
-        context.commit(outcomes);
-    } else {
-        planted!(RefusedKept, {
-            context.commit(outcomes);
-            return applied;
-        });
-        context.roll_back();
-    }
-    if state.revision == 0 {
-        core.bytes -= charge;
-    }
-    applied
-}
-
 /// Refusal reason for activating an unregistered rules version, which no node should propose.
 /// This text is hashed into the history and must not change.
 const NOT_REGISTERED: &str = "rules of this version are not registered";
@@ -301,6 +289,8 @@ impl StateMachine for ShardMachine {
         }
         self.core.protocol = outcomes.protocol();
         (self.moves.group, self.moves.index) = (batch.group, batch.index);
+        let (group, epoch, index) = (batch.group, batch.epoch, batch.index.saturating_sub(1));
+        self.core.types.before_batch = Position { group, epoch, index, slot: u32::MAX };
         // Reset the budget, because a restored node does not know the previous batch's remainder.
         self.core.removals = BATCH_REMOVALS_MAX;
         self.handle_due(batch.log_time, outcomes);
@@ -332,6 +322,9 @@ impl StateMachine for ShardMachine {
             Ok((extension, kind, _)) if !extension.knows(kind) => {
                 return Err(Refusal::UnknownKind { kind }.to_string());
             }
+            Ok((_, kind, body)) if TYPE_KINDS.contains(&kind) => {
+                return self.extensions.types.check_known(kind, body);
+            }
             Err(_) if is_step(&frame.payload) || is_removal(&frame.payload) => return Ok(()),
             Err(unknown @ (Refusal::UnknownKind { .. } | Refusal::UnknownVersion { .. })) => {
                 return Err(unknown.to_string());
@@ -357,6 +350,7 @@ impl StateMachine for ShardMachine {
         {
             return Err(Moved::to(role.peer).to_string());
         }
+        validate_command(&frame.payload, &self.core.types.group)?;
         let rules = &self.extensions.rules;
         match RuleBook::version_of(frame) {
             // The reason is replicated, so it must not depend on which other versions are
@@ -388,6 +382,7 @@ impl StateMachine for ShardMachine {
         }
         let pairs = journal.into_pairs(self.core.limits.state_bytes_max);
         let pairs = pairs.chain(floor_pair(self.world.floor()));
+        let pairs = pairs.chain(self.core.types.begin_checkpoint());
         Box::new(pairs.chain(self.core.access.pairs(ACCESS_KEY)))
     }
 

@@ -17,6 +17,7 @@ use crate::histories::Histories;
 use crate::layout::{self, CheckpointKey, Part};
 use crate::shard::Shard;
 use crate::shard_loader::{ShardLoader, damaged};
+use crate::state::checkpoint::ValueLoader;
 use crate::world::World;
 
 /// Rebuilds the state from a checkpoint, validating all data before relying on it.
@@ -35,13 +36,15 @@ pub(crate) fn restore(
         deadlines: Vec::new(),
         shards: Vec::new(),
         current: None,
+        values: ValueLoader::new(&extensions.types.0),
     };
     reader.visit_pairs(&mut |key, value| restoring.pair(key, value))?;
     restoring.finish_shard()?;
-    let RestoringMachine { mut core, deadlines, shards, cooling, floor, .. } = restoring;
+    let RestoringMachine { mut core, deadlines, shards, cooling, floor, values, .. } = restoring;
+    core.types = values.finish(&shards)?;
     core.deadlines = BTreeSet::from_iter(deadlines);
     core.histories = Histories::restored(&shards);
-    let world = World::restored(&shards, cooling);
+    let world = World::restored(&shards, cooling, &core.types.group);
     world.raise_floor(floor);
     Ok((core, world))
 }
@@ -57,6 +60,7 @@ struct RestoringMachine<'a> {
     /// The complete shards, in order.
     shards: Vec<Arc<Shard>>,
     current: Option<ShardLoader<'a>>,
+    values: ValueLoader<'a>,
 }
 
 impl RestoringMachine<'_> {
@@ -87,6 +91,11 @@ impl RestoringMachine<'_> {
                 let next = ShardLoader::new(shard, value, self.extensions)?;
                 self.finish_shard()?;
                 self.current = Some(next);
+            }
+            CheckpointKey::Catalog => self.values.catalog(value)?,
+            CheckpointKey::Value { shard, name, key } => {
+                self.finish_shard()?;
+                self.values.pair(&self.shards, (&shard, name), (key, value))?;
             }
             CheckpointKey::Access => self.core.access = AccessState::restore(value)?,
             CheckpointKey::StateLimit => {

@@ -17,6 +17,7 @@ use crate::retained::Retained;
 use crate::row::{Row, RowView};
 use crate::rows::Rows;
 use crate::rules_version;
+use crate::state::value::Values;
 use crate::table::KV_TABLE;
 
 /// One namespace's state behind a lock. A shard has no task, file or timer of its own.
@@ -69,6 +70,7 @@ impl fmt::Debug for Shard {
 pub(crate) struct State {
     /// Tables by number. A shard has few, so lookups are linear.
     tables: Vec<(u8, Rows)>,
+    pub(crate) values: Values,
     /// Zero until the first change, even if the namespace will begin with a jump.
     pub(crate) revision: u64,
     pub(crate) jumps: Jumps,
@@ -101,6 +103,7 @@ impl State {
     pub(crate) fn new() -> Self {
         Self {
             tables: Vec::new(),
+            values: Values::default(),
             revision: 0,
             jumps: Jumps::default(),
             bytes: NAMESPACE_BYTES,

@@ -1,5 +1,6 @@
 //! Looking up, listing and reading the shards of a machine.
 
+use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::{fmt, io};
@@ -16,6 +17,8 @@ use crate::extensions::Extensions;
 use crate::placement::{Placement, Role};
 use crate::route::route;
 use crate::shard::ShardView;
+use crate::state::status::of_group;
+use crate::state::{Codecs, Replicated, TypeStatus, wire};
 use crate::state_limit::StateLimit;
 use crate::world::{World, moving};
 
@@ -71,6 +74,11 @@ impl Shards {
             let group = shard.address().unwrap_or_else(|| self.home(shard));
             return Ok(self.policies.answer(group, query));
         }
+        if query.starts_with(&envelope::header(wire::TYPES)) {
+            let types = self.types_of(shard.address().unwrap_or_else(|| self.home(shard)));
+            let encoded = wire::encode(&types).expect("a status can be encoded");
+            return Ok(envelope::encode_answer(&Bytes::from(encoded)));
+        }
         let answer = |view: ShardView<'_>| {
             let (extension, kind, body) = self.extensions.of_op(query)?;
             let mut answer = Vec::new();
@@ -80,6 +88,55 @@ impl Shards {
         };
         let answer = self.read_or_empty(shard, answer)?;
         Ok(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)))
+    }
+
+    /// Calls `read` with the value of `T` in a namespace, or with the default if it has none.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`read`](Self::read).
+    ///
+    /// # Panics
+    ///
+    /// If another type is registered under the name of `T`.
+    #[doc(hidden)]
+    pub fn read_value<T: Replicated, R>(
+        &self,
+        shard: &ShardKey,
+        read: impl FnOnce(&T) -> R,
+    ) -> Result<R, ReadError> {
+        let mut read = Some(read);
+        let mut call = |value: &T| read.take().expect("only one of the calls is made")(value);
+        let found = self.read(shard, |view| {
+            let value = view.state.values.get(T::NAME)? as &dyn Any;
+            Some(call(value.downcast_ref().expect("another type is registered under this name")))
+        })?;
+        Ok(found.flatten().unwrap_or_else(|| call(&T::default())))
+    }
+
+    /// Returns whether `T` is the type that is registered under its name.
+    #[doc(hidden)]
+    pub fn is_registered<T: Replicated>(&self) -> bool {
+        self.extensions.types.0.get(T::NAME).is_ok_and(|own| own.id == TypeId::of::<T>())
+    }
+
+    /// Returns the codecs of a registered type.
+    #[doc(hidden)]
+    pub fn codecs(&self, name: &str) -> Option<&Codecs> {
+        self.extensions.types.0.get(name).ok().map(|own| &own.codecs)
+    }
+
+    /// Returns the status of each [replicated type](crate::state) in each group, as applied on this
+    /// node.
+    pub fn types(&self) -> Vec<TypeStatus> {
+        let groups = (0..).zip(self.worlds()).map(|(number, _)| GroupId::new(number));
+        groups.flat_map(|group| self.types_of(group)).collect()
+    }
+
+    fn types_of(&self, group: GroupId) -> Vec<TypeStatus> {
+        let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
+        let of_world = |world: &Arc<World>| of_group(group, &world.types, &self.extensions.types.0);
+        worlds.get(group.number() as usize).map(of_world).unwrap_or_default()
     }
 
     /// Estimates the present log time of a namespace. `status` is that of this node.

@@ -13,6 +13,7 @@ use crate::cold::cooling::GroupCooling;
 use crate::group_query::LastBatch;
 use crate::placements::Placements;
 use crate::shard::{Shard, ShardView, State};
+use crate::state::catalog::GroupTypes;
 use crate::waiters::Waiters;
 
 /// The shards of one machine. Each restore creates a new `World`.
@@ -27,13 +28,14 @@ pub(crate) struct World {
     floor: AtomicU64,
     pub(crate) waiters: Waiters,
     pub(crate) placements: Placements,
+    pub(crate) types: Arc<GroupTypes>,
     pub(crate) last_batch: LastBatch,
     /// `None` if all shards stay in memory.
     pub(crate) cooling: Option<GroupCooling>,
 }
 
 impl World {
-    pub(crate) fn new(cooling: Option<GroupCooling>) -> Self {
+    pub(crate) fn new(cooling: Option<GroupCooling>, types: &Arc<GroupTypes>) -> Self {
         Self {
             shards: DashMap::new(),
             names: RwLock::new(BTreeSet::new()),
@@ -42,13 +44,18 @@ impl World {
             floor: AtomicU64::new(0),
             waiters: Waiters::default(),
             placements: Placements::default(),
+            types: Arc::clone(types),
             last_batch: LastBatch::new(),
             cooling,
         }
     }
 
     /// Creates a world from shards with distinct keys. This is fastest if they are in order.
-    pub(crate) fn restored(shards: &[Arc<Shard>], cooling: Option<GroupCooling>) -> Self {
+    pub(crate) fn restored(
+        shards: &[Arc<Shard>],
+        cooling: Option<GroupCooling>,
+        types: &Arc<GroupTypes>,
+    ) -> Self {
         let by_name = DashMap::with_capacity(shards.len());
         let placements = Placements::default();
         for shard in shards {
@@ -59,7 +66,7 @@ impl World {
             }
         }
         let names = shards.iter().map(|shard| shard.key().clone()).collect();
-        Self { shards: by_name, names: RwLock::new(names), placements, ..Self::new(cooling) }
+        Self { shards: by_name, names: RwLock::new(names), placements, ..Self::new(cooling, types) }
     }
 
     pub(crate) fn shard(&self, key: &ShardKey) -> Option<Arc<Shard>> {

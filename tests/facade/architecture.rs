@@ -33,12 +33,12 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         }
         "quorate-shard" => allowed.push("quorate-replicator"),
         // Services of the namespaces.
-        "quorate-lock" | "quorate-events" | "quorate-watch" => {
+        "quorate-lock" | "quorate-events" | "quorate-state" | "quorate-watch" => {
             allowed.extend(["quorate-replicator", "quorate-shard"]);
         }
         "quorate-client" => {
             allowed.extend(["quorate-certificate", "quorate-replicator", "quorate-shard"]);
-            allowed.extend(["quorate-transport-quic", "quorate-watch"]);
+            allowed.extend(["quorate-state", "quorate-transport-quic", "quorate-watch"]);
         }
         _ if name.starts_with("quorate-transport-") => allowed.push("quorate-replicator"),
         "quorate" => {
@@ -49,6 +49,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-shard",
                 "quorate-lock",
                 "quorate-events",
+                "quorate-state",
                 "quorate-watch",
                 "quorate-client",
                 "quorate-certificate",

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use quorate_replicator::{Consistency, ReadError, ShardKey};
 use quorate_shard::access::{self, Right};
 use quorate_shard::kv::{
-    Changes, Got, KvReadError, Local, LongPoll, NamespacePage, OrgPage, OrgReadOptions, Page,
-    ReadOptions, Reads, Scan, WaitingQuery,
+    Applied, Changes, Got, KvReadError, Local, LongPoll, NamespacePage, OrgPage, OrgReadOptions,
+    Page, ReadOptions, Reads, Scan, WaitingQuery,
 };
 use quorate_shard::limits::PAGE_KEYS_MAX;
 use tokio::time::Instant;
@@ -27,6 +27,10 @@ pub(crate) struct AuthorizedReads {
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl Reads for AuthorizedReads {
+    fn applied(&self) -> Option<&Applied> {
+        None
+    }
+
     async fn get(
         &self,
         shard: &ShardKey,

@@ -45,7 +45,7 @@ pub use principal_key::PrincipalKey;
 pub(crate) use published::Published;
 pub use right::{Permission, Right};
 pub use signatures::Verifier;
-pub(crate) use sizes::{Totals, footprint};
+pub(crate) use sizes::{SizeLimits, Totals, footprint};
 pub(crate) use state::{AccessState, Admission};
 pub use wire::{Attributed, is_policy_query, operation_of};
 pub(crate) use wire::{CHANGE, is_change, without_principal};

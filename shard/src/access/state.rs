@@ -37,6 +37,8 @@ pub(crate) struct AccessState {
 pub(crate) struct Admission<'a> {
     pub(crate) operation: &'a [u8],
     pub(crate) keyed: Option<Keyed<'a>>,
+    /// The author, if the policy has authenticated it.
+    pub(crate) principal: Option<&'a str>,
     /// The limit of the namespace, or `None` if no limit applies to the operation.
     pub(crate) limit: Option<Limit>,
 }
@@ -132,14 +134,16 @@ impl AccessState {
         let operation = keyed.map_or(operation, |keyed| keyed.operation);
         // A limit must not prevent its own removal, or prolong a move.
         let is_exempt = || principal == Some(ROOT) || is_change(operation) || is_step(operation);
+        let authenticated = principal.filter(|_| self.policy.is_enforced());
+        let admission = Admission { operation, keyed, principal: authenticated, limit: None };
         if !self.policy.has_limits() || is_exempt() {
-            return Ok(Admission { operation, keyed, limit: None });
+            return Ok(admission);
         }
         let of_principal = principal.map(|name| (name, self.policy.limit_of_principal(name)));
         let of_namespace = self.policy.limit_of_namespace(&frame.shard);
         let subjects = [of_principal.unwrap_or_default(), (frame.shard.as_str(), of_namespace)];
         Arc::make_mut(&mut self.rates).charge(subjects, operation.len() as u64, now)?;
-        Ok(Admission { operation, keyed, limit: Some(of_namespace) })
+        Ok(Admission { limit: Some(of_namespace), ..admission })
     }
 
     /// Checks a frame whose `operation` changes the policy.

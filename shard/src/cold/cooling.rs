@@ -15,7 +15,8 @@ use crate::cold::stub::Stub;
 use crate::extensions::Extensions;
 use crate::image;
 use crate::journal::FIRST_GENERATION;
-use crate::shard::{Shard, State};
+use crate::shard::{Shard, ShardView, State};
+use crate::state::row as value_row;
 
 /// A sweep leaves `1 / HEADROOM_PART` of the memory limit free for the loads until the next one.
 const HEADROOM_PART: u64 = 8;
@@ -219,7 +220,9 @@ impl GroupCooling {
     }
 
     fn is_small(&self, state: &State) -> bool {
+        // The values of replicated types have no place in the file.
         state.bytes <= self.node.limits.namespace_bytes_max
+            && ShardView { state }.is_empty(value_row::TABLE)
     }
 
     fn warm(&self) -> MutexGuard<'_, Vec<Weak<Shard>>> {

@@ -23,6 +23,7 @@ use crate::kv::{
 };
 use crate::limits::DELETE_PREFIX_MAX;
 use crate::protocol_probe::{PROBES_MAX, probe};
+use crate::state::{TypeStatus, wire};
 use crate::{Refusal, Shards, StateLimit, envelope, group_query, removal, rules, state_limit};
 
 /// A client for the keys of all namespaces. Clones share its session.
@@ -244,16 +245,10 @@ impl Kv {
         shard: &ShardKey,
         within: Duration,
     ) -> Result<bool, KvError> {
-        for _ in 0..=PROBES_MAX {
-            match self.protocol(shard, within).await {
-                Ok(version) if version < JUMPS_FROM_PROTOCOL => {
-                    probe(&self.session, shard, within).await?;
-                }
-                // If the query has failed, the write reports why.
-                _ => return Ok(self.call(shard, removal::KIND, &(), within).await?.answer),
-            }
+        if !self.supports_protocol(shard, JUMPS_FROM_PROTOCOL, within).await? {
+            return Err(KvError::Refused(removal::too_old()));
         }
-        Err(KvError::Refused(removal::too_old()))
+        Ok(self.call(shard, removal::KIND, &(), within).await?.answer)
     }
 
     /// Returns each group's current state size and limit, read through consensus.
@@ -475,6 +470,36 @@ impl Kv {
             Err(KvReadError::Refused(Refusal::UnknownKind { .. })) => Ok(1),
             answer => Ok(answer?.1),
         }
+    }
+
+    /// For the handles of types: returns the status of each type in the group of `shard`.
+    #[doc(hidden)]
+    pub async fn types(
+        &self,
+        shard: &ShardKey,
+        options: ReadOptions,
+    ) -> Result<Vec<TypeStatus>, KvReadError> {
+        let encoded: Bytes = self.ask(shard, wire::TYPES, &(), options).await?;
+        wire::decode(&encoded).map_err(|problem| KvReadError::Answer { problem })
+    }
+
+    /// For the handles of types: returns whether the members of the group of `shard` all support
+    /// protocol `version`. An idle group needs a write to find out, which this makes.
+    #[doc(hidden)]
+    pub async fn supports_protocol(
+        &self,
+        shard: &ShardKey,
+        version: u8,
+        within: Duration,
+    ) -> Result<bool, SessionError> {
+        for _ in 0..=PROBES_MAX {
+            match self.protocol(shard, within).await {
+                Ok(agreed) if agreed < version => probe(&self.session, shard, within).await?,
+                // If the query has failed, the caller's write reports why.
+                _ => return Ok(true),
+            }
+        }
+        Ok(false)
     }
 
     /// Reads one key.

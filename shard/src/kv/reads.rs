@@ -239,6 +239,13 @@ pub trait Reads: fmt::Debug + Send + Sync + 'static {
         self.query(shard, query.query.clone(), options).await
     }
 
+    /// Returns the reader of the state in this process, if there is one and the caller may read all
+    /// of it. Replicated types read their values in place through it.
+    #[doc(hidden)]
+    fn applied(&self) -> Option<&Applied> {
+        None
+    }
+
     async fn orgs(
         &self,
         after: Option<&str>,
@@ -272,6 +279,10 @@ pub struct Applied {
 
 #[async_trait]
 impl Reads for Applied {
+    fn applied(&self) -> Option<&Applied> {
+        Some(self)
+    }
+
     async fn get(
         &self,
         shard: &ShardKey,
@@ -395,6 +406,18 @@ impl Applied {
     /// Creates a reader. `shards` must belong to the machine that `replicator` was opened with.
     pub fn new(replicator: Arc<dyn Replicator>, shards: &Shards) -> Self {
         Self { replicator, local: shards.kv(), joined: Joined::default() }
+    }
+
+    /// Returns the shards, once the namespace is as fresh as `options` requires.
+    #[doc(hidden)]
+    pub async fn refreshed(
+        &self,
+        shard: &ShardKey,
+        options: ReadOptions,
+    ) -> Result<&Shards, KvReadError> {
+        self.refresh(shard, options).await?;
+        self.read(Some(shard), options.within, || self.local.revision(shard)).await?;
+        Ok(&self.local.shards)
     }
 
     /// Calls `read`, and again after a barrier if this node lags behind a move. The barrier is for

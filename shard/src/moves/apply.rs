@@ -100,6 +100,9 @@ impl MoveContext<'_> {
                 ));
             }
             Step::Prepare { source } => self.prepare(source)?,
+            Step::Fence { .. } if !self.state.values.is_empty() => {
+                return Err(refusal("it holds a value of a replicated type, which cannot move"));
+            }
             Step::Fence { epoch, target } => {
                 self.batch.fences.push(Fence { shard: Arc::clone(self.shard), epoch, target });
             }
@@ -125,7 +128,9 @@ impl MoveContext<'_> {
     pub(crate) fn fence(mut self, Fence { epoch, target, .. }: Fence) {
         let role = self.role();
         let is_next = role.phase == Phase::Serving && role.epoch.checked_add(1) == Some(epoch);
-        if !is_next || self.state.revision == 0 || target == self.batch.group {
+        // A later frame of the batch may have created a value.
+        let can_move = self.state.revision > 0 && self.state.values.is_empty();
+        if !is_next || !can_move || target == self.batch.group {
             return;
         }
         for deadline in deadlines(self.shard, self.state) {

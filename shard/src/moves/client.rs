@@ -1,6 +1,6 @@
 //! Moves namespaces, and reports where they are.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_replicator::limits::SYSTEM_ORG;
@@ -12,10 +12,11 @@ use super::location::Location;
 use super::mover::Mover;
 use super::rebalance;
 use super::step::{Listing, PAGE_BYTES_MAX, Step};
-use crate::Kv;
-use crate::kv::OrgReadOptions;
+use crate::kv::{KvReadError, OrgReadOptions, ReadOptions};
 use crate::limits::PAGE_KEYS_MAX;
 use crate::placement::Role;
+use crate::state::wire::HAS_VALUES;
+use crate::{Kv, Refusal};
 
 /// The driver whose nodes do not trust each other. Compared with a node's status.
 const BYZANTINE_DRIVER: &str = "quorum";
@@ -132,7 +133,31 @@ impl Moves {
         within: Duration,
     ) -> Result<Vec<ShardKey>, MoveError> {
         let groups = self.kv.session().replicator().status().groups.len();
-        Ok(rebalance::plan(self.locations(within).await?, to, groups))
+        let locations = self.locations(within).await?;
+        let immovable = self.with_values(&locations, within).await?;
+        Ok(rebalance::plan(locations, &immovable, to, groups))
+    }
+
+    /// Returns the namespaces that hold a value of a replicated type.
+    async fn with_values(
+        &self,
+        locations: &[Location],
+        within: Duration,
+    ) -> Result<BTreeSet<ShardKey>, MoveError> {
+        let (options, mut found) = (ReadOptions::local().within(within), BTreeSet::new());
+        let Some(first) = locations.first() else { return Ok(found) };
+        // Most clusters have no types, and an older node does not know the query.
+        match self.kv.types(&first.shard, options).await {
+            Err(KvReadError::Refused(Refusal::UnknownKind { .. })) => return Ok(found),
+            Ok(types) if types.is_empty() => return Ok(found),
+            types => types?,
+        };
+        for Location { shard, .. } in locations {
+            if self.kv.ask(shard, HAS_VALUES, &(), options).await? {
+                found.insert(shard.clone());
+            }
+        }
+        Ok(found)
     }
 
     /// Returns the roles of all groups that have a placement, by namespace.

@@ -65,7 +65,8 @@ impl Mover<'_> {
                 }
                 self.prepare(&source, to).await?;
                 let epoch = epoch.saturating_add(1);
-                self.report(source.group, Step::Fence { epoch, target: to }).await?;
+                let fenced = self.report(source.group, Step::Fence { epoch, target: to }).await;
+                fenced.map_err(|error| self.refused_by(to, error))?;
                 has_begun = true;
             }
         }

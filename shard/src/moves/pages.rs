@@ -14,6 +14,7 @@ use crate::mark::Mark;
 use crate::placement::Placement;
 use crate::row::{HEADER_BYTES, Row};
 use crate::shard::{State, row_cost};
+use crate::state::row as value_row;
 use crate::{Refusal, rules_version};
 
 /// The highest counter or time in a page. No valid one is close to overflowing.
@@ -136,6 +137,7 @@ pub(super) fn check(
 }
 
 fn row(table: u8, key: &[u8], stored: &[u8], extensions: &Extensions) -> Result<Row, Refusal> {
+    require(table != value_row::TABLE)?;
     let extension = extensions.of_table(table).ok_or_else(invalid)?;
     let bytes = stored.get(HEADER_BYTES..).ok_or_else(invalid)?;
     require(extension.check_row(table, key, bytes).is_ok())?;

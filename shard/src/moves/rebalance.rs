@@ -1,6 +1,6 @@
 //! Chooses the namespaces that give a group its share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_replicator::limits::SYSTEM_ORG;
 use quorate_replicator::{GroupId, ShardKey};
@@ -9,8 +9,14 @@ use super::location::Location;
 
 /// Returns the namespaces to move so that `to` has one `groups`-th of all, rounded down.
 ///
-/// Unfinished moves to that group come first. The others are taken from the fullest groups.
-pub(super) fn plan(locations: Vec<Location>, to: GroupId, groups: usize) -> Vec<ShardKey> {
+/// Unfinished moves to that group come first. The others are taken from the fullest groups,
+/// except for the `immovable` ones.
+pub(super) fn plan(
+    locations: Vec<Location>,
+    immovable: &BTreeSet<ShardKey>,
+    to: GroupId,
+    groups: usize,
+) -> Vec<ShardKey> {
     let share = locations.len() / groups.max(1);
     let (mut chosen, mut held) = (Vec::new(), 0);
     // For each other group, its number of namespaces and those that may move.
@@ -23,7 +29,7 @@ pub(super) fn plan(locations: Vec<Location>, to: GroupId, groups: usize) -> Vec<
         }
         let (count, movable) = others.entry(group).or_default();
         *count += 1;
-        if moving_to.is_none() && shard.org() != SYSTEM_ORG {
+        if moving_to.is_none() && shard.org() != SYSTEM_ORG && !immovable.contains(&shard) {
             movable.push(shard);
         }
     }
@@ -52,7 +58,7 @@ mod tests {
     }
 
     fn sources(locations: Vec<Location>, groups: usize) -> Vec<String> {
-        let chosen = plan(locations, GroupId::new(2), groups);
+        let chosen = plan(locations, &BTreeSet::new(), GroupId::new(2), groups);
         let mut sources: Vec<_> = chosen.iter().map(|shard| shard.org().to_owned()).collect();
         sources.sort();
         sources

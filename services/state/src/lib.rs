@@ -1,0 +1,17 @@
+//! Handles for the [replicated types](quorate_shard::state) of an application.
+//!
+//! A [`State`] proposes the commands of one value and reads it, through a node or a client.
+//! [`Types`] shows which versions the groups use.
+
+mod activator;
+mod backoff;
+mod state;
+mod types;
+mod untyped;
+
+#[doc(hidden)]
+pub use activator::Activator;
+pub use state::State;
+pub use types::Types;
+#[doc(hidden)]
+pub use untyped::Untyped;

@@ -1,0 +1,172 @@
+//! The handle of one value.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use quorate_replicator::{Consistency, Error, ErrorKind, ShardKey};
+use quorate_shard::state::{Query, Replicated, wire};
+use quorate_shard::{IdempotencyKey, Kv};
+use serde::de::DeserializeOwned;
+
+use crate::untyped::Untyped;
+
+/// The value of the type `T` in one namespace, on a node or through a client.
+///
+/// Every call retries while the cluster is unavailable, until its [timeout](Self::within). Any
+/// number of tasks can share or clone a handle.
+pub struct State<T> {
+    untyped: Untyped,
+    of: PhantomData<fn() -> T>,
+}
+
+impl<T: Replicated> State<T> {
+    /// Creates a handle that uses the session and the rights of `kv`.
+    pub fn new(kv: Kv, namespace: &ShardKey) -> Self {
+        Self { untyped: Untyped::new(kv, namespace, T::NAME), of: PhantomData }
+    }
+
+    /// Returns a handle whose calls give up after `within`. The default is ten seconds.
+    #[must_use]
+    pub fn within(&self, within: Duration) -> Self {
+        Self { untyped: self.untyped.clone().within(within), of: PhantomData }
+    }
+
+    /// Returns a handle whose reads and queries have this consistency. The default is linearizable.
+    #[must_use]
+    pub fn consistency(&self, consistency: Consistency) -> Self {
+        Self { untyped: self.untyped.clone().consistency(consistency), of: PhantomData }
+    }
+
+    /// Returns a handle for one command that is applied at most once for `key`, even if another
+    /// process repeats it. A repeat gets the first reply.
+    #[must_use]
+    pub fn idempotent(&self, key: IdempotencyKey) -> Self {
+        let mut handle = self.clone();
+        handle.untyped.kv = handle.untyped.kv.idempotent(key);
+        handle
+    }
+
+    /// Proposes a command, and returns its reply once it is durable and applied. The command is
+    /// applied at most once, whichever nodes fail meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// - [`ErrorKind::OutcomeUnknown`]: the command may have been applied, or may still be. Pass
+    ///   the error to [`resume`](Self::resume).
+    /// - [`ErrorKind::ReplyLost`]: it was applied, but its reply has more than 1 MiB, or was no
+    ///   longer stored when the handle retried.
+    /// - Any other kind: nothing has changed.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the outcome unknown. An [idempotent](Self::idempotent) command
+    /// can then be repeated.
+    pub async fn propose(&self, command: T::Command) -> Result<T::Reply, Error> {
+        let command = wire::request(&command)?;
+        wire::decode(&self.untyped.propose(&command).await?).map_err(wire::reply_lost)
+    }
+
+    /// Continues the [proposal](Self::propose) that has failed with `error`, under the same id.
+    ///
+    /// # Errors
+    ///
+    /// As `propose`. Returns `error` itself if there is nothing to resume. That includes an
+    /// idempotent command, which you propose again instead.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the outcome unknown.
+    pub async fn resume(&self, error: Error) -> Result<T::Reply, Error> {
+        wire::decode(&self.untyped.resume(error).await?).map_err(wire::reply_lost)
+    }
+
+    /// Calls `read` with the value, and returns its result.
+    ///
+    /// On a node, `read` sees the value in place, and the commands of its group wait meanwhile. A
+    /// remote client downloads the value, and needs a [query](Self::query) above 1 MiB.
+    ///
+    /// # Errors
+    ///
+    /// No node could confirm the consistency in time, the right to read is missing, or the value is
+    /// too large to download.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn read<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, Error> {
+        let Untyped { kv, namespace, .. } = &self.untyped;
+        let Some(applied) = kv.reads().applied() else {
+            return Ok(read(&decode(&self.untyped.value().await?.1)?));
+        };
+        let shards = self.untyped.read(|options| applied.refreshed(namespace, options)).await?;
+        if !shards.is_registered::<T>() {
+            let name = std::any::type_name::<T>();
+            let problem = format!("{name} is not registered; register it when you build the node");
+            return Err(Error::new(ErrorKind::Invalid, problem));
+        }
+        Ok(shards.read_value(namespace, read)?)
+    }
+
+    /// Lets a node answer a query.
+    ///
+    /// # Errors
+    ///
+    /// As [`read`](Self::read), or the node's type does not [list](Replicated::queries) the query.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn query<Q: Query<T>>(&self, query: Q) -> Result<Q::Answer, Error> {
+        let query = wire::request(&query)?;
+        decode(&self.untyped.query(Q::NAME, &query).await?)
+    }
+
+    /// Waits until the revision of the value differs from `seen`, and returns it.
+    ///
+    /// Every command and deadline gives the value a new revision. Before the first, it is 0. To
+    /// miss no change, read after this call, and pass its result to the next.
+    ///
+    /// # Errors
+    ///
+    /// As [`read`](Self::read). The timeout limits failures, not the wait.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn changed(&self, seen: u64) -> Result<u64, Error> {
+        self.untyped.changed(seen).await
+    }
+
+    /// Removes the value, so that the namespace has the default again. Returns whether it existed.
+    ///
+    /// # Errors
+    ///
+    /// The `admin` right on the namespace is missing. If the outcome is unknown, call again.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the outcome unknown.
+    pub async fn remove(&self) -> Result<bool, Error> {
+        self.untyped.remove().await
+    }
+}
+
+fn decode<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Error> {
+    wire::decode(answer).map_err(|problem| {
+        let advice = "does the node run another version of the program?";
+        Error::new(ErrorKind::Invalid, format!("the answer cannot be decoded: {problem}; {advice}"))
+    })
+}
+
+impl<T> Clone for State<T> {
+    fn clone(&self) -> Self {
+        Self { untyped: self.untyped.clone(), of: PhantomData }
+    }
+}
+
+impl<T: Replicated> fmt::Debug for State<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("State").field(&T::NAME).field(&self.untyped.namespace).finish()
+    }
+}

@@ -1,0 +1,244 @@
+//! Applies the operations and deadlines of replicated types.
+//!
+//! The shard can roll back rows, but not a value. Everything that could refuse a command is
+//! therefore tried before the command runs.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use quorate_replicator::limits::REPLY_KEPT_BYTES_MAX;
+use quorate_replicator::{LogTime, Outcomes, Position};
+use serde_bytes::Bytes as ByteString;
+
+use super::catalog::Definition;
+use super::context::Context;
+use super::registry::{Registry, Type, is_name};
+use super::row::{self, TABLE};
+use super::wire::{ACTIVATE, ANNOUNCE, Announcement, COMMAND, FROM_PROTOCOL, REMOVE};
+use crate::access::{Admission, Permission, SizeLimits};
+use crate::core::Core;
+use crate::envelope::{self, decode_body, write_body};
+use crate::idempotency::replies::Once;
+use crate::shard::{Shard, State};
+use crate::transact::transact;
+use crate::{Refusal, ShardContext, Table};
+
+/// The kinds of [`wire`](super::wire), with spares.
+pub(crate) const KINDS: RangeInclusive<u16> = 140..=159;
+
+pub(super) const TABLES: &[Table] = &[Table::new(TABLE)];
+
+/// The pause before a deadline that its value has left in the past is handled again.
+const DEADLINE_PAUSE_MS: u64 = 100;
+
+/// One operation on one shard.
+pub(crate) struct TypeOperation<'a> {
+    pub(crate) registry: &'a Registry,
+    pub(crate) core: &'a mut Core,
+    pub(crate) shard: &'a Arc<Shard>,
+    pub(crate) state: &'a mut State,
+    pub(crate) outcomes: &'a mut Outcomes,
+    pub(crate) admission: Admission<'a>,
+    pub(crate) limits: SizeLimits,
+    pub(crate) now: LogTime,
+    pub(crate) position: Position,
+}
+
+impl TypeOperation<'_> {
+    /// Applies the operation, and appends its reply to `answer`.
+    pub(crate) fn apply(self, kind: u16, body: &[u8], answer: &mut Vec<u8>) -> Result<(), Refusal> {
+        // The refusals are hashed into the history, so their texts must not change.
+        match kind {
+            _ if self.core.protocol < FROM_PROTOCOL => Err(Refusal::UnknownKind { kind }),
+            COMMAND => {
+                let (name, command): (_, &ByteString) = decode_body(body)?;
+                let version = self.core.types.group.catalog().version_for(name, command);
+                let version = version.map_err(|detail| Refusal::Other { code: kind, detail })?;
+                let own = self.registry.get(name).expect("checked when the type became active");
+                self.command(own, version, command, answer)
+            }
+            REMOVE => self.remove(decode_body::<(_,)>(body)?.0, answer),
+            ANNOUNCE => {
+                let (node, members, types): Announcement = decode_body(body)?;
+                if !types.0.iter().all(|(name, _)| is_name(name)) {
+                    return Err(Refusal::malformed("it has an invalid name of a type"));
+                }
+                let types = types.0.into_iter().collect();
+                self.core.types.group.catalog().announce(node, &members.0, types);
+                self.changed_catalog(body, answer)
+            }
+            ACTIVATE => {
+                let (name, definition): (_, Definition) = decode_body(body)?;
+                if let Err(problem) = self.registry.check(name, &definition) {
+                    // A refusal would differ from the result on the other nodes.
+                    panic!("{problem}");
+                }
+                if definition.version == 0 {
+                    return Err(Refusal::malformed("versions begin with 1"));
+                }
+                self.core.types.group.catalog().activate(name, definition);
+                self.changed_catalog(body, answer)
+            }
+            _ => Err(Refusal::UnknownKind { kind }),
+        }
+    }
+
+    fn changed_catalog(self, body: &[u8], answer: &mut Vec<u8>) -> Result<(), Refusal> {
+        self.outcomes.change(body);
+        write_body(answer, &());
+        Ok(())
+    }
+
+    fn command(
+        mut self,
+        own: &Type,
+        version: u32,
+        command: &[u8],
+        answer: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let once = self.admission.keyed.map(|keyed| Once { keyed, position: self.position });
+        let is_new = self.state.values.get(own.name).is_none();
+        if is_new || once.is_some() {
+            self.check_room(own, once)?;
+        }
+        let (namespace, now) = (self.shard.key().clone(), self.state.time(self.now));
+        let mut circumstances = Context::new(namespace, self.position, now).with_version(version);
+        if let Some(principal) = self.admission.principal {
+            circumstances = circumstances.with_principal(principal);
+        }
+        let mut too_long_to_keep = None;
+        let run = |context: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
+            let reply = run_command(own, command, &circumstances, context)?;
+            let reply = reply.filter(|reply| context.charge_reply(reply.len()).is_ok());
+            match reply {
+                Some(reply) if once.is_some() && reply.len() > REPLY_KEPT_BYTES_MAX => {
+                    write_reply(answer, None);
+                    too_long_to_keep = Some(reply);
+                }
+                reply => write_reply(answer, reply.as_deref()),
+            }
+            Ok(())
+        };
+        self.transact(|context| run_once(once, context, answer, run))?;
+        if let Some(reply) = too_long_to_keep {
+            answer.clear();
+            envelope::begin_answer(answer);
+            write_reply(answer, Some(&reply));
+        }
+        Ok(())
+    }
+
+    /// Writes the largest rows that a command can need, checks the limits, and rolls them back.
+    fn check_room(&mut self, own: &Type, once: Option<Once<'_>>) -> Result<(), Refusal> {
+        let (limits, mut checked) = (std::mem::take(&mut self.limits), Ok(()));
+        let _always_refused = self.transact(|context| {
+            let (stored, mut answer) = (context.stored_bytes(), Vec::new());
+            envelope::begin_answer(&mut answer);
+            checked = run_once(once, context, &mut answer, |context, answer| {
+                write_reply(answer, Some(&[0; REPLY_KEPT_BYTES_MAX]));
+                write_row(own.name, None, context)
+            })
+            .and_then(|()| limits.check(stored, context));
+            Err(Refusal::KeyEmpty)
+        });
+        checked
+    }
+
+    fn remove(mut self, name: &str, answer: &mut Vec<u8>) -> Result<(), Refusal> {
+        let once = self.admission.keyed.map(|keyed| Once { keyed, position: self.position });
+        let mut existed = false;
+        let mut remove = |context: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
+            existed = context.remove(TABLE, name.as_bytes());
+            write_body(answer, &existed);
+            Ok(())
+        };
+        self.transact(|context| match once {
+            Some(once) => once.run((REMOVE, Permission::Admin), context, answer, remove),
+            None => remove(context, answer),
+        })?;
+        if existed {
+            let own = self.registry.get(name).expect("a value has a registered type");
+            self.state.values.remove(name);
+            self.core.types.removed(self.shard, own.name);
+        }
+        Ok(())
+    }
+
+    fn transact(
+        &mut self,
+        apply: impl FnOnce(&mut ShardContext<'_>) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        transact(self.core, self.shard, self.state, TABLES, self.now, self.outcomes, apply)
+    }
+}
+
+fn run_once(
+    once: Option<Once<'_>>,
+    context: &mut ShardContext<'_>,
+    answer: &mut Vec<u8>,
+    run: impl FnOnce(&mut ShardContext<'_>, &mut Vec<u8>) -> Result<(), Refusal>,
+) -> Result<(), Refusal> {
+    match once {
+        Some(once) => once.run((COMMAND, Permission::ReadWrite), context, answer, run),
+        None => run(context, answer),
+    }
+}
+
+/// Applies a command to its value, which it creates if necessary, and returns the encoded reply.
+fn run_command(
+    own: &Type,
+    command: &[u8],
+    circumstances: &Context,
+    context: &mut ShardContext<'_>,
+) -> Result<Option<Vec<u8>>, Refusal> {
+    // This text is hashed into the history and must not change.
+    let malformed = |_| Refusal::malformed("it is not a command of its type");
+    let (core, _, state) = context.parts();
+    let reply = match state.values.get_mut(own.name.as_bytes()) {
+        Some(held) => held.value.apply_encoded(command, circumstances).map_err(malformed)?,
+        None => {
+            let mut value = (own.create)();
+            let reply = value.apply_encoded(command, circumstances).map_err(malformed)?;
+            state.values.insert(own.name, value);
+            core.types.group.with_usage(own.name, |usage| usage.values += 1);
+            reply
+        }
+    };
+    changed(own.name.as_bytes(), |deadline| deadline, context);
+    Ok(reply)
+}
+
+/// Lets the value of the type `name` handle its deadline.
+pub(super) fn deadline(name: &[u8], context: &mut ShardContext<'_>) {
+    let now = context.log_time();
+    let (core, shard, state) = context.parts();
+    let held = state.values.get_mut(name).expect("a row stands for a value");
+    let version = core.types.group.catalog().active[held.name].version;
+    let circumstances = Context::new(shard.key().clone(), core.types.before_batch, now);
+    held.value.handle_deadline(&circumstances.with_version(version));
+    changed(name, |next| if next > now { next } else { now.plus_ms(DEADLINE_PAUSE_MS) }, context);
+}
+
+/// Records that a value has changed. `schedule` turns its next deadline into that of its row.
+fn changed(name: &[u8], schedule: impl FnOnce(LogTime) -> LogTime, context: &mut ShardContext<'_>) {
+    let (core, shard, state) = context.parts();
+    let held = state.values.get_mut(name).expect("a row stands for a value");
+    if std::mem::replace(&mut held.changed_in, core.journal.generation()) != held.changed_in {
+        core.types.changed(shard, held.name);
+    }
+    let (name, deadline) = (held.name, held.value.deadline().map(schedule));
+    write_row(name, deadline, context).expect("the row does not grow, or its room was checked");
+}
+
+fn write_row(
+    name: &str,
+    deadline: Option<LogTime>,
+    context: &mut ShardContext<'_>,
+) -> Result<(), Refusal> {
+    let parts = [&context.revision().to_le_bytes(), row::padding(deadline.is_some())];
+    context.put(TABLE, name.as_bytes(), deadline, &parts)
+}
+
+fn write_reply(answer: &mut Vec<u8>, reply: Option<&[u8]>) {
+    write_body(answer, &reply.map(ByteString::new));
+}

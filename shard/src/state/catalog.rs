@@ -1,0 +1,114 @@
+//! Which types a group uses, and which its members have. This is replicated state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use quorate_replicator::NodeId;
+use serde::{Deserialize, Serialize};
+
+use super::variants;
+use crate::envelope;
+
+/// Begins the refusal of a command that the group may accept later.
+pub(super) const NOT_ACTIVE: &str = "not active yet: ";
+
+/// What all members must have of a type before a group uses it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Definition {
+    pub(super) version: u32,
+    /// Empty if the command is not an enum.
+    pub(super) commands: BTreeSet<String>,
+}
+
+impl Definition {
+    pub(super) fn includes(&self, other: &Self) -> bool {
+        self.version >= other.version && self.commands.is_superset(&other.commands)
+    }
+
+    pub(super) fn summary(&self) -> Summary {
+        let mut encoded = Vec::new();
+        envelope::write_body(&mut encoded, &self.commands);
+        let hash = *blake3::hash(&encoded).as_bytes().first_chunk().expect("a hash has 32 bytes");
+        Summary { version: self.version, commands: u64::from_le_bytes(hash) }
+    }
+}
+
+/// A definition with only a hash of its commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Summary {
+    pub(super) version: u32,
+    commands: u64,
+}
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Catalog {
+    pub(super) active: BTreeMap<String, Definition>,
+    /// The types of each member that the last announcement named.
+    pub(super) announced: BTreeMap<NodeId, BTreeMap<String, Summary>>,
+}
+
+impl Catalog {
+    /// Records the types of `node`, and forgets the nodes that are no longer members.
+    pub(super) fn announce(
+        &mut self,
+        node: NodeId,
+        members: &[NodeId],
+        types: BTreeMap<String, Summary>,
+    ) {
+        let known = |member: &NodeId| (*member, self.announced.remove(member).unwrap_or_default());
+        let members: BTreeSet<_> = members.iter().copied().collect();
+        self.announced = members.iter().map(known).collect();
+        self.announced.insert(node, types);
+    }
+
+    /// Adds a version and commands to those in use. Nothing is ever taken away.
+    pub(super) fn activate(&mut self, name: &str, definition: Definition) {
+        let active = self.active.entry(name.into()).or_default();
+        active.version = active.version.max(definition.version);
+        active.commands.extend(definition.commands);
+    }
+
+    /// Returns the version under which an encoded command is applied.
+    pub(super) fn version_for(&self, name: &str, command: &[u8]) -> Result<u32, String> {
+        let is_active = |active: &&Definition| {
+            active.commands.is_empty()
+                || variants::of_encoded(command).is_some_and(|it| active.commands.contains(it))
+        };
+        // These texts are hashed into the history and must not change.
+        let what = match self.active.get(name) {
+            Some(active) if is_active(&active) => return Ok(active.version),
+            Some(_) => "this command of type",
+            None => "the type",
+        };
+        Err(format!("{NOT_ACTIVE}not all members have announced {what} `{name:.64}`"))
+    }
+}
+
+/// What one node holds of a type in a group.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    pub(super) values: u64,
+    pub(super) stored_bytes: u64,
+}
+
+/// The types of one group, shared by the apply thread, checkpoints and readers.
+#[derive(Debug, Default)]
+pub(crate) struct GroupTypes {
+    catalog: Mutex<Catalog>,
+    usage: Mutex<BTreeMap<&'static str, Usage>>,
+}
+
+impl GroupTypes {
+    pub(super) fn catalog(&self) -> MutexGuard<'_, Catalog> {
+        // No code panics between two related updates, so poisoning is harmless.
+        self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn with_usage<T>(
+        &self,
+        name: &'static str,
+        visit: impl FnOnce(&mut Usage) -> T,
+    ) -> T {
+        visit(self.usage.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default())
+    }
+}

@@ -1,0 +1,150 @@
+//! Plugs the values into the shard: their table, rights, queries and deadlines.
+
+use std::ops::RangeInclusive;
+
+use serde_bytes::Bytes as ByteString;
+
+use super::apply;
+use super::catalog::{Definition, GroupTypes};
+use super::registry::Registry;
+use super::row::{self, TABLE};
+use super::value::Value;
+use super::wire::{self, ACTIVATE, ANNOUNCE, COMMAND, REMOVE};
+use crate::access::Permission;
+use crate::envelope::{self, decode_body, write_body};
+use crate::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
+
+/// Owns the kinds and the table of all types. The machine applies its operations through
+/// [`apply`], and has only the types among its components.
+#[derive(Debug, Default)]
+pub(crate) struct TypesExtension(pub(crate) Registry);
+
+impl TypesExtension {
+    /// Checks that this program can apply an operation as the other members do.
+    pub(crate) fn check_known(&self, kind: u16, body: &[u8]) -> Result<(), String> {
+        // A malformed body is malformed in every version, and is refused when it is applied.
+        match kind {
+            COMMAND => decode_body(body).map_or(Ok(()), |(name, command): (_, &ByteString)| {
+                (self.0.get(name)?.check_command)(command).map_err(|problem| {
+                    format!(
+                        "the command cannot be decoded as one of type `{name}`: {problem:.160}; \
+                         is it from another version of the program?"
+                    )
+                })
+            }),
+            ACTIVATE => decode_body(body)
+                .map_or(Ok(()), |(name, it): (_, Definition)| self.0.check(name, &it)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Calls `read` with the value of a type, or with its default.
+    fn read(
+        &self,
+        view: ShardView<'_>,
+        name: &str,
+        read: impl FnOnce(&dyn Value) -> Result<Vec<u8>, String>,
+    ) -> Result<Vec<u8>, Refusal> {
+        let read = self.0.get(name).and_then(|own| match view.state.values.get(name) {
+            Some(value) => read(value),
+            None => read(&*(own.create)()),
+        });
+        read.map_err(Refusal::malformed)
+    }
+}
+
+/// Refuses a command that its group does not accept yet.
+pub(crate) fn validate(operation: &[u8], types: &GroupTypes) -> Result<(), String> {
+    let Ok((COMMAND, body)) = envelope::open_op(operation) else { return Ok(()) };
+    let Ok((name, command)) = decode_body::<(_, &ByteString)>(body) else { return Ok(()) };
+    types.catalog().version_for(name, command).map(drop)
+}
+
+impl Extension for TypesExtension {
+    fn name(&self) -> &'static str {
+        // The refusal to remove a namespace has this text, and is hashed.
+        "types"
+    }
+
+    fn kinds(&self) -> RangeInclusive<u16> {
+        apply::KINDS
+    }
+
+    fn knows(&self, kind: u16) -> bool {
+        (COMMAND..=ACTIVATE).contains(&kind)
+    }
+
+    fn permission(&self, kind: u16, _body: &[u8]) -> Permission {
+        match kind {
+            // A removal would bypass the checks of the type's own commands.
+            REMOVE => Permission::Admin,
+            ANNOUNCE | ACTIVATE => Permission::ClusterAdmin,
+            _ => Permission::ReadWrite,
+        }
+    }
+
+    fn tables(&self) -> &'static [Table] {
+        apply::TABLES
+    }
+
+    fn apply(
+        &self,
+        kind: u16,
+        _body: &[u8],
+        _context: &mut ShardContext<'_>,
+        _answer: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        Err(Refusal::UnknownKind { kind })
+    }
+
+    fn query(
+        &self,
+        kind: u16,
+        body: &[u8],
+        view: ShardView<'_>,
+        answer: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let revision = |name: &str| row::revision(view.get(TABLE, name.as_bytes()));
+        match kind {
+            wire::QUERY => {
+                let (name, query, body): (_, &str, &ByteString) = decode_body(body)?;
+                let encoded = self.read(view, name, |value| {
+                    (self.0.get(name)?.answer)(value, query, body).unwrap_or_else(|| {
+                        Err(format!(
+                            "type `{name}` has no query `{query:.64}`; add it in \
+                             `Replicated::queries`"
+                        ))
+                    })
+                })?;
+                write_body(answer, &ByteString::new(&encoded));
+            }
+            wire::VALUE => {
+                let (name,) = decode_body(body)?;
+                let encoded = self.read(view, name, |value| {
+                    let advice = "read a part of it with a query";
+                    value.download().map_err(|it| format!("the value of `{name}` {it}; {advice}"))
+                })?;
+                write_body(answer, &(revision(name), ByteString::new(&encoded)));
+            }
+            wire::REVISION => {
+                let (name, _): (_, u64) = decode_body(body)?;
+                self.0.get(name).map_err(Refusal::malformed)?;
+                write_body(answer, &revision(name));
+            }
+            wire::HAS_VALUES => write_body(answer, &!view.is_empty(TABLE)),
+            _ => return Err(Refusal::UnknownKind { kind }),
+        }
+        Ok(())
+    }
+
+    fn awaited(&self, kind: u16, body: &[u8], view: ShardView<'_>) -> Option<Awaited> {
+        let (name, seen): (&str, u64) =
+            decode_body(body).ok().filter(|_| kind == wire::REVISION)?;
+        let is_unchanged = row::revision(view.get(TABLE, name.as_bytes())) == seen;
+        (is_unchanged && self.0.get(name).is_ok()).then(|| Awaited::new(TABLE, name))
+    }
+
+    fn due(&self, _table: u8, key: &[u8], context: &mut ShardContext<'_>) {
+        apply::deadline(key, context);
+    }
+}

@@ -1,0 +1,42 @@
+//! Replicates a Rust type of the application, beside the keys of a namespace.
+//!
+//! ```text
+//!   command --> Replicated::apply --> the value, in memory --> checkpoint: MessagePack, not hashed
+//!                  |          |
+//!                  v          v
+//!                reply     the value's row: revision and deadline     both hashed into the history
+//! ```
+//!
+//! A *value* is the instance of a [`Replicated`] type in one namespace. A small row stands for it
+//! in the shard, which gives it revisions, deadlines and waiting readers. A group accepts the
+//! commands of a type once it is *active*, that is, once all members have the type.
+
+pub(crate) mod apply;
+mod canonical;
+pub(crate) mod catalog;
+pub(crate) mod checkpoint;
+mod codecs;
+mod context;
+mod encoding;
+pub(crate) mod extension;
+mod image;
+mod map;
+mod query;
+pub(crate) mod registry;
+mod replicated;
+pub(crate) mod row;
+pub(crate) mod status;
+mod stored_map;
+mod tree;
+pub(crate) mod value;
+mod variants;
+#[doc(hidden)]
+pub mod wire;
+
+#[doc(hidden)]
+pub use codecs::{Codec, Codecs};
+pub use context::Context;
+pub use map::{Entry, Iter, Map};
+pub use query::{Queries, Query};
+pub use replicated::Replicated;
+pub use status::TypeStatus;

@@ -1,0 +1,64 @@
+//! Reads that a node answers for a remote client.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::codecs::Codec;
+use super::encoding::{decode_request, encode_limited};
+
+/// A read of a value of `T` that runs on a node, so that only its answer travels.
+///
+/// List it in [`Replicated::queries`](super::Replicated::queries). Queries are not logged, and may
+/// change freely between versions of a program.
+pub trait Query<T>: Serialize + DeserializeOwned + 'static {
+    /// The name of the query among those of `T`, which is also part of its HTTP route.
+    const NAME: &'static str;
+
+    /// The result, of at most 1 MiB when encoded.
+    type Answer: Serialize + DeserializeOwned + 'static;
+
+    /// Reads the value. The commands of its group wait meanwhile.
+    fn answer(self, value: &T) -> Self::Answer;
+}
+
+/// Answers an encoded query.
+type Answer<T> = fn(&T, &[u8]) -> Result<Vec<u8>, String>;
+
+/// The queries of a type.
+pub struct Queries<T> {
+    pub(super) answers: BTreeMap<&'static str, Answer<T>>,
+    /// The codecs of each query and of its answer.
+    pub(super) codecs: BTreeMap<&'static str, (Codec, Codec)>,
+}
+
+impl<T> Queries<T> {
+    pub(super) const fn new() -> Self {
+        Self { answers: BTreeMap::new(), codecs: BTreeMap::new() }
+    }
+
+    /// Adds a query.
+    ///
+    /// # Panics
+    ///
+    /// If another query has the same name.
+    pub fn add<Q: Query<T>>(&mut self) -> &mut Self {
+        let before = self.answers.insert(Q::NAME, |value, query| {
+            let query: Q = decode_request(query)
+                .map_err(|problem| format!("query `{}` cannot be decoded: {problem}", Q::NAME))?;
+            encode_limited(&query.answer(value))
+                .map_err(|problem| format!("the answer to query `{}` {problem}", Q::NAME))
+        });
+        assert!(before.is_none(), "two queries are named `{}`", Q::NAME);
+        self.codecs.insert(Q::NAME, (Codec::of::<Q>(), Codec::of::<Q::Answer>()));
+        self
+    }
+}
+
+impl<T> fmt::Debug for Queries<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.answers.keys()).finish()
+    }
+}

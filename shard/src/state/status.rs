@@ -1,0 +1,69 @@
+//! The status of a type in a group.
+
+use std::collections::BTreeMap;
+
+use quorate_replicator::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+
+use super::catalog::{Definition, GroupTypes, Summary};
+use super::registry::Registry;
+
+/// A registered type in one group, as one node sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TypeStatus {
+    /// The group.
+    pub group: GroupId,
+    /// The [name](super::Replicated::NAME) of the type.
+    pub name: String,
+    /// The version that the group uses, or `None` if it accepts no commands yet.
+    pub active_version: Option<u32>,
+    /// The version that this node's program has.
+    pub program_version: u32,
+    /// Whether the group uses the version and all commands of this node's program.
+    pub is_current: bool,
+    /// The members that have not announced that version and those commands. It is empty once the
+    /// type is current.
+    pub waits_for: Vec<NodeId>,
+    /// The number of namespaces with a value.
+    pub values: u64,
+    /// The size of these values in this node's last checkpoint.
+    pub stored_bytes: u64,
+    pub(super) definition: Definition,
+    pub(super) announced: BTreeMap<NodeId, Option<Summary>>,
+}
+
+impl TypeStatus {
+    /// Returns whether `node` has announced the same version and commands as this program has.
+    #[doc(hidden)]
+    pub fn is_announced_by(&self, node: NodeId) -> bool {
+        self.announced.get(&node) == Some(&Some(self.definition.summary()))
+    }
+}
+
+/// Returns the status of each registered type in `group`.
+pub(crate) fn of_group(group: GroupId, types: &GroupTypes, registry: &Registry) -> Vec<TypeStatus> {
+    let catalog = types.catalog();
+    let statuses = registry.iter().map(|own| {
+        let (active, usage) = (catalog.active.get(own.name), types.with_usage(own.name, |it| *it));
+        let announced = catalog.announced.iter();
+        let mut status = TypeStatus {
+            group,
+            name: own.name.into(),
+            active_version: active.map(|active| active.version),
+            program_version: own.definition.version,
+            is_current: active.is_some_and(|active| active.includes(&own.definition)),
+            waits_for: Vec::new(),
+            values: usage.values,
+            stored_bytes: usage.stored_bytes,
+            definition: own.definition.clone(),
+            announced: announced.map(|(node, it)| (*node, it.get(own.name).copied())).collect(),
+        };
+        if !status.is_current {
+            let members = status.announced.keys().copied();
+            status.waits_for = members.filter(|node| !status.is_announced_by(*node)).collect();
+        }
+        status
+    });
+    statuses.collect()
+}
