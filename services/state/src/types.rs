@@ -94,6 +94,6 @@ impl Types {
             );
             return Err(Error::new(ErrorKind::Unavailable, problem));
         }
-        Ok(self.kv.call(shard, kind, body, self.within).await?.answer)
+        Ok(self.kv.call::<()>(shard, kind, body, self.within).await.map(drop)?)
     }
 }
