@@ -177,6 +177,24 @@ pub fn switch(
     drivers().switch(config, to, options)
 }
 
+/// Like [`switch`], for a node whose types, services or rules `extend` adds to [`shards`].
+///
+/// Unlike [`switch_with`], it reports and compares the namespaces, and checks the access rules.
+///
+/// # Errors
+///
+/// See [`switch`].
+#[cfg(feature = "hosted")]
+pub fn switch_extended(
+    config: &Config,
+    to: &str,
+    options: &SwitchOptions,
+    extend: &dyn Fn(quorate_shard::ShardsBuilder) -> quorate_shard::ShardsBuilder,
+) -> Result<SwitchReport, NodeError> {
+    check_names(config)?;
+    drivers().switch_extended(config, to, options, extend)
+}
+
 /// Like [`switch`], for a node with a custom state machine or custom shard services.
 ///
 /// `machine` creates an empty state machine for a group.

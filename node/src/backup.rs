@@ -55,13 +55,15 @@ async fn create(
         options.consistency = Consistency::Local;
     }
     let spec = match TargetSpec::of(global)? {
-        TargetSpec::Local(_) if arguments.local => {
+        TargetSpec::Local(..) if arguments.local => {
             return Err(Failure::usage("--local needs a running node; pass --connect"));
         }
-        TargetSpec::Local(config) => TargetSpec::Local(Box::new(stored::complete(&config)?)),
+        TargetSpec::Local(config, machine) => {
+            TargetSpec::Local(Box::new(stored::complete(&config)?), machine)
+        }
         remote @ TargetSpec::Remote(_) => remote,
     };
-    let target = within.apply_to(spec).open_existing().await?;
+    let target = within.apply_to(spec).open_any_existing().await?;
     let node = target.replicator();
     let created = until_signal(repository, repository.backup(&*node, &options)).await;
     target.close(created.map(|created| report(&created, global.output))).await

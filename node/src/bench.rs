@@ -58,7 +58,7 @@ async fn measure(
     let mut kv = target.kv().clone();
     for number in 0..arguments.clients {
         if number > 0 && number % SESSION_CALLERS == 0 {
-            let session = Session::new(target.replicator()).map_err(Failure::service)?;
+            let session = Session::new(target.kv_replicator()).map_err(Failure::service)?;
             kv = Kv::with_reads(Arc::new(session), Arc::clone(kv.reads()));
         }
         callers.spawn(Arc::clone(&run).call(kv.clone()));

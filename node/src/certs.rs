@@ -127,7 +127,7 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
 /// Returns the TLS certificate files that a command with these options would use.
 fn configured(global: &Global) -> Result<Vec<PathBuf>, Failure> {
     Ok(match TargetSpec::of(global)? {
-        TargetSpec::Local(config) => {
+        TargetSpec::Local(config, _) => {
             let quic = builtin::quic(&config).map_err(Failure::usage)?;
             vec![quic.certificate_file, quic.authority_file]
         }

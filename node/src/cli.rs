@@ -19,6 +19,7 @@ use crate::backup::arguments::{
 use crate::events::arguments::EventsCommand;
 use crate::exit::{EXIT_HELP, Failure};
 use crate::lock_args::{ELECT_HELP, ElectArgs, LEASE_HELP, LOCK_HELP, LeaseCommand, LockCommand};
+use crate::machine::Machine;
 use crate::namespace_args::{NAMESPACE_HELP, NamespaceCommand};
 
 /// Replicated key-value store, locks and events with pluggable consensus
@@ -64,6 +65,9 @@ pub(crate) struct Global {
     /// Log more to standard error; twice for debug output. RUST_LOG overrides this
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub(crate) verbose: u8,
+    /// The state machine of a local node. The program sets it; it is no option.
+    #[arg(skip)]
+    pub(crate) machine: Machine,
 }
 
 impl Global {
@@ -194,6 +198,9 @@ pub(crate) enum Command {
     /// List namespaces with their groups, move them between groups, and remove empty ones
     #[command(subcommand, after_help = NAMESPACE_HELP)]
     Namespace(NamespaceCommand),
+    /// List the replicated types of an application, and activate their versions
+    #[command(subcommand)]
+    Type(TypeCommand),
     /// Create keys and change files for the validators of driver quorum
     #[command(subcommand, after_help = VALIDATOR_HELP)]
     Validator(ValidatorCommand),
@@ -817,6 +824,19 @@ pub(crate) enum KvCommand {
     Limit {
         /// The new limit of each group
         bytes: Option<u64>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TypeCommand {
+    /// Print each type of each group: its active version, its values, and the members it waits for
+    List,
+    /// Activate the version and commands of the answering node, without waiting for the members
+    ///
+    /// A member whose program lacks them stops until it is upgraded.
+    Activate {
+        /// The name of the type
+        name: String,
     },
 }
 

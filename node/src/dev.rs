@@ -29,6 +29,7 @@ use crate::cluster::configs::{CLIENT_FILE, NODE_FILE};
 use crate::cluster::{Cluster, creation};
 use crate::exit::{Exit, Failure};
 use crate::founding::GenesisOptions;
+use crate::program;
 use crate::stderr::eprint_dated;
 
 /// Locked by the `quorate dev` that runs in a directory.
@@ -58,6 +59,7 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
     let failed = |error: io::Error| Failure::service(error);
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+    let program = std::env::current_exe().map_err(failed)?;
     let dir = &arguments.dir;
     let cluster = cluster(global, arguments)?;
     let _lock = lock(dir)?;
@@ -69,6 +71,7 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
     for node in cluster.nodes.keys() {
         let supervised = Supervised {
             node: *node,
+            program: program.clone(),
             directory: dir.join(node.to_string()),
             durability: global.durability.clone(),
             no_create: global.no_create,
@@ -233,7 +236,7 @@ pub(crate) fn kill(dir: &Path, node: NodeId) -> Result<(), Failure> {
 }
 
 fn announce(cluster: &Cluster, dir: &Path, http_ports: &BTreeMap<NodeId, u16>) {
-    let nodes = count(cluster);
+    let (nodes, program) = (count(cluster), program::name());
     let client = shell_word(client_file(dir));
     log(&format!(
         "{nodes}, driver {}; data and certificates in {}; ^C stops it, and the same command \
@@ -242,10 +245,10 @@ fn announce(cluster: &Cluster, dir: &Path, http_ports: &BTreeMap<NodeId, u16>) {
         dir.display()
     ));
     log("talk to it from another terminal:");
-    log(&format!("  quorate --connect {client} kv put app/greeting hello world"));
-    log(&format!("  quorate --connect {client} status --watch"));
+    log(&format!("  {program} --connect {client} kv put app/greeting hello world"));
+    log(&format!("  {program} --connect {client} status --watch"));
     if cluster.nodes.len() > 1 {
-        log(&format!("  quorate dev kill-leader --dir {}", shell_word(dir)));
+        log(&format!("  {program} dev kill-leader --dir {}", shell_word(dir)));
     }
     if let Some(port) = http_ports.values().next() {
         let url = format!("http://127.0.0.1:{port}/v1/ns/app/greeting/kv/hello");
@@ -273,6 +276,8 @@ fn log(line: &str) {
 #[derive(Debug)]
 struct Supervised {
     node: NodeId,
+    /// Resolved once: after a rebuild, the system reports the old file as deleted.
+    program: PathBuf,
     directory: PathBuf,
     durability: Option<String>,
     no_create: bool,
@@ -317,7 +322,7 @@ impl Supervised {
 
     /// Starts the process, and returns it with the pipe whose closing shuts it down.
     fn start(&self) -> io::Result<(Child, Option<ChildStdin>)> {
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = Command::new(&self.program);
         command.arg("serve").arg("--until-stdin-ends");
         command.arg("--config").arg(self.directory.join(NODE_FILE));
         if let Some(durability) = &self.durability {

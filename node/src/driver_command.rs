@@ -10,22 +10,26 @@ use crate::change_file::JOIN_FILE;
 use crate::cli::{DriverCommand, Output, SwitchArgs};
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
+use crate::machine::Machine;
 use crate::output::{print_as, print_done};
 use crate::status::hex;
 use crate::stderr::eprint_line;
-use crate::{open, stored};
+use crate::{open, program, stored};
 
 /// Maximum number of namespaces listed in text output.
 const NAMESPACES_LISTED_MAX: usize = 8;
 
 pub(crate) fn run(
     config: &Config,
+    machine: &Machine,
     command: &DriverCommand,
     output: Output,
 ) -> Result<Exit, Failure> {
     match command {
         DriverCommand::Show => show(config, output),
-        DriverCommand::Switch(arguments) => switch(&stored::complete(config)?, arguments, output),
+        DriverCommand::Switch(arguments) => {
+            switch(&stored::complete(config)?, machine, arguments, output)
+        }
     }
 }
 
@@ -57,8 +61,9 @@ fn show(config: &Config, output: Output) -> Result<Exit, Failure> {
             let differs = match driver == *configured {
                 true => String::new(),
                 false => format!(
-                    "\nconfigured   {configured}: `quorate driver switch --to {}` with the \
+                    "\nconfigured   {configured}: `{} driver switch --to {}` with the \
                      same options converts the directory",
+                    program::name(),
                     shell_word(configured)
                 ),
             };
@@ -73,16 +78,22 @@ fn show(config: &Config, output: Output) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn switch(config: &Config, arguments: &SwitchArgs, output: Output) -> Result<Exit, Failure> {
+fn switch(
+    config: &Config,
+    machine: &Machine,
+    arguments: &SwitchArgs,
+    output: Output,
+) -> Result<Exit, Failure> {
     let SwitchArgs { to, from_this_replica, backup } = arguments;
     let mut options = SwitchOptions::default();
     (options.from_this_replica, options.backup) = (*from_this_replica, backup.clone());
-    switch_to(config, to, &options, output)
+    switch_to(config, machine, to, &options, output)
 }
 
 /// Switches the directory to the driver `to`, and prints the result.
 pub(crate) fn switch_to(
     config: &Config,
+    machine: &Machine,
     to: &str,
     options: &SwitchOptions,
     output: Output,
@@ -94,7 +105,11 @@ pub(crate) fn switch_to(
             config.node.data_dir.display()
         ));
     }
-    let report = builtin::switch(config, to, options).map_err(failure)?;
+    let report = match machine {
+        Machine::Shards(extend) => builtin::switch_extended(config, to, options, &**extend),
+        Machine::Custom(_) => builtin::switch_with(config, to, options, &machine.offline(config)),
+    };
+    let report = report.map_err(failure)?;
     print_done(output, || as_json(&report), || as_text(config, &report, options));
     Ok(Exit::Done)
 }
@@ -215,6 +230,7 @@ fn next(config: &Config, to: &str) -> String {
             QUORUM => format!("`quorate member approve n2/{JOIN_FILE}`"),
             _ => "`quorate member add n2=HOST:PORT`".into(),
         };
+        let add = program::rename_in_advice(&add);
         steps.push(format!("add the others, each with an empty directory: {add}"));
     }
     format!("next         {}", steps.join(", "))

@@ -1,9 +1,11 @@
 //! Exit codes and command failures.
 
+use std::error::Error;
 use std::fmt;
 use std::path::Path;
 use std::process::ExitCode;
 
+use quorate::ErrorKind;
 use quorate::access::{Denial, DenialKind};
 
 /// What the errors of a replicator put before a denial, which they carry as text.
@@ -76,6 +78,23 @@ impl Failure {
         Self { exit: Exit::Data, message: message.to_string() }
     }
 
+    /// Reports an error with the exit code of its kind, or as a problem if it has no kind.
+    pub(crate) fn of(error: &(dyn Error + 'static)) -> Self {
+        let mut causes = std::iter::successors(Some(error), |&error| error.source());
+        let kind = causes.find_map(|error| error.downcast_ref().map(quorate::Error::kind));
+        match kind {
+            None | Some(ErrorKind::Conflict) => {
+                Self { exit: Exit::Problems, message: error.to_string() }
+            }
+            Some(ErrorKind::Invalid) => Self::usage(error),
+            Some(ErrorKind::Denied) => Self { exit: Exit::Denied, ..Self::service(error) },
+            Some(ErrorKind::OutcomeUnknown) => {
+                Self::service(format!("{error}; read the state before you repeat the command"))
+            }
+            Some(_) => Self::service(error),
+        }
+    }
+
     /// Reports an error of the node, which may be a denial by the access rules.
     pub(crate) fn service(message: impl fmt::Display) -> Self {
         let message = message.to_string();
@@ -117,6 +136,26 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn kind_of_an_error_or_of_its_source_selects_the_exit_code() {
+        #[derive(Debug, thiserror::Error)]
+        #[error("cannot pay")]
+        struct Wrapped(#[source] quorate::Error);
+
+        for (kind, exit) in [
+            (ErrorKind::Conflict, Exit::Problems),
+            (ErrorKind::Invalid, Exit::Usage),
+            (ErrorKind::OutcomeUnknown, Exit::Service),
+            (ErrorKind::Full, Exit::Service),
+            (ErrorKind::Denied, Exit::Denied),
+        ] {
+            let error = quorate::Error::new(kind, "cause");
+            assert_eq!(Failure::of(&error).exit, exit);
+            assert_eq!(Failure::of(&Wrapped(error)).exit, exit);
+        }
+        assert_eq!(Failure::of(&fmt::Error).exit, Exit::Problems);
+    }
 
     #[test]
     fn denial_is_recognised_in_each_error_that_carries_one() {

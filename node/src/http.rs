@@ -55,7 +55,7 @@ mod absent {
             Err(ServerError)
         }
 
-        pub(crate) fn serve(self, _: Arc<Node>) -> Result<Server, ServerError> {
+        pub(crate) fn serve<S>(self, _: Arc<Node<S>>) -> Result<Server, ServerError> {
             match self {}
         }
     }

@@ -84,10 +84,9 @@ pub(crate) async fn run(
     };
     let target = spec.open().await?;
     // A local in-memory node loses its data when this process exits.
-    let forgets =
-        matches!(&target, Target::Node(node) if node.status().durability == Durability::Memory);
+    let forgets = matches!(&target, Target::Node(node) if node.any().status().durability == Durability::Memory);
     let state_dir = (!forgets).then_some(&*state_dir);
-    let imported = import(&target.replicator(), state_dir, arguments, within.time()).await;
+    let imported = import(&target.kv_replicator(), state_dir, arguments, within.time()).await;
     let result = imported.and_then(|summary| {
         print_done(output, || summary.json(), || summary.to_string());
         match &summary.denial {

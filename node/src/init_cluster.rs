@@ -16,9 +16,10 @@ use crate::cluster::issuer::Issuer;
 use crate::cluster::{Cluster, creation};
 use crate::exit::{Exit, Failure};
 use crate::founding::{Founding, GENESIS_FILE, GenesisOptions, QUORUM};
+use crate::machine::Machine;
 use crate::output::print_done;
 use crate::status::hex;
-use crate::tolerance;
+use crate::{program, tolerance};
 
 /// The default driver, because a cluster usually has several nodes.
 const DRIVER: &str = "raft";
@@ -26,13 +27,14 @@ const DRIVER: &str = "raft";
 pub(crate) fn cluster(
     arguments: &InitClusterArgs,
     driver: Option<&str>,
+    machine: &Machine,
     output: Output,
 ) -> Result<Exit, Failure> {
     let InitClusterArgs { nodes, out, from, validity_days, clients, .. } = arguments;
     let driver = driver.unwrap_or(DRIVER);
     let choice = choice(arguments, driver)?;
     let mut cluster = match from {
-        Some(directory) => creation::describe_grown(nodes, driver, directory, choice)?,
+        Some(directory) => creation::describe_grown(nodes, driver, directory, choice, machine)?,
         None => creation::describe(nodes, driver, choice)?,
     };
     cluster.http_hosts.clone_from(&arguments.http_hosts);
@@ -102,6 +104,7 @@ pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Fai
     }
     Issuer::load(&cluster, authority)?.node(&directory, node, *validity_days)?;
     cluster.write(authority)?;
+    let program = program::name();
     let config = directory.join(NODE_FILE).display().to_string();
     print_done(
         output,
@@ -112,9 +115,9 @@ pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Fai
                     "made {dir}\n\n\
                      1. copy {dir} to {host} and start it there; it follows the validators that \
                      approve it:\n   \
-                     quorate serve --config {name}/{NODE_FILE}\n\
+                     {program} serve --config {name}/{NODE_FILE}\n\
                      2. have each operator approve it at their own validators:\n   \
-                     quorate --connect CLIENT.toml member approve {name}/{JOIN_FILE}\n\
+                     {program} --connect CLIENT.toml member approve {name}/{JOIN_FILE}\n\
                      3. write `{number} = \"{address}\"` into [client.nodes] of the clients",
                     dir = directory.display(),
                     host = node.address.host(),
@@ -126,10 +129,10 @@ pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Fai
             format!(
                 "made {dir}\n\n\
                  1. copy {dir} to {host} and start it there; it waits to be added:\n   \
-                 quorate serve --config {name}/{NODE_FILE}\n\
+                 {program} serve --config {name}/{NODE_FILE}\n\
                  2. add it to the cluster, or replace another node with it:\n   \
-                 quorate --connect CLIENT.toml member add {at}\n   \
-                 quorate --connect CLIENT.toml member replace OLD {at}\n\
+                 {program} --connect CLIENT.toml member add {at}\n   \
+                 {program} --connect CLIENT.toml member replace OLD {at}\n\
                  3. write `{number} = \"{address}\"` into [client.nodes] of the clients",
                 dir = directory.display(),
                 host = node.address.host(),
@@ -159,6 +162,7 @@ pub(crate) fn check_clients(clients: &[String]) -> Result<(), Failure> {
 }
 
 fn next_steps(cluster: &Cluster, out: &Path, clients: &[String]) -> String {
+    let program = program::name();
     let mut text =
         format!("made {} for cluster {}, driver {}\n", out.display(), cluster.id, cluster.driver);
     if let Some((node, _)) = &cluster.from
@@ -166,7 +170,7 @@ fn next_steps(cluster: &Cluster, out: &Path, clients: &[String]) -> String {
     {
         text += &format!(
             "\n0. stop {node}, and switch its data to the new driver:\n   \
-             quorate driver switch --to {} --config {}",
+             {program} driver switch --to {} --config {}",
             cluster.driver,
             shell_word(out.join(node.to_string()).join(NODE_FILE))
         );
@@ -188,16 +192,19 @@ fn next_steps(cluster: &Cluster, out: &Path, clients: &[String]) -> String {
     text += ":";
     for (node, address) in &cluster.nodes {
         let config = out.join(node.to_string()).join(NODE_FILE);
-        text +=
-            &format!("\n   quorate serve --config {:<32} # {}", shell_word(config), address.host());
+        text += &format!(
+            "\n   {program} serve --config {:<32} # {}",
+            shell_word(config),
+            address.host()
+        );
     }
     if let Some(client) = clients.first() {
         let client = out.join(client).join(CLIENT_FILE);
         let client = shell_word(client);
         text += &format!(
             "\n2. use the cluster from any machine that has {client} and the files beside it:\n   \
-             quorate --connect {client} status\n   \
-             quorate --connect {client} kv put app/greeting hello world"
+             {program} --connect {client} status\n   \
+             {program} --connect {client} kv put app/greeting hello world"
         );
     }
     let added = cluster.nodes.iter().filter(|(node, _)| !cluster.founders.contains(node));
@@ -210,12 +217,12 @@ fn next_steps(cluster: &Cluster, out: &Path, clients: &[String]) -> String {
         let client = shell_word(client);
         text += &match cluster.founding {
             Some(_) => format!(
-                "\n   quorate --connect {client} member approve {}",
+                "\n   {program} --connect {client} member approve {}",
                 shell_word(out.join(node.to_string()).join(JOIN_FILE))
             ),
             None => {
                 let at = NodeAt { node: *node, address: address.clone() };
-                format!("\n   quorate --connect {client} member add {}", at.argument())
+                format!("\n   {program} --connect {client} member add {}", at.argument())
             }
         };
     }

@@ -1,10 +1,15 @@
-//! The `quorate` command.
+//! The `quorate` command as a library, which makes an application's binary that command.
+//!
+//! [`App`] is the entry point, and `docs/tutorial.md` the introduction. This crate re-exports the
+//! other crates that an application needs, so it is the only dependency on quorate. It leaves the
+//! choice of the allocator to the application.
 
 // These macros would bypass the escaping in `output` and `stderr`.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
 
 mod access;
 mod address;
+mod app;
 mod audit;
 mod backup;
 mod bench;
@@ -14,7 +19,9 @@ mod cli;
 mod cluster;
 mod cluster_status;
 mod config_command;
+mod definition;
 mod dev;
+mod dispatch;
 mod driver_command;
 mod elect;
 mod escape;
@@ -26,6 +33,7 @@ mod hold;
 mod http;
 mod import;
 mod init_cluster;
+mod invocation;
 mod job;
 mod kill_leader;
 mod kv;
@@ -34,6 +42,7 @@ mod lock;
 mod lock_args;
 mod lock_client;
 mod lock_show;
+mod machine;
 mod manual;
 mod member;
 mod namespace;
@@ -48,6 +57,7 @@ mod output;
 mod output_file;
 mod process_tree;
 mod processes;
+mod program;
 mod progress;
 mod proof;
 mod recover;
@@ -65,8 +75,10 @@ mod stderr;
 mod stored;
 mod supervisor;
 mod target;
+mod tasks;
 mod tolerance;
 mod txn;
+mod types;
 mod validator;
 mod verify;
 mod voting_power;
@@ -74,141 +86,11 @@ mod watch;
 mod watchdog;
 mod within;
 
-use std::process::ExitCode;
-
-use clap::Parser as _;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tracing_subscriber::layer::SubscriberExt as _;
-use tracing_subscriber::util::SubscriberInitExt as _;
-
-use crate::cli::{
-    CertsCommand, Cli, Command, DevArgs, DevCommand, DriverCommand, KvCommand, MemberCommand,
-    ValidatorCommand,
-};
-use crate::exit::{Exit, Failure};
-use crate::namespace_args::NamespaceCommand;
-use crate::progress::Progress;
-use crate::runtime::{in_node_runtime, in_runtime};
-use crate::target::TargetSpec;
-use crate::within::Within;
-
-/// Raises the open file limit to its maximum. Each group keeps a checkpoint open, and the default
-/// limit is often 1,024.
-fn raise_open_file_limit() {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    // If the system refuses, the old limit stays.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-}
-
-/// Runs the command that the arguments of this process name.
-pub fn run_command() -> ExitCode {
-    let cli = Cli::parse();
-    // The command of `lock run` would inherit the limit, and a client needs few files.
-    let runs_command =
-        matches!(cli.command, Command::Lock(_) | Command::Lease(_) | Command::Elect(_));
-    if !runs_command || cli.global.connect.is_none() {
-        raise_open_file_limit();
-    }
-    let log = stderr::log_layer(cli.global.verbose, matches!(cli.command, Command::Serve(_)));
-    let subscriber = tracing_subscriber::registry().with(log);
-    #[cfg(feature = "opentelemetry")]
-    let exporter = otlp::Exporter::from_env();
-    #[cfg(feature = "opentelemetry")]
-    let subscriber = subscriber.with(exporter.as_ref().map(otlp::Exporter::layer));
-    subscriber.init();
-    match run(&cli) {
-        Ok(exit) => exit.into(),
-        Err(failure) if failure.exit == Exit::Done => Exit::Done.into(),
-        Err(failure) => {
-            stderr::eprint_line(&format!("quorate: {}\n", failure.message));
-            failure.exit.into()
-        }
-    }
-}
-
-/// Shows the progress of a command that can take long.
-fn show_progress(command: &Command) -> Option<Progress> {
-    match command {
-        // Lines that scroll by are progress enough.
-        Command::Export(arguments) if arguments.out.is_none() && output::is_terminal() => None,
-        Command::Export(_) => Progress::of("exporting"),
-        Command::Backup(arguments) if arguments.command.is_none() => {
-            Progress::of_files("backing up")
-        }
-        Command::Backup(_) => Progress::of_files("reading backups"),
-        Command::Restore(_) => Progress::of_files("restoring"),
-        Command::Recover(_) => Progress::of_files("recovering"),
-        Command::Verify | Command::Audit(_) => Progress::of_files("verifying"),
-        Command::Rehearse(_) => Progress::of_files("rehearsing"),
-        Command::Driver(DriverCommand::Switch(_)) => Progress::of_files("switching"),
-        Command::Namespace(NamespaceCommand::List) => None,
-        Command::Namespace(_) => Progress::of("moving"),
-        Command::Member(arguments) if !matches!(arguments.command, MemberCommand::List) => {
-            Progress::of("changing members")
-        }
-        _ => None,
-    }
-}
-
-fn run(cli: &Cli) -> Result<Exit, Failure> {
-    let Cli { global, command } = cli;
-    let output = global.output;
-    let config = || global.local_config();
-    let within = Within::new(global.within);
-    let spec = || TargetSpec::of(global).map(|spec| within.apply_to(spec));
-    signals::survive_file_size_limit().map_err(Failure::service)?;
-    let _progress = show_progress(command);
-    match command {
-        Command::Config(command) => config_command::run(&config()?, command, output),
-        Command::Verify => verify::run(&config()?, output),
-        Command::Rehearse(arguments) => rehearse::run(&config()?, arguments, output),
-        Command::Backup(arguments) => in_runtime(backup::run(global, arguments)),
-        Command::Restore(arguments) => in_runtime(restore::run(config()?, arguments, output)),
-        Command::Recover(arguments) => recover::run(&config()?, arguments, output),
-        Command::Audit(arguments) => {
-            global.refuse_connect()?;
-            audit::run(config, arguments, output)
-        }
-        Command::Driver(command) => driver_command::run(&config()?, command, output),
-        Command::Import(arguments) => in_runtime(import::run(spec()?, arguments, within, output)),
-        Command::Export(arguments) => in_runtime(export::run(spec()?, arguments, within)),
-        Command::Kv(KvCommand::Get { shard, key, proof: Some(file), .. }) => {
-            proof::write(global, shard, key, file, output)
-        }
-        Command::Kv(command) => in_runtime(kv::run(spec()?, command, within, output)),
-        Command::Watch(arguments) => in_runtime(watch::run(spec()?, arguments, within, output)),
-        Command::Txn(arguments) => in_runtime(txn::run(spec()?, arguments, within, output)),
-        Command::Events(command) => in_runtime(events::run(spec()?, command, within, output)),
-        Command::Lock(command) => in_runtime(lock::run(spec()?, command, within, output)),
-        Command::Lease(command) => in_runtime(lease::run(spec()?, command, within, output)),
-        Command::Elect(arguments) => in_runtime(elect::run(spec()?, arguments, within, output)),
-        Command::LockWatchdog(arguments) => in_runtime(watchdog::run(arguments)),
-        Command::Status(arguments) => in_runtime(status::run(spec()?, arguments, within, output)),
-        Command::Validator(ValidatorCommand::Show { files }) => {
-            in_runtime(validator::show(global, files, within, output))
-        }
-        Command::Validator(command) => validator::run(config, command, output),
-        // An approval connects to every node, and must not wait long for one that is down.
-        Command::Member(arguments) => {
-            in_runtime(member::run(TargetSpec::of(global)?, arguments, within, output))
-        }
-        Command::Access(command) => in_runtime(access::run(spec, command, within, output)),
-        Command::Namespace(command) => in_runtime(namespace::run(spec()?, command, within, output)),
-        Command::Bench(arguments) => in_runtime(bench::run(spec()?, arguments, within, output)),
-        Command::Serve(arguments) => {
-            in_node_runtime(arguments.threads, serve::run(config()?, arguments))
-        }
-        Command::Dev(DevArgs { command: Some(DevCommand::KillLeader { dir }), .. }) => {
-            in_runtime(kill_leader::run(dir, within, output))
-        }
-        Command::Dev(arguments) => in_runtime(dev::run(global, arguments)),
-        Command::InitCluster(arguments) => {
-            init_cluster::cluster(arguments, global.driver.as_deref(), output)
-        }
-        Command::InitNode(arguments) => init_cluster::node(arguments, output),
-        Command::Certs(CertsCommand::Show { files }) => certs::show(global, files),
-        Command::Certs(CertsCommand::Renew(arguments)) => certs::renew(arguments, output),
-        Command::Completions { shell } => manual::completions(*shell),
-        Command::Man(arguments) => manual::man(arguments),
-    }
-}
+pub use app::App;
+/// The parser of the command line, for [`App::commands`].
+pub use clap;
+pub use invocation::Invocation;
+pub use quorate;
+pub use quorate_backup;
+#[cfg(feature = "http")]
+pub use quorate_http;

@@ -3,28 +3,29 @@
 use std::fs;
 use std::io::{self, Write as _};
 
-use clap::CommandFactory as _;
+use clap::Command;
 use clap_complete::Shell;
 
-use crate::cli::{Cli, ManArgs};
+use crate::cli::ManArgs;
 use crate::exit::{Exit, Failure};
 use crate::output::output_failure;
+use crate::program;
 
-pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
+pub(crate) fn completions(mut root: Command, shell: Shell) -> Result<Exit, Failure> {
     // The generator panics if a write fails, as it does on a closed pipe.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Cli::command(), "quorate", &mut script);
+    clap_complete::generate(shell, &mut root, program::name(), &mut script);
     print_bytes(&script)
 }
 
-pub(crate) fn man(arguments: &ManArgs) -> Result<Exit, Failure> {
+pub(crate) fn man(root: Command, arguments: &ManArgs) -> Result<Exit, Failure> {
     if let Some(directory) = &arguments.out {
         fs::create_dir_all(directory)
-            .and_then(|()| clap_mangen::generate_to(Cli::command(), directory))
+            .and_then(|()| clap_mangen::generate_to(root, directory))
             .map_err(|error| Failure::file(directory, &error))?;
         return Ok(Exit::Done);
     }
-    let mut root = Cli::command().disable_help_subcommand(true);
+    let mut root = root.disable_help_subcommand(true);
     root.build();
     let mut command = &root;
     for name in &arguments.command {

@@ -35,7 +35,7 @@ async fn execute(
     output: Output,
 ) -> Result<(), Failure> {
     let moves = |trust: &Trust| match target {
-        Target::Node(node) => node.moves(),
+        Target::Node(node) => node.standard().moves(),
         Target::Client(client) if trust.trust_node => client.moves().trusting_node(),
         Target::Client(client) => client.moves(),
     };

@@ -1,11 +1,55 @@
 //! Opens the node that a command works on.
 
-use quorate::{Config, Durability, Node, NodeConfig, NodeError, OpenError, builtin};
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use quorate::{Config, Durability, Node, NodeBuilder, NodeConfig, NodeError, OpenError, builtin};
 
 use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
+
+/// A node with any state machine.
+pub(crate) type AnyNode = Node<dyn Debug + Send + Sync>;
+
+/// An open node, in the variant of the program's [`Machine`].
+#[derive(Debug)]
+pub(crate) enum Opened {
+    Standard(Arc<Node>),
+    Custom(Arc<Node<()>>),
+}
+
+impl Opened {
+    /// Opens the configured node, and waits for as long as `node.open_within` allows.
+    pub(crate) async fn new(config: Config, machine: &Machine) -> Result<Self, NodeError> {
+        let builder = NodeBuilder::new(config);
+        Ok(match machine {
+            Machine::Shards(extend) => {
+                Self::Standard(Arc::new(builder.shards(extend(builtin::shards())).open().await?))
+            }
+            Machine::Custom(create) => Self::Custom(Arc::new(builder.open_boxed(create()).await?)),
+        })
+    }
+
+    pub(crate) fn any(&self) -> Arc<AnyNode> {
+        match self {
+            Self::Standard(node) => Arc::<Node>::clone(node),
+            Self::Custom(node) => Arc::<Node<()>>::clone(node),
+        }
+    }
+
+    pub(crate) fn standard(&self) -> &Arc<Node> {
+        let Self::Standard(node) = self else { unreachable!("the program has a custom machine") };
+        node
+    }
+
+    pub(crate) fn custom(&self) -> &Arc<Node<()>> {
+        let Self::Custom(node) = self else { unreachable!("the program has the standard machine") };
+        node
+    }
+}
 
 /// Opens the configured node, but reports a missing data directory instead of creating it.
-pub(crate) async fn open_existing(config: Config) -> Result<Node, Failure> {
+pub(crate) async fn open_existing(config: Config, machine: &Machine) -> Result<Opened, Failure> {
     builtin::check(&config).map_err(Failure::usage)?;
     let directory = &config.node.data_dir;
     // An empty directory may be the mount point of a missing disk.
@@ -18,11 +62,11 @@ pub(crate) async fn open_existing(config: Config) -> Result<Node, Failure> {
             directory.display()
         )));
     }
-    open(config).await
+    open(config, machine).await
 }
 
 /// Opens the configured node, and waits until it serves.
-pub(crate) async fn open(mut config: Config) -> Result<Node, Failure> {
+pub(crate) async fn open(mut config: Config, machine: &Machine) -> Result<Opened, Failure> {
     if config.node.open_within.is_zero() {
         // A command has nothing to do before the node serves.
         config.node.open_within = NodeConfig::default().open_within;
@@ -30,14 +74,14 @@ pub(crate) async fn open(mut config: Config) -> Result<Node, Failure> {
     if config.node.durability == Durability::Memory {
         tracing::warn!("durability is memory: all data is lost when this command exits");
     }
-    Node::open(config).await.map_err(|error| match error {
+    Opened::new(config, machine).await.map_err(|error| match error {
         NodeError::NotReady { .. } => Failure::service(format!("{error}, or pass --within")),
         error => failure(error),
     })
 }
 
 /// Closes the node, whatever the command's result.
-pub(crate) async fn close(node: &Node, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
+pub(crate) async fn close(node: &AnyNode, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
     let closed = node.close().await;
     let exit = result?;
     closed.map_err(Failure::service)?;

@@ -7,11 +7,13 @@ use crate::backup::arguments::RecoverArgs;
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
+use crate::machine::Machine;
 use crate::stderr::eprint_line;
 use crate::{driver_command, stored};
 
 pub(crate) fn run(
     config: &Config,
+    machine: &Machine,
     arguments: &RecoverArgs,
     output: Output,
 ) -> Result<Exit, Failure> {
@@ -53,5 +55,5 @@ pub(crate) fn run(
     let mut options = SwitchOptions::default();
     (options.from_this_replica, options.allow_same_driver) = (true, true);
     options.backup.clone_from(&arguments.backup);
-    driver_command::switch_to(&stored::complete(config)?, to, &options, output)
+    driver_command::switch_to(&stored::complete(config)?, machine, to, &options, output)
 }

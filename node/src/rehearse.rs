@@ -1,26 +1,25 @@
 //! `quorate rehearse`: replays a node's history with this program, without writing.
 
-use quorate::builtin::{
-    self, Difference, DifferenceKind, Rehearsal, RehearsalReport, ReplayedFrame,
-};
-use quorate::{Config, Durability, GroupId, StateMachine};
+use quorate::builtin::{Difference, DifferenceKind, Rehearsal, RehearsalReport, ReplayedFrame};
+use quorate::{Config, Durability};
 use serde_json::{Value, json};
 
 use crate::cli::{Output, RehearseArgs};
 use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
 use crate::open;
 use crate::output::print_done;
 
 pub(crate) fn run(
     config: &Config,
+    machine: &Machine,
     arguments: &RehearseArgs,
     output: Output,
 ) -> Result<Exit, Failure> {
     if config.node.durability == Durability::Memory {
         return Err(Failure::usage("durability is memory: there is no stored history to rehearse"));
     }
-    let machine =
-        |_: GroupId| Box::new(builtin::offline_shards(config).build().0) as Box<dyn StateMachine>;
+    let machine = machine.offline(config);
     let mut rehearsal = Rehearsal::new(&config.node.data_dir, &machine);
     if let Some(copy) = &arguments.since {
         rehearsal = rehearsal.since(copy);

@@ -1,5 +1,6 @@
 //! `quorate restore`: creates a data directory from a backup.
 
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use quorate::Config;
@@ -11,10 +12,13 @@ use crate::backup::arguments::RestoreArgs;
 use crate::backup::{failure, group_json, groups_text, time};
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
 use crate::output::print_done;
+use crate::program;
 
 pub(crate) async fn run(
     config: Config,
+    machine: &Machine,
     arguments: &RestoreArgs,
     output: Output,
 ) -> Result<Exit, Failure> {
@@ -23,6 +27,7 @@ pub(crate) async fn run(
     options.point =
         id.map(RestorePoint::Backup).or_else(|| at.map(RestorePoint::Moment)).unwrap_or_default();
     options.keep_identity = *keep_identity;
+    options.machine = Some(Arc::new(machine.offline(&config)));
     let repository = Repository::open(url).map_err(failure)?;
     let restored = repository.restore(&config, &options).await.map_err(failure)?;
     print_done(output, || as_json(&restored), || as_text(&config, &restored, *at));
@@ -50,8 +55,9 @@ fn as_text(config: &Config, restored: &Restored, at: Option<SystemTime>) -> Stri
     };
     let next = match config.transport.kind.as_str() {
         "none" => format!(
-            "use it as a single node{settings}, or grow a cluster: quorate init-cluster --from {} \
+            "use it as a single node{settings}, or grow a cluster: {} init-cluster --from {} \
              --nodes {}=HOST:PORT,..",
+            program::name(),
             shell_word(&config.node.data_dir),
             directory.node
         ),

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use quorate::tls::CertificateInfo;
 use quorate::{
-    Config, EventStream, Health, Node, NodeId, PeerState, Problem, QuicConfig, Status, builtin,
+    Config, EventStream, Health, NodeId, PeerState, Problem, QuicConfig, Status, builtin,
 };
 use quorate_backup::Schedule;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -26,8 +26,10 @@ use tokio::sync::oneshot;
 use crate::cli::ServeArgs;
 use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
-use crate::open;
+use crate::machine::Machine;
+use crate::open::{self, AnyNode, Opened};
 use crate::stderr::eprint_dated;
+use crate::tasks::{Task, Tasks};
 use crate::{backup, certs, http, supervisor};
 
 /// How often to poll for changes that have no event, such as the reason why the node waits.
@@ -36,7 +38,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check the expiry of the TLS certificates.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
-pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exit, Failure> {
+pub(crate) async fn run(
+    mut config: Config,
+    machine: &Machine,
+    tasks: Vec<Task>,
+    arguments: &ServeArgs,
+) -> Result<Exit, Failure> {
     let mut shutdown = ShutdownTrigger::new(arguments.until_stdin_ends)?;
     let mut reload = signal(SignalKind::hangup()).map_err(Failure::service)?;
     let quic = match config.transport.kind.as_str() {
@@ -63,20 +70,29 @@ pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exi
     let backups = config.backup.clone();
     Schedule::check(&backups).map_err(backup::failure)?;
     let listener = http::bind(&config, arguments.dev_http_port)?;
-    let node = tokio::select! {
-        opened = Node::open(config) => Arc::new(opened.map_err(open::failure)?),
+    let opened = tokio::select! {
+        opened = Opened::new(config, machine) => opened.map_err(open::failure)?,
         _ = shutdown.next() => return Ok(Exit::Done),
     };
+    let node = opened.any();
     let network = node.serve_clients().and_then(|()| node.quic_status());
     let network = match network {
         Ok(network) => network,
         Err(error) => return open::close(&node, Err(open::failure(error))).await,
     };
-    let server = match listener.map(|listener| listener.serve(Arc::clone(&node))).transpose() {
+    let server = listener.map(|listener| match &opened {
+        Opened::Standard(node) => listener.serve(Arc::clone(node)),
+        Opened::Custom(node) => listener.serve(Arc::clone(node)),
+    });
+    let server = match server.transpose() {
         Ok(server) => server,
         Err(error) => return open::close(&node, Err(Failure::usage(error))).await,
     };
-    let schedule = match Schedule::start(Arc::clone(&node), &backups) {
+    let schedule = match &opened {
+        Opened::Standard(node) => Schedule::start(Arc::clone(node), &backups),
+        Opened::Custom(node) => Schedule::start(Arc::clone(node), &backups),
+    };
+    let schedule = match schedule {
         Ok(schedule) => schedule,
         Err(error) => return open::close(&node, Err(backup::failure(error))).await,
     };
@@ -96,9 +112,13 @@ pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exi
     let mut events = Some(node.events());
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     let mut certificates_at = Instant::now();
-    let why = loop {
+    let mut tasks = Tasks::new(tasks);
+    let (why, result) = loop {
         tokio::select! {
-            why = shutdown.next() => break why,
+            why = shutdown.next() => break (why, Ok(Exit::Done)),
+            cause = tasks.failure() => {
+                break ("a failed task", Err(Failure::service(format!("a task failed: {cause}"))));
+            }
             _ = reload.recv() => {
                 reload_certificates(&node, &status_log, &quic);
                 if let Some(server) = &server {
@@ -108,10 +128,15 @@ pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exi
             () = next_event(&mut events) => {}
             _ = tick.tick() => {}
         }
-        if let Health::Faulted { cause } = status_log.changed(&node).health {
-            stop_backups(schedule).await;
-            close_http(server).await;
-            return open::close(&node, Err(Failure::service(cause))).await;
+        match status_log.changed(&node).health {
+            Health::Faulted { cause } => {
+                tasks.stop().await;
+                stop_backups(schedule).await;
+                close_http(server).await;
+                return open::close(&node, Err(Failure::service(cause))).await;
+            }
+            Health::Waiting { .. } => {}
+            _ => tasks.start(&opened),
         }
         if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
             certificates_at = Instant::now();
@@ -121,14 +146,14 @@ pub(crate) async fn run(mut config: Config, arguments: &ServeArgs) -> Result<Exi
     supervisor::stopping();
     status_log.log(&format!("shuts down because of {why}; another signal stops it immediately"));
     tokio::select! {
-        exit = end(&node, server, schedule, &status_log) => exit,
+        ended = end(&node, tasks, server, schedule, &status_log) => result.and(ended),
         why = shutdown.next() => Err(Failure::service(format!(
             "stopped immediately because of {why}; no accepted frame is lost"
         ))),
     }
 }
 
-fn reload_certificates(node: &Node, status_log: &StatusLog, quic: &QuicConfig) {
+fn reload_certificates(node: &AnyNode, status_log: &StatusLog, quic: &QuicConfig) {
     match node.reload_certificates() {
         Ok(()) => {
             status_log.log("reloaded its certificates; new connections use them");
@@ -162,11 +187,13 @@ async fn stop_backups(schedule: Option<Schedule>) {
 
 /// Closes the node, and logs which nodes took over its leadership.
 async fn end(
-    node: &Node,
+    node: &AnyNode,
+    tasks: Tasks,
     server: Option<http::Server>,
     schedule: Option<Schedule>,
     status_log: &StatusLog,
 ) -> Result<Exit, Failure> {
+    tasks.stop().await;
     stop_backups(schedule).await;
     // Requests in flight need the node.
     close_http(server).await;
@@ -207,7 +234,7 @@ impl StatusLog {
         eprint_dated(&format!("{} {what}\n", self.node));
     }
 
-    fn changed(&mut self, node: &Node) -> Status {
+    fn changed(&mut self, node: &AnyNode) -> Status {
         let status = node.status();
         let (health, leaders) = (format!("is {}", status.health), leaders(&status));
         if self.health.as_ref() != Some(&health) {
@@ -253,7 +280,7 @@ impl StatusLog {
     }
 
     /// Logs why peers are unreachable, because the node may be waiting for them.
-    fn log_unreachable_peers(&mut self, node: &Node) {
+    fn log_unreachable_peers(&mut self, node: &AnyNode) {
         for (peer, state) in node.transport().map(|network| network.peers()).unwrap_or_default() {
             match state {
                 PeerState::Connecting { reason: Some(reason) }

@@ -21,20 +21,20 @@ pub(crate) async fn run(
     within: Within,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let config = match spec {
+    let (config, machine) = match spec {
         TargetSpec::Remote(config) => {
             let client = connect(*config).await?;
             let result = watch(&client, arguments, within.or(STATUS_TIMEOUT), output).await;
             client.close().await;
             return result;
         }
-        TargetSpec::Local(config) => *config,
+        TargetSpec::Local(config, machine) => (*config, machine),
     };
     if arguments.watch.is_some() {
         return Err(Failure::usage("--watch needs a running cluster; use --connect CLIENT.toml"));
     }
     let data_dir = config.node.data_dir.display().to_string();
-    let node = open::open_existing(config).await?;
+    let node = open::open_existing(config, &machine).await?.any();
     let status = node.status();
     let printed = print_as(
         output,

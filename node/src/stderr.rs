@@ -12,7 +12,7 @@ use tracing_subscriber::fmt::format::{DefaultFields, FmtSpan, FormatFields, Writ
 use tracing_subscriber::{EnvFilter, Layer, Registry};
 
 use crate::escape::{one_line, printable};
-use crate::progress;
+use crate::{program, progress};
 
 /// Messages that may wait for a [`BackgroundWriter`]. Further ones are dropped.
 const QUEUED_MAX: usize = 4096;
@@ -61,7 +61,8 @@ impl<'w> FormatFields<'w> for EscapedFields {
 /// A message may quote anyone's text. Control characters are therefore escaped, and further lines
 /// are indented, so that none can pose as another message.
 pub(crate) fn eprint_line(line: &str) {
-    let line = printable(line.trim_end_matches('\n')).replace('\n', "\n  ") + "\n";
+    let line = program::rename_in_advice(line.trim_end_matches('\n'));
+    let line = printable(&line).replace('\n', "\n  ") + "\n";
     // A closed standard error is no reason to stop.
     let _ = Messages.write_all(line.as_bytes());
 }

@@ -5,17 +5,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate::tls::CertificateInfo;
-use quorate::{Client, ClientConfig, ClientError, Config, Kv, Node, Replicator};
+use quorate::{Client, ClientConfig, ClientError, Config, Kv, Replicator};
 
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
-use crate::open;
+use crate::machine::Machine;
+use crate::open::{self, Opened};
 
 /// The configuration of a target that is not open yet.
 #[derive(Debug)]
 pub(crate) enum TargetSpec {
     /// A data directory, opened by a node in this process.
-    Local(Box<Config>),
+    Local(Box<Config>, Machine),
     /// A running cluster.
     Remote(Box<ClientConfig>),
 }
@@ -28,7 +29,8 @@ impl TargetSpec {
     /// A configuration is invalid, or `--connect` is combined with an option for a local node.
     pub(crate) fn of(global: &Global) -> Result<Self, Failure> {
         let Some(file) = &global.connect else {
-            return Ok(Self::Local(Box::new(global.config().map_err(Failure::usage)?)));
+            let config = global.config().map_err(Failure::usage)?;
+            return Ok(Self::Local(Box::new(config), global.machine.clone()));
         };
         let local_flags = [
             ("--data-dir", global.data_dir.is_some()),
@@ -53,26 +55,48 @@ impl TargetSpec {
         Ok(Self::Remote(Box::new(ClientConfig::from_file(file).map_err(failure)?)))
     }
 
-    /// Opens the node, or connects to the cluster.
+    /// Opens the node, or connects to the cluster, for a command that needs [`Target::kv`].
     pub(crate) async fn open(self) -> Result<Target, Failure> {
-        Ok(match self {
-            Self::Local(config) => Target::Node(open::open(*config).await?),
-            Self::Remote(config) => Target::Client(connect(*config).await?),
-        })
+        self.with_shards()?.open_any().await
     }
 
     /// Like `open`, but reports a missing data directory instead of creating it.
     pub(crate) async fn open_existing(self) -> Result<Target, Failure> {
+        self.with_shards()?.open_any_existing().await
+    }
+
+    fn with_shards(self) -> Result<Self, Failure> {
         match self {
-            Self::Local(config) => Ok(Target::Node(open::open_existing(*config).await?)),
-            remote @ Self::Remote(_) => remote.open().await,
+            Self::Local(_, Machine::Custom(_)) => Err(Failure::usage(
+                "this command needs the key-value store, but this program has its own state \
+                 machine instead",
+            )),
+            spec => Ok(spec),
+        }
+    }
+
+    /// Like `open`, with any state machine.
+    pub(crate) async fn open_any(self) -> Result<Target, Failure> {
+        Ok(match self {
+            Self::Local(config, machine) => Target::Node(open::open(*config, &machine).await?),
+            Self::Remote(config) => Target::Client(Box::new(connect(*config).await?)),
+        })
+    }
+
+    /// Like `open_existing`, with any state machine.
+    pub(crate) async fn open_any_existing(self) -> Result<Target, Failure> {
+        match self {
+            Self::Local(config, machine) => {
+                Ok(Target::Node(open::open_existing(*config, &machine).await?))
+            }
+            remote @ Self::Remote(_) => remote.open_any().await,
         }
     }
 
     /// Returns the default directory for the state of an import.
     pub(crate) fn import_state(&self) -> Result<PathBuf, Failure> {
         match self {
-            Self::Local(config) => Ok(config.node.data_dir.join("imports")),
+            Self::Local(config, _) => Ok(config.node.data_dir.join("imports")),
             Self::Remote(config) => {
                 // The same file may be imported into several clusters.
                 let certificate = CertificateInfo::read(&config.certificate_file);
@@ -109,22 +133,28 @@ pub(crate) fn failure(error: ClientError) -> Failure {
 #[derive(Debug)]
 pub(crate) enum Target {
     /// A node in this process.
-    Node(Node),
+    Node(Opened),
     /// The nodes of a cluster.
-    Client(Client),
+    Client(Box<Client>),
 }
 
 impl Target {
     pub(crate) fn replicator(&self) -> Arc<dyn Replicator> {
         match self {
-            Self::Node(node) => Arc::clone(node.replicator()),
+            Self::Node(node) => Arc::clone(node.any().replicator()),
             Self::Client(client) => client.replicator(),
         }
     }
 
+    /// Returns the replicator for frames of the key-value store. A cluster with another state
+    /// machine refuses them, but would accept them as its own through `replicator`.
+    pub(crate) fn kv_replicator(&self) -> Arc<dyn Replicator> {
+        Arc::clone(self.kv().session().replicator())
+    }
+
     pub(crate) fn kv(&self) -> &Kv {
         match self {
-            Self::Node(node) => node.kv(),
+            Self::Node(node) => node.standard().kv(),
             Self::Client(client) => client.kv(),
         }
     }
@@ -132,7 +162,7 @@ impl Target {
     /// Closes the target, whatever the command's result.
     pub(crate) async fn close(&self, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
         match self {
-            Self::Node(node) => open::close(node, result).await,
+            Self::Node(node) => open::close(&node.any(), result).await,
             Self::Client(client) => {
                 client.close().await;
                 result

@@ -6,15 +6,18 @@ use serde_json::{Value, json};
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
 use crate::output::print_as;
 use crate::status::hex;
 use crate::{open, stored};
 
-pub(crate) fn run(config: &Config, output: Output) -> Result<Exit, Failure> {
+pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<Exit, Failure> {
     if config.node.durability == Durability::Memory {
         return Err(Failure::usage("durability is memory: there is no stored data to verify"));
     }
-    let reports = builtin::verify(&stored::complete(config)?).map_err(open::failure)?;
+    let config = stored::complete(config)?;
+    let reports =
+        builtin::verify_with(&config, &machine.offline(&config)).map_err(open::failure)?;
     print_as(
         output,
         || json!({ "ok": true, "groups": reports.iter().map(as_json).collect::<Vec<_>>() }),

@@ -32,7 +32,7 @@ pub(crate) async fn run(
         options = options.from_revision(*revision);
     }
     // While this process has the data directory open, no other can write to it.
-    let is_local = matches!(spec, TargetSpec::Local(_));
+    let is_local = matches!(spec, TargetSpec::Local(..));
     if is_local && options.after.is_none() {
         return Err(Failure::usage(
             "new changes come only from running nodes; pass --connect, or --from to print the \

@@ -28,7 +28,7 @@ impl Watchdog {
         let link = PathBuf::from("/proc/self/exe");
         let program = if link.exists() { link } else { std::env::current_exe()? };
         Command::new(program)
-            .arg0("quorate")
+            .arg0(crate::program::name())
             .args(["lock-watchdog", &grace.as_millis().to_string()])
             .args(is_group.then_some("--group"))
             .stdin(Stdio::piped())

@@ -43,7 +43,7 @@ impl Within {
             (_, None) => {}
             (TargetSpec::Remote(config), Some(time)) => config.connect_within = time,
             // Zero would select the default.
-            (TargetSpec::Local(config), Some(time)) => {
+            (TargetSpec::Local(config, _), Some(time)) => {
                 config.node.open_within = time.max(Duration::from_millis(1));
             }
         }

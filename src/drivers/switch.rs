@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use quorate_host::{GroupSwitched, MakeMachine, SwitchError, SwitchOptions, data_dir_info};
 use quorate_replicator::{NodeId, OpenError, ReadError, StateMachine};
-use quorate_shard::Shards;
 use quorate_shard::kv::Namespace;
+use quorate_shard::{Shards, ShardsBuilder};
 
 use super::Drivers;
 use super::entry::Entry;
@@ -45,8 +45,20 @@ impl Drivers {
         to: &str,
         options: &SwitchOptions,
     ) -> Result<SwitchReport, NodeError> {
-        let from = self.check_switch(config, to, options)?;
-        self.run(config, from, to, options, None)
+        self.switch_extended(config, to, options, &|shards| shards)
+    }
+
+    /// Like [`switch`](Self::switch), with the standard services and what `extend` adds to them.
+    pub(crate) fn switch_extended(
+        &self,
+        config: &Config,
+        to: &str,
+        options: &SwitchOptions,
+        extend: &dyn Fn(ShardsBuilder) -> ShardsBuilder,
+    ) -> Result<SwitchReport, NodeError> {
+        let tracked = TrackedMachines::default();
+        let machine = |_| tracked.create(extend(services::offline_shards(config)));
+        self.run(config, to, options, &machine, &tracked)
     }
 
     /// Like [`switch`](Self::switch), for a custom state machine or custom shard services.
@@ -63,8 +75,7 @@ impl Drivers {
         options: &SwitchOptions,
         machine: MakeMachine<'_>,
     ) -> Result<SwitchReport, NodeError> {
-        let from = self.check_switch(config, to, options)?;
-        self.run(config, from, to, options, Some(machine))
+        self.run(config, to, options, machine, &TrackedMachines::default())
     }
 
     /// Checks that the list has `to` and the directory's current driver, and returns the latter.
@@ -99,18 +110,16 @@ impl Drivers {
 
     /// Moves the directory to another driver, and checks that the namespaces are unchanged.
     ///
-    /// `machine` creates a custom state machine. `None` selects the standard one.
+    /// `tracked` has the machines that `machine` creates, unless they are custom ones.
     fn run(
         &self,
         config: &Config,
-        from: &dyn Entry,
         to: &str,
         options: &SwitchOptions,
-        machine: Option<MakeMachine<'_>>,
+        machine: MakeMachine<'_>,
+        tracked: &TrackedMachines,
     ) -> Result<SwitchReport, NodeError> {
-        let tracked = TrackedMachines::default();
-        let standard = |_| tracked.create(config);
-        let machine = machine.unwrap_or(&standard);
+        let from = self.check_switch(config, to, options)?;
         let pending = from.leave(config, machine, options)?;
         if to == "quorum" && !options.allow_same_driver && tracked.has_rules_without_keys() {
             let problem = "the data has access rules without signing keys, so no client could \
@@ -143,8 +152,8 @@ fn compare(left: &[Namespace], found: &[Namespace]) -> Result<(), SwitchError> {
 struct TrackedMachines(RefCell<Vec<Shards>>);
 
 impl TrackedMachines {
-    fn create(&self, config: &Config) -> Box<dyn StateMachine> {
-        let (machine, shards) = services::offline_shards(config).build();
+    fn create(&self, builder: ShardsBuilder) -> Box<dyn StateMachine> {
+        let (machine, shards) = builder.build();
         self.0.borrow_mut().push(shards);
         Box::new(machine)
     }

@@ -7,6 +7,7 @@ use quorate::NodeId;
 use super::{AUTHORITY_FILE, Cluster};
 use crate::address::NodeAt;
 use crate::founding::{GENESIS_FILE, KEY_FILE, QUORUM};
+use crate::program;
 
 /// The configuration in the directory of a node.
 pub(crate) const NODE_FILE: &str = "node.toml";
@@ -21,10 +22,11 @@ pub(super) fn node_toml(cluster: &Cluster, at: &NodeAt) -> String {
         Some((from, directory)) if from == node => directory.display().to_string(),
         _ => "data".into(),
     };
+    let program = program::name();
     let mut text = format!(
-        "# {node} of cluster {}. Always start it with `quorate serve --config {NODE_FILE}`.\n\
+        "# {node} of cluster {}. Always start it with `{program} serve --config {NODE_FILE}`.\n\
          # Paths are relative to this file. \
-         All keys: docs/config.md, or `quorate config explain`.\n\n\
+         All keys: docs/config.md, or `{program} config explain`.\n\n\
          [node]\n\
          id       = {}\n\
          cluster  = \"{}\"\n\

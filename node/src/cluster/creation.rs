@@ -12,6 +12,7 @@ use super::{Cluster, growth};
 use crate::address::NodeAt;
 use crate::exit::Failure;
 use crate::founding::{Founding, GenesisOptions, QUORUM};
+use crate::machine::Machine;
 
 /// Describes a new cluster of these nodes, with a random id.
 ///
@@ -58,6 +59,7 @@ pub(crate) fn describe_grown(
     driver: &str,
     directory: &Path,
     choice: GenesisOptions,
+    machine: &Machine,
 ) -> Result<Cluster, Failure> {
     let shown = directory.display();
     let dir_info = builtin::data_dir_info(directory).map_err(Failure::data)?;
@@ -89,7 +91,7 @@ pub(crate) fn describe_grown(
     for node in nodes {
         cluster.add(node)?;
     }
-    growth::check(directory, &dir_info, nodes, driver)?;
+    growth::check(directory, &dir_info, nodes, driver, machine)?;
     if driver == QUORUM {
         cluster.founding = Some(found(&cluster, choice)?);
     }

@@ -8,6 +8,7 @@ use quorate::builtin::{self, DataDirInfo, shell_word};
 use crate::address::NodeAt;
 use crate::exit::Failure;
 use crate::founding::QUORUM;
+use crate::machine::Machine;
 use crate::stderr::eprint_line;
 use crate::stored;
 
@@ -17,6 +18,7 @@ pub(super) fn check(
     dir_info: &DataDirInfo,
     nodes: &[NodeAt],
     driver: &str,
+    machine: &Machine,
 ) -> Result<(), Failure> {
     let (shown, node) = (directory.display(), dir_info.node);
     let to_local = format!("quorate driver switch --to local --data-dir {}", shell_word(directory));
@@ -33,7 +35,7 @@ pub(super) fn check(
     let mut config = stored::complete(&Config::in_dir(directory))?;
     // As in the new configuration. Otherwise a node that never joined would found a group alone.
     config.node.founders = nodes.iter().map(|at| at.node.number()).collect();
-    let groups = match builtin::verify(&config) {
+    let groups = match builtin::verify_with(&config, &machine.offline(&config)) {
         Ok(groups) => groups,
         Err(error) => {
             // The directory may be sound, but hold an application's own state machine.

@@ -1,0 +1,158 @@
+//! Prepares the process for a command, and selects the code of a stock command.
+
+use std::process::ExitCode;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+use crate::cli::{
+    CertsCommand, Command, DevArgs, DevCommand, DriverCommand, Global, KvCommand, MemberCommand,
+    ValidatorCommand,
+};
+use crate::exit::{Exit, Failure};
+use crate::namespace_args::NamespaceCommand;
+use crate::progress::Progress;
+use crate::runtime::{in_node_runtime, in_runtime};
+use crate::target::TargetSpec;
+use crate::tasks::Task;
+use crate::within::Within;
+use crate::{
+    access, audit, backup, bench, certs, config_command, dev, driver_command, elect, events,
+    export, import, init_cluster, kill_leader, kv, lease, lock, manual, member, namespace, output,
+    program, proof, recover, rehearse, restore, serve, signals, status, stderr, txn, types,
+    validator, verify, watch, watchdog,
+};
+
+/// Raises the open file limit to its maximum. Each group keeps a checkpoint open, and the default
+/// limit is often 1,024.
+fn raise_open_file_limit() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    // If the system refuses, the old limit stays.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+}
+
+/// Sets the process up, calls `run`, and reports its failure. `stock` is the command, unless it is
+/// one of the application.
+pub(crate) fn in_process(
+    global: &Global,
+    stock: Option<&Command>,
+    run: impl FnOnce() -> Result<Exit, Failure>,
+) -> ExitCode {
+    // The command of `lock run` would inherit the limit, and a client needs few files.
+    let runs_command =
+        matches!(stock, Some(Command::Lock(_) | Command::Lease(_) | Command::Elect(_)));
+    if !runs_command || global.connect.is_none() {
+        raise_open_file_limit();
+    }
+    let log = stderr::log_layer(global.verbose, matches!(stock, Some(Command::Serve(_))));
+    let subscriber = tracing_subscriber::registry().with(log);
+    #[cfg(feature = "opentelemetry")]
+    let exporter = crate::otlp::Exporter::from_env();
+    #[cfg(feature = "opentelemetry")]
+    let subscriber = subscriber.with(exporter.as_ref().map(crate::otlp::Exporter::layer));
+    // The application may have its own subscriber.
+    let _ = subscriber.try_init();
+    match signals::survive_file_size_limit().map_err(Failure::service).and_then(|()| run()) {
+        Ok(exit) => exit.into(),
+        Err(failure) if failure.exit == Exit::Done => Exit::Done.into(),
+        Err(failure) => {
+            stderr::eprint_line(&format!("{}: {}\n", program::name(), failure.message));
+            failure.exit.into()
+        }
+    }
+}
+
+/// Shows the progress of a command that can take long.
+fn show_progress(command: &Command) -> Option<Progress> {
+    match command {
+        // Lines that scroll by are progress enough.
+        Command::Export(arguments) if arguments.out.is_none() && output::is_terminal() => None,
+        Command::Export(_) => Progress::of("exporting"),
+        Command::Backup(arguments) if arguments.command.is_none() => {
+            Progress::of_files("backing up")
+        }
+        Command::Backup(_) => Progress::of_files("reading backups"),
+        Command::Restore(_) => Progress::of_files("restoring"),
+        Command::Recover(_) => Progress::of_files("recovering"),
+        Command::Verify | Command::Audit(_) => Progress::of_files("verifying"),
+        Command::Rehearse(_) => Progress::of_files("rehearsing"),
+        Command::Driver(DriverCommand::Switch(_)) => Progress::of_files("switching"),
+        Command::Namespace(NamespaceCommand::List) => None,
+        Command::Namespace(_) => Progress::of("moving"),
+        Command::Member(arguments) if !matches!(arguments.command, MemberCommand::List) => {
+            Progress::of("changing members")
+        }
+        _ => None,
+    }
+}
+
+/// Runs a stock command. `definition` is the command line of the whole program.
+pub(crate) fn run(
+    global: &Global,
+    command: &Command,
+    definition: clap::Command,
+    tasks: Vec<Task>,
+) -> Result<Exit, Failure> {
+    let (output, machine) = (global.output, &global.machine);
+    let config = || global.local_config();
+    let within = Within::new(global.within);
+    let spec = || TargetSpec::of(global).map(|spec| within.apply_to(spec));
+    let _progress = show_progress(command);
+    match command {
+        Command::Config(command) => config_command::run(&config()?, command, output),
+        Command::Verify => verify::run(&config()?, machine, output),
+        Command::Rehearse(arguments) => rehearse::run(&config()?, machine, arguments, output),
+        Command::Backup(arguments) => in_runtime(backup::run(global, arguments)),
+        Command::Restore(arguments) => {
+            in_runtime(restore::run(config()?, machine, arguments, output))
+        }
+        Command::Recover(arguments) => recover::run(&config()?, machine, arguments, output),
+        Command::Audit(arguments) => {
+            global.refuse_connect()?;
+            audit::run(config, arguments, output)
+        }
+        Command::Driver(command) => driver_command::run(&config()?, machine, command, output),
+        Command::Import(arguments) => in_runtime(import::run(spec()?, arguments, within, output)),
+        Command::Export(arguments) => in_runtime(export::run(spec()?, arguments, within)),
+        Command::Kv(KvCommand::Get { shard, key, proof: Some(file), .. }) => {
+            proof::write(global, shard, key, file, output)
+        }
+        Command::Kv(command) => in_runtime(kv::run(spec()?, command, within, output)),
+        Command::Watch(arguments) => in_runtime(watch::run(spec()?, arguments, within, output)),
+        Command::Txn(arguments) => in_runtime(txn::run(spec()?, arguments, within, output)),
+        Command::Events(command) => in_runtime(events::run(spec()?, command, within, output)),
+        Command::Lock(command) => in_runtime(lock::run(spec()?, command, within, output)),
+        Command::Lease(command) => in_runtime(lease::run(spec()?, command, within, output)),
+        Command::Elect(arguments) => in_runtime(elect::run(spec()?, arguments, within, output)),
+        Command::LockWatchdog(arguments) => in_runtime(watchdog::run(arguments)),
+        Command::Status(arguments) => in_runtime(status::run(spec()?, arguments, within, output)),
+        Command::Validator(ValidatorCommand::Show { files }) => {
+            in_runtime(validator::show(global, files, within, output))
+        }
+        Command::Validator(command) => validator::run(config, command, output),
+        // An approval connects to every node, and must not wait long for one that is down.
+        Command::Member(arguments) => {
+            in_runtime(member::run(TargetSpec::of(global)?, arguments, within, output))
+        }
+        Command::Access(command) => in_runtime(access::run(spec, command, within, output)),
+        Command::Namespace(command) => in_runtime(namespace::run(spec()?, command, within, output)),
+        Command::Type(command) => in_runtime(types::run(spec()?, command, within, output)),
+        Command::Bench(arguments) => in_runtime(bench::run(spec()?, arguments, within, output)),
+        Command::Serve(arguments) => {
+            in_node_runtime(arguments.threads, serve::run(config()?, machine, tasks, arguments))
+        }
+        Command::Dev(DevArgs { command: Some(DevCommand::KillLeader { dir }), .. }) => {
+            in_runtime(kill_leader::run(dir, within, output))
+        }
+        Command::Dev(arguments) => in_runtime(dev::run(global, arguments)),
+        Command::InitCluster(arguments) => {
+            init_cluster::cluster(arguments, global.driver.as_deref(), machine, output)
+        }
+        Command::InitNode(arguments) => init_cluster::node(arguments, output),
+        Command::Certs(CertsCommand::Show { files }) => certs::show(global, files),
+        Command::Certs(CertsCommand::Renew(arguments)) => certs::renew(arguments, output),
+        Command::Completions { shell } => manual::completions(definition, *shell),
+        Command::Man(arguments) => manual::man(definition, arguments),
+    }
+}

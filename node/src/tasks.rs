@@ -1,0 +1,45 @@
+//! The tasks of an application that run beside `serve`.
+
+use std::pin::Pin;
+
+use tokio::task::JoinSet;
+
+use crate::open::Opened;
+
+/// Starts a task on a node. The task fails with a message.
+pub(crate) type Task =
+    Box<dyn FnOnce(&Opened) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>>;
+
+/// The tasks of one node.
+pub(crate) struct Tasks {
+    waiting: Vec<Task>,
+    running: JoinSet<Result<(), String>>,
+}
+
+impl Tasks {
+    pub(crate) fn new(waiting: Vec<Task>) -> Self {
+        Self { waiting, running: JoinSet::new() }
+    }
+
+    /// Starts the tasks. Later calls have no effect.
+    pub(crate) fn start(&mut self, node: &Opened) {
+        for task in self.waiting.drain(..) {
+            self.running.spawn(task(node));
+        }
+    }
+
+    /// Waits until a task fails or panics, and returns the cause. It is cancel safe.
+    pub(crate) async fn failure(&mut self) -> String {
+        while let Some(ended) = self.running.join_next().await {
+            if let Err(cause) = ended.unwrap_or_else(|panic| Err(panic.to_string())) {
+                return cause;
+            }
+        }
+        std::future::pending().await
+    }
+
+    /// Cancels the tasks, and waits until they are dropped.
+    pub(crate) async fn stop(mut self) {
+        self.running.shutdown().await;
+    }
+}
