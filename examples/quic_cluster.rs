@@ -12,7 +12,9 @@ use std::path::Path;
 
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::tls::{Authority, Subject, Validity};
-use quorate::{Client, ClientConfig, ClusterId, Config, Node, NodeId, ShardKey};
+use quorate::{
+    Client, ClientConfig, ClusterId, Config, Node, NodeId, QuicConfig, RaftConfig, ShardKey,
+};
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 
@@ -86,31 +88,16 @@ fn free_addresses() -> Outcome<Vec<String>> {
 }
 
 fn node(dir: &Path, id: u64, addresses: &[String]) -> Outcome<Config> {
-    let here = dir.display();
-    let listen = &addresses[id as usize - 1];
-    let peers: String =
-        (1..).zip(addresses).map(|(id, address)| format!("{id} = \"{address}\"\n")).collect();
-    let text = format!(
-        r#"
-        [node]
-        id = {id}
-        founders = [1, 2, 3]
-        data_dir = "{here}/data{id}"
+    let mut quic = QuicConfig::listening(addresses[id as usize - 1].parse()?);
+    quic.authority_file = dir.join("authority.pem");
+    quic.certificate_file = dir.join(format!("n{id}.pem"));
+    quic.key_file = dir.join(format!("n{id}.key"));
+    quic.peers = (1..).map(NodeId::new).zip(addresses.to_vec()).collect();
 
-        [driver]
-        kind = "raft"
-
-        [transport]
-        kind = "quic"
-
-        [transport.quic]
-        listen = "{listen}"
-        authority_file = "{here}/authority.pem"
-        certificate_file = "{here}/n{id}.pem"
-        key_file = "{here}/n{id}.key"
-
-        [transport.quic.peers]
-        {peers}"#
-    );
-    Ok(Config::from_toml(&text)?)
+    let mut config = Config::in_dir(dir.join(format!("data{id}")));
+    config.node.id = id;
+    config.node.founders = vec![1, 2, 3];
+    config.set_driver(&RaftConfig::default())?;
+    config.set_transport(&quic)?;
+    Ok(config)
 }

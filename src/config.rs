@@ -2,8 +2,8 @@
 //!
 //! A configuration comes from a TOML file, `QUORATE_*` environment variables and code, in
 //! increasing order of precedence; see [`ConfigBuilder`]. The variable `QUORATE_SECTION_KEY` sets
-//! `key` in `[section]`. Driver and transport tables, such as `[driver.raft]`, can only be set in
-//! the file.
+//! `key` in `[section]`. Driver and transport tables, such as `[driver.raft]`, come from the file
+//! or from [`Config::set_driver`] and [`Config::set_transport`].
 
 mod backup;
 mod builder;
@@ -14,6 +14,7 @@ mod http;
 mod located;
 mod origin;
 mod sections;
+mod settings;
 mod source;
 mod variables;
 
@@ -36,6 +37,7 @@ pub use sections::{
     CheckpointConfig, DriverConfig, LimitsConfig, LogConfig, NodeConfig, RetainConfig, ShardConfig,
     SnapshotConfig, TransportConfig,
 };
+pub use settings::{DriverSettings, TransportSettings};
 use source::{PLUGGED, Source};
 
 /// The type-erased table `[section.NAME]` of a driver or transport.
@@ -87,6 +89,10 @@ pub struct Config {
     /// transports.
     #[serde(skip)]
     source: Option<Source>,
+    /// The tables of drivers and transports that the program has set, by `section.name`. They hide
+    /// those of `source`.
+    #[serde(skip)]
+    tables: BTreeMap<String, toml::Table>,
     /// The origin of each key that was set explicitly.
     #[serde(skip)]
     origins: BTreeMap<String, Origin>,
@@ -124,10 +130,13 @@ impl Config {
         if let Some(source) = &self.source {
             for section in PLUGGED {
                 for (name, _, table) in source.plugged(section) {
-                    source.explain(&format!("{section}.{name}"), table, &mut lines);
+                    if self.typed_table(section, &name).is_none() {
+                        source.explain(&format!("{section}.{name}"), table, &mut lines);
+                    }
                 }
             }
         }
+        self.tables.iter().for_each(|(name, table)| settings::explain(name, table, &mut lines));
         lines
     }
 
@@ -141,8 +150,11 @@ impl Config {
         self.source.as_ref()?.directory.as_deref()
     }
 
-    /// Returns the table `[section.name]`, if present.
+    /// Returns the table `[section.name]`, if it comes from the file.
     pub(crate) fn plugged_table(&self, section: &str, name: &str) -> Option<Located<'_>> {
+        if self.typed_table(section, name).is_some() {
+            return None;
+        }
         let tables = self.source.as_ref()?.plugged(section);
         let (_, head, table) = tables.into_iter().find(|(known, _, _)| known == name)?;
         Some(Located::new(table, head))
@@ -154,6 +166,9 @@ impl Config {
         section: &str,
         name: &str,
     ) -> (Table<'_>, Option<ErrorLocation>) {
+        if let Some(table) = self.typed_table(section, name) {
+            return (Some(Box::new(<dyn erased_serde::Deserializer<'_>>::erase(table))), None);
+        }
         let Some(table) = self.plugged_table(section, name) else { return (None, None) };
         let location = table.location();
         (Some(Box::new(<dyn erased_serde::Deserializer<'_>>::erase(table))), Some(location))
@@ -166,6 +181,11 @@ impl Config {
         section: &str,
         name: &str,
     ) -> Result<T, ConfigError> {
+        if let Some(table) = self.typed_table(section, name) {
+            return T::deserialize(table).map_err(|error| {
+                settings::problem(section, name, format!("is invalid: {}", error.message()))
+            });
+        }
         let Some(table) = self.plugged_table(section, name) else { return Ok(T::default()) };
         let location = table.location();
         T::deserialize(table).map_err(|error| self.problem_at(location.span(), error.message()))

@@ -56,8 +56,8 @@ pub use builder::NodeBuilder;
 pub use close::CloseReport;
 pub use config::{
     BackupConfig, CheckpointConfig, ColdConfig, Config, ConfigBuilder, ConfigError, DriverConfig,
-    Explained, HttpConfig, HttpTls, LimitsConfig, LogConfig, NodeConfig, Origin, RetainConfig,
-    ShardConfig, SnapshotConfig, TransportConfig,
+    DriverSettings, Explained, HttpConfig, HttpTls, LimitsConfig, LogConfig, NodeConfig, Origin,
+    RetainConfig, ShardConfig, SnapshotConfig, TransportConfig, TransportSettings,
 };
 pub use drivers::Drivers;
 pub use error::NodeError;
@@ -71,6 +71,12 @@ pub use quic::QuicStatus;
 pub use quorate_certificate as certificate;
 #[cfg(feature = "quic")]
 pub use quorate_client::{Authorizer, Client, ClientConfig, ClientError, read_signing_key};
+#[cfg(feature = "local")]
+pub use quorate_driver_local::LocalConfig;
+#[cfg(feature = "quorum")]
+pub use quorate_driver_quorum::QuorumConfig;
+#[cfg(feature = "raft")]
+pub use quorate_driver_raft::RaftConfig;
 pub use quorate_events as events;
 pub use quorate_lock as lock;
 pub use quorate_replicator::*;
