@@ -9,8 +9,8 @@ use quorate_client::{Authorizer, Service};
 use quorate_events::EventStore;
 use quorate_lock::Locks;
 use quorate_replicator::{
-    BackupMetrics, Clock, CloseError, Consistency, EventStream, GroupId, Metrics, ReadError,
-    Replicator, ReplicatorExt as _, Session, Status, Transport,
+    AdminError, BackupMetrics, Clock, CloseError, Consistency, Durability, ErrorKind, EventStream,
+    GroupId, Metrics, ReadError, Replicator, ReplicatorExt as _, Session, Status, Transport,
 };
 use quorate_shard::access::{Access, Caller};
 use quorate_shard::moves::Moves;
@@ -276,6 +276,34 @@ impl<S: ?Sized> Node<S> {
         wait_for_replay(&self.replicator, &*self.clock, within).await
     }
 
+    /// Waits until durable checkpoints cover everything that this node has applied so far.
+    ///
+    /// A restart then replays none of these frames, which `docs/upgrade.md` relies on. Call
+    /// [`ready`](Self::ready) first to include the writes that other nodes have acknowledged.
+    ///
+    /// Nodes make checkpoints by themselves, so do not call this periodically. Under driver
+    /// `quorum`, validators attest a snapshot only if their checkpoints have the same index. A
+    /// lagging validator may therefore have to wait for the next regular checkpoint.
+    ///
+    /// # Errors
+    ///
+    /// The durability is `memory`, the node has stopped, or a checkpoint is not durable in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped future leaves it unknown which groups make a checkpoint.
+    pub async fn checkpoint(&self, within: Duration) -> Result<(), crate::Error> {
+        self.replicator.checkpoint(within).await.map_err(|error| match error {
+            // No retry can succeed.
+            AdminError::Refused { .. }
+                if self.replicator.status().durability == Durability::Memory =>
+            {
+                crate::Error::new(ErrorKind::Invalid, error)
+            }
+            error => error.into(),
+        })
+    }
+
     /// Returns the current status of the node, with its [problems](Status::problems).
     pub fn status(&self) -> Status {
         let mut status = self.replicator.status();
@@ -354,7 +382,8 @@ impl<S: ?Sized> Node<S> {
     ///
     /// The node first [closes its locks](Locks::close), and transfers the groups that it leads to
     /// other voters. Together these steps take at most two seconds. It then waits for a running
-    /// call of the state machine, and for a second for a checkpoint in progress.
+    /// call of the state machine, and for a second for a checkpoint in progress. It starts no
+    /// [checkpoint](Self::checkpoint).
     ///
     /// # Errors
     ///

@@ -129,6 +129,12 @@ pub trait Script: fmt::Debug + Send + Sync + 'static {
         self.inner().ok_or(ReadError::NoCheckpoint)?.pinned(shard).await
     }
 
+    /// Defaults to success.
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        let Some(inner) = self.inner() else { return Ok(()) };
+        inner.checkpoint(within).await
+    }
+
     /// Defaults to an error.
     async fn backup(
         &self,
@@ -250,6 +256,10 @@ impl<S: Script> Replicator for FakeReplicator<S> {
 
     async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError> {
         self.0.pinned(shard).await
+    }
+
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        self.0.checkpoint(within).await
     }
 
     async fn backup(

@@ -11,6 +11,7 @@
 //!    even across restarts. A slow node takes fewer checkpoints but still shares many with the
 //!    others, so several nodes can attest to a snapshot.
 //! 2. An idle group has a checkpoint at its last index.
+//! 3. A requested checkpoint is at an index of its own. It moves none of the boundaries.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -57,6 +58,8 @@ pub(crate) struct Compaction {
     is_at_step: bool,
     /// The index of the checkpoint whose seal the engine requested.
     wanted: Option<Index>,
+    /// A caller waits for a checkpoint that covers this index.
+    requested: Index,
     /// The log below this index must go as soon as a checkpoint covers it, to free disk space.
     reclaim_below: Option<Index>,
     /// While set, checkpoints do not trim the log beyond this index.
@@ -118,6 +121,7 @@ impl Compaction {
             time_step: power_of_two(u64::try_from(policy.interval.as_millis()).unwrap_or(u64::MAX)),
             is_at_step: false,
             wanted: None,
+            requested: 0,
             reclaim_below: None,
             held_from: None,
             pieces_bytes: pieces.iter().map(|piece| piece.bytes).sum(),
@@ -176,6 +180,11 @@ impl Compaction {
         self.wanted = Some(index);
     }
 
+    /// Makes a checkpoint due until a stored one covers `index`.
+    pub(crate) const fn request(&mut self, index: Index) {
+        self.requested = index;
+    }
+
     /// Takes the latest seal request, unless a checkpoint is being stored. Returns its index, and
     /// whether a checkpoint exists there.
     #[inline]
@@ -188,7 +197,7 @@ impl Compaction {
     #[inline]
     pub(crate) fn is_due(&self, applied: Index, now: Now) -> bool {
         let may_begin = self.running.is_none() && applied > self.stored;
-        let is_wanted = self.wanted == Some(applied);
+        let is_wanted = self.wanted == Some(applied) || self.requested > self.stored;
         may_begin && (self.is_at_step || is_wanted || self.reclaim_needs_checkpoint())
             || self.wake_at(applied).is_some_and(|at| at <= now)
     }
@@ -430,6 +439,21 @@ mod tests {
         let kept = retained_after_runs(retain, 20);
         assert!(most(&kept).1 < 260, "{kept:?}");
         assert!(kept[3..].iter().all(|(_, seconds)| *seconds >= 250), "{kept:?}");
+    }
+
+    #[test]
+    fn request_during_an_older_checkpoint_gets_one_more() {
+        let (policy, now) = (CheckpointPolicy::default(), Duration::ZERO);
+        let mut compaction = Compaction::new(policy, Retain::default(), 0, Vec::new(), now);
+        let running = |index| Running { index, mark: Bytes::new(), state: [0; 32] };
+        compaction.begin(running(5), now);
+        compaction.request(7);
+        assert!(!compaction.is_due(7, now), "one checkpoint at a time");
+        compaction.finish(5, now);
+        assert!(compaction.is_due(8, now));
+        compaction.begin(running(8), now);
+        compaction.finish(8, now);
+        assert!(!compaction.is_due(9, now));
     }
 
     #[test]

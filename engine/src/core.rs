@@ -173,6 +173,7 @@ impl<C: Responders> HostCore<C> {
             self.admin.expire(now, completed);
         }
         self.reads.expire(now, completed);
+        self.checkpoints.answer(now, completed);
     }
 
     #[cold]
@@ -416,6 +417,7 @@ impl<C: Responders> HostCore<C> {
         at = sooner(at, self.forwarder.wake_at(now, &demand, &self.pool));
         at = sooner(at, self.batcher.wake_at(now, &demand, &self.pool, &self.state, &self.clock));
         at = sooner(at, self.reads.wake_at());
+        at = sooner(at, self.checkpoints.deadline());
         if !self.log.is_installing() {
             at = sooner(at, self.checkpoints.schedule.wake_at(self.state.applied()));
         }
@@ -462,6 +464,7 @@ impl<C: Responders> HostCore<C> {
         self.pool.end(|submitted| stopped.propose_error(submitted), completed);
         self.reads.end(&stopped.read_error(), completed);
         self.admin.end(&stopped.admin_error(), completed);
+        self.checkpoints.end(&stopped.admin_error(), completed);
         self.responders.flush(&mut effects.answers);
         let subscriptions = self.subscriptions.end();
         if let Stopped::Faulted(cause) = &stopped {

@@ -47,7 +47,10 @@ impl Command {
             Self::Group(_, ForGroup::ProposeMany(_, _, responder)) => {
                 drop(responder.send(Err(closed)));
             }
-            Self::Group(_, ForGroup::Admin(_, _, responder)) => {
+            Self::Group(
+                _,
+                ForGroup::Admin(_, _, responder) | ForGroup::Checkpoint(_, responder),
+            ) => {
                 drop(responder.send(Err(AdminError::Closed)));
             }
             Self::ProposeSpread(parts, _) => {
@@ -67,6 +70,7 @@ pub(crate) enum ForGroup {
     Decision(FrameId, Duration, oneshot::Sender<DecisionAnswer>),
     Subscribe(Scope, Cursor, Subscriber),
     Admin(Admin, Duration, oneshot::Sender<AdminAnswer>),
+    Checkpoint(Duration, oneshot::Sender<AdminAnswer>),
     Decided(Index, oneshot::Sender<Result<ProvedBatch, ReadError>>),
     MemberBatches(Index, oneshot::Sender<Result<Vec<DecidedBatch>, ReadError>>),
     Handled(SubscriptionId),

@@ -56,6 +56,9 @@ impl GroupSlot {
             ForGroup::Admin(admin, deadline, responder) => {
                 core.admin(admin, deadline, responder, effects);
             }
+            ForGroup::Checkpoint(deadline, responder) => {
+                core.request_checkpoint(deadline, responder, effects);
+            }
             // A send fails only if the caller has stopped waiting.
             ForGroup::Decided(index, responder) => drop(responder.send(Ok(core.decided(index)))),
             ForGroup::MemberBatches(after, responder) => {

@@ -31,7 +31,7 @@ use crate::routing::Routing;
 use crate::shared::Shared;
 use crate::snapshots::Snapshots;
 use crate::subscription_control::Control;
-use crate::waiters::{ProposeManyAnswer, Recipient, Subscriber, Timed};
+use crate::waiters::{AdminAnswer, ProposeManyAnswer, Recipient, Subscriber, Timed};
 use crate::watchdog::Watchdog;
 use crate::{peer_notes, proved, subscriber};
 
@@ -449,6 +449,16 @@ impl Replicator for HostNode {
         Ok(Arc::new(HostPinned { pin, position }))
     }
 
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        let deadline = self.deadline(within);
+        // One thread stores all checkpoints, so asking the groups together would gain nothing.
+        for group in 0..self.groups as usize {
+            self.ask_group(group, deadline, |responder| ForGroup::Checkpoint(deadline, responder))
+                .await?;
+        }
+        Ok(())
+    }
+
     async fn backup(
         &self,
         request: BackupRequest,
@@ -587,7 +597,18 @@ impl HostNode {
         admin: Admin,
         deadline: Duration,
     ) -> Result<(), AdminError> {
-        let answer = self.enqueue(group, |responder| ForGroup::Admin(admin, deadline, responder));
+        self.ask_group(group, deadline, |responder| ForGroup::Admin(admin, deadline, responder))
+            .await
+    }
+
+    /// Queues an operator's request for the next round, and waits for the answer until `deadline`.
+    async fn ask_group(
+        &self,
+        group: usize,
+        deadline: Duration,
+        make_command: impl FnOnce(oneshot::Sender<AdminAnswer>) -> ForGroup,
+    ) -> Result<(), AdminError> {
+        let answer = self.enqueue(group, make_command);
         let answer = answer.map_err(|refused| match refused {
             Refused::Full => AdminError::Refused {
                 reason: "too many requests are pending; try again".to_owned(),

@@ -158,6 +158,25 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
     /// Cancel safe: it has no effect.
     async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError>;
 
+    /// Waits until this node has durable checkpoints that cover all batches it has applied so far.
+    ///
+    /// It starts the checkpoints that are missing. A restart then replays none of these batches.
+    /// The call needs no quorum, and does not concern other nodes.
+    ///
+    /// # Errors
+    ///
+    /// - [`AdminError::Refused`] on a client, and on a node that stores no checkpoints.
+    /// - [`AdminError::Unfinished`] if a checkpoint is not durable in time.
+    ///
+    /// # Cancel safety
+    ///
+    /// A dropped future leaves it unknown which groups make a checkpoint.
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        let _ = within;
+        let reason = "this replicator makes no checkpoints on request; ask a node that stores them";
+        Err(AdminError::Refused { reason: reason.into() })
+    }
+
     /// Fixes the state of all groups at one instant, and returns it for a backup.
     ///
     /// `within` limits the wait for a fresh state, but not the reads from the source. The source

@@ -131,6 +131,11 @@ impl Replicator for AuthorizedReplicator {
         self.read(Need::ClusterAdmin(shard), within, self.caller.pinned(shard)).await
     }
 
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        let left = self.confirm_admin(within).await?;
+        self.caller.checkpoint(left).await
+    }
+
     async fn backup(
         &self,
         request: BackupRequest,

@@ -95,6 +95,25 @@ impl<C: Responders> HostCore<C> {
         Ok(())
     }
 
+    /// Requests a stored checkpoint that covers all applied batches, to be answered by `deadline`.
+    pub fn request_checkpoint(
+        &mut self,
+        deadline: Now,
+        responder: C::Admin,
+        effects: &mut Effects<C>,
+    ) {
+        let error = if let Some(stopped) = self.status.stopped() {
+            stopped.admin_error()
+        } else if !self.checkpoints.schedule.stores() {
+            let reason = "durability is memory, so this node stores no checkpoints".into();
+            AdminError::Refused { reason }
+        } else {
+            let responder = self.responders.insert(Responder::Admin(responder));
+            return self.checkpoints.request(responder, self.state.applied(), deadline);
+        };
+        effects.answers.push(Answer::Admin(responder, Err(error)));
+    }
+
     /// Requests a read barrier.
     pub fn read(
         &mut self,

@@ -344,6 +344,10 @@ impl Replicator for Caller {
         self.replicator.pinned(shard).await
     }
 
+    async fn checkpoint(&self, within: Duration) -> Result<(), AdminError> {
+        self.replicator.checkpoint(within).await
+    }
+
     async fn backup(
         &self,
         request: BackupRequest,
