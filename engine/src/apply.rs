@@ -1,7 +1,7 @@
 //! Applies a decided batch to the group state, and answers the callers that wait for its frames.
 
 use bytes::Bytes;
-use quorate_driver_api::{BatchDecoder, DecodedBatch, Placed, batch_protocol};
+use quorate_driver_api::{BatchDecoder, DecodedBatch, HISTORY_ADVICE, Placed, batch_protocol};
 use quorate_replicator::{BatchFrame, LogTime};
 use quorate_storage::{Body, Entry, Index};
 use tracing::{Level, enabled, trace, trace_span};
@@ -119,8 +119,7 @@ fn decode(
         // The simulator matches "differs", so that text must not change.
         return Err(format!(
             "this node's history at index {} differs from that of the proposer of index {index}: \
-             the state machine is not deterministic, or the data was modified; compare the nodes' \
-             versions, then restore this node from another one or a backup",
+             {HISTORY_ADVICE}",
             batch.head.witness.index
         ));
     }
@@ -151,7 +150,7 @@ mod tests {
         let other = entry(2, batch(HistoryHash { index: 1, history: [7; 32] }));
         let cause =
             apply(&other, decoder, &mut state, &mut pool, &mut completed, false).unwrap_err();
-        assert!(cause.contains("differs"), "{cause}");
+        assert!(cause.contains("differs") && cause.contains("program version"), "{cause}");
         assert_eq!((state.applied(), completed.len()), (1, 0));
 
         let same = entry(2, batch(state.history_hash()));

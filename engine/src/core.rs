@@ -45,7 +45,7 @@ use crate::forwarding::Forwarder;
 use crate::group_clock::GroupClock;
 use crate::log_progress::LogProgress;
 use crate::meter::Meter;
-use crate::panics::catch_panic;
+use crate::panics::{catch_panic, panic_at};
 use crate::peer_set::MemberList;
 use crate::pool::Pool;
 use crate::reads::Reads;
@@ -114,13 +114,7 @@ impl<C: Responders> HostCore<C> {
             trace_span!(target: "quorate::frame", parent: None, "turn", %node, %group).entered();
         // A panic in the state machine or the engine stops only this group, and fails its callers.
         let again = catch_panic(|| self.run(now, effects)).unwrap_or_else(|message| {
-            // The simulator matches "panic", so that text must not change.
-            let cause = format!(
-                "a panic at index {}: {message}; this is a bug in the state machine or in quorate, \
-                 and a restart replays it",
-                self.state.applied() + 1
-            );
-            self.fail(cause, effects);
+            self.fail(panic_at(self.state.applied() + 1, &message), effects);
             false
         });
         self.responders.flush(&mut effects.answers);

@@ -85,7 +85,8 @@ pub use panics::{catch_panic, panic_message};
 pub use peer_set::{MemberList, PeerSet};
 pub use proved::ProvedBatch;
 pub use quorate_driver_api::{
-    BatchEncoder, BatchError, BatchHead, DecodedBatch, HistoryHash, ProtocolVersion, batch_date,
+    BatchEncoder, BatchError, BatchHead, DecodedBatch, HISTORY_ADVICE, HistoryHash,
+    ProtocolVersion, batch_date,
 };
 pub use replay::{
     Difference, DifferenceKind, RecordedHashes, Replay, ReplayReplica, ReplayedFrame,

@@ -20,3 +20,14 @@ pub fn panic_message(panic: &(dyn std::any::Any + Send)) -> &str {
 pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(work)).map_err(|panic| panic_message(&*panic).to_owned())
 }
+
+/// Describes a panic that stopped a group before it had applied `index`.
+pub(crate) fn panic_at(index: u64, message: &str) -> String {
+    // The simulator matches "panic", so that text must not change.
+    format!(
+        "a panic at index {index}: {message}; if it is in the state machine, every node with this \
+         program version stops at the same frame, also after a restart; correct the program so \
+         that it answers that frame, which a rehearsal shows, and start it on all nodes; otherwise \
+         this is a bug in quorate"
+    )
+}

@@ -22,3 +22,8 @@ pub(crate) struct Offline<'a> {
 pub(crate) fn corrupt(problem: impl std::fmt::Display) -> OpenError {
     OpenError::Corrupt { problem: problem.to_string() }
 }
+
+/// Reports data that passed its checksums, and then stopped a replay.
+pub(crate) fn unreplayable(problem: impl std::fmt::Display) -> OpenError {
+    OpenError::Replay { problem: problem.to_string() }
+}

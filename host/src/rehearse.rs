@@ -157,7 +157,7 @@ impl<'a> Rehearsal<'a> {
             return Err(OpenError::Config {
                 problem: format!(
                     "the previous state machine does not reproduce the history of {} at index {}; \
-                     pass the version that the node runs",
+                     pass the program version that wrote it",
                     log.group,
                     batches.end()
                 ),

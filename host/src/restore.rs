@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_engine::{
-    HandOver, RecoveredCheckpoint, ReplayReplica, chunk_entries, chunk_pairs, entry_log_time,
+    HISTORY_ADVICE, HandOver, RecoveredCheckpoint, ReplayReplica, chunk_entries, chunk_pairs,
+    entry_log_time,
 };
 use quorate_replicator::{
     BackupCheckpoint, BackupChunk, BackupGroup, BackupHead, BackupPart, ClusterId, Durability,
@@ -23,7 +24,7 @@ use quorate_storage::{
     Identity, RealDisk,
 };
 
-use crate::offline::{Offline, corrupt};
+use crate::offline::{Offline, corrupt, unreplayable};
 use crate::start::machines;
 use crate::switch::SwitchError;
 
@@ -150,7 +151,7 @@ impl Offline<'_> {
             restored
                 .push(GroupRestored { position: replica.position(), history: replica.history() });
             let timeline = *timeline.get_or_insert_with(|| fork(replica.timeline()));
-            left.push(replica.fork(self.env.node, timeline).map_err(corrupt)?);
+            left.push(replica.fork(self.env.node, timeline).map_err(unreplayable)?);
         }
         if let Some(chunk) = chunks.next().transpose()? {
             return Err(corrupt(format!("the backup has {chunk:?} out of order")));
@@ -237,6 +238,9 @@ fn replay(
     let is_at_end = |replica: &ReplayReplica| {
         replica.position().index == end && replica.history() == backup.history
     };
+    let incomplete = |replica: &ReplayReplica| {
+        corrupt(format!("{group}: the log after index {} is missing", replica.position().index))
+    };
     let mut is_verified = is_at_end(replica);
     while let Some(chunk) = next_chunk(chunks, group, |part| part > BackupPart::Host)? {
         for entry in chunk_entries(chunk)? {
@@ -249,16 +253,22 @@ fn replay(
                     continue;
                 }
             }
-            replica.advance(&entry).map_err(|cause| corrupt(format!("{group}: {cause}")))?;
+            if entry.index - 1 != replica.position().index {
+                return Err(incomplete(replica));
+            }
+            replica.advance(&entry).map_err(|cause| unreplayable(format!("{group}: {cause}")))?;
             is_verified |= is_at_end(replica);
         }
     }
     if is_verified {
         return Ok(());
     }
-    Err(corrupt(format!(
-        "the backup of {group} does not give its recorded history at index {end}; restore it with \
-         the version of the program that made it"
+    if replica.position().index < end {
+        return Err(incomplete(replica));
+    }
+    Err(unreplayable(format!(
+        "the history of {group} at index {end} differs from the one that the backup records: \
+         {HISTORY_ADVICE}"
     )))
 }
 

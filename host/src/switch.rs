@@ -33,7 +33,7 @@ use quorate_storage::{
 use thiserror::Error;
 
 use crate::files;
-use crate::offline::{Offline, corrupt};
+use crate::offline::{Offline, unreplayable};
 use crate::waiters::NoResponders;
 
 /// The identity of a data directory.
@@ -279,7 +279,7 @@ impl Offline<'_> {
             };
             groups.push(left.map_err(|error| match error {
                 HandOverError::Unsure { missing } => SwitchError::Unsure { group, missing },
-                error => corrupt(error).into(),
+                error => unreplayable(error).into(),
             })?);
         }
         drop(log);
@@ -459,7 +459,7 @@ fn turn(core: &mut HostCore<NoResponders>) -> Result<(), OpenError> {
         // Ignore the effects: applying decided batches needs none of them.
         let again = core.turn(Duration::ZERO, &mut Effects::default());
         if let Some(cause) = core.faulted() {
-            return Err(corrupt(cause));
+            return Err(unreplayable(cause));
         }
         if !again && core.position() == before {
             return Ok(());

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use quorate_engine::{
-    DecodedBatch, Effects, GroupStores, RecoveredCheckpoint, Start, StoredCheckpoint, Stores,
+    DecodedBatch, Effects, GroupStores, HISTORY_ADVICE, RecoveredCheckpoint, Start,
+    StoredCheckpoint, Stores,
 };
 use quorate_replicator::{GroupId, GroupStatus, NodeId, OpenError};
 use quorate_storage::{Body, DataMode, Entry, Group, LogReader, Recovered};
 
 use crate::files;
-use crate::offline::{Offline, READ_BYTES, corrupt};
+use crate::offline::{Offline, READ_BYTES, corrupt, unreplayable};
 
 /// The result of successfully verifying one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,10 +125,9 @@ impl Offline<'_> {
                 alone = self.replay(group, incarnation, None, self.taken_for_decided(whole)?)?;
             }
             if alone.applied == from.applied && alone.history != from.history {
-                return Err(corrupt(format!(
+                return Err(unreplayable(format!(
                     "the history up to index {} replayed from the first batch does not match the \
-                     one replayed from the checkpoint: one of the two was changed; restore the \
-                     directory from a backup",
+                     one replayed from the checkpoint: {HISTORY_ADVICE}",
                     from.applied
                 )));
             }
@@ -175,7 +175,7 @@ impl Offline<'_> {
         let mut effects = Effects::default();
         while core.turn(Duration::ZERO, &mut effects) {}
         match core.faulted() {
-            Some(cause) => Err(corrupt(cause)),
+            Some(cause) => Err(unreplayable(cause)),
             None => Ok(core.status()),
         }
     }

@@ -96,7 +96,10 @@ pub(crate) fn failure(error: NodeError) -> Failure {
         | NodeError::Transport { .. }
         | NodeError::Open(OpenError::Config { .. }) => Exit::Usage,
         NodeError::Open(
-            OpenError::Directory { .. } | OpenError::Corrupt { .. } | OpenError::Restore(_),
+            OpenError::Directory { .. }
+            | OpenError::Corrupt { .. }
+            | OpenError::Replay { .. }
+            | OpenError::Restore(_),
         ) => Exit::Data,
         _ => Exit::Service,
     };

@@ -451,6 +451,12 @@ pub enum OpenError {
         /// The corruption, its location, and what to do.
         problem: String,
     },
+    /// The stored data passes its checksums, but this program does not reproduce its history.
+    #[error("this program cannot replay the data, although its checksums are right: {problem}")]
+    Replay {
+        /// Where the replay stopped, the likely cause, and what to do.
+        problem: String,
+    },
     /// The state machine could not be restored from its checkpoint.
     #[error(transparent)]
     Restore(#[from] RestoreError),
@@ -474,7 +480,10 @@ impl OpenError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Config { .. } | Self::Driver { .. } | Self::NoRuntime => ErrorKind::Invalid,
-            Self::Directory { .. } | Self::Corrupt { .. } | Self::Restore(_) => ErrorKind::Fault,
+            Self::Directory { .. }
+            | Self::Corrupt { .. }
+            | Self::Replay { .. }
+            | Self::Restore(_) => ErrorKind::Fault,
         }
     }
 }

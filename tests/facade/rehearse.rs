@@ -192,7 +192,7 @@ async fn first_frame_with_another_outcome_is_named_and_nothing_is_written() {
     assert_eq!((position, &difference.frames[0].outcome), (at[2], &reply("balance 70")));
     let text = difference.to_string();
     assert!(text.starts_with(&format!("frame {position} has another outcome")), "{text}");
-    assert!(text.contains(r#"payload  "-70""#), "{text}");
+    assert!(text.contains(r#"payload  "-70""#) && text.contains("program version"), "{text}");
 
     assert_eq!(named(&history.rehearse(Version::RefusesLargeAmounts)).0, at[3]);
     let unknown = history.rehearse(Version::KnowsNoWithdrawals);

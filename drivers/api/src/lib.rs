@@ -60,7 +60,7 @@ mod output;
 mod protocol_version;
 mod status;
 
-pub use batch::{BatchError, BatchHead, DecodedBatch, HistoryHash, StateHash};
+pub use batch::{BatchError, BatchHead, DecodedBatch, HISTORY_ADVICE, HistoryHash, StateHash};
 pub use batch_decoder::{BatchDecoder, batch_date, batch_protocol};
 pub use batch_encoder::BatchEncoder;
 pub use driver::{Checkpointed, EngineDriver, Founding, Inherited, Opening};

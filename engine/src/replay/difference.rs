@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use quorate_driver_api::HISTORY_ADVICE;
 use quorate_replicator::{Frame, Position, Rejection};
 
 /// How many bytes of a payload or reply are displayed.
@@ -116,9 +117,12 @@ impl fmt::Display for Difference {
             }
             write!(f, "\n    now      {outcome}")?;
         }
-        match self.candidates - self.frames.len() as u64 {
-            0 => Ok(()),
-            more => write!(f, "\n  and {more} more"),
+        if let more @ 1.. = self.candidates - self.frames.len() as u64 {
+            write!(f, "\n  and {more} more")?;
+        }
+        match self.kind {
+            DifferenceKind::Unknown { .. } | DifferenceKind::Panic { .. } => Ok(()),
+            _ => write!(f, "\n  {HISTORY_ADVICE}"),
         }
     }
 }

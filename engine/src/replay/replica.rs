@@ -12,7 +12,7 @@ use crate::apply::apply;
 use crate::hand_over::{self, HandOver, HandOverError};
 use crate::hashed_frame::HashedFrame;
 use crate::local_metadata::LocalMetadata;
-use crate::panics::catch_panic;
+use crate::panics::{catch_panic, panic_at};
 use crate::pool::Pool;
 use crate::preview::Preview;
 use crate::sessions::SessionLimits;
@@ -83,7 +83,7 @@ impl ReplayReplica {
         catch_panic(|| {
             apply(entry, &mut decoder, &mut self.state, &mut pool, &mut Vec::new(), false)
         })
-        .map_err(|message| format!("a panic at index {}: {message}", entry.index))??;
+        .map_err(|message| panic_at(entry.index, &message))??;
         // No subscriber reads this log.
         self.state.trim(entry.index);
         Ok(())

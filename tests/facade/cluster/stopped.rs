@@ -80,7 +80,8 @@ async fn stopped_group_is_logged_and_named_by_its_peers() {
         assert!(error.contains(&format!("{node} has stopped after a fault")), "{error}");
         let start = format!("g0 has stopped on {node}");
         let is_it = |line: &&String| line.starts_with(&start) && line.contains("fragile machine");
-        assert_eq!(LOG.lock().unwrap().iter().filter(is_it).count(), 1);
+        let lines: Vec<_> = LOG.lock().unwrap().iter().filter(is_it).cloned().collect();
+        assert!(matches!(&lines[..], [line] if line.contains("at the same frame")), "{lines:?}");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_certificate::Header;
-use quorate_driver_api::StateHash;
+use quorate_driver_api::{HISTORY_ADVICE, StateHash};
 use quorate_storage::Index;
 
 /// The history hashes in decided headers, for indexes that this node has not compared yet.
@@ -27,8 +27,7 @@ impl HistoryCheck {
             // The simulator matches "differs" in this message; it must not change.
             return Err(format!(
                 "this node's history at index {index} differs from the one that a quorum of \
-                 validators has signed: its state machine is not deterministic, or its data was \
-                 changed; compare versions, then restore this node from another one or a backup"
+                 validators has signed: {HISTORY_ADVICE}"
             ));
         }
         Ok(())
@@ -52,7 +51,8 @@ mod tests {
             let mut check = HistoryCheck::default();
             check.record_signed(&Header { state_index: 2, state: [2; 32], ..header });
             assert_eq!(check.compare((1, [1; 32])), Ok(()));
-            assert_eq!(check.compare((2, applied)).is_ok(), is_ok);
+            let names_version = check.compare((2, applied)).map_err(|it| it.contains("version"));
+            assert_eq!(names_version, if is_ok { Ok(()) } else { Err(true) });
         }
     }
 }
