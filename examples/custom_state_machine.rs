@@ -1,5 +1,8 @@
 //! A custom state machine: a bank that never lets an account go below zero.
 //!
+//! This is the lowest level, where the program encodes, stores and reads its state itself. Most
+//! programs implement `Replicated` instead; `docs/extending.md` compares the levels.
+//!
 //! Run it twice: the second run continues with the balances from the first. Then change a rule in
 //! `apply`, and rehearse the stored history with it.
 //!

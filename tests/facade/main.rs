@@ -25,3 +25,4 @@ mod sessions;
 mod signed_access;
 mod slow_machine;
 mod tidy;
+mod upgrade;

@@ -7,6 +7,7 @@ mod certificates;
 #[path = "../common/mod.rs"]
 mod common;
 mod connect;
+mod custom_machine;
 mod deploy;
 mod dev;
 mod docs;
