@@ -60,6 +60,15 @@ groups:
           summary: "{{ $labels.instance }} has not joined an added group."
           description: "Restart all nodes with the same shard.added_groups."
 
+      # A rolling upgrade to a new version of a type has this problem until its last node is done.
+      - alert: QuorateTypeNotActive
+        expr: max by (job) (quorate_problem{kind="type_not_active"}) == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "A version or a command of a type is not active in {{ $labels.job }}."
+          description: "The status page names the members that it waits for. Finish the upgrade."
+
       - alert: QuorateReloadFailed
         expr: quorate_problem{kind=~"certificate_reload_failed|http_reload_failed"} == 1
         for: 5m

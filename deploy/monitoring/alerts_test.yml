@@ -226,6 +226,20 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateBackupBlocked"}', value: 1 }
 
+  - name: a rolling upgrade of a type that is not finished
+    interval: 1m
+    input_series:
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="type_not_active"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n2",kind="type_not_active"}'
+        values: 0x10 1x109
+    promql_expr_test:
+      - { expr: *firing, eval_time: 20m, exp_samples: [] }
+      - expr: *firing
+        eval_time: 2h
+        exp_samples:
+          - { labels: '{alertname="QuorateTypeNotActive"}', value: 1 }
+
   - name: a full disk
     interval: 1m
     input_series:
