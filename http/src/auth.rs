@@ -8,6 +8,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate::access::ROOT;
 
+/// The longest name, as for the name in a client's TLS certificate.
+const NAME_BYTES_MAX: usize = 64;
+
 /// The authenticated sender of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -18,6 +21,11 @@ pub enum Principal {
     Token(Arc<str>),
     /// Any local user of a development server.
     Developer,
+    /// A user that the application has authenticated, for the routes of a [`Mount`](crate::Mount).
+    ///
+    /// The name has 1 to 64 letters, digits and `. _ - @`, and is not `quorate-root`. A request
+    /// with any other name gets status 401.
+    Application(Arc<str>),
 }
 
 impl Principal {
@@ -25,7 +33,7 @@ impl Principal {
     /// same rights, and a developer has all rights.
     pub fn name(&self) -> &str {
         match self {
-            Self::Certificate(name) | Self::Token(name) => name,
+            Self::Certificate(name) | Self::Token(name) | Self::Application(name) => name,
             Self::Developer => ROOT,
         }
     }
@@ -37,8 +45,18 @@ impl fmt::Display for Principal {
             Self::Certificate(name) => write!(f, "client {name}"),
             Self::Token(name) => write!(f, "token {name}"),
             Self::Developer => f.write_str("developer"),
+            Self::Application(name) => write!(f, "user {name}"),
         }
     }
+}
+
+/// Checks that a rule could name this principal.
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
+    if (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain) {
+        return Ok(());
+    }
+    Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits and . _ - @"))
 }
 
 /// Returns the token of an `Authorization` header.

@@ -6,6 +6,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
+use hyper::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -85,8 +88,8 @@ async fn serve(stream: TcpStream, slot: &Slot, gate: &Gate, state: &ServerState)
         () = &mut closing => return Ok(()),
     };
     let handshake = &handshake;
-    let service = service_fn(|request| async move {
-        Ok::<_, Infallible>(gate.answer(request, handshake, slot).await)
+    let service = service_fn(|request: Request<Incoming>| async move {
+        Ok::<_, Infallible>(gate.answer(request.map(Body::new), handshake, slot).await)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

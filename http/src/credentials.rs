@@ -5,12 +5,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate::tls::Identity;
-use quorate::{Config, HttpConfig, HttpTls, QuicConfig, builtin};
+use quorate::{Config, HttpConfig, HttpTls, ProblemKind, QuicConfig, builtin};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::ServerError;
+use crate::served::AnyNode;
 use crate::tokens::Tokens;
 
 /// The credentials in use. Open connections and running requests are checked again at each reload.
@@ -31,6 +32,13 @@ impl Credentials {
         Ok(credentials)
     }
 
+    /// Loads only the tokens, for routes whose server has its own TLS.
+    pub(crate) fn load_tokens(config: &Config) -> Result<Self, ServerError> {
+        let mut config = config.clone();
+        config.http.tls = HttpTls::Proxy;
+        Self::load(&config)
+    }
+
     /// Returns the credentials of a server without TLS and authentication.
     pub(crate) fn none_required() -> Self {
         Self::default()
@@ -40,7 +48,18 @@ impl Credentials {
         self.sources.is_some()
     }
 
-    pub(crate) fn reload(&self) -> Result<(), ServerError> {
+    /// Reads the files again. A failure becomes a problem of `node`, until the next success.
+    pub(crate) fn reload_and_report(&self, node: Option<&AnyNode>) -> Result<(), ServerError> {
+        let reloaded = self.reload();
+        if let Some(node) = node {
+            let failure = reloaded.as_ref().err();
+            let message = failure.map(|error| format!("the HTTP server cannot reload: {error}"));
+            node.report_problem(ProblemKind::HttpReloadFailed, message);
+        }
+        reloaded
+    }
+
+    fn reload(&self) -> Result<(), ServerError> {
         let Some((http, quic)) = &self.sources else { return Ok(()) };
         // An expired certificate must not keep an operator from revoking a token.
         let tokens = self.reload_tokens(http);

@@ -1,5 +1,6 @@
 //! The one shape of all errors, and how the node's errors map to it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use axum::Json;
@@ -9,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use quorate::access::{Denial, DenialKind};
 use quorate::kv::{KvError, KvReadError};
 use quorate::shard::Refusal;
-use quorate::{NameError, ProposeError, ReadError, SessionError};
+use quorate::{ErrorKind, NameError, ProposeError, ReadError, SessionError};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
@@ -133,6 +134,28 @@ impl ApiError {
         Self::new(Code::Refused, message)
     }
 
+    /// Creates the error for a path that names a type or a query that the program lacks.
+    pub(crate) fn unknown(
+        noun: &str,
+        name: &str,
+        known: impl IntoIterator<Item = impl Into<String>>,
+    ) -> Self {
+        let known: BTreeSet<String> = known.into_iter().map(Into::into).collect();
+        let known = Vec::from_iter(known);
+        let list = if known.is_empty() { "none".into() } else { known.join(", ") };
+        let message = format!("unknown {noun} `{name:.64}`; available: {list}");
+        Self::new(Code::UnknownRoute, message).with("available", known)
+    }
+
+    /// Creates the error for a request that the server has ended early. A read gets `code`.
+    pub(crate) fn interrupted(is_read: bool, code: Code, cause: &str) -> Self {
+        if is_read {
+            Self::new(code, cause)
+        } else {
+            Self::new(Code::OutcomeUnknown, format!("{cause}; the write may have been applied"))
+        }
+    }
+
     /// Adds a field to `details`.
     pub(crate) fn with(mut self, name: &str, value: impl Into<Value>) -> Self {
         self.details.insert(name.into(), value.into());
@@ -174,21 +197,52 @@ impl From<KvError> for ApiError {
             KvError::Refused(refusal) => refusal.into(),
             KvError::Session(SessionError::Propose(error)) => error.into(),
             KvError::Session(SessionError::Rejected(reason)) => Self::refused(reason.to_string()),
-            // The library's message says to resume the attempt, which an HTTP client cannot do.
-            KvError::Session(SessionError::Unknown { error, .. }) => {
-                let cause = error.map_or_else(
-                    || "not decided within the deadline; /v1/status may say why".into(),
-                    |error| error.to_string(),
-                );
-                let message = format!("the write may have been applied, or may still be: {cause}");
-                Self::new(Code::OutcomeUnknown, message)
-            }
+            KvError::Session(SessionError::Unknown { error, .. }) => undecided(error.as_ref()),
             KvError::ReplyForgotten { .. } | KvError::Answer { .. } => {
                 Self::new(Code::ReplyLost, error.to_string())
             }
             error if error.may_commit() => Self::new(Code::OutcomeUnknown, error.to_string()),
             error => Self::refused(error.to_string()),
         }
+    }
+}
+
+/// The library's message says to resume the attempt, which an HTTP client cannot do.
+fn undecided(cause: Option<&ProposeError>) -> ApiError {
+    let cause = cause.map_or_else(
+        || "not decided within the deadline; /v1/status may say why".into(),
+        ToString::to_string,
+    );
+    let message = format!("the write may have been applied, or may still be: {cause}");
+    ApiError::new(Code::OutcomeUnknown, message)
+}
+
+impl From<quorate::Error> for ApiError {
+    fn from(error: quorate::Error) -> Self {
+        let of_write = error.downcast_ref::<KvError>();
+        let of_read = error.downcast_ref::<KvReadError>();
+        let denial = of_write.and_then(KvError::denial).or_else(|| of_read?.denial());
+        let code = match (error.kind(), of_write, denial) {
+            (_, Some(KvError::Session(SessionError::Unknown { error, .. })), _) => {
+                return undecided(error.as_ref());
+            }
+            (ErrorKind::ReplyLost, ..) => Code::ReplyLost,
+            (ErrorKind::OutcomeUnknown, ..) => Code::OutcomeUnknown,
+            (.., Some(denial)) => return denial.into(),
+            (_, Some(KvError::Session(SessionError::Propose(cause))), _) => {
+                return cause.clone().into();
+            }
+            (ErrorKind::Invalid, ..) => Code::Refused,
+            (ErrorKind::Conflict, ..) => Code::Conflict,
+            (ErrorKind::Denied, ..) => Code::Forbidden,
+            (ErrorKind::Full, ..) => Code::StorageFull,
+            (ErrorKind::Unavailable | ErrorKind::Closed | ErrorKind::Fault, ..) => {
+                Code::Unavailable
+            }
+            // For a kind that this list lacks, no other outcome is safe to claim.
+            _ => Code::OutcomeUnknown,
+        };
+        Self::new(code, error.to_string())
     }
 }
 

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::extract::Request;
 use axum::http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
-use axum::http::{HeaderMap, HeaderValue, Request, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use hyper::body::Incoming;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
+use quorate::access::ROOT;
 use quorate::tls::Subject;
 
 use crate::auth::{self, Principal};
@@ -20,7 +21,7 @@ use crate::origin::AllowedHosts;
 use crate::routes::{self, Routers};
 use crate::slots::{Activity, Claim, Slot};
 use crate::state::AppState;
-use crate::v1::{conditions, idempotency, sse};
+use crate::v1::{conditions, idempotency, path, sse};
 
 /// Lets a browser run nothing from a response. A page sets its own policy.
 const DEFAULT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
@@ -34,6 +35,8 @@ pub(crate) enum Handshake {
     Certified { subject: Option<Subject>, der: Vec<u8> },
     /// The client speaks plain HTTP to a server with TLS.
     Omitted,
+    /// The connection belongs to an application, which may have authenticated the request.
+    Mounted(Option<Principal>),
 }
 
 #[derive(Debug)]
@@ -58,13 +61,14 @@ impl Gate {
 
     pub(crate) async fn answer(
         &self,
-        request: Request<Incoming>,
+        request: Request,
         handshake: &Handshake,
         slot: &Slot,
     ) -> Response {
         let is_stream = routes::is_stream(request.method(), request.uri().path());
         let is_event_source = is_stream && sse::is_event_source(request.headers());
-        let mut response = match self.admit(&request, handshake, slot) {
+        let admitted = self.admit(&request, handshake, slot);
+        let mut response = match admitted {
             Ok((router, token)) => route(router, request, token, is_stream).await,
             Err(error) => ([(CONNECTION, "close")], error).into_response(),
         };
@@ -74,19 +78,13 @@ impl Gate {
         if is_event_source && response.status() == StatusCode::SERVICE_UNAVAILABLE {
             response = sse::ask_to_reconnect(response).await;
         }
-        let headers = response.headers_mut();
-        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        headers.entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-store") });
-        headers
-            .entry(CONTENT_SECURITY_POLICY)
-            .or_insert(const { HeaderValue::from_static(DEFAULT_POLICY) });
-        response
+        protect(response)
     }
 
     /// Checks a request, and returns the router of its principal.
     fn admit(
         &self,
-        request: &Request<Incoming>,
+        request: &Request,
         handshake: &Handshake,
         slot: &Slot,
     ) -> Result<(Router, Option<ValidToken>), ApiError> {
@@ -98,18 +96,22 @@ impl Gate {
         if routes::is_public(path) {
             return Ok((self.routers.public(), None));
         }
-        self.hosts.check(method, headers)?;
+        self.hosts.check(request)?;
         let (principal, token) = self
             .authenticate(headers, handshake)
             .map_err(|problem| ApiError::new(Code::Unauthenticated, problem))?;
         let (router, state) = self.routers.of(principal.name())?;
-        let activity = if method.is_safe() { Activity::Reading } else { Activity::Writing };
+        let is_read = path::is_read(method, path);
+        let activity = if is_read { Activity::Reading } else { Activity::Writing };
         if !slot.begin(principal.name(), claim(state.as_ref(), path), activity) {
             let message = "too many connections; close one, or raise http.connections_max";
             return Err(ApiError::new(Code::Overloaded, message));
         }
+        if is_read {
+            return Ok((router, token));
+        }
         conditions::refuse_unsupported(method, path, headers)?;
-        if let Some(state) = state.filter(|_| idempotency::applies(method, headers)) {
+        if let Some(state) = state.filter(|_| idempotency::has_key(headers)) {
             return Ok((
                 idempotency::router(self.routers.routes(), state, principal.name()),
                 token,
@@ -123,26 +125,51 @@ impl Gate {
         &self,
         headers: &HeaderMap,
         handshake: &Handshake,
-    ) -> Result<(Principal, Option<ValidToken>), &'static str> {
+    ) -> Result<(Principal, Option<ValidToken>), String> {
         if !self.credentials.are_required() {
             return Ok((Principal::Developer, None));
+        }
+        // The header `Authorization` may hold the application's own credentials.
+        if let Handshake::Mounted(Some(principal)) = handshake {
+            return check_vouched(principal).map(|()| (principal.clone(), None));
         }
         if let Some(header) = headers.get(AUTHORIZATION) {
             let token = auth::token(header).and_then(|token| self.credentials.check_token(token));
             let token = token.ok_or("unknown token; check http.tokens_file")?;
             return Ok((Principal::Token(Arc::clone(&token.name)), Some(token)));
         }
-        let Handshake::Certified { subject, .. } = handshake else {
-            return Err("send `Authorization: Bearer TOKEN`, or a client's TLS certificate");
-        };
-        match subject {
-            Some(Subject::Client { name, .. }) => {
-                Ok((Principal::Certificate(name.as_str().into()), None))
+        let problem = match handshake {
+            Handshake::Certified { subject: Some(Subject::Client { name, .. }), .. } => {
+                return Ok((Principal::Certificate(name.as_str().into()), None));
             }
             // A Byzantine validator must not be able to write through an honest one.
-            _ => Err("the TLS certificate is that of a node; use that of a client"),
-        }
+            Handshake::Certified { .. } => {
+                "the TLS certificate is that of a node; use that of a client"
+            }
+            Handshake::Mounted(_) => "send `Authorization: Bearer TOKEN`",
+            _ => "send `Authorization: Bearer TOKEN`, or a client's TLS certificate",
+        };
+        Err(problem.into())
     }
+}
+
+/// Checks a principal that an application has named. Its users may have chosen their names.
+fn check_vouched(principal: &Principal) -> Result<(), String> {
+    if *principal != Principal::Developer && principal.name() == ROOT {
+        return Err(format!("the name {ROOT} is reserved"));
+    }
+    auth::check_name(principal.name()).map_err(|rule| format!("invalid principal: {rule}"))
+}
+
+/// Adds the headers that keep browsers from running a response, and caches from storing it.
+pub(crate) fn protect(mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-store") });
+    headers
+        .entry(CONTENT_SECURITY_POLICY)
+        .or_insert(const { HeaderValue::from_static(DEFAULT_POLICY) });
+    response
 }
 
 fn claim(state: Option<&AppState>, path: &str) -> Claim {
@@ -159,11 +186,11 @@ fn claim(state: Option<&AppState>, path: &str) -> Claim {
 /// Runs a request and its stream for as long as its token stays valid.
 async fn route(
     router: Router,
-    request: Request<Incoming>,
+    request: Request,
     token: Option<ValidToken>,
     is_stream: bool,
 ) -> Response {
-    let is_read = request.method().is_safe();
+    let is_read = path::is_read(request.method(), request.uri().path());
     let routed = async {
         let Ok(response) = TowerToHyperService::new(router).call(request).await;
         response
@@ -185,9 +212,5 @@ async fn route(
 
 fn token_removed(is_read: bool) -> ApiError {
     let cause = "the token was removed from http.tokens_file";
-    if is_read {
-        ApiError::new(Code::Unauthenticated, cause)
-    } else {
-        ApiError::new(Code::OutcomeUnknown, format!("{cause}; the write may have been applied"))
-    }
+    ApiError::interrupted(is_read, Code::Unauthenticated, cause)
 }

@@ -10,6 +10,8 @@
 //! 3. Connections, request sizes and the time to send a request are bounded.
 //! 4. A connection or a request ends when its credentials are no longer valid.
 //!
+//! An application with a server of its own uses [`Mount`] in place of [`Listener`].
+//!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
 //! use std::sync::Arc;
@@ -37,7 +39,9 @@ mod credentials;
 mod error;
 mod gate;
 mod health;
+mod location;
 mod metrics;
+mod mount;
 mod observation;
 mod origin;
 mod page;
@@ -53,5 +57,13 @@ mod tokens;
 mod v1;
 
 pub use auth::Principal;
+/// The version of axum that [`Mount::router`] uses.
+pub use axum;
+pub use mount::Mount;
 pub use server::{Listener, Server};
 pub use server_error::ServerError;
+
+/// Makes the Rust example of the manual a doctest.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/http.md")]
+mod manual {}

@@ -4,6 +4,7 @@
 
 mod connections;
 mod families;
+mod types;
 mod writer;
 
 use std::time::SystemTime;
@@ -17,6 +18,7 @@ use crate::error::ApiError;
 use crate::observation::Observation;
 use crate::state::Monitor;
 use families::Scrape;
+use types::Types;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -30,6 +32,7 @@ pub(crate) async fn scrape(
         let mut registry = Registry::default();
         let observed = Observation::of(server.served());
         registry.register_collector(Box::new(Scrape { observed, started }));
+        registry.register_collector(Box::new(Types(server.served().types())));
         registry.register_collector(Box::new(server.slots().usage()));
         let mut text = String::new();
         encode(&mut text, &registry).expect("every value can be encoded");

@@ -6,8 +6,10 @@
 
 use std::net::IpAddr;
 
+use axum::extract::Request;
+use axum::http::Method;
 use axum::http::header::{HOST, ORIGIN};
-use axum::http::{HeaderMap, Method};
+use axum::http::uri::Authority;
 use quorate::{Config, ConfigError, NodeId, builtin};
 
 use crate::error::{ApiError, Code};
@@ -27,10 +29,10 @@ impl AllowedHosts {
     }
 
     /// Refuses a request that a foreign web page may have caused.
-    pub(crate) fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
-        let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
-        // Browsers always send `Host`. Some health checkers do not.
-        let host = text(HOST.as_str());
+    pub(crate) fn check(&self, request: &Request) -> Result<(), ApiError> {
+        let (method, text) = (request.method(), |name| header(request, name));
+        // Browsers always name the host. Some health checkers do not.
+        let host = host(request);
         if let Some(name) = host.map(without_port).filter(|name| !self.allows(name)) {
             let message = format!("unknown host {name:?}; add it to http.allowed_hosts");
             return Err(ApiError::new(Code::Forbidden, message));
@@ -53,6 +55,15 @@ impl AllowedHosts {
         name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
             || self.0.iter().any(|known| known.eq_ignore_ascii_case(name.trim_end_matches('.')))
     }
+}
+
+/// Returns the host and port that a request names. HTTP/2 has them in the URI.
+pub(crate) fn host(request: &Request) -> Option<&str> {
+    header(request, HOST.as_str()).or_else(|| request.uri().authority().map(Authority::as_str))
+}
+
+fn header<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
+    request.headers().get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
 fn without_port(authority: &str) -> &str {

@@ -19,11 +19,13 @@ mod plot;
 mod samples;
 mod text;
 mod timeline;
+mod types;
 mod verdict;
 
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use axum::Extension;
 use axum::http::header::CONTENT_SECURITY_POLICY;
 use axum::response::{Html, IntoResponse};
 use base64::Engine as _;
@@ -31,6 +33,7 @@ use base64::engine::general_purpose::STANDARD;
 use quorate::Authorizer;
 
 use crate::error::ApiError;
+use crate::location::Location;
 use crate::state::{Monitor, ServerState};
 pub(crate) use history::History;
 use layout::{Page, STYLE};
@@ -53,12 +56,13 @@ pub(crate) async fn show(
     monitor: Monitor,
     history: Arc<History>,
     query: Option<String>,
+    mounted: Option<Extension<Location>>,
 ) -> Result<impl IntoResponse, ApiError> {
     let server = monitor.permitted()?.clone();
     let is_paused = query.as_deref() == Some("paused");
     // Reading a namespace waits for the batch that is being applied to it.
     let html = tokio::task::spawn_blocking(move || {
-        render(&server, monitor.authorizer(), &history, is_paused)
+        render(&server, monitor.authorizer(), &history, mounted.as_deref(), is_paused)
     });
     let html = html.await.expect("rendering does not panic");
     Ok(([(CONTENT_SECURITY_POLICY, policy())], Html(html)))
@@ -68,14 +72,18 @@ fn render(
     server: &ServerState,
     reader: Option<&Authorizer>,
     history: &History,
+    mounted: Option<&Location>,
     is_paused: bool,
 ) -> String {
     let readable = server.served().shards().zip(reader);
     let largest =
         &readable.map_or_else(Vec::new, |(shards, reader)| namespaces::largest(shards, reader));
+    let (types, base) =
+        (&server.served().types(), &mounted.map(Location::link_base).unwrap_or_default());
     let (recorded, uptime, observed) = &history.observe(server.served());
-    let (links, now) = (Links::new(server.config(), observed), SystemTime::now());
-    let page = Page { observed, recorded, largest, links, uptime: *uptime, now, is_paused };
+    let (links, now) = (Links::new(server.config(), mounted, observed), SystemTime::now());
+    let page =
+        Page { observed, recorded, largest, types, links, base, uptime: *uptime, now, is_paused };
     page.render().into_string()
 }
 

@@ -90,8 +90,11 @@ where
     Monitor: FromRef<S>,
 {
     let started = SystemTime::now();
+    let page = move |State(monitor), RawQuery(query), mounted| {
+        page::show(monitor, history, query, mounted)
+    };
     Router::new()
-        .route("/", get(move |State(monitor), RawQuery(query)| page::show(monitor, history, query)))
+        .route("/", get(page))
         .route("/metrics", get(move |State(monitor)| metrics::scrape(monitor, started)))
         .merge(v1::monitoring())
 }

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use quorate::state::TypeStatus;
 use quorate::{Node, Shards};
 
 /// The methods that all nodes have.
@@ -25,5 +26,10 @@ impl Served {
 
     pub(crate) fn shards(&self) -> Option<&Shards> {
         self.standard.as_deref().map(Node::shards)
+    }
+
+    /// Returns the status of each replicated type in each group.
+    pub(crate) fn types(&self) -> Vec<TypeStatus> {
+        self.shards().map(Shards::types).unwrap_or_default()
     }
 }

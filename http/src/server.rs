@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 
-use quorate::{Config, HttpConfig, HttpTls, Node, ProblemKind, builtin};
+use quorate::{Config, HttpConfig, HttpTls, Node, builtin};
 use tokio::net::TcpSocket;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
@@ -159,13 +159,7 @@ impl Server {
     /// A file is unusable, and its previous contents stay in use. Unusable certificates do not keep
     /// the tokens from being reloaded, nor the reverse.
     pub fn reload(&self) -> Result<(), ServerError> {
-        let reloaded = self.credentials.reload();
-        if let Some(node) = self.node.upgrade() {
-            let failure = reloaded.as_ref().err();
-            let message = failure.map(|error| format!("the HTTP server cannot reload: {error}"));
-            node.report_problem(ProblemKind::HttpReloadFailed, message);
-        }
-        reloaded
+        self.credentials.reload_and_report(self.node.upgrade().as_deref())
     }
 
     /// Stops accepting, ends streams, and gives requests in flight two seconds to finish.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::FromRef;
 use quorate::shard::IdempotencyKey;
+use quorate::state::Codecs;
 use quorate::{Authorizer, HttpConfig, Node};
 use tokio::sync::watch;
 
@@ -90,6 +91,14 @@ impl AppState {
     /// Returns the node's services, which act as the principal.
     pub(crate) fn node(&self) -> &Services {
         &self.0.services
+    }
+
+    /// Returns the codecs of a type. The error names all types, so check a right first.
+    pub(crate) fn codecs(&self, name: &str) -> Result<&Codecs, ApiError> {
+        let served = self.0.server.served();
+        let known = || served.types().into_iter().map(|status| status.name);
+        let codecs = served.shards().and_then(|shards| shards.codecs(name));
+        codecs.ok_or_else(|| ApiError::unknown("type", name, known()))
     }
 
     pub(crate) fn authorizer(&self) -> &Authorizer {

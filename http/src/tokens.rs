@@ -8,16 +8,13 @@ use std::sync::Arc;
 
 use quorate::key_file;
 
-use crate::ServerError;
+use crate::{ServerError, auth};
 
 /// The largest file. Each request is compared with every token.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The shortest token. The server does not limit the rate of guesses.
 const TOKEN_BYTES_MIN: usize = 32;
-
-/// The longest name, as for the name in a client's TLS certificate.
-const NAME_BYTES_MAX: usize = 64;
 
 /// The names and hashes of the valid tokens.
 #[derive(Default)]
@@ -44,10 +41,7 @@ impl Tokens {
         let [name, token] = line.split_whitespace().collect::<Vec<_>>()[..] else {
             return Err("expected a name and a token, separated by a space".into());
         };
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
-        if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_plain) {
-            return Err(format!("a name has 1 to {NAME_BYTES_MAX} letters, digits and . _ - @"));
-        }
+        auth::check_name(name)?;
         if token.len() < TOKEN_BYTES_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(format!(
                 "a token has at least {TOKEN_BYTES_MIN} printable ASCII characters; `openssl rand \

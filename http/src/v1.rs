@@ -16,7 +16,7 @@ mod locks;
 mod namespaces;
 mod openapi;
 mod params;
-mod path;
+pub(crate) mod path;
 mod query;
 pub(crate) mod sse;
 mod status;
@@ -25,13 +25,13 @@ mod stream_removal;
 mod streams;
 mod subscriptions;
 mod transactions;
+mod types;
+mod values;
 mod watch;
 
 use axum::Router;
 use axum::extract::FromRef;
-use axum::http::header::CONTENT_TYPE;
 use axum::routing::{delete, get, post, put};
-use bytes::Bytes;
 use utoipa::OpenApi;
 
 use crate::error::ApiError;
@@ -76,6 +76,12 @@ use crate::state::{AppState, Monitor};
         groups::remove_group,
         stream_lists::list_streams,
         stream_lists::list_label_values,
+        values::propose_command,
+        values::run_query,
+        values::get_value,
+        values::get_value_revision,
+        values::remove_value,
+        types::list_types,
         namespaces::list_orgs,
         namespaces::list_namespaces,
         namespaces::remove_namespace,
@@ -98,16 +104,15 @@ where
 }
 
 pub(crate) fn routes() -> Router<AppState> {
-    let document = Bytes::from(openapi::complete(&Document::openapi()));
-    let document = async move || ([(CONTENT_TYPE, "application/json")], document);
     let in_namespace = |rest: &str| format!("/v1/ns/{{org}}/{{ns}}/{rest}");
     Router::new()
-        .route("/openapi.json", get(document))
+        .route("/openapi.json", openapi::route(&Document::openapi()))
         .route("/v1/access", get(access::get_policy))
         .route("/v1/access/grant", post(access::grant_rights))
         .route("/v1/access/revoke", post(access::revoke_rights))
         .route("/v1/access/limit", post(access::set_limit))
         .route("/v1/frames", post(frames::propose_frame))
+        .route("/v1/types", get(types::list_types))
         .route("/v1/ns", get(namespaces::list_orgs))
         .route("/v1/ns/{org}", get(namespaces::list_namespaces))
         .route("/v1/ns/{org}/{ns}", delete(namespaces::remove_namespace))
@@ -148,4 +153,10 @@ pub(crate) fn routes() -> Router<AppState> {
         .route(&in_namespace("groups/{name}"), delete(groups::remove_group))
         .route(&in_namespace("groups/{name}/next"), post(groups::next_events))
         .route(&in_namespace("groups/{name}/leave"), post(groups::leave_group))
+        .route(
+            &in_namespace("state/{type}"),
+            get(values::get_value).post(values::propose_command).delete(values::remove_value),
+        )
+        .route(&in_namespace("state/{type}/revision"), get(values::get_value_revision))
+        .route(&in_namespace("state/{type}/queries/{query}"), post(values::run_query))
 }

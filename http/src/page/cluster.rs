@@ -15,7 +15,7 @@ const GROUPS_LISTED: usize = 16;
 /// The number of different notes that the page shows for one node.
 const NOTES_LISTED: usize = 3;
 
-pub(super) fn nodes(observed: &Observation, links: Option<Links>) -> Markup {
+pub(super) fn nodes(observed: &Observation, links: Option<Links<'_>>) -> Markup {
     let mut nodes: BTreeSet<_> = observed.members().into_iter().collect();
     nodes.insert(observed.status.node);
     html! {
@@ -26,7 +26,7 @@ pub(super) fn nodes(observed: &Observation, links: Option<Links>) -> Markup {
     }
 }
 
-fn node(observed: &Observation, node: NodeId, links: Option<Links>) -> Markup {
+fn node(observed: &Observation, node: NodeId, links: Option<Links<'_>>) -> Markup {
     let Observation { status, quic, .. } = observed;
     let is_local = node == status.node;
     let (class, state) = match is_local {

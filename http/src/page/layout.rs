@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
+use quorate::state::TypeStatus;
 
 use super::attention::{self, Severity};
 use super::history::Recorded;
@@ -10,7 +11,7 @@ use super::links::Links;
 use super::namespaces::{INSPECTED_MAX, Namespace};
 use super::timeline::Kind;
 use super::verdict::Verdict;
-use super::{cluster, performance, text};
+use super::{cluster, performance, text, types};
 use crate::observation::Observation;
 
 pub(super) const STYLE: &str = include_str!("style.css");
@@ -27,7 +28,10 @@ pub(super) struct Page<'a> {
     pub(super) observed: &'a Observation,
     pub(super) recorded: &'a Recorded,
     pub(super) largest: &'a [Namespace],
-    pub(super) links: Option<Links>,
+    pub(super) types: &'a [TypeStatus],
+    pub(super) links: Option<Links<'a>>,
+    /// The start of a link to another route of this node.
+    pub(super) base: &'a str,
     pub(super) uptime: Duration,
     pub(super) now: SystemTime,
     pub(super) is_paused: bool,
@@ -64,12 +68,13 @@ impl Page<'_> {
                             (performance::latencies(self.recorded.samples.last_minute()))
                         }
                         (cluster::groups(self.observed))
+                        (types::types(self.types))
                         (self.namespaces())
                     }
                     footer.note {
-                        a href="metrics" { "Metrics" } " · "
-                        a href="readyz" { "Readiness" } " · "
-                        a href="healthz" { "Liveness" }
+                        a href={ (self.base) "metrics" } { "Metrics" } " · "
+                        a href={ (self.base) "readyz" } { "Readiness" } " · "
+                        a href={ (self.base) "healthz" } { "Liveness" }
                     }
                 }
             }
@@ -87,7 +92,7 @@ impl Page<'_> {
             p.note.refresh {
                 (time_of_day(self.now)) " UTC · "
                 @if self.is_paused {
-                    a href="." { "resume refreshing" }
+                    a href="?" { "resume refreshing" }
                 } @else {
                     a href="?paused" { "pause refreshing" }
                 }

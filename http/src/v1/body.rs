@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::bounded;
 use super::params::Within;
-use super::path::NamespacePath;
+use super::path::{self, NamespacePath};
 use super::query::Query;
 use crate::error::{ApiError, Code};
 use crate::state::AppState;
@@ -56,6 +56,19 @@ impl FromRequest<AppState> for ObjectBody {
         }
         check_coding(&headers)?;
         Err(ApiError::invalid("the body must be a JSON object"))
+    }
+}
+
+/// A body with any JSON value, for a type of the application. An empty one counts as `null`.
+#[derive(Debug)]
+pub(super) struct ValueBody(pub(super) Bytes);
+
+impl FromRequest<AppState> for ValueBody {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &AppState) -> Result<Self, ApiError> {
+        let RawBody(bytes) = RawBody::from_request(request, state).await?;
+        Ok(Self(if bytes.is_empty() { Bytes::from_static(b"null") } else { bytes }))
     }
 }
 
@@ -101,7 +114,9 @@ async fn authorize(parts: &mut Parts, state: &AppState) -> Result<(), ApiError> 
     let authorizer = state.authorizer();
     if parts.uri.path().starts_with("/v1/ns/") {
         let NamespacePath { ns } = NamespacePath::from_request_parts(parts, state).await?;
-        authorizer.precheck(Right::Write, Some(&ns), within).await?;
+        let is_read = path::is_read(&parts.method, parts.uri.path());
+        let right = if is_read { Right::Read } else { Right::Write };
+        authorizer.precheck(right, Some(&ns), within).await?;
     } else if parts.uri.path().starts_with("/v1/access/") {
         authorizer.precheck(Right::Admin, None, within).await?;
     } else {

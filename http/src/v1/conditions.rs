@@ -1,4 +1,4 @@
-//! Conditional requests. The entity tag of a key is the revision that modified it last.
+//! Conditional requests. The entity tag of a key or a value is the revision that modified it last.
 
 use axum::extract::FromRequestParts;
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
@@ -13,7 +13,7 @@ pub(super) fn entity_tag(revision: u64) -> HeaderValue {
     HeaderValue::try_from(format!("\"{revision}\"")).expect("digits and quotes are valid")
 }
 
-/// Refuses a write whose route would ignore its condition. Only keys have entity tags.
+/// Refuses a write whose route would ignore its condition. Only writes to keys have one.
 pub(crate) fn refuse_unsupported(
     method: &Method,
     path: &str,
@@ -21,27 +21,26 @@ pub(crate) fn refuse_unsupported(
 ) -> Result<(), ApiError> {
     // A delete needs no help with the condition that its target exists.
     let restricts = |tag: &HeaderValue| tag != "*" || method != Method::DELETE;
-    if method.is_safe()
-        || !(headers.get_all(IF_MATCH).iter().any(restricts) || headers.contains_key(IF_NONE_MATCH))
+    if !(headers.get_all(IF_MATCH).iter().any(restricts) || headers.contains_key(IF_NONE_MATCH))
         || path.split('/').nth(5) == Some("kv")
     {
         return Ok(());
     }
     Err(ApiError::refused(
-        "`If-Match` and `If-None-Match` apply only to keys; use `if` in a transaction, or \
-         `expected` for a stream",
+        "`If-Match` and `If-None-Match` of a write apply only to keys; use `if` in a transaction, \
+         `expected` for a stream, or a check in the command of a type",
     ))
 }
 
 #[derive(Debug, IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(super) struct Conditions {
-    /// Fails with status 412 unless the key is at this revision, or with `*` unless it exists. Only
-    /// a read accepts a list of revisions.
+    /// Fails with status 412 unless the key or value is at this revision, or with `*` unless it
+    /// exists. Only a read accepts a list of revisions.
     #[param(rename = "If-Match", nullable = false, example = "*")]
     if_match: Option<String>,
     /// A write accepts only `*`, and fails with status 412 if the key exists. A read returns status
-    /// 304 if the key is at one of these revisions.
+    /// 304 if the key or value is at one of these revisions.
     #[param(rename = "If-None-Match", nullable = false)]
     if_none_match: Option<String>,
 }

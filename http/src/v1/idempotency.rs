@@ -22,12 +22,11 @@ use crate::state::AppState;
 const KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 
-/// Returns whether a request is a write with a key.
-pub(crate) fn applies(method: &Method, headers: &HeaderMap) -> bool {
-    !method.is_safe() && headers.contains_key(KEY)
+pub(crate) fn has_key(headers: &HeaderMap) -> bool {
+    headers.contains_key(KEY)
 }
 
-/// Returns the router for such a request of `principal`, whose state is `state`.
+/// Returns the router for a write with a key of `principal`, whose state is `state`.
 pub(crate) fn router(routes: Router<AppState>, state: AppState, principal: &str) -> Router {
     let principal: Arc<str> = principal.into();
     Router::new().fallback(async move |request| answer(routes, &state, &principal, request).await)

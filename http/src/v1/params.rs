@@ -55,11 +55,11 @@ pub(super) struct Freshness {
         pattern = "^(linearizable|local|bounded:[0-9]{1,9}ms)$",
         default = "linearizable"
     )]
-    consistency: Consistency,
+    pub(super) consistency: Consistency,
 }
 
 impl Freshness {
-    fn take(query: &mut Query) -> Result<Self, ApiError> {
+    pub(super) fn take(query: &mut Query) -> Result<Self, ApiError> {
         let consistency = match query.text("consistency")?.as_deref() {
             None | Some("linearizable") => Consistency::Linearizable,
             Some("local") => Consistency::Local,

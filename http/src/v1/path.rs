@@ -3,6 +3,7 @@
 //! The extractors of axum refuse a path that is not UTF-8, but keys are arbitrary bytes.
 
 use axum::extract::FromRequestParts;
+use axum::http::Method;
 use axum::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use quorate::ShardKey;
@@ -13,7 +14,15 @@ use crate::error::ApiError;
 /// The indexes of the segments. The empty text before the first slash counts as one.
 const ORG: usize = 3;
 const NAMESPACE: usize = 4;
+const KIND: usize = 5;
 const REST: usize = 6;
+const QUERY: usize = 8;
+
+/// Returns whether a request only reads. A query of a type does, but has a body, and so is a POST.
+pub(crate) fn is_read(method: &Method, path: &str) -> bool {
+    let mut parts = path.split('/').skip(KIND);
+    method.is_safe() || (parts.next(), parts.nth(1)) == (Some("state"), Some("queries"))
+}
 
 #[derive(Debug, IntoParams)]
 #[into_params(parameter_in = Path)]
@@ -57,6 +66,22 @@ pub(super) struct NamePath {
 pub(super) struct LeasePath {
     /// The id of the lease.
     pub(super) id: u64,
+}
+
+#[derive(Debug, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct TypePath {
+    /// The name of a type that the node's program has registered.
+    #[param(rename = "type", example = "bank")]
+    pub(super) type_name: String,
+}
+
+#[derive(Debug, IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct QueryPath {
+    /// The name of one of the type's queries.
+    #[param(rename = "query", example = "balance")]
+    pub(super) query_name: String,
 }
 
 impl<S: Sync> FromRequestParts<S> for OrgPath {
@@ -104,6 +129,22 @@ impl<S: Sync> FromRequestParts<S> for LeasePath {
         let id = segment(parts, REST)?;
         let invalid = |_| ApiError::invalid(format!("the id of a lease is a number, not {id:?}"));
         Ok(Self { id: id.parse().map_err(invalid)? })
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for TypePath {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        Ok(Self { type_name: segment(parts, REST)? })
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for QueryPath {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
+        Ok(Self { query_name: segment(parts, QUERY)? })
     }
 }
 

@@ -9,11 +9,14 @@ use crate::harness::Served;
 const KEY: &str = "/v1/ns/acme/app/kv/k";
 
 pub(crate) async fn member(hub: &MemoryHub, id: u64) -> Served {
+    Served::of(builder(hub, id).open().await.unwrap())
+}
+
+pub(crate) fn builder(hub: &MemoryHub, id: u64) -> NodeBuilder {
     let mut config = Config::in_memory();
     (config.node.id, config.node.founders) = (id, vec![1, 2, 3]);
     config.driver.kind = "raft".into();
-    let builder = NodeBuilder::new(config).transport(hub.connect(NodeId::new(id)));
-    Served::of(builder.open().await.unwrap())
+    NodeBuilder::new(config).transport(hub.connect(NodeId::new(id)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

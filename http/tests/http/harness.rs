@@ -201,7 +201,12 @@ impl Answer {
         assert_eq!(self.status, status, "{self:?}");
         let error: Value = serde_json::from_slice(&self.body).unwrap();
         assert_eq!(error["error"], code, "{error}");
-        assert_eq!(error["outcome"], if status == 504 { "unknown" } else { "not_applied" });
+        let outcome = match status {
+            500 => "applied",
+            504 => "unknown",
+            _ => "not_applied",
+        };
+        assert_eq!(error["outcome"], outcome, "{error}");
         error
     }
 }

@@ -1,6 +1,7 @@
 //! The HTTP server, tested through sockets against nodes in this process.
 
 mod access;
+mod bank;
 mod cluster;
 mod connections;
 mod events;
@@ -13,9 +14,11 @@ mod keys;
 mod locks;
 mod manual;
 mod monitoring;
+mod mount;
 mod openapi;
 mod revocation;
 mod rules;
 mod schema;
 mod tls;
+mod values;
 mod watch;

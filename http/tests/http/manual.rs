@@ -3,7 +3,9 @@
 use axum::body::Body;
 use axum::http::{HeaderName, Request};
 use futures_util::StreamExt as _;
+use quorate::Config;
 
+use crate::bank;
 use crate::harness::{Served, request};
 
 /// Converts the arguments of `curl`, of which the page uses only a few.
@@ -37,7 +39,7 @@ fn request_of(arguments: &str) -> Request<Body> {
 
 #[tokio::test]
 async fn commands_of_the_page_print_what_it_shows() {
-    let served = Served::start().await;
+    let served = Served::of(bank::open(Config::in_memory()).await);
     // The rules of the page would lock out a principal that is no developer.
     let (page, _) = include_str!("../../../docs/http.md").split_once("## Access rules").unwrap();
     let blocks = page.split("```console").skip(1).map(|rest| rest.split("```").next().unwrap());

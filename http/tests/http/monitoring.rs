@@ -14,7 +14,7 @@ use crate::harness::{Answer, Served, request, until, write_secret};
 /// A namespace whose name is markup.
 const MARKUP_KEY: &str = "/v1/ns/acme/%3Cscript%3E%22secret/kv/k?within_ms=600000";
 
-fn text(answer: &Answer) -> &str {
+pub(crate) fn text(answer: &Answer) -> &str {
     std::str::from_utf8(&answer.body).unwrap()
 }
 
@@ -24,7 +24,7 @@ async fn probe(served: &Served, path: &str) -> (u16, String) {
 }
 
 /// Returns the value of a series, which is written with its labels.
-async fn value(served: &Served, series: &str) -> Option<f64> {
+pub(crate) async fn value(served: &Served, series: &str) -> Option<f64> {
     let scrape = served.get("/metrics").await;
     text(&scrape)
         .lines()

@@ -9,7 +9,11 @@ pub(crate) const ANN: &str = "the-token-of-the-principal-named-ann";
 
 /// Starts a node that `tester` administers.
 pub(crate) async fn start() -> Served {
-    let served = Served::start().await;
+    administered(Served::start().await).await
+}
+
+/// Adds the token of `ann`, and lets `tester` administer the node.
+pub(crate) async fn administered(served: Served) -> Served {
     write_secret(&served.dir.path().join("tokens"), &format!("tester {TOKEN}\nann {ANN}\n"));
     served.server.reload().unwrap();
     change(&served, "grant", "tester", "*", &["admin"]).await.json();

@@ -58,6 +58,10 @@ pub(crate) fn validate(document: &Value, schema: &Value, value: &Value) -> Resul
         return results.reduce(Result::or).unwrap();
     }
     let parts = parts(document, schema);
+    // The data of a replicated type has no schema.
+    if schema.is_object() && parts.iter().all(|part| part.get("type").is_none()) {
+        return Ok(());
+    }
     parts.iter().try_for_each(|part| validate_shallow(part, value))?;
     for item in value.as_array().into_iter().flatten() {
         validate(document, &parts[0]["items"], item)?;
