@@ -1,14 +1,18 @@
 //! Measures how long checkpoints delay applying, with a million keys that all go into the first
-//! checkpoint.
+//! checkpoint. It does so for the key-value store, and for the map of a replicated type.
 //!
 //! Prints the longest gap between consecutive batches with and without a checkpoint in progress,
 //! under the same load, and the time needed to start a checkpoint. The benchmark does not use
 //! criterion, because the worst case matters here.
 
+#[path = "common/typed.rs"]
+mod typed;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
@@ -84,14 +88,20 @@ fn main() {
         .enable_time()
         .build()
         .expect("threads can be started");
-    runtime.block_on(measure());
+    println!("\nThe key-value store:\n");
+    runtime.block_on(measure(|key, value| Op::put(&key, &value).encode()));
+    println!("\nA replicated type:\n");
+    runtime.block_on(measure(typed::put));
 }
 
-async fn measure() {
+/// Encodes the put of a key and a value.
+type Put = fn([u8; 16], Bytes) -> Bytes;
+
+async fn measure(put: Put) {
     let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
     let directory = tempfile::tempdir_in(target).expect("a directory for the data");
     let measurements = Arc::<Measurements>::default();
-    let machine = Box::new(Shards::builder().build().0);
+    let machine = Box::new(Shards::builder().register::<typed::Table>().build().0);
     let machine = Watched { machine, measurements: Arc::clone(&measurements), applied: None };
     let mut config = HostConfig::default();
     // Delay the first checkpoint until all keys have been written.
@@ -102,13 +112,14 @@ async fn measure() {
     let node = opened.expect("a node opens on an empty directory");
     let mut events = node.events();
 
-    let mut filler = Client::open(&node, 0).await;
+    let mut filler = Client::open(&node, put, 0).await;
+    filler.propose(vec![typed::activation()]).await;
     for _ in 0..KEYS / 1000 {
         filler.put(1000).await;
     }
     *measurements.gaps.lock().expect("no thread panicked") = Gaps::default();
     for number in 1..=CLIENTS {
-        let mut client = Client::open(&node, number * (KEYS / CLIENTS)).await;
+        let mut client = Client::open(&node, put, number * (KEYS / CLIENTS)).await;
         tokio::spawn(async move { while client.put(1).await {} });
     }
     let mut stored = 0;
@@ -142,6 +153,7 @@ async fn measure() {
 /// Puts one key after the other.
 struct Client {
     node: Arc<dyn Replicator>,
+    put: Put,
     shard: ShardKey,
     session: SessionId,
     serial: u64,
@@ -149,24 +161,32 @@ struct Client {
 }
 
 impl Client {
-    async fn open(node: &Arc<dyn Replicator>, number: u64) -> Self {
+    async fn open(node: &Arc<dyn Replicator>, put: Put, number: u64) -> Self {
         let session = SessionId::random().expect("the system has a random source");
         let shard = ShardKey::new("org", "ns").expect("the shard key is valid");
         let opened = node.propose(Frame::open_session(session, shard.clone()), CALL_TIMEOUT).await;
         assert!(matches!(opened, Ok(Decision::Accept(_))), "{opened:?}");
-        Self { node: Arc::clone(node), shard, session, serial: 1, number }
+        Self { node: Arc::clone(node), put, shard, session, serial: 1, number }
     }
 
     /// Puts `count` keys. Returns `false` once the node is closed.
     async fn put(&mut self, count: u64) -> bool {
-        let settled = self.serial;
-        let frames = (0..count).map(|_| {
+        let payloads = (0..count).map(|_| {
             let spread = (self.number % KEYS).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             let mut key = [0; 16];
             key[..8].copy_from_slice(&spread.to_be_bytes());
+            self.number += 1;
+            (self.put)(key, Bytes::from_static(&[7; 64]))
+        });
+        let payloads = payloads.collect();
+        self.propose(payloads).await
+    }
+
+    async fn propose(&mut self, payloads: Vec<Bytes>) -> bool {
+        let settled = self.serial;
+        let frames = payloads.into_iter().map(|payload| {
             let id = FrameId { session: self.session, serial: self.serial };
-            (self.serial, self.number) = (self.serial + 1, self.number + 1);
-            let payload = Op::put(&key, &[7; 64]).encode();
+            self.serial += 1;
             Frame { settled, ..Frame::new(id, self.shard.clone(), payload) }
         });
         self.node.propose_many(frames.collect(), CALL_TIMEOUT).await.is_ok()

@@ -10,8 +10,8 @@ use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    ClusterId, Driver, Durability, Env, GroupId, MonotonicClock, NodeId, Replicator, ShardKey,
-    StateMachine,
+    ClusterId, Driver, Durability, Env, GroupId, MonotonicClock, NodeId, Replicator, Session,
+    ShardKey, StateMachine,
 };
 use tempfile::TempDir;
 
@@ -20,6 +20,7 @@ use super::contest::{Entrant, Load};
 use super::counting_disk::CountingDisk;
 use super::machine::Machine;
 use super::network::Network;
+use super::typed;
 
 /// How many nodes a Raft cluster has.
 pub(crate) const NODES: u64 = 3;
@@ -86,6 +87,14 @@ impl Cluster {
     /// leader for every group.
     pub(crate) async fn open(spec: Spec, parent: &Path) -> Self {
         Self::open_with(spec, parent, || spec.machine.make()).await
+    }
+
+    /// Lets the first group accept the commands of [`Machine::Typed`].
+    pub(crate) async fn activate(&self) {
+        let session = Session::new(Arc::clone(&self.nodes[0])).expect("a random source");
+        let shard = ShardKey::new("org", "types").expect("the shard key is valid");
+        let activated = session.propose(&shard, typed::activation(), Duration::from_secs(60));
+        drop(activated.await.expect("the group is available"));
     }
 
     /// Like [`open`](Self::open), with a machine from `make` for each node in turn.

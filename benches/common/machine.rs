@@ -9,6 +9,7 @@ use quorate_replicator::{
 use quorate_shard::{Shards, kv::Op};
 
 use super::keys::{BYTES, Numbers};
+use super::typed;
 
 /// The state machine to benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub(crate) enum Machine {
     Counter,
     /// The sharded KV with all of its keys in one namespace; every frame puts one of them.
     Kv,
+    /// The same, with the keys in the map of a replicated type.
+    Typed,
 }
 
 impl fmt::Display for Machine {
@@ -24,6 +27,7 @@ impl fmt::Display for Machine {
         f.write_str(match self {
             Self::Counter => "counter",
             Self::Kv => "kv keys=1000000",
+            Self::Typed => "typed keys=1000000",
         })
     }
 }
@@ -33,6 +37,7 @@ impl Machine {
         match self {
             Self::Counter => Box::<Counter>::default(),
             Self::Kv => Box::new(Shards::builder().build().0),
+            Self::Typed => Box::new(Shards::builder().register::<typed::Table>().build().0),
         }
     }
 }
@@ -54,6 +59,7 @@ impl Payloads {
         match self.machine {
             Machine::Counter => self.bytes.clone(),
             Machine::Kv => Op::put(&self.numbers.key(), &self.bytes).encode(),
+            Machine::Typed => typed::put(self.numbers.key(), self.bytes.clone()),
         }
     }
 }

@@ -12,3 +12,4 @@ pub(crate) mod median;
 pub(crate) mod meter;
 pub(crate) mod network;
 pub(crate) mod raw_writer;
+pub(crate) mod typed;

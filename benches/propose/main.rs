@@ -31,9 +31,10 @@ use crate::common::raw_writer::RawWriter;
 use crate::table::{Row, Table};
 
 /// The systems, each of which is measured with both durabilities.
-const SYSTEMS: [(&str, Kind, Network, Machine); 6] = [
+const SYSTEMS: [(&str, Kind, Network, Machine); 7] = [
     ("local", Kind::Local, Network::None, Machine::Counter),
     ("local", Kind::Local, Network::None, Machine::Kv),
+    ("local", Kind::Local, Network::None, Machine::Typed),
     ("raft", Kind::Raft, Network::Memory, Machine::Counter),
     ("raft", Kind::Raft, Network::Quic, Machine::Counter),
     ("quorum", Kind::Quorum(Scheme::Ed25519), Network::Memory, Machine::Counter),
@@ -67,7 +68,10 @@ fn main() {
 async fn open(spec: Spec) -> Cluster {
     const MANY: usize = 1000;
     let cluster = Cluster::open(spec, &target_directory()).await;
-    if spec.machine == Machine::Kv {
+    if spec.machine == Machine::Typed {
+        cluster.activate().await;
+    }
+    if spec.machine != Machine::Counter {
         let mut clients = cluster.clients(0, 1, Call::Many(MANY)).await;
         clients.run(KEYS / MANY as u64).await;
         clients.close_sessions().await;
