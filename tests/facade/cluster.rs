@@ -13,6 +13,7 @@ mod moves;
 mod paused_time;
 mod stopped;
 mod time;
+mod types;
 #[cfg(feature = "watch")]
 mod watch;
 
@@ -35,15 +36,19 @@ fn shard() -> ShardKey {
     ShardKey::new("acme", "jobs").unwrap()
 }
 
-/// Opens a node of the cluster that n1, n2 and n3 found, without waiting for the others.
-async fn open(hub: &MemoryHub, id: u64, settings: &str) -> Node {
+/// Configures a node of the cluster that n1, n2 and n3 found, which does not wait for the others.
+fn config(id: u64, settings: &str) -> Config {
     let config = Config::from_toml(&format!(
         "node = {{ id = {id}, founders = [1, 2, 3], durability = 'memory', open_within = '0s' }}
          driver.kind = 'raft'
          log.segment_bytes = 8388608
          {settings}"
     ));
-    let builder = NodeBuilder::new(config.unwrap()).clock(Arc::new(TokioClock::new()));
+    config.unwrap()
+}
+
+async fn open(hub: &MemoryHub, id: u64, settings: &str) -> Node {
+    let builder = NodeBuilder::new(config(id, settings)).clock(Arc::new(TokioClock::new()));
     builder.transport(hub.connect(NodeId::new(id))).open().await.unwrap()
 }
 

@@ -17,7 +17,7 @@ type Hook = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
 /// A file in memory that a test can corrupt and intercept.
 #[derive(Clone, Default)]
-struct File {
+pub(crate) struct File {
     bytes: Arc<Mutex<Vec<u8>>>,
     before_next_write: Arc<Mutex<Option<Hook>>>,
 }

@@ -17,4 +17,5 @@ mod removal;
 mod restore;
 mod rules;
 mod support;
+mod types;
 mod waiting;
