@@ -254,7 +254,10 @@ fn formats_are_fixed() {
         b"\x01\x8c\0\x92\xa4shop\xc4\x0b\x81\xa5Stock\x92\xa1a\x01"[..]
     );
     assert_eq!(harness.op(&here(), operation(&stock("a"))), b"\x01\0\xc4\x01\xa0"[..]);
-    assert_eq!(run(&mut harness, &Command::Draw).unwrap(), "RANDOM");
+    assert_eq!(
+        run(&mut harness, &Command::Draw).unwrap(),
+        "12216180688633177473 4358184037153382100"
+    );
     harness.checkpoint();
     let prefix = b"\x05acme\0shop\0shop\0";
     let pairs = harness.store.0.iter();

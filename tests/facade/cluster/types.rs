@@ -118,11 +118,11 @@ async fn every_node_proposes_reads_and_waits_for_changes() {
     assert_eq!(other.read(|it| it.count).await.unwrap(), 0);
 
     let began = Instant::now();
-    counter(&one).propose(Command::ResetIn(3_600_000)).await.unwrap();
+    counter(&one).propose(Command::ResetIn(90_000)).await.unwrap();
     let seen = counter(&three).changed(0).await.unwrap();
     assert!(timeout(MINUTE, counter(&three).changed(seen)).await.is_err());
     assert!(counter(&three).changed(seen).await.unwrap() > seen);
-    assert_eq!(began.elapsed().as_secs() / 10, 360);
+    assert_eq!(began.elapsed().as_secs(), 90);
     assert_eq!(counter(&three).read(|it| it.count).await.unwrap(), 0);
 
     hub.disconnect(id(&three));
