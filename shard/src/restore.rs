@@ -17,7 +17,7 @@ use crate::histories::Histories;
 use crate::layout::{self, CheckpointKey, Part};
 use crate::shard::Shard;
 use crate::shard_loader::{ShardLoader, damaged};
-use crate::state::checkpoint::ValueLoader;
+use crate::state::loader::ValueLoader;
 use crate::world::World;
 
 /// Rebuilds the state from a checkpoint, validating all data before relying on it.

@@ -1,9 +1,8 @@
-//! Applies the operations and deadlines of replicated types.
+//! Applies the operations of replicated types.
 //!
 //! The shard can roll back rows, but not a value. Everything that could refuse a command is
 //! therefore tried before the command runs.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use quorate_replicator::limits::REPLY_KEPT_BYTES_MAX;
@@ -11,9 +10,10 @@ use quorate_replicator::{LogTime, Outcomes, Position};
 use serde_bytes::Bytes as ByteString;
 
 use super::catalog::Definition;
+use super::change;
 use super::context::Context;
 use super::registry::{Registry, Type, is_name};
-use super::row::{self, TABLE};
+use super::row::{TABLE, TABLES};
 use super::wire::{ACTIVATE, ANNOUNCE, Announcement, COMMAND, FROM_PROTOCOL, REMOVE};
 use crate::access::{Admission, Permission, SizeLimits};
 use crate::core::Core;
@@ -21,15 +21,7 @@ use crate::envelope::{self, decode_body, write_body};
 use crate::idempotency::replies::Once;
 use crate::shard::{Shard, State};
 use crate::transact::transact;
-use crate::{Refusal, ShardContext, Table};
-
-/// The kinds of [`wire`](super::wire), with spares.
-pub(crate) const KINDS: RangeInclusive<u16> = 140..=159;
-
-pub(super) const TABLES: &[Table] = &[Table::new(TABLE)];
-
-/// The pause before a deadline that its value has left in the past is handled again.
-const DEADLINE_PAUSE_MS: u64 = 100;
+use crate::{Refusal, ShardContext};
 
 /// One operation on one shard.
 pub(crate) struct TypeOperation<'a> {
@@ -108,7 +100,7 @@ impl TypeOperation<'_> {
         }
         let mut too_long_to_keep = None;
         let run = |context: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
-            let reply = run_command(own, command, &circumstances, context)?;
+            let reply = change::command(own, command, &circumstances, context)?;
             let reply = reply.filter(|reply| context.charge_reply(reply.len()).is_ok());
             match reply {
                 Some(reply) if once.is_some() && reply.len() > REPLY_KEPT_BYTES_MAX => {
@@ -136,7 +128,7 @@ impl TypeOperation<'_> {
             envelope::begin_answer(&mut answer);
             checked = run_once(once, context, &mut answer, |context, answer| {
                 write_reply(answer, Some(&[0; REPLY_KEPT_BYTES_MAX]));
-                write_row(own.name, None, context)
+                change::write_row(own.name, None, context)
             })
             .and_then(|()| limits.check(stored, context));
             Err(Refusal::KeyEmpty)
@@ -182,61 +174,6 @@ fn run_once(
         Some(once) => once.run((COMMAND, Permission::ReadWrite), context, answer, run),
         None => run(context, answer),
     }
-}
-
-/// Applies a command to its value, which it creates if necessary, and returns the encoded reply.
-fn run_command(
-    own: &Type,
-    command: &[u8],
-    circumstances: &Context,
-    context: &mut ShardContext<'_>,
-) -> Result<Option<Vec<u8>>, Refusal> {
-    // This text is hashed into the history and must not change.
-    let malformed = |_| Refusal::malformed("it is not a command of its type");
-    let (core, _, state) = context.parts();
-    let reply = match state.values.get_mut(own.name.as_bytes()) {
-        Some(held) => held.value.apply_encoded(command, circumstances).map_err(malformed)?,
-        None => {
-            let mut value = (own.create)();
-            let reply = value.apply_encoded(command, circumstances).map_err(malformed)?;
-            state.values.insert(own.name, value);
-            core.types.group.with_usage(own.name, |usage| usage.values += 1);
-            reply
-        }
-    };
-    changed(own.name.as_bytes(), |deadline| deadline, context);
-    Ok(reply)
-}
-
-/// Lets the value of the type `name` handle its deadline.
-pub(super) fn deadline(name: &[u8], context: &mut ShardContext<'_>) {
-    let now = context.log_time();
-    let (core, shard, state) = context.parts();
-    let held = state.values.get_mut(name).expect("a row stands for a value");
-    let version = core.types.group.catalog().active[held.name].version;
-    let circumstances = Context::new(shard.key().clone(), core.types.before_batch, now);
-    held.value.handle_deadline(&circumstances.with_version(version));
-    changed(name, |next| if next > now { next } else { now.plus_ms(DEADLINE_PAUSE_MS) }, context);
-}
-
-/// Records that a value has changed. `schedule` turns its next deadline into that of its row.
-fn changed(name: &[u8], schedule: impl FnOnce(LogTime) -> LogTime, context: &mut ShardContext<'_>) {
-    let (core, shard, state) = context.parts();
-    let held = state.values.get_mut(name).expect("a row stands for a value");
-    if std::mem::replace(&mut held.changed_in, core.journal.generation()) != held.changed_in {
-        core.types.changed(shard, held.name);
-    }
-    let (name, deadline) = (held.name, held.value.deadline().map(schedule));
-    write_row(name, deadline, context).expect("the row does not grow, or its room was checked");
-}
-
-fn write_row(
-    name: &str,
-    deadline: Option<LogTime>,
-    context: &mut ShardContext<'_>,
-) -> Result<(), Refusal> {
-    let parts = [&context.revision().to_le_bytes(), row::padding(deadline.is_some())];
-    context.put(TABLE, name.as_bytes(), deadline, &parts)
 }
 
 fn write_reply(answer: &mut Vec<u8>, reply: Option<&[u8]>) {

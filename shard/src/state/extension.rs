@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 
 use serde_bytes::Bytes as ByteString;
 
-use super::apply;
 use super::catalog::{Definition, GroupTypes};
+use super::change;
 use super::registry::Registry;
 use super::row::{self, TABLE};
 use super::value::Value;
@@ -14,8 +14,8 @@ use crate::access::Permission;
 use crate::envelope::{self, decode_body, write_body};
 use crate::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
 
-/// Owns the kinds and the table of all types. The machine applies its operations through
-/// [`apply`], and has only the types among its components.
+/// Owns the kinds and the table of all types. The machine applies its operations by itself, and
+/// has only the types among its components.
 #[derive(Debug, Default)]
 pub(crate) struct TypesExtension(pub(crate) Registry);
 
@@ -67,7 +67,7 @@ impl Extension for TypesExtension {
     }
 
     fn kinds(&self) -> RangeInclusive<u16> {
-        apply::KINDS
+        wire::KINDS
     }
 
     fn knows(&self, kind: u16) -> bool {
@@ -84,7 +84,7 @@ impl Extension for TypesExtension {
     }
 
     fn tables(&self) -> &'static [Table] {
-        apply::TABLES
+        row::TABLES
     }
 
     fn apply(
@@ -145,6 +145,6 @@ impl Extension for TypesExtension {
     }
 
     fn due(&self, _table: u8, key: &[u8], context: &mut ShardContext<'_>) {
-        apply::deadline(key, context);
+        change::deadline(key, context);
     }
 }

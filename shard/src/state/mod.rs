@@ -14,12 +14,14 @@
 pub(crate) mod apply;
 mod canonical;
 pub(crate) mod catalog;
+mod change;
 pub(crate) mod checkpoint;
 mod codecs;
 mod context;
 mod encoding;
 pub(crate) mod extension;
 mod image;
+pub(crate) mod loader;
 mod map;
 mod query;
 pub(crate) mod registry;

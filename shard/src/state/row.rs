@@ -10,9 +10,12 @@
 
 use crate::limits::DEADLINE_BYTES;
 use crate::row::RowView;
+use crate::table::Table;
 
 /// Stored in the data directory; must not change.
 pub(crate) const TABLE: u8 = 4;
+
+pub(super) const TABLES: &[Table] = &[Table::new(TABLE)];
 
 /// Returns the zeros that follow the revision.
 pub(super) const fn padding(has_deadline: bool) -> &'static [u8] {

@@ -2,6 +2,8 @@
 //!
 //! Kinds and bodies are stored in the log, and must not change.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use quorate_replicator::{Error, ErrorKind, NodeId};
 use serde::Serialize;
@@ -17,6 +19,9 @@ use crate::limits::{MEMBERS_MAX, TYPES_MAX};
 
 /// Every program with this protocol version knows these kinds, even if it has no types.
 pub const FROM_PROTOCOL: u8 = 4;
+
+/// All kinds of operations and queries, with spares.
+pub(crate) const KINDS: RangeInclusive<u16> = 140..=159;
 
 /// `(type, command)`. The reply is the encoded reply of the type, or nil if that is lost.
 pub const COMMAND: u16 = 140;
