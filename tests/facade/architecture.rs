@@ -155,11 +155,11 @@ fn core_crates_do_not_depend_on_tokio() {
 }
 
 #[test]
-fn the_smallest_build_has_at_most_60_crates_and_no_c() {
-    const CRATES_MAX: usize = 60;
+fn the_smallest_build_has_at_most_50_crates_of_others_and_no_c() {
+    const CRATES_MAX: usize = 50;
     let local = ["-p", "quorate", "--no-default-features", "--features", "local"];
     let crates = tree(&[&local[..], &["-e", "normal"]].concat());
-    let count = crates.len();
+    let count = crates.iter().filter(|line| !line.starts_with("quorate")).count();
     println!("{count} crates");
     assert!(count <= CRATES_MAX, "{count} crates, at most {CRATES_MAX}: {crates:#?}");
 
