@@ -12,8 +12,11 @@ use quorate_replicator::{
     Batch, BatchFrame, CheckpointReader, Frame, FrameId, GroupId, LogTime, Outcomes, Pair,
     RestoreError, SessionId, ShardKey, StateMachine as _,
 };
+use quorate_shard::access::operation_of;
 use quorate_shard::kv::{Compare, Condition, Op, PutOptions, Reply, Transaction, TransactionOp};
-use quorate_shard::{ShardMachine, Shards, envelope};
+use quorate_shard::state::{Context, Map, Replicated, wire};
+use quorate_shard::{Refusal, ShardMachine, Shards, envelope};
+use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes as ByteString;
 
 use crate::input::{Input, SeedBuilder, round_trip};
@@ -29,7 +32,44 @@ impl CheckpointReader for Reader {
 }
 
 fn machine() -> (ShardMachine, Shards) {
-    builtin::shards().build()
+    builtin::shards().register::<Notes>().build()
+}
+
+/// A replicated type with a map, a deadline, and a command that can nest.
+#[derive(Default, Serialize, Deserialize)]
+struct Notes {
+    texts: Map<String, Vec<u8>>,
+    clear_at: Option<LogTime>,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Note {
+    Write(String, Vec<u8>),
+    ClearIn(u8),
+    Quoted(Box<Self>),
+}
+
+impl Replicated for Notes {
+    const NAME: &str = "notes";
+    type Command = Note;
+    type Reply = usize;
+
+    fn apply(&mut self, note: Note, context: &Context) -> usize {
+        match note {
+            Note::Write(title, text) => drop(self.texts.insert(title, text)),
+            Note::ClearIn(ms) => self.clear_at = Some(context.log_time().plus_ms(ms.into())),
+            Note::Quoted(note) => return self.apply(*note, context),
+        }
+        self.texts.len()
+    }
+
+    fn next_deadline(&self) -> Option<LogTime> {
+        self.clear_at
+    }
+
+    fn on_deadline(&mut self, _: &Context) {
+        *self = Self::default();
+    }
 }
 
 fn shards() -> [ShardKey; 2] {
@@ -45,6 +85,11 @@ fn step(
 ) -> Bytes {
     let id = FrameId { session: SessionId::new([1; 16]), serial: index };
     let frame = Frame::new(id, shard.clone(), payload.to_vec());
+    // A node stops at the activation of a type that it lacks, and therefore never proposes one.
+    let kind = envelope::open_op(operation_of(payload)).map(|(kind, _)| kind);
+    if kind == Ok(wire::ACTIVATE) && machine.knows(&frame).is_err() {
+        return envelope::encode_refusal(&Refusal::UnknownKind { kind: wire::ACTIVATE });
+    }
     let frames = [BatchFrame { slot: 0, frame }];
     let log_time = LogTime::from_ms(log_time);
     let mut outcomes = Outcomes::default();
@@ -150,7 +195,11 @@ fn ops() -> Vec<Bytes> {
         envelope::encode_op(LOAD, &("stream", 0, true)),
         envelope::encode_op(FEED, &(Place::default(), 9)),
     ];
-    ops.iter().map(Op::encode).chain(services).collect()
+    let write = Note::Write("title".into(), vec![1, 2]);
+    let notes = [Note::Quoted(Box::new(write)), Note::ClearIn(20)]
+        .map(|note| wire::command::<Notes>(&note).expect("a note can be encoded"));
+    let types = [wire::activation::<Notes>()].into_iter().chain(notes);
+    ops.iter().map(Op::encode).chain(services).chain(types).collect()
 }
 
 pub(crate) fn payloads() -> Vec<Vec<u8>> {
