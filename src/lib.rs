@@ -104,6 +104,8 @@ mod manual {
     mod monitoring {}
     #[doc = include_str!("../docs/moves.md")]
     mod moves {}
+    #[doc = include_str!("../docs/state.md")]
+    mod state {}
     #[doc = include_str!("../docs/upgrade.md")]
     mod upgrade {}
     #[doc = include_str!("../docs/watch.md")]
