@@ -232,8 +232,8 @@ impl From<quorate::Error> for ApiError {
             (_, Some(KvError::Session(SessionError::Propose(cause))), _) => {
                 return cause.clone().into();
             }
-            (ErrorKind::Invalid, ..) => Code::Refused,
-            (ErrorKind::Conflict, ..) => Code::Conflict,
+            // The conflict is a reused idempotency key, which all routes refuse in the same way.
+            (ErrorKind::Invalid | ErrorKind::Conflict, ..) => Code::Refused,
             (ErrorKind::Denied, ..) => Code::Forbidden,
             (ErrorKind::Full, ..) => Code::StorageFull,
             (ErrorKind::Unavailable | ErrorKind::Closed | ErrorKind::Fault, ..) => {
