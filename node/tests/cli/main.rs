@@ -2,7 +2,9 @@
 
 mod access;
 mod advice;
+mod app;
 mod bad_input;
+mod bank;
 mod certificates;
 #[path = "../common/mod.rs"]
 mod common;
@@ -36,6 +38,10 @@ mod serve;
 mod status;
 #[cfg(target_os = "linux")]
 mod terminal;
+#[cfg(feature = "http")]
+mod tutorial;
 mod txn;
+#[cfg(feature = "http")]
+mod typed_config;
 mod watch;
 mod within;

@@ -27,14 +27,30 @@ pub(crate) fn frames_answered(line: &str) -> Option<usize> {
     line.split_once(" frames answered")?.0.parse().ok()
 }
 
+/// Returns the binary of an example of this package.
+pub(crate) fn example(name: &str) -> PathBuf {
+    let path = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples").join(name);
+    assert!(path.exists(), "`--test` builds no examples; first run `cargo build --examples`");
+    path
+}
+
 /// A temporary working directory for the binary.
 pub(crate) struct TestDir {
     directory: TempDir,
+    program: PathBuf,
 }
 
 impl TestDir {
     pub(crate) fn new() -> Self {
-        Self { directory: tempfile::tempdir().unwrap() }
+        Self {
+            directory: tempfile::tempdir().unwrap(),
+            program: env!("CARGO_BIN_EXE_quorate").into(),
+        }
+    }
+
+    /// Like `new`, for the binary of an [`example`].
+    pub(crate) fn of_example(name: &str) -> Self {
+        Self { program: example(name), ..Self::new() }
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
@@ -63,7 +79,7 @@ impl TestDir {
 
     /// The binary without any argument.
     pub(crate) fn bare(&self) -> Command {
-        self.bare_of(env!("CARGO_BIN_EXE_quorate"))
+        self.bare_of(&self.program)
     }
 
     /// Copies the binary into the directory, where another user can run it.
@@ -97,6 +113,14 @@ impl TestDir {
         let mut command = self.bare();
         command.args(arguments);
         Ended::of(command)
+    }
+
+    /// Runs the words of `line` without `--data-dir`, expects success, and returns the output.
+    #[track_caller]
+    pub(crate) fn ok(&self, line: &str) -> String {
+        let ended = self.run_bare(&line.split(' ').collect::<Vec<_>>());
+        assert_eq!(ended.code, 0, "{line}: {}{}", ended.out, ended.err);
+        ended.out
     }
 
     pub(crate) fn import(&self, file: &Path, more: &[&str]) -> Ended {

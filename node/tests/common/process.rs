@@ -201,7 +201,11 @@ impl Cluster {
 
     /// Like `new`, with more arguments for `init-cluster`.
     pub(crate) fn with(nodes: usize, driver: &str, more: &[&str]) -> Self {
-        let place = TestDir::new();
+        Self::in_place(TestDir::new(), nodes, driver, more)
+    }
+
+    /// Like `with`, for the binary of `place`.
+    pub(crate) fn in_place(place: TestDir, nodes: usize, driver: &str, more: &[&str]) -> Self {
         let addresses = free_addresses(nodes);
         let named = addresses.iter().zip(1..).map(|(address, node)| format!("n{node}={address}"));
         let named = named.collect::<Vec<_>>().join(",");
