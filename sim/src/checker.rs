@@ -26,8 +26,8 @@ use quorate_shard::{Shards, envelope};
 use crate::counters::{CounterOp, IDLE_MS, REFUSED, index_key};
 use crate::coverage::Coverage;
 use crate::services::Service;
+use crate::services::types::TypeModel;
 use crate::violation::{Checked, violation};
-use crate::workload::Workload;
 
 /// The reference model, shared by all state machines across nodes and restarts.
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub(crate) struct Checker(Arc<Mutex<CheckerState>>);
 #[derive(Clone, Debug, Default)]
 struct CheckerState {
     model: Model,
-    /// The model of locks or events, if the workload uses one of them.
+    /// The model of locks, events or a type, if the workload uses one of them.
     service: Option<Service>,
     /// Digests of the batch and of its replies at each index.
     applied: BTreeMap<u64, (u64, u64)>,
@@ -45,8 +45,7 @@ struct CheckerState {
 }
 
 impl Checker {
-    pub(crate) fn new(workload: Workload, seed: u64) -> Self {
-        let service = Service::new(workload, seed);
+    pub(crate) fn new(service: Option<Service>) -> Self {
         Self(Arc::new(Mutex::new(CheckerState { service, ..CheckerState::default() })))
     }
 
@@ -113,6 +112,14 @@ impl Checker {
         self.state().service.as_ref().is_some_and(Service::awaits_expiry)
     }
 
+    /// Reads the model of the run's replicated type.
+    pub(crate) fn with_type<R>(&self, read: impl FnOnce(&TypeModel) -> R) -> R {
+        let Some(Service::Types(model)) = &self.state().service else {
+            unreachable!("only a run with a type asks for it")
+        };
+        read(model)
+    }
+
     /// Returns what has happened to the service.
     pub(crate) fn coverage(&self) -> Coverage {
         self.state().service.as_ref().map(Service::coverage).unwrap_or_default()
@@ -152,9 +159,13 @@ impl CheckerState {
                 self.record_mismatch(format!("{id} at {index}.{slot}: {message}"));
             }
         }
+        self.check_service(|service| service.applied(batch, outcomes, node));
+    }
+
+    fn check_service(&mut self, check: impl FnOnce(&mut Service) -> Checked) {
         if self.mismatch.is_none()
             && let Some(service) = &mut self.service
-            && let Err(violation) = service.applied(batch, outcomes, node)
+            && let Err(violation) = check(service)
         {
             self.record_mismatch(violation.what);
         }
@@ -177,8 +188,12 @@ pub(crate) struct CheckedMachine {
 #[deny(clippy::missing_trait_methods)]
 impl StateMachine for CheckedMachine {
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+        let protocol = outcomes.protocol();
+        self.checker.state().check_service(|service| service.begin_batch(batch, protocol));
         self.machine.apply(batch, outcomes);
-        self.checker.state().applied(batch, outcomes, &self.state);
+        let mut checker = self.checker.state();
+        checker.applied(batch, outcomes, &self.state);
+        checker.check_service(|service| service.end_batch(&self.state, batch.index));
     }
 
     fn knows(&self, frame: &Frame) -> Result<(), String> {

@@ -28,6 +28,7 @@ mod operator;
 mod quiet;
 mod quorum;
 mod report;
+mod small;
 mod snapshots;
 mod streams;
 mod subject;
@@ -49,9 +50,11 @@ use quorate_storage::{DataDir, Keep, Tag};
 
 use crate::call_keys::CallKeys;
 use crate::client::Client;
+use crate::load::Load;
 use crate::node::{Node, StartParams};
 use crate::oracle::Oracle;
 use crate::registers::Registers;
+use crate::short_run::ShortRun;
 use crate::violation::{Checked, Violation, violation};
 use crate::workload::Workload;
 
@@ -65,6 +68,7 @@ use operator::Operator;
 use quorum::votes::Votes;
 pub use quorum::{Control, QuorumSubject, Scenario};
 pub use report::{Changed, ClusterReport};
+pub(crate) use small::{SmallQuorum, SmallRaft};
 use streams::Streams;
 use subject::Crash;
 pub use subject::{Group, RaftSubject, Subject};
@@ -102,7 +106,16 @@ pub fn run_cluster_with(
     seed: u64,
     trace: Option<&mut dyn FnMut(&str)>,
 ) -> Result<ClusterReport, Violation> {
-    let mut cluster = Cluster::new(subject, workload, seed, trace);
+    run_load(subject, Load::built_in(workload, seed), seed, trace)
+}
+
+pub(crate) fn run_load(
+    subject: &dyn Subject,
+    load: Load,
+    seed: u64,
+    trace: Option<&mut dyn FnMut(&str)>,
+) -> Checked<ClusterReport> {
+    let mut cluster = Cluster::new(subject, load, seed, trace);
     cluster.begin()?;
     cluster.run_fault_phase()?;
     cluster.heal()?;
@@ -142,6 +155,7 @@ struct Cluster<'t> {
     votes: Option<Votes>,
     crash: Option<Crash>,
     swarm: Swarm,
+    short: Option<ShortRun>,
     upgrades: upgrades::Upgrades,
     now: Duration,
     queue: Queue,
@@ -183,14 +197,15 @@ struct Cluster<'t> {
 impl<'t> Cluster<'t> {
     fn new(
         subject: &dyn Subject,
-        workload: Workload,
+        load: Load,
         seed: u64,
         trace: Option<&'t mut dyn FnMut(&str)>,
     ) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let Group { opens, swarm, votes, crash, term_of } = subject.draw(&mut rng);
-        let mut swarm = swarm.sized(seed);
-        swarm.settings.workload = workload;
+        let Load { register, checker, short, .. } = load;
+        let mut swarm = if short.is_some() { swarm } else { swarm.sized(seed) };
+        swarm.settings.register = register;
         let ids: Vec<_> = (1..).take(swarm.nodes).map(NodeId::new).collect();
         let founders = ids[..swarm.founders].to_vec();
         let machine = |id: &NodeId| Machine::new(*id, &mut rng, swarm.clock_ppm, &founders);
@@ -211,15 +226,18 @@ impl<'t> Cluster<'t> {
             .map(|client| client.writing_large(swarm.large).signing(call_keys.clone()))
             .collect();
         let honest = machines.iter().filter(|it| it.lies.is_none() && founders.contains(&it.id));
-        let oracle = Oracle::new(workload, seed);
+        // A type waits for the newest protocol version, so old nodes would waste a short run.
+        let may_be_old = honest.map(|machine| machine.id).filter(|_| short.is_none());
+        let oracle = Oracle::new(checker, seed);
         Self {
             watcher: Watcher::new(seed, oracle.checker.clone(), swarm.large),
-            upgrades: upgrades::Upgrades::new(seed, honest.map(|machine| machine.id)),
+            upgrades: upgrades::Upgrades::new(seed, may_be_old),
             opens,
             term_of,
             rng,
             trace,
             swarm,
+            short,
             now: Duration::ZERO,
             queue: Queue::default(),
             machines,
@@ -277,6 +295,14 @@ impl<'t> Cluster<'t> {
             && self.network.sent < self.swarm.messages_max
             && self.oracle.frames() < self.swarm.frames_max
         {
+            if let Some(short) = &mut self.short {
+                if short.is_over(&self.oracle.checker) {
+                    break;
+                }
+                let pause = short.pause(&self.oracle.checker);
+                self.now += pause;
+                self.swarm.fault_phase += pause;
+            }
             self.step()?;
         }
         Ok(())
@@ -564,8 +590,8 @@ impl<'t> Cluster<'t> {
             return Ok(());
         }
         let founders = votes.map_or(&machine.founders[..], Votes::founders);
-        let (disk, workload) = (machine.disk.fork(Keep::All), self.swarm.settings.workload);
-        match self.opens.verify(machine.id, founders, disk, workload) {
+        let (disk, register) = (machine.disk.fork(Keep::All), self.swarm.settings.register);
+        match self.opens.verify(machine.id, founders, disk, register) {
             Err(error @ (OpenError::Corrupt { .. } | OpenError::Restore(_))) => violation(format!(
                 "`verify` reports the intact data of {} as corrupt: {error}",
                 machine.id

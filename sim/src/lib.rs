@@ -1,19 +1,55 @@
-//! A deterministic simulator. It runs the real host core, engine, log, checkpoints, codec, sessions
-//! and key-value store on one thread, with a virtual clock and a simulated disk. One seed
-//! determines the whole run.
+//! Tests your [`Replicated`](quorate_shard::state::Replicated) type under crashes, power loss,
+//! partitions, snapshots and membership changes, in one ordinary `#[test]`.
 //!
-//! ```text
-//!   seed ---> scenario: clients, time, faults
-//!                |                    ^
-//!                v                    | answers, accepted frames
-//!   Node: HostCore - Log - CheckpointStore - ShardMachine
-//!                |                              Oracle: checks the invariants
-//!                v
-//!             SimDisk: power cuts, torn sectors, EIO, ENOSPC
+//! ```no_run
+//! # use std::collections::BTreeMap;
+//! # use quorate_shard::state::{Context, Replicated};
+//! # use serde::{Deserialize, Serialize};
+//! use quorate_sim::Simulation;
+//!
+//! #[derive(Debug, Default, Serialize, Deserialize)]
+//! struct Bank {
+//!     balances: BTreeMap<u8, i64>,
+//! }
+//!
+//! #[derive(Debug, Serialize, Deserialize)]
+//! struct Transfer {
+//!     from: u8,
+//!     to: u8,
+//!     amount: i64,
+//! }
+//!
+//! impl Replicated for Bank {
+//!     const NAME: &str = "bank";
+//!     type Command = Transfer;
+//!     type Reply = ();
+//!
+//!     fn apply(&mut self, transfer: Transfer, _: &Context) {
+//!         *self.balances.entry(transfer.from).or_default() -= transfer.amount;
+//!         *self.balances.entry(transfer.to).or_default() += transfer.amount;
+//!     }
+//! }
+//!
+//! Simulation::<Bank>::new(|random, _bank| Transfer {
+//!     from: random.u8(..4),
+//!     to: random.u8(..4),
+//!     amount: random.i64(1..100),
+//! })
+//! .invariant("money is conserved", |bank| bank.balances.values().sum::<i64>() == 0)
+//! .run();
 //! ```
 //!
-//! [`run`] simulates one seed. [`sweep()`] cuts the power at every disk operation of a small
-//! workload. To replay a violation, run its seed again.
+//! A [`Simulation`] runs quorate's real consensus, log, checkpoints and sessions on one thread,
+//! with a virtual clock, disks and network. One seed determines a whole run. A [`Failure`] names
+//! the seed, the first command at fault, and the likely cause:
+//!
+//! - iteration of a `HashMap`, or the wall clock, even if no reply shows it;
+//! - a field that serde skips, or a value that cannot be decoded;
+//! - a panic, or a broken invariant.
+//!
+//! Add the crate to `[dev-dependencies]` with `default-features = false`. The default feature `cli`
+//! builds the programs with which quorate tests itself. The items that they use are hidden from
+//! this documentation, and may change in any release.
 
 mod call_keys;
 mod checker;
@@ -24,25 +60,38 @@ mod counters;
 mod coverage;
 mod flag;
 mod follower;
+mod load;
 mod moves;
 mod node;
 mod oracle;
 mod registers;
 mod scenario;
 mod services;
+mod short_run;
+mod simulation;
 mod state_dump;
 mod sweep;
 mod switching;
 mod violation;
 mod workload;
 
-pub use cluster::{
-    Changed, ClusterReport, Control, Group, QuorumSubject, RaftSubject, Scenario, Subject,
-    run_cluster, run_cluster_with,
-};
 pub use coverage::Coverage;
-pub use moves::{MovesReport, run_moves};
-pub use scenario::{Report, run, run_with};
-pub use sweep::{Sweep, sweep, sweep_validators};
-pub use violation::Violation;
-pub use workload::Workload;
+/// The source of random numbers for commands, from the crate `fastrand`.
+#[doc(no_inline)]
+pub use fastrand::Rng;
+pub use simulation::{Driver, Failure, Simulation};
+
+// The internal API. `run` simulates one seed on a single node, `run_cluster` on a cluster, and
+// `sweep` cuts the power at every disk operation of a small workload.
+#[doc(hidden)]
+pub use {
+    cluster::{
+        Changed, ClusterReport, Control, Group, QuorumSubject, RaftSubject, Scenario, Subject,
+        run_cluster, run_cluster_with,
+    },
+    moves::{MovesReport, run_moves},
+    scenario::{Report, run, run_with},
+    sweep::{Sweep, sweep, sweep_validators},
+    violation::Violation,
+    workload::Workload,
+};

@@ -14,8 +14,6 @@ use quorate_engine::{
     Retain, Sent, SessionLimits, Start, Stores, StoresConfig, SubscriptionEndReason,
     SubscriptionId,
 };
-use quorate_events::Events;
-use quorate_lock::LockExtension;
 use quorate_replicator::{
     Accepted, AdminError, Consistency, Cursor, Decision, Frame, FrameId, GroupId, GroupStatus,
     NodeId, OpenError, Position, ProposeError, ReadError, Scope, StateMachine, SubscribeError,
@@ -29,7 +27,6 @@ use quorate_storage::{
 use crate::checker::{CheckedMachine, Checker};
 use crate::copies::Copies;
 use crate::counters::Counters;
-use crate::workload::Workload;
 
 /// The only group.
 pub(crate) const GROUP: GroupId = GroupId::new(0);
@@ -71,6 +68,9 @@ pub(crate) enum NodeEvent {
     Admin(u64, Result<(), AdminError>),
 }
 
+/// Adds the extensions or types of a workload to a state machine.
+pub(crate) type Register = fn(ShardsBuilder) -> ShardsBuilder;
+
 /// Limits that vary by seed, but are the same for all nodes and restarts within a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
@@ -85,7 +85,7 @@ pub(crate) struct Settings {
     pub(crate) log: LogConfig,
     /// Whether followers forward proposals.
     pub(crate) forward: bool,
-    pub(crate) workload: Workload,
+    pub(crate) register: Register,
 }
 
 impl Settings {
@@ -161,10 +161,10 @@ pub(crate) struct Node {
 
 /// Returns an empty state machine and a handle for reading its state.
 pub(crate) fn machine(
-    workload: Workload,
+    register: Register,
     checker: Option<&Checker>,
 ) -> (Box<dyn StateMachine>, Shards) {
-    build_machine(Shards::builder(), workload, checker)
+    build_machine(Shards::builder(), register, checker)
 }
 
 /// Lets half of the node starts keep cold namespaces, so that the checkers compare both kinds.
@@ -179,17 +179,11 @@ fn builder_for(seed: u64) -> ShardsBuilder {
 
 fn build_machine(
     builder: ShardsBuilder,
-    workload: Workload,
+    register: Register,
     checker: Option<&Checker>,
 ) -> (Box<dyn StateMachine>, Shards) {
     let builder = builder.extension(Counters).history_bytes(HISTORY_BYTES);
-    // The names of the extensions are stored, so one more would change the runs of recorded seeds.
-    let (machine, shards) = match workload {
-        Workload::Keys => builder.build(),
-        Workload::Locks | Workload::Events => {
-            builder.extension(LockExtension).extension(Events).build()
-        }
-    };
+    let (machine, shards) = register(builder).build();
     let machine: Box<dyn StateMachine> = Box::new(machine);
     match checker {
         Some(checker) => {
@@ -216,7 +210,7 @@ impl Node {
         };
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         let (machine, shards) =
-            build_machine(builder_for(seed), settings.workload, start_params.checker);
+            build_machine(builder_for(seed), settings.register, start_params.checker);
         let identity = Identity {
             cluster: CLUSTER,
             node: node.number(),

@@ -15,7 +15,6 @@ use crate::follower::Follower;
 use crate::node::Node;
 use crate::state_dump::dump_state;
 use crate::violation::{Checked, violation};
-use crate::workload::Workload;
 
 /// Reused frame ids are drawn from this many of the most recent indexes.
 const IMPOSTOR_WINDOW: u64 = 20;
@@ -68,7 +67,7 @@ pub(crate) struct Oracle {
 }
 
 impl Oracle {
-    pub(crate) fn new(workload: Workload, seed: u64) -> Self {
+    pub(crate) fn new(checker: Checker, seed: u64) -> Self {
         Self {
             proposed: HashMap::new(),
             acknowledged: BTreeMap::new(),
@@ -85,7 +84,7 @@ impl Oracle {
             attempts: HashMap::new(),
             rejected: HashSet::new(),
             states: HashMap::new(),
-            checker: Checker::new(workload, seed),
+            checker,
             follower: Follower::new(seed),
         }
     }

@@ -1,4 +1,14 @@
 //! A single-node run: a workload with faults, followed by healing and the final checks.
+//!
+//! ```text
+//!   seed ---> scenario: clients, time, faults
+//!                |                    ^
+//!                v                    | answers, accepted frames
+//!   Node: HostCore - Log - CheckpointStore - ShardMachine
+//!                |                              Oracle: checks the invariants
+//!                v
+//!             SimDisk: power cuts, torn sectors, EIO, ENOSPC
+//! ```
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -16,8 +26,10 @@ use quorate_storage::{Fault, Keep, LogConfig, SimDisk};
 use crate::client::{Client, refuses_all};
 use crate::copies::Copies;
 use crate::coverage::Coverage;
+use crate::load::Load;
 use crate::node::{Node, NodeEvent, Settings, StartParams};
 use crate::oracle::{Observer, Oracle};
+use crate::short_run::{LIST_MAX, ShortRun};
 use crate::state_dump::dump_state;
 use crate::switching::{Drivers, Kind, NODE, active_driver};
 use crate::violation::{Checked, Violation, violation};
@@ -45,7 +57,7 @@ pub struct Report {
     pub disk_ops: u64,
     /// Frames whose outcome stayed unknown because their session ended.
     pub orphans: u64,
-    /// What happened to locks or event streams.
+    /// What happened to locks, event streams or a replicated type.
     pub service: Coverage,
     /// A hash of all events, identical for runs of the same seed.
     pub events: u64,
@@ -77,11 +89,12 @@ pub(crate) struct Plan {
     pub(crate) faults: bool,
     /// The disk operation at which to cut the power, and how much unsynced data survives.
     pub(crate) cut: Option<(u64, Keep)>,
-    pub(crate) workload: Workload,
 }
 
-/// The number of steps of a run with random faults.
-const STEPS: u32 = 1500;
+impl Plan {
+    /// A run with random faults.
+    pub(crate) const WITH_FAULTS: Self = Self { steps: 1500, faults: true, cut: None };
+}
 
 /// A node that is upgraded during its run starts this often with the first protocol version.
 const OLD_STARTS: u32 = 8;
@@ -115,15 +128,16 @@ pub fn run_with(
     seed: u64,
     trace: &mut dyn FnMut(&str),
 ) -> Result<Report, Violation> {
-    run_plan(seed, Plan { steps: STEPS, faults: true, cut: None, workload }, trace)
+    run_plan(seed, Plan::WITH_FAULTS, Load::built_in(workload, seed), trace)
 }
 
 pub(crate) fn run_plan(
     seed: u64,
     plan: Plan,
+    load: Load,
     trace: &mut dyn FnMut(&str),
 ) -> Result<Report, Violation> {
-    let mut scenario = Scenario::new(seed, plan, trace);
+    let mut scenario = Scenario::new(seed, plan, load, trace);
     scenario.run_fault_phase()?;
     scenario.heal()?;
     scenario.final_checks()?;
@@ -133,6 +147,7 @@ pub(crate) fn run_plan(
 struct Scenario<'a> {
     rng: fastrand::Rng,
     plan: Plan,
+    short: Option<ShortRun>,
     trace: &'a mut dyn FnMut(&str),
     now: Duration,
     disk: SimDisk,
@@ -174,7 +189,8 @@ struct Scenario<'a> {
 }
 
 impl<'a> Scenario<'a> {
-    fn new(seed: u64, plan: Plan, trace: &'a mut dyn FnMut(&str)) -> Self {
+    fn new(seed: u64, plan: Plan, load: Load, trace: &'a mut dyn FnMut(&str)) -> Self {
+        let Load { workload, register, checker, short } = load;
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut settings = Settings {
             checkpoint_bytes: [2 << 10, 16 << 10, 1 << 40][rng.usize(..3)],
@@ -187,12 +203,12 @@ impl<'a> Scenario<'a> {
             frames_in_flight_max: [64, 1 << 16][rng.usize(..2)],
             log: LogConfig::small(),
             forward: true,
-            workload: plan.workload,
+            register,
         };
         let mut local = LocalConfig::default();
         local.batches_in_flight = 1 + rng.u32(..3);
         // One seed in 16 switches drivers. This bypasses the RNG, so other seeds are unaffected.
-        let switches = plan.faults && seed % 16 == 15;
+        let switches = plan.faults && short.is_none() && seed % 16 == 15;
         if switches {
             // A driver switch opens the directory with the production limits.
             (settings.session_idle_ms, settings.unsettled_max) =
@@ -201,9 +217,13 @@ impl<'a> Scenario<'a> {
             settings.log.spares = 1;
         }
         // Locks and events store more from protocol version 3 on.
-        let upgrades = plan.workload != Workload::Keys && !switches && seed % 3 == 1;
+        let upgrades = workload != Workload::Keys && short.is_none() && !switches && seed % 3 == 1;
         // A list that exceeds the session limit is refused whole, so only large sessions use lists.
-        let list_max = if settings.unsettled_max > 100 { [1, 16][rng.usize(..2)] } else { 1 };
+        let mut list_max = if settings.unsettled_max > 100 { [1, 16][rng.usize(..2)] } else { 1 };
+        if short.is_some() {
+            ShortRun::tune(&mut settings);
+            list_max = LIST_MAX;
+        }
         let clients = (0..1 + rng.u8(..5))
             .map(|number| Client::new(number, list_max, false).counting(seed))
             .collect();
@@ -215,6 +235,7 @@ impl<'a> Scenario<'a> {
             disk,
             rng,
             plan,
+            short,
             trace,
             now: Duration::ZERO,
             settings,
@@ -235,7 +256,7 @@ impl<'a> Scenario<'a> {
             subscription: None,
             is_ahead: false,
             read_floor: None,
-            oracle: Oracle::new(plan.workload, seed),
+            oracle: Oracle::new(checker, seed),
             report: Report::default(),
             hasher: DefaultHasher::new(),
             faults_on: true,
@@ -246,6 +267,12 @@ impl<'a> Scenario<'a> {
     /// Runs the fault phase.
     fn run_fault_phase(&mut self) -> Checked {
         for _ in 0..self.plan.steps {
+            if let Some(short) = &mut self.short {
+                if short.is_over(&self.oracle.checker) {
+                    break;
+                }
+                self.now += short.pause(&self.oracle.checker);
+            }
             if self.node.is_none() {
                 self.start()?;
                 continue;

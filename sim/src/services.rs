@@ -1,4 +1,4 @@
-//! The workloads of locks and events: their operations, their models and their readers.
+//! The workloads of locks, events and types: their operations, their models and their readers.
 //!
 //! ```text
 //!   Client --frame--> log --apply--> node <--queries-- linearizable reads, Follower
@@ -13,6 +13,7 @@
 mod events;
 mod locks;
 mod replay;
+pub(crate) mod types;
 mod wire;
 
 use bytes::Bytes;
@@ -26,6 +27,7 @@ use crate::workload::Workload;
 use events::{Consumer, EventModel};
 use locks::{LockModel, Observer};
 use replay::{Model, Replay};
+use types::TypeModel;
 pub(crate) use wire::shard;
 
 /// One in this many frames writes keys all the same, which keeps their checks in the run.
@@ -36,6 +38,7 @@ const KEYS_IN: u8 = 6;
 pub(crate) enum Service {
     Locks(Box<Replay<LockModel>>, Observer),
     Events(Box<Replay<EventModel>>, Consumer),
+    Types(Box<TypeModel>),
 }
 
 impl Service {
@@ -46,6 +49,7 @@ impl Service {
             Workload::Events => {
                 Some(Self::Events(Box::new(Replay::new(seed)), Consumer::new(seed)))
             }
+            Workload::Types => Some(Self::Types(Box::new(TypeModel::built_in()))),
         }
     }
 
@@ -57,8 +61,25 @@ impl Service {
         let payload = match self {
             Self::Locks(replay, _) => replay.model.draw(rng, id),
             Self::Events(replay, _) => replay.model.draw(rng, id),
+            Self::Types(model) => model.draw(rng),
         };
         Some(Frame::new(id, shard(), payload))
+    }
+
+    /// Learns of a batch before a node applies it.
+    pub(crate) fn begin_batch(&mut self, batch: &Batch<'_>, protocol: u8) -> Checked {
+        match self {
+            Self::Locks(..) | Self::Events(..) => Ok(()),
+            Self::Types(model) => model.begin_batch(batch, protocol),
+        }
+    }
+
+    /// Checks any node that has just applied `index`. The history hash does not cover a value.
+    pub(crate) fn end_batch(&self, node: &Shards, index: u64) -> Checked {
+        match self {
+            Self::Locks(..) | Self::Events(..) => Ok(()),
+            Self::Types(model) => model.compare_changed(node, index),
+        }
     }
 
     /// Checks a batch that `node` is the first to have applied.
@@ -75,6 +96,7 @@ impl Service {
                 consumer.learn(&replay.model);
                 Ok(())
             }
+            Self::Types(model) => model.check_answers(batch, outcomes),
         }
     }
 
@@ -83,6 +105,7 @@ impl Service {
         match self {
             Self::Locks(replay, _) => replay.compare(node, applied),
             Self::Events(replay, _) => replay.compare(node, applied),
+            Self::Types(model) => model.compare(node, applied),
         }
     }
 
@@ -91,6 +114,7 @@ impl Service {
         match self {
             Self::Locks(_, observer) => observer.query(),
             Self::Events(_, consumer) => consumer.query(),
+            Self::Types(model) => model.query(),
         }
     }
 
@@ -99,6 +123,7 @@ impl Service {
         match self {
             Self::Locks(_, observer) => observer.has_news(answer),
             Self::Events(..) => Consumer::has_news(answer),
+            Self::Types(model) => model.has_news(answer),
         }
     }
 
@@ -110,18 +135,24 @@ impl Service {
                 observer.receive(answer)
             }
             Self::Events(replay, consumer) => consumer.receive(answer, rng, &mut replay.coverage),
+            Self::Types(model) => model.receive(answer),
         }
     }
 
     /// Returns whether the service holds anything that must expire.
     pub(crate) fn awaits_expiry(&self) -> bool {
-        matches!(self, Self::Locks(replay, _) if replay.model.awaits_expiry())
+        match self {
+            Self::Locks(replay, _) => replay.model.awaits_expiry(),
+            Self::Events(..) => false,
+            Self::Types(model) => model.awaits_expiry(),
+        }
     }
 
     pub(crate) fn coverage(&self) -> Coverage {
         match self {
             Self::Locks(replay, _) => replay.coverage.clone(),
             Self::Events(replay, _) => replay.coverage.clone(),
+            Self::Types(model) => model.coverage.clone(),
         }
     }
 }

@@ -3,6 +3,7 @@
 use quorate_storage::Keep;
 
 use crate::cluster::{QuorumSubject, run_cluster};
+use crate::load::Load;
 use crate::scenario::{Plan, run_plan};
 use crate::violation::Violation;
 use crate::workload::Workload;
@@ -24,8 +25,9 @@ pub struct Sweep {
 ///
 /// Returns the first violation, with the operation and the sectors that were kept.
 pub fn sweep(seed: u64, steps: u32) -> Result<Sweep, Violation> {
-    let quiet = Plan { steps, faults: false, cut: None, workload: Workload::Keys };
-    let operations = run_plan(seed, quiet, &mut |_| {})?.disk_ops;
+    let quiet = Plan { steps, faults: false, cut: None };
+    let keys = |seed| Load::built_in(Workload::Keys, seed);
+    let operations = run_plan(seed, quiet, keys(seed), &mut |_| {})?.disk_ops;
     let mut runs = 0;
     for operation in 0..operations {
         for (keep, seed) in [
@@ -35,7 +37,7 @@ pub fn sweep(seed: u64, steps: u32) -> Result<Sweep, Violation> {
             (Keep::Random, seed + 1000),
         ] {
             let plan = Plan { cut: Some((operation, keep)), ..quiet };
-            run_plan(seed, plan, &mut |_| {}).map_err(|violation| Violation {
+            run_plan(seed, plan, keys(seed), &mut |_| {}).map_err(|violation| Violation {
                 what: format!(
                     "seed {seed}, power cut at operation {operation}, keeping {keep:?}: {violation}"
                 ),

@@ -118,7 +118,7 @@ impl Drivers {
         let mut options = SwitchOptions::default();
         options.backup = Some(backup.path().to_owned());
         let make =
-            |_: GroupId| -> Box<dyn StateMachine> { machine(settings.workload, Some(checker)).0 };
+            |_: GroupId| -> Box<dyn StateMachine> { machine(settings.register, Some(checker)).0 };
         let leaving = with_driver!(self, from, |driver, config| {
             Hosted::new(driver, host.clone()).leave(config, &env, &make, &options)
         })?;

@@ -11,11 +11,13 @@ pub enum Workload {
     Locks,
     /// Event streams and their consumers.
     Events,
+    /// A replicated type with maps, plain fields and deadlines.
+    Types,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: &[Self] = &[Self::Keys, Self::Locks, Self::Events];
+    pub const ALL: &[Self] = &[Self::Keys, Self::Locks, Self::Events, Self::Types];
 
     /// Returns the name of the workload on the command line.
     pub const fn name(self) -> &'static str {
@@ -23,6 +25,7 @@ impl Workload {
             Self::Keys => "keys",
             Self::Locks => "locks",
             Self::Events => "events",
+            Self::Types => "types",
         }
     }
 }

@@ -82,6 +82,12 @@ fn events_match_their_model_on_each_driver() {
 }
 
 #[test]
+fn replicated_type_matches_its_model_on_each_driver() {
+    let cases = ["commands", "deadlines", "deadlines left in the past", "removals"];
+    search_service(Workload::Types, &cases);
+}
+
+#[test]
 fn no_seed_shows_a_violation_with_moves() {
     let run = |seed| {
         run_moves(seed, &mut |_| {}).unwrap_or_else(|violation| {

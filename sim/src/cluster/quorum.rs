@@ -42,24 +42,31 @@ pub struct QuorumSubject {
     scenario: Option<Scenario>,
     control: Control,
     crash: Option<Crash>,
+    /// Whether to use as few nodes and signatures as will do.
+    is_small: bool,
 }
 
 impl QuorumSubject {
     /// Creates a subject that runs `scenario`, or lets the seed pick one if it is `None`.
     pub const fn new(scenario: Option<Scenario>) -> Self {
-        Self { scenario, control: Control::None, crash: None }
+        Self { scenario, control: Control::None, crash: None, is_small: false }
     }
 
     /// Creates a subject with a negative control.
     pub const fn broken(scenario: Scenario, control: Control) -> Self {
-        Self { scenario: Some(scenario), control, crash: None }
+        Self { scenario: Some(scenario), control, crash: None, is_small: false }
     }
 
     /// Creates a short run of four honest validators. The only fault is a power cut of the
     /// validator at `machine_index` after `at` effects.
     pub const fn crashing(machine_index: usize, at: u64) -> Self {
         let (scenario, crash) = (Some(Scenario::Blackouts), Some(Crash { machine_index, at }));
-        Self { scenario, control: Control::None, crash }
+        Self { scenario, control: Control::None, crash, is_small: false }
+    }
+
+    /// Creates a subject with few validators, which are all honest.
+    pub(super) const fn small() -> Self {
+        Self { is_small: true, ..Self::new(Some(Scenario::Swarm)) }
     }
 }
 
@@ -67,7 +74,8 @@ impl Subject for QuorumSubject {
     fn draw(&self, rng: &mut fastrand::Rng) -> Group {
         let any = Scenario::ALL[rng.usize(..Scenario::ALL.len())];
         let asked = self.scenario.unwrap_or(any);
-        let changes = asked == Scenario::Changes || self.scenario.is_none() && rng.u8(..4) == 0;
+        let changes = asked == Scenario::Changes
+            || (self.scenario.is_none() || self.is_small) && rng.u8(..4) == 0;
         let scenario = match asked {
             Scenario::Changes => Scenario::ALL[rng.usize(..Scenario::ALL.len() - 1)],
             asked => asked,
@@ -84,6 +92,8 @@ impl Subject for QuorumSubject {
         };
         let nodes = match (scenario, model) {
             _ if self.crash.is_some() => 4,
+            (_, FaultModel::Crash) if self.is_small => 3,
+            _ if self.is_small => 4,
             (Scenario::Swarm | Scenario::Blackouts, _) => [1, 2, 3, 4, 4, 5, 7][rng.usize(..7)],
             // Start with few founders, which lose their disks after other nodes have joined.
             (Scenario::LostDisks, FaultModel::Byzantine) if changes => {
@@ -112,7 +122,7 @@ impl Subject for QuorumSubject {
         let twins = if scenario == Scenario::Twins { byzantine_nodes.len() } else { 0 };
         let mut all = nodes;
         if changes {
-            all = (nodes + rng.u64(1..=3)).min(NODES_MAX);
+            all = (nodes + if self.is_small { 1 } else { rng.u64(1..=3) }).min(NODES_MAX);
             swarm.operator_interval = Some(swarm.timeout / [2, 4, 8][rng.usize(..3)]);
             // `LyingPeer` runs are already extended for snapshots, which is enough for changes.
             if scenario != Scenario::LyingPeer {
@@ -135,10 +145,10 @@ impl Subject for QuorumSubject {
             tolerated.saturating_sub(byzantine_nodes.len()).min(if losses > 0 { 0 } else { 3 });
         swarm.heals_majority_only &= swarm.stays_broken > 0;
 
-        let schemes = changes && rng.u8(..4) == 0;
+        let schemes = changes && !self.is_small && rng.u8(..4) == 0;
         let scheme = match rng.u8(..32) {
             // These runs put signatures into decided batches, so replay needs deterministic ones.
-            _ if changes || scenario == Scenario::Invent => Scheme::Ed25519,
+            _ if changes || self.is_small || scenario == Scenario::Invent => Scheme::Ed25519,
             0 => Scheme::Hybrid,
             1 => Scheme::MlDsa65,
             _ => Scheme::Ed25519,
@@ -154,7 +164,7 @@ impl Subject for QuorumSubject {
         let keys: Vec<_> = (1..=all).map(|number| keyring::key(scheme, number)).collect();
         let (first, _) = keys.split_at(founders.len());
         // Signature verification dominates short runs, so the nodes usually share its results.
-        let is_thorough = rng.u8(..16) == 0;
+        let is_thorough = !self.is_small && rng.u8(..16) == 0;
         let signatures = (!is_thorough).then(Signatures::default);
         let mut config = QuorumConfig::default();
         let timeout = swarm.timeout;

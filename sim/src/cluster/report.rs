@@ -18,7 +18,7 @@ pub struct ClusterReport {
     pub judged: u64,
     /// Changes that the watcher got.
     pub watched: u64,
-    /// What happened to locks or event streams.
+    /// What happened to locks, event streams or a replicated type.
     pub service: Coverage,
     /// Injected faults of all kinds, excluding lost messages.
     pub faults: u64,

@@ -6,7 +6,6 @@ use quorate_storage::LogConfig;
 use quorate_transport_memory::LinkFaults;
 
 use crate::node::Settings;
-use crate::workload::Workload;
 
 pub(super) const MS: Duration = Duration::from_millis(1);
 
@@ -184,7 +183,7 @@ impl Swarm {
             frames_in_flight_max: if bulk { 1 << 16 } else { [64, 1 << 16][rng.usize(..2)] },
             log: log_config(bulk),
             forward: rng.u8(..10) > 0,
-            workload: Workload::Keys,
+            register: |builder| builder,
         };
         // A list that exceeds the session limit is refused whole, so only large sessions use lists.
         let list_max = if bulk {

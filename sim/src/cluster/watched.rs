@@ -19,8 +19,7 @@ use quorate_replicator::{
 use quorate_storage::{Body, Entry, Index, Record, Seq, SimDisk};
 
 use super::quorum::byzantine::{ByzantineConfig, ByzantineEngine};
-use crate::node::{CLUSTER, Node, StartParams, machine};
-use crate::workload::Workload;
+use crate::node::{CLUSTER, Node, Register, StartParams, machine};
 
 /// An observed action of an engine.
 #[derive(Clone, Debug)]
@@ -64,7 +63,7 @@ pub(super) trait Opens: fmt::Debug {
         node: NodeId,
         founders: &[NodeId],
         disk: SimDisk,
-        workload: Workload,
+        register: Register,
     ) -> Result<(), OpenError>;
 }
 
@@ -121,14 +120,14 @@ impl<D: EngineDriver> Opens for Opener<D> {
         node: NodeId,
         founders: &[NodeId],
         disk: SimDisk,
-        workload: Workload,
+        register: Register,
     ) -> Result<(), OpenError> {
         let mut host = HostConfig::default();
         host.cluster = Some(ClusterId::new(CLUSTER));
         host.disk = Some(Arc::new(disk));
         let mut env = Env::new(node, "sim", Arc::new(MonotonicClock::new()), 1);
         (env.members, env.durability) = (founders.to_vec(), Durability::Disk);
-        let make = |_: GroupId| machine(workload, None).0;
+        let make = |_: GroupId| machine(register, None).0;
         Hosted::new((self.driver)(node), host).verify(&self.config, &env, &make).map(drop)
     }
 }

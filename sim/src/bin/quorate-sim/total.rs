@@ -129,10 +129,9 @@ impl Total {
     }
 }
 
-/// Formats what happened to locks or event streams. Returns an empty string if nothing did.
+/// Formats what happened to the service. Returns an empty string if nothing did.
 fn service(coverage: &Coverage) -> String {
-    let cases = coverage.cases().map(|(case, count)| format!("{count} {case}"));
-    let cases = cases.collect::<Vec<_>>().join(", ");
+    let cases = coverage.to_string();
     if cases.is_empty() { cases } else { format!("; {cases}") }
 }
 

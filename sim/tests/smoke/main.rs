@@ -1,5 +1,7 @@
 //! One simulation of each driver. The searches in `seeds.rs` need an optimised build.
 
+mod simulation;
+
 use quorate_sim::{QuorumSubject, RaftSubject, Scenario, Workload, run, run_cluster, run_with};
 
 const SEED: u64 = 1;
@@ -29,6 +31,13 @@ fn locks_and_events_match_their_models_across_an_upgrade() {
         let has = |name| report.service.cases().any(|(case, _)| case == name);
         assert!(has("operations") && has("operations at an old protocol version"), "{report:?}");
     }
+}
+
+#[test]
+fn replicated_type_matches_its_model_across_an_upgrade() {
+    let report = run_with(Workload::Types, SEED, &mut |_| {}).unwrap();
+    let has = |name| report.service.cases().any(|(case, _)| case == name);
+    assert!(has("commands") && has("activations at an old protocol version"), "{report:?}");
 }
 
 #[test]
