@@ -313,7 +313,7 @@ impl AdminError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Unsupported { .. } => ErrorKind::Invalid,
-            Self::Refused { reason } => ErrorKind::Invalid.unless_denial(reason),
+            Self::Refused { reason } => ErrorKind::Conflict.unless_denial(reason),
             Self::NotLeader { .. } | Self::Unreachable { .. } => ErrorKind::Unavailable,
             Self::Unfinished { .. } => ErrorKind::OutcomeUnknown,
             Self::Closed => ErrorKind::Closed,
