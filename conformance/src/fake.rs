@@ -293,6 +293,10 @@ impl<S: Script> Replicator for FakeReplicator<S> {
     // A script sees only the frames of calls that wait for its decision.
     fn end_session(&self, _: Frame) {}
 
+    fn now(&self) -> std::time::Instant {
+        std::time::Instant::now()
+    }
+
     fn poll_budget(&self, _: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }

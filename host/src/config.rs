@@ -63,6 +63,10 @@ pub struct HostConfig {
     /// Overrides the disk of a durable node, for example to inject faults or count writes. With
     /// `None`, the files are in the node's data directory.
     pub disk: Option<Arc<dyn Disk>>,
+    /// Whether `disk` is in memory, never blocks or fills, and ends with the transport's network.
+    /// A durable node needs this to run in lockstep with a test.
+    #[doc(hidden)]
+    pub is_disk_simulated: bool,
 }
 
 impl Default for HostConfig {
@@ -89,6 +93,7 @@ impl Default for HostConfig {
             log: LogConfig::default(),
             checkpoint_cache_bytes: 8 << 20,
             disk: None,
+            is_disk_simulated: false,
         }
     }
 }

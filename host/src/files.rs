@@ -11,6 +11,7 @@ use quorate_storage::{
 
 use crate::HostConfig;
 use crate::command::{Command, ForGroup};
+use crate::lockstep::SteppedLog;
 use crate::shared::Shared;
 
 /// A record may fill at most half a segment. The largest record is a full batch plus one frame of
@@ -36,6 +37,8 @@ pub(crate) enum LogSide {
     Thread(LogThread),
     /// A log in memory never blocks, so a round writes it directly.
     Inline(Box<Log>),
+    /// Written by the rounds of a node in lockstep.
+    Stepped(Box<SteppedLog>),
 }
 
 /// Opens the stores of the node that `env` describes.
@@ -128,6 +131,9 @@ impl Files {
         if durability == Durability::Memory {
             return Ok(Self { log: LogSide::Inline(Box::new(log)), directory });
         }
+        if shared.inbox.is_lockstep() {
+            return Ok(Self { log: LogSide::Stepped(Box::new(SteppedLog::new(log))), directory });
+        }
         let inbox = Arc::clone(&shared.inbox);
         let on_durable: OnDurable = Box::new(move |durable| match durable {
             Ok(durable) => inbox.report_all(durable.iter().map(|(group, seq)| {
@@ -150,6 +156,7 @@ impl Files {
         let closed = match self.log {
             LogSide::Thread(thread) => thread.close(),
             LogSide::Inline(mut log) => log.close().map(drop),
+            LogSide::Stepped(mut stepped) => stepped.log.close().map(drop),
         };
         drop(self.directory);
         closed.map_err(|error| error.to_string())
@@ -161,7 +168,7 @@ impl LogSide {
     pub(crate) fn is_full(&self) -> bool {
         match self {
             Self::Thread(thread) => thread.health() == Health::Full,
-            Self::Inline(_) => false,
+            Self::Inline(_) | Self::Stepped(_) => false,
         }
     }
 
@@ -169,7 +176,7 @@ impl LogSide {
     pub(crate) fn take_low_space(&self) -> bool {
         match self {
             Self::Thread(thread) => thread.take_low_space(),
-            Self::Inline(_) => false,
+            Self::Inline(_) | Self::Stepped(_) => false,
         }
     }
 
@@ -177,7 +184,7 @@ impl LogSide {
     pub(crate) fn stall_detector(&self) -> Option<StallDetector> {
         match self {
             Self::Thread(thread) => Some(thread.stall_detector()),
-            Self::Inline(_) => None,
+            Self::Inline(_) | Self::Stepped(_) => None,
         }
     }
 
@@ -188,6 +195,7 @@ impl LogSide {
     ) -> Result<(), LogError> {
         match self {
             Self::Thread(thread) => thread.submit(group, writes),
+            Self::Stepped(stepped) => stepped.log.submit(group, writes),
             Self::Inline(log) => {
                 // Readers must not find entries that are gone.
                 let removes = writes.iter().any(|(_, _, record)| {

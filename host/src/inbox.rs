@@ -10,6 +10,7 @@
 //!    rounds never overlap, and no thread waits for a round of another.
 //! 2. A runner that returns the consumer also finds a runner for the commands that have arrived
 //!    meanwhile, and brings the engine thread's alarm forward if necessary.
+//! 3. An inbox in lockstep has no engine thread and no timers. The task takes the thread's reports.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -32,7 +33,7 @@ pub(crate) trait Consumer<T>: Send {
     /// Drains `commands`. Must not panic, and may queue further commands.
     fn round(&mut self, commands: &mut Vec<T>) -> Round;
 
-    /// Called on the engine thread after the last round.
+    /// Called after the last round: on the engine thread, or in lockstep by that round's runner.
     fn end(self: Box<Self>);
 }
 
@@ -72,6 +73,7 @@ pub(crate) struct Inbox<T> {
     wake_thread: Condvar,
     /// The queue length at which client requests are refused.
     requests_max: usize,
+    is_lockstep: bool,
 }
 
 struct State<T> {
@@ -127,7 +129,28 @@ impl<T> Inbox<T> {
             alarm: None,
             sleep: None,
         };
-        Self { state: Mutex::new(state), wake_thread: Condvar::new(), requests_max }
+        Self {
+            state: Mutex::new(state),
+            wake_thread: Condvar::new(),
+            requests_max,
+            is_lockstep: false,
+        }
+    }
+
+    /// Creates an inbox without an engine thread. It needs [`begin`](Self::begin) and the task.
+    pub(crate) fn lockstep(requests_max: usize) -> Self {
+        Self { is_lockstep: true, ..Self::new(requests_max, Placement::new(true)) }
+    }
+
+    pub(crate) const fn is_lockstep(&self) -> bool {
+        self.is_lockstep
+    }
+
+    /// Runs the first round of an inbox in lockstep.
+    pub(crate) fn begin(&self, consumer: Box<dyn Consumer<T>>) {
+        let mut state = self.lock();
+        state.resting = Some((consumer, Vec::new()));
+        self.step(self.round(state, Runner::Caller), 0);
     }
 
     /// Notifies `observer` from now on, for as long as it exists. All rounds must be placed on the
@@ -226,6 +249,9 @@ impl<T> Inbox<T> {
 
     /// Finds a runner for the waiting commands. The calling thread runs at most `rounds` rounds.
     fn dispatch<'a>(&'a self, mut state: Locked<'a, T>, mut rounds: u32) {
+        if self.is_lockstep {
+            return self.step(state, rounds);
+        }
         let mut task = None;
         while state.resting.is_some() && state.called.is_none() && !state.waiting.is_empty() {
             match state.placement.choose() {
@@ -248,6 +274,25 @@ impl<T> Inbox<T> {
             self.wake_thread.notify_one();
         }
         task.into_iter().for_each(Waker::wake);
+    }
+
+    /// Dispatches in lockstep. The choice of a runner must not depend on how long rounds take.
+    fn step<'a>(&'a self, mut state: Locked<'a, T>, rounds: u32) {
+        let is_due =
+            |state: &State<T>| state.resting.is_some() && !state.ended && !state.waiting.is_empty();
+        for _ in 0..rounds {
+            if is_due(&state) {
+                state = self.round(state, Runner::Caller);
+            }
+        }
+        state.called = is_due(&state).then_some(Runner::Task);
+        let ended = if state.ended { state.resting.take() } else { None };
+        let task = if is_due(&state) || state.ended { state.task.take() } else { None };
+        drop(state);
+        task.into_iter().for_each(Waker::wake);
+        if let Some((consumer, _)) = ended {
+            consumer.end();
+        }
     }
 
     /// Runs a round with the inbox unlocked. The caller must then [dispatch](Self::dispatch).

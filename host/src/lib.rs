@@ -25,6 +25,7 @@ mod group_slot;
 mod hosted;
 mod inbox;
 mod listeners;
+mod lockstep;
 mod meter;
 mod network;
 mod node;

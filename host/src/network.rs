@@ -132,18 +132,16 @@ impl Network {
         self.transport.peers().into_iter().map(|(peer, _)| peer)
     }
 
-    /// Closes the transport and the snapshot transfers, and waits for both.
-    pub(crate) fn close(self) {
+    /// Closes the transport and the snapshot transfers in a task, and then drops `guard`.
+    pub(crate) fn close(self, guard: impl Send + 'static) {
         let Self { transport, snapshots, runtime, .. } = self;
-        // Spawn a task, because this thread is outside the runtime. A runtime that has shut down
-        // drops the task, and has already dropped those of the network.
-        let (ended, wait) = std::sync::mpsc::channel::<()>();
+        // A runtime that has shut down drops the task, and has already dropped those of the
+        // network.
         runtime.spawn(async move {
             transport.close().await;
             snapshots.close().await;
-            drop(ended);
+            drop(guard);
         });
-        let _ = wait.recv();
     }
 }
 
@@ -176,7 +174,7 @@ async fn inspected(
     inspector: Option<&Arc<dyn Inspector>>,
     from: NodeId,
     packet: Packet,
-    length: usize,
+    is_inline: bool,
 ) -> Option<Packet> {
     let Some(inspector) = inspector else { return Some(packet) };
     let needs_inspection = match &packet {
@@ -196,7 +194,7 @@ async fn inspected(
         Packet::Forward(forward) => inspector.admits_batch(&forward.batch).then_some(packet),
         _ => Some(packet),
     };
-    if length <= INLINE_INSPECTION_BYTES_MAX {
+    if is_inline {
         return inspect();
     }
     tokio::task::spawn_blocking(inspect).await.ok()?
@@ -213,7 +211,8 @@ impl Inbound for Receiver {
         let share = u32::try_from(message.len().clamp(1, WAITING_BYTES_MAX))
             .expect("clamped to fit in u32");
         let Ok(permit) = Arc::clone(capacity).acquire_many_owned(share).await else { return };
-        let Some(packet) = inspected(inspector.as_ref(), from, packet, message.len()).await else {
+        let is_inline = message.len() <= INLINE_INSPECTION_BYTES_MAX || self.inbox.is_lockstep();
+        let Some(packet) = inspected(inspector.as_ref(), from, packet, is_inline).await else {
             return;
         };
         self.inbox.report(Command::Packet(from, group.number() as usize, packet, permit));

@@ -428,6 +428,14 @@ impl Replicator for HostNode {
         Ok(reached.unwrap_or(routed))
     }
 
+    fn now(&self) -> std::time::Instant {
+        if !self.shared.inbox.is_lockstep() {
+            return std::time::Instant::now();
+        }
+        let _context = self.runtime.enter();
+        tokio::time::Instant::now().into_std()
+    }
+
     fn poll_budget(&self, context: &mut Context<'_>) -> Poll<()> {
         coop::poll_proceed(context).map(|budget| budget.made_progress())
     }
@@ -695,7 +703,11 @@ impl HostNode {
 
     fn begin_close(&self) {
         if !self.shared.closing.send_replace(true) {
-            self.shared.inbox.report_to_thread(Command::Close);
+            match &self.shared.inbox {
+                // The task may have ended with its runtime.
+                inbox if inbox.is_lockstep() => inbox.report(Command::Close),
+                inbox => inbox.report_to_thread(Command::Close),
+            }
         }
     }
 }

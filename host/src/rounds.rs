@@ -14,9 +14,9 @@ use quorate_engine::engine::Input;
 use quorate_engine::{Backlog, catch_panic};
 use quorate_replicator::{Clock, NodeId};
 
-use crate::command::Command;
+use crate::command::{Command, ForGroup};
 use crate::evidence::EvidenceLog;
-use crate::files::Files;
+use crate::files::{Files, LogSide};
 use crate::group_slot::GroupSlot;
 use crate::inbox::{Consumer, Round};
 use crate::meter::Meter;
@@ -85,6 +85,7 @@ impl Rounds {
         for command in commands.drain(..) {
             self.handle(now, command);
         }
+        self.flush_stepped_log(now);
         self.check_disk_space();
         self.check_peers(now);
         self.schedule.wake_expired(now);
@@ -101,12 +102,19 @@ impl Rounds {
     }
 
     /// Returns how long after `now` the next round is due if no command arrives.
-    fn next_within(&self, now: Duration) -> Option<Duration> {
+    fn next_within(&mut self, now: Duration) -> Option<Duration> {
         if self.schedule.due() > 0 {
+            if self.shared.inbox.is_lockstep() {
+                self.shared.inbox.report(Command::Tick);
+            }
             return Some(Duration::ZERO);
         }
         let network = self.network.as_ref().map(Network::wake_at);
-        let wake = [self.schedule.wake_at(), network].into_iter().flatten().min();
+        let flush = match &mut self.files.log {
+            LogSide::Stepped(log) => log.schedule(now),
+            _ => None,
+        };
+        let wake = [self.schedule.wake_at(), network, flush].into_iter().flatten().min();
         let wake = match &self.runtime_time {
             Some(time) => {
                 time.wake_at(wake, self.full);
@@ -157,6 +165,19 @@ impl Rounds {
         self.schedule.wake_all();
         for slot in &mut self.groups {
             slot.core.fail(cause, &mut slot.effects);
+        }
+    }
+
+    fn flush_stepped_log(&mut self, now: Duration) {
+        let LogSide::Stepped(log) = &mut self.files.log else { return };
+        match log.flush(now) {
+            Ok(durable) => {
+                for (group, seq) in durable {
+                    let group = group.number() as usize;
+                    self.handle(now, Command::Group(group, ForGroup::Durable(seq)));
+                }
+            }
+            Err(error) => self.handle(now, Command::LogFailed(error.to_string())),
         }
     }
 

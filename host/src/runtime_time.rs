@@ -40,8 +40,11 @@ impl RuntimeTime {
         groups: usize,
     ) -> Self {
         let hold = Arc::new(Hold { runtime: runtime.clone(), state: Mutex::default() });
-        hold.busy();
-        inbox.observe(Arc::downgrade(&hold) as _);
+        // In lockstep the runtime sees all the work.
+        if !inbox.is_lockstep() {
+            hold.busy();
+            inbox.observe(Arc::downgrade(&hold) as _);
+        }
         let (deadline, deadlines) = watch::channel(None);
         runtime.spawn(tick(deadlines, Arc::clone(&env.clock), Arc::clone(inbox)));
         Self {
@@ -158,6 +161,7 @@ async fn tick(
     loop {
         let left = deadline.unwrap_or_default().saturating_sub(clock.now());
         tokio::select! {
+            biased;
             changed = deadlines.changed() => match changed {
                 Ok(()) => deadline = *deadlines.borrow_and_update(),
                 Err(_) => return,

@@ -27,10 +27,10 @@ use crate::routing::Routing;
 use crate::runtime_time::RuntimeTime;
 use crate::schedule::Schedule;
 use crate::shared::Shared;
-use crate::snapshots::{OnSnapshot, Snapshots};
+use crate::snapshots::{OnSnapshot, Snapshots, SnapshotsConfig};
 use crate::watchdog::Watchdog;
 use crate::workers::CloseDeadline;
-use crate::{HostConfig, workers};
+use crate::{HostConfig, lockstep, workers};
 
 /// Opens the data directory, recovers its state, and starts the threads.
 pub(crate) fn start(
@@ -47,18 +47,21 @@ pub(crate) fn start(
     let opened = files::open(driver.name(), config, &env, &*machine, DataMode::Create)?;
     let now = env.clock.now();
     let machines = machines(machine, config.all_groups())?;
+    let may_inline = config.inline_rounds && !machines.iter().any(|machine| machine.may_block());
+    let lockstep_seed = lockstep::seed(config, &env, &runtime).filter(|_| may_inline);
     // A paused runtime must see the node as busy or idle, which only the engine thread tracks.
-    let inline = config.inline_rounds
-        && !env.clock.follows_runtime()
-        && !machines.iter().any(|machine| machine.may_block());
-    let inbox = Arc::new(Inbox::new(config.requests_max, Placement::new(inline)));
+    let inline = may_inline && !env.clock.follows_runtime();
+    let inbox = Arc::new(match lockstep_seed {
+        Some(_) => Inbox::lockstep(config.requests_max),
+        None => Inbox::new(config.requests_max, Placement::new(inline)),
+    });
     let (mut slots, mut stores) = (Vec::new(), Vec::new());
     for ((number, stored), machine) in (0..).zip(opened.groups).zip(machines) {
         let mut checkpoint = stored.checkpoint()?;
         let start = Start {
             members: env.members.clone(),
             incarnation: opened.directory.store(),
-            seed: env.seed.wrapping_add(number),
+            seed: lockstep_seed.unwrap_or(env.seed).wrapping_add(number),
             machine,
             checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
             log: stored.recovered,
@@ -133,13 +136,17 @@ pub(crate) fn start(
         meter: Meter::new(Arc::clone(&shared), Arc::clone(&env.clock)),
         ended: None,
     };
-    let served = Arc::clone(&inbox);
-    std::thread::Builder::new()
-        .name("quorate-engine".into())
-        .spawn(move || served.run_thread(Box::new(rounds)))
-        .map_err(thread_failed)?;
+    if inbox.is_lockstep() {
+        inbox.begin(Box::new(rounds));
+    } else {
+        let served = Arc::clone(&inbox);
+        std::thread::Builder::new()
+            .name("quorate-engine".into())
+            .spawn(move || served.run_thread(Box::new(rounds)))
+            .map_err(thread_failed)?;
+    }
     // A node without a transport must keep working when its runtime is idle or gone.
-    if inline && env.transport.is_some() {
+    if inbox.is_lockstep() || inline && env.transport.is_some() {
         runtime.spawn(async move { inbox.run_task().await });
     }
     Ok(Arc::new(HostNode {
@@ -210,10 +217,11 @@ fn snapshots(
     config: &HostConfig,
     inbox: &Arc<Inbox<Command>>,
 ) -> Snapshots {
+    let config = SnapshotsConfig { is_lockstep: inbox.is_lockstep(), ..config.snapshots.clone() };
     let inbox = Arc::clone(inbox);
     let on_snapshot: OnSnapshot = Arc::new(move |group, report| {
         let report = Command::Group(group.number() as usize, ForGroup::Snapshot(report));
         inbox.report_to_thread(report);
     });
-    Snapshots::new(Arc::clone(transport), runtime.clone(), config.snapshots.clone(), on_snapshot)
+    Snapshots::new(Arc::clone(transport), runtime.clone(), config, on_snapshot)
 }

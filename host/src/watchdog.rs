@@ -46,6 +46,10 @@ impl Watchdog {
         clock: Arc<dyn Clock>,
     ) -> io::Result<Arc<Self>> {
         let watchdog = Arc::new(Self { inbox, clock, state: Mutex::default() });
+        // In lockstep, no caller runs while a round blocks.
+        if watchdog.inbox.is_lockstep() {
+            return Ok(watchdog);
+        }
         let weak = Arc::downgrade(&watchdog);
         let thread = Worker::start("quorate-watchdog", move |jobs| {
             while jobs.recv().is_ok() {
@@ -98,7 +102,7 @@ impl Watchdog {
 impl State {
     fn add(&mut self, deadline: Duration, waker: Waker) -> usize {
         if !std::mem::replace(&mut self.is_checking, true)
-            && let Some(thread) = &self.thread
+            && let Some(thread) = &mut self.thread
         {
             thread.submit(());
         }

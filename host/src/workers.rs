@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fmt::Display;
+use std::fmt::{self, Debug, Display};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
@@ -46,11 +46,17 @@ impl CloseDeadline {
     }
 }
 
-/// A thread that runs jobs of one kind until it is dropped or joined.
-#[derive(Debug)]
-pub(crate) struct Worker<J> {
-    jobs: Option<mpsc::Sender<J>>,
-    thread: Option<JoinHandle<()>>,
+/// Runs jobs of one kind until it is dropped or joined.
+pub(crate) enum Worker<J> {
+    Thread(mpsc::Sender<J>, JoinHandle<()>),
+    /// Runs each job when it is submitted, for a node in lockstep.
+    Inline(Box<dyn FnMut(J) + Send>),
+}
+
+impl<J> Debug for Worker<J> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Worker").finish_non_exhaustive()
+    }
 }
 
 impl<J: Send + 'static> Worker<J> {
@@ -61,21 +67,24 @@ impl<J: Send + 'static> Worker<J> {
     ) -> std::io::Result<Self> {
         let (jobs, waiting) = mpsc::channel();
         let thread = std::thread::Builder::new().name(name.into()).spawn(move || work(waiting))?;
-        Ok(Self { jobs: Some(jobs), thread: Some(thread) })
+        Ok(Self::Thread(jobs, thread))
     }
 
     /// Queues a job. The queue stays short: one checkpoint per group, one fetch per subscription.
-    pub(crate) fn submit(&self, job: J) {
-        let jobs = self.jobs.as_ref().expect("no job is submitted after `join`");
-        // The send fails only if the worker has panicked. `join` reports that, and callers that
-        // depend on this job time out.
-        let _ = jobs.send(job);
+    pub(crate) fn submit(&mut self, job: J) {
+        match self {
+            // The send fails only if the worker has panicked. `join` reports that, and callers that
+            // depend on this job time out.
+            Self::Thread(jobs, _) => drop(jobs.send(job)),
+            Self::Inline(work) => work(job),
+        }
     }
 
     /// Waits for the thread to finish its queued jobs. Returns `false` if it panicked.
-    pub(crate) fn join(mut self) -> bool {
-        self.jobs = None;
-        self.thread.take().is_none_or(|thread| thread.join().is_ok())
+    pub(crate) fn join(self) -> bool {
+        let Self::Thread(jobs, thread) = self else { return true };
+        drop(jobs);
+        thread.join().is_ok()
     }
 }
 
@@ -100,8 +109,11 @@ pub(crate) fn checkpoints(
 ) -> std::io::Result<Worker<CheckpointWork>> {
     let peak_pairs = stores.iter().map(|store| pairs_of(store)).collect();
     let waiting = BTreeMap::new();
-    let checkpoints =
+    let mut checkpoints =
         Checkpoints { stores, snapshots, reader, inbox, deadline, waiting, peak_pairs };
+    if checkpoints.inbox.is_lockstep() {
+        return Ok(Worker::Inline(Box::new(move |job| checkpoints.take(job))));
+    }
     Worker::start("quorate-checkpoint", |jobs| checkpoints.work(&jobs))
 }
 
@@ -257,6 +269,7 @@ pub(crate) fn fetches(
     reader: LogReader,
     inbox: Arc<Inbox<Command>>,
 ) -> std::io::Result<Worker<FetchJob>> {
+    let is_lockstep = inbox.is_lockstep();
     let work = move |(group_index, fetch): FetchJob| {
         let group = Group::new(u32::try_from(group_index).expect("a group index fits in u32"));
         let first = fetch.range.start;
@@ -276,6 +289,9 @@ pub(crate) fn fetches(
             ForGroup::Fetched(fetch.reader, fetched),
         ));
     };
+    if is_lockstep {
+        return Ok(Worker::Inline(Box::new(work)));
+    }
     Worker::start("quorate-reader", |jobs| jobs.into_iter().for_each(work))
 }
 
@@ -339,7 +355,7 @@ mod tests {
             );
             let stores = vec![Arc::new(open.unwrap())];
             let inbox = Arc::new(Inbox::new(1, Placement::new(false)));
-            let worker =
+            let mut worker =
                 checkpoints(stores, None, log.reader(), inbox, CloseDeadline::default()).unwrap();
             let pair = move |number: u32| Pair {
                 key: Bytes::copy_from_slice(&number.to_be_bytes()),

@@ -6,7 +6,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_core::Stream;
@@ -134,6 +134,14 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
         level: Consistency,
         within: Duration,
     ) -> Result<Position, ReadError>;
+
+    /// Returns the time by which a call with several steps divides its timeout.
+    ///
+    /// The default is the system's time. A node that repeats a test's run returns the paused time.
+    #[doc(hidden)]
+    fn now(&self) -> Instant {
+        Instant::now()
+    }
 
     /// Returns `Pending` if the calling task has run for so long that other tasks need a turn.
     ///

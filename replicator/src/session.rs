@@ -129,7 +129,7 @@ impl Session {
         mut attempt: Attempt,
         within: Duration,
     ) -> Result<Commit, SessionError> {
-        let now = Instant::now();
+        let now = self.replicator.now();
         // If the deadline overflows, wait for one day.
         let deadline = now.checked_add(within).unwrap_or(now + Duration::from_secs(24 * 60 * 60));
         let mut started_at = Some(now);
@@ -139,7 +139,7 @@ impl Session {
                 Ok(Decision::Reject(rejection)) => match redirection(&attempt.frame, &rejection) {
                     Some(group) => {
                         attempt.ticket.redirect(attempt.frame.id, &attempt.frame.shard, group);
-                        if Instant::now() < deadline {
+                        if self.replicator.now() < deadline {
                             continue;
                         }
                         // Not a rejection: a clone of the attempt may go on.
@@ -160,7 +160,7 @@ impl Session {
                     });
                     return Err(SessionError::timed_out(attempt, self.replicator.health()));
                 }
-                Err(ProposeError::SessionEnded) if Instant::now() < deadline => {
+                Err(ProposeError::SessionEnded) if self.replicator.now() < deadline => {
                     match attempt.ticket.renew(attempt.frame.id) {
                         Ok(true) => continue,
                         Ok(false) => ProposeError::SessionEnded,
@@ -203,7 +203,7 @@ impl Session {
         }
         // Opening and signing take time.
         let now = now.filter(|_| !proposal.start.needs_opening && proposal.signer.is_none());
-        let left = deadline.saturating_duration_since(now.unwrap_or_else(Instant::now));
+        let left = deadline.saturating_duration_since(now.unwrap_or_else(|| self.replicator.now()));
         let outcome = self.replicator.propose(frame.clone(), left).await;
         match &outcome {
             Ok(Decision::Reject(why)) if redirection(frame, why).is_some() => proposal.end(false),
@@ -252,14 +252,14 @@ impl Session {
                 None => Ok(Frame::open_session(frame.id.session, frame.shard.clone())),
             };
             let open = open.map_err(signing_error)?;
-            let left = deadline.saturating_duration_since(Instant::now());
+            let left = deadline.saturating_duration_since(self.replicator.now());
             match self.replicator.propose(open, left).await? {
                 Decision::Accept(_) => return Ok(true),
                 // The frame is not proposed. The next attempt retries the opening.
                 Decision::Timeout | Decision::Undecided => return Ok(false),
                 // The log time of an idle group was stale. This decision updated it, so retry.
                 Decision::Reject(Rejection::Expired)
-                    if signer.is_some() && Instant::now() < deadline => {}
+                    if signer.is_some() && self.replicator.now() < deadline => {}
                 Decision::Reject(rejection) => {
                     return Err(ProposeError::Invalid {
                         reason: format!("the session could not be opened: {rejection}"),

@@ -45,6 +45,14 @@ pub trait Transport: Any + fmt::Debug + Send + Sync + 'static {
         let _ = members;
     }
 
+    /// Returns a seed for the node, if the transport is a simulation that repeats from a seed.
+    ///
+    /// Each node and each of its restarts must get another one. The default is `None`.
+    #[doc(hidden)]
+    fn seed(&self) -> Option<u64> {
+        None
+    }
+
     /// Starts delivering to `inbound`. Called once; messages that arrive earlier are lost.
     fn receive(&self, inbound: Arc<dyn Inbound>);
 

@@ -176,6 +176,10 @@ impl Replicator for AuthorizedReplicator {
         self.caller.end_session(close);
     }
 
+    fn now(&self) -> std::time::Instant {
+        self.caller.now()
+    }
+
     fn poll_budget(&self, context: &mut Context<'_>) -> Poll<()> {
         self.caller.poll_budget(context)
     }

@@ -70,13 +70,13 @@ impl Rounds {
             self.fetches.submit((group, fetch));
         }
         // Store before installing: a checkpoint from this turn is older than the snapshot.
-        if let (Some(job), Some(worker)) = (slot.effects.checkpoint.take(), &self.checkpoints) {
+        if let (Some(job), Some(worker)) = (slot.effects.checkpoint.take(), &mut self.checkpoints) {
             worker.submit(CheckpointWork::Store(group, job));
         }
-        if let (Some(index), Some(worker)) = (slot.effects.install.take(), &self.checkpoints) {
+        if let (Some(index), Some(worker)) = (slot.effects.install.take(), &mut self.checkpoints) {
             worker.submit(CheckpointWork::Install(group, index));
         }
-        if let (Some(index), Some(worker)) = (slot.effects.seal.take(), &self.checkpoints) {
+        if let (Some(index), Some(worker)) = (slot.effects.seal.take(), &mut self.checkpoints) {
             worker.submit(CheckpointWork::Seal(group, index));
         }
         slot.answer();

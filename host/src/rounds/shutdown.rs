@@ -8,17 +8,28 @@ use crate::workers::Worker;
 
 impl Rounds {
     /// Shuts the node down in order and publishes the outcome, including any earlier fault.
-    pub(super) fn shut_down(self) {
+    pub(super) fn shut_down(mut self) {
         self.close_deadline.start();
-        let Self { groups, shared, files, checkpoints, fetches, watchdog, network, ended, .. } =
-            self;
+        // Close the network first, so that no packet arrives and no transfer still uses the files.
+        match self.network.take() {
+            Some(network) if self.shared.inbox.is_lockstep() => {
+                network.close(ReleaseOnDrop(Some(self)));
+            }
+            Some(network) => {
+                let (closing, closed) = std::sync::mpsc::channel::<()>();
+                network.close(closing);
+                let _ = closed.recv();
+                self.release();
+            }
+            None => self.release(),
+        }
+    }
+
+    fn release(self) {
+        let Self { groups, shared, files, checkpoints, fetches, watchdog, ended, .. } = self;
         let fault = groups.iter().find_map(|slot| slot.core.faulted());
         let ended = ended.expect("the last round records why the node ends");
         let mut outcome = ended.and_then(|()| fault.map_or(Ok(()), |cause| Err(cause.to_owned())));
-        // Close the network first, so that no packet arrives and no transfer still uses the files.
-        if let Some(network) = network {
-            network.close();
-        }
         // Shutdown must finish even if a state machine panics in `drop`.
         let mut joined = catch_panic(|| drop(groups)).is_ok();
         shared.inbox.close().into_iter().for_each(Command::reply_closed);
@@ -32,5 +43,14 @@ impl Rounds {
         }
         shared.listeners.end();
         shared.closed.send_replace(Some(outcome));
+    }
+}
+
+/// Finishes the shutdown of a node in lockstep, which has no thread that could wait for it.
+struct ReleaseOnDrop(Option<Rounds>);
+
+impl Drop for ReleaseOnDrop {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Rounds::release);
     }
 }

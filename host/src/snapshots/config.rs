@@ -32,6 +32,8 @@ pub struct SnapshotsConfig {
     ///
     /// A transfer pins its checkpoint, which keeps the checkpoint file from reusing that space.
     pub stalled_after: Duration,
+    /// Whether work on files runs in tasks instead of blocking threads.
+    pub(crate) is_lockstep: bool,
 }
 
 impl Default for SnapshotsConfig {
@@ -45,6 +47,7 @@ impl Default for SnapshotsConfig {
             kept_for: Duration::from_secs(10 * 60),
             turn: Duration::from_secs(30),
             stalled_after: Duration::from_secs(60),
+            is_lockstep: false,
         }
     }
 }

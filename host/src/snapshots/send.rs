@@ -114,6 +114,7 @@ impl Sending {
             Arc::new(Source { source, shared: Arc::clone(shared), sent: Arc::clone(&sent) });
         let transfer = shared.transport.send_bulk(to, BulkOffer { id, bytes, head }, source);
         tokio::select! {
+            biased;
             sent = transfer => sent.map_err(|error| error.to_string()),
             () = stalled(&sent, stalled_after) => {
                 Err(format!("the transfer made no progress for {stalled_after:?}"))

@@ -118,6 +118,9 @@ impl Shared {
 
     /// Spawns blocking work. Returns `false` if the node is closing.
     pub(super) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) -> bool {
+        if self.config.is_lockstep {
+            return self.spawn(async { work() });
+        }
         let mut state = self.state();
         let Some(tasks) = &mut state.tasks else { return false };
         while tasks.try_join_next().is_some() {}

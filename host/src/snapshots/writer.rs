@@ -59,6 +59,9 @@ impl Writer {
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, String> {
+        if self.shared.config.is_lockstep {
+            return Ok(work(self));
+        }
         let writer = Arc::clone(self);
         let done = tokio::task::spawn_blocking(move || work(&writer)).await;
         done.map_err(|_| "a thread panicked; this is a bug".to_owned())

@@ -4,6 +4,7 @@
 //! at each lock. Their unit tests run under every schedule too, and tests that span modules live
 //! here. A missing wake-up or check causes a deadlock or a wrong answer under some schedule.
 
+#[allow(dead_code, reason = "an inbox in lockstep has no threads to interleave")]
 #[path = "../../src/inbox.rs"]
 mod inbox;
 #[path = "../../src/listeners.rs"]

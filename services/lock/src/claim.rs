@@ -92,6 +92,7 @@ impl Claim {
                     let Keeper { kv, shard, .. } = &self.keeper;
                     let granted = waiting::granted(kv, shard, &self.name, &self.holder);
                     tokio::select! {
+                        biased;
                         _ = timeout_at(until, granted) => {}
                         () = caller.closed() => {}
                     }

@@ -75,6 +75,7 @@ impl Keeper {
     pub(crate) async fn hold(&self, subject: Subject<'_>, holding: Holding) {
         let Holding { sent_at, until, mut ended } = holding;
         let end = tokio::select! {
+            biased;
             end = &mut ended => end,
             () = self.renew(subject, sent_at, &until) => ended.await,
             // Work may still run under the lock, so only its guard may release it.

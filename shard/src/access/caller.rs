@@ -89,7 +89,7 @@ impl Caller {
         within: Duration,
     ) -> impl Future<Output = Result<Decision, ProposeError>> + Send {
         async move {
-            let started = Instant::now();
+            let started = self.now();
             // The rare steps are boxed, so that this future stays small.
             let rest = match self.propose_once(&frame, within).await {
                 outcome if is_denied(&outcome) || is_reused(&outcome) => {
@@ -109,7 +109,7 @@ impl Caller {
         started: Instant,
         within: Duration,
     ) -> Result<Decision, ProposeError> {
-        let left = || within.saturating_sub(started.elapsed());
+        let left = || within.saturating_sub(self.now() - started);
         if is_denied(&outcome) && self.refresh(slice::from_ref(&frame), &left).await {
             outcome = self.propose_once(&frame, left()).await;
         }
@@ -229,14 +229,14 @@ impl Caller {
             return Decision::Reject(Rejection::IdReused);
         }
         let Ok(attributed) = self.attribute(&frame) else { return Decision::Timeout };
-        let started = Instant::now();
+        let started = self.now();
         match self.replicator.propose(attributed, within).await {
             Ok(Decision::Reject(Rejection::IdReused)) => {}
             outcome => return outcome.unwrap_or(Decision::Timeout),
         }
         let policy = self.shards.policy(&frame.shard);
         let may_read = policy.allows(&self.principal, Right::Read, &frame.shard);
-        let left = within.saturating_sub(started.elapsed());
+        let left = within.saturating_sub(self.now() - started);
         let decision = self.replicator.propose(frame, left).await.unwrap_or(Decision::Timeout);
         if may_read { decision } else { without_reply(decision) }
     }
@@ -288,8 +288,8 @@ impl Replicator for Caller {
         if self.is_embedded && !self.shards.has_policy() {
             return self.replicator.propose_many(frames, within).await;
         }
-        let started = Instant::now();
-        let left = || within.saturating_sub(started.elapsed());
+        let started = self.now();
+        let left = || within.saturating_sub(self.now() - started);
         let mut outcome = self.propose_many_once(&frames, within).await;
         if is_denied(&outcome) && self.refresh(&frames, &left).await {
             outcome = self.propose_many_once(&frames, left()).await;
@@ -374,6 +374,10 @@ impl Replicator for Caller {
 
     fn end_session(&self, close: Frame) {
         self.replicator.end_session(close);
+    }
+
+    fn now(&self) -> Instant {
+        self.replicator.now()
     }
 
     fn poll_budget(&self, context: &mut Context<'_>) -> Poll<()> {

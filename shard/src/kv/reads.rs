@@ -439,7 +439,8 @@ impl Applied {
                     self.replicator.read_barrier(shard, level, within).await.map(drop)?
                 }
                 None => {
-                    Box::pin(self.barrier_all(level, Instant::now().checked_add(within))).await?
+                    Box::pin(self.barrier_all(level, self.replicator.now().checked_add(within)))
+                        .await?
                 }
             }
         }
@@ -459,7 +460,7 @@ impl Applied {
             }
             return Ok(());
         }
-        let deadline = Instant::now().checked_add(within);
+        let deadline = self.replicator.now().checked_add(within);
         if consistency != Consistency::Local {
             self.replicator.read_barrier(shard, consistency, within).await?;
         }
@@ -485,7 +486,7 @@ impl Applied {
         }
         // A linearizable barrier covers every acknowledged revision. Waiting longer would only help
         // a caller that guessed a future one.
-        let left = left(deadline);
+        let left = self.left(deadline);
         let replicator = &self.replicator;
         replicator.read_barrier(shard, Consistency::Linearizable, left).await?;
         if !self.read(Some(shard), left, || self.local.has_reached(shard, at_least)).await? {
@@ -499,7 +500,7 @@ impl Applied {
     async fn refresh_all(&self, options: OrgReadOptions) -> Result<(), KvReadError> {
         let OrgReadOptions { consistency, at_least, within } = options;
         self.cooperate(consistency).await;
-        let deadline = Instant::now().checked_add(within);
+        let deadline = self.replicator.now().checked_add(within);
         if consistency != Consistency::Local {
             self.barrier_all(consistency, deadline).await?;
         }
@@ -519,11 +520,16 @@ impl Applied {
         deadline: Option<Instant>,
     ) -> Result<(), ReadError> {
         for shards in self.replicator.shard_of_each_active_group().chunks(BARRIERS_MAX) {
-            let left = left(deadline);
+            let left = self.left(deadline);
             let barrier = |shard| self.replicator.read_barrier(shard, level, left);
             all(shards.iter().map(barrier).collect()).await?;
         }
         Ok(())
+    }
+
+    /// Returns the time until `deadline`. `None` stands for a deadline that overflowed the clock.
+    fn left(&self, deadline: Option<Instant>) -> Duration {
+        deadline.map_or(Duration::MAX, |at| at.saturating_duration_since(self.replicator.now()))
     }
 }
 
@@ -545,11 +551,6 @@ async fn all<T, E>(mut waiting: Vec<impl Future<Output = Result<T, E>> + Unpin>)
         }
     })
     .await
-}
-
-/// Returns the time until `deadline`. `None` stands for a deadline that overflowed the clock.
-fn left(deadline: Option<Instant>) -> Duration {
-    deadline.map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()))
 }
 
 #[cfg(test)]

@@ -123,6 +123,8 @@ pub enum FaultsError {
     },
 }
 
+quorate_replicator::into_error!(FaultsError, Invalid);
+
 /// Whether and when a message arrives. Times refer to the caller's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(clippy::exhaustive_enums, reason = "a message is lost, delivered or duplicated")]

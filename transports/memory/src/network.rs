@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use quorate_replicator::{Inbound, NodeId, PeerState};
 use tokio::time::Instant;
 
-use crate::link::LinkFaults;
+use crate::link::{LinkFaults, mix};
 use crate::node::Node;
 use crate::wire::Wire;
 use crate::{HubConfig, Partition};
@@ -32,6 +32,8 @@ struct Topology {
     partition: Partition,
     /// The faults of newly created wires.
     faults: LinkFaults,
+    /// The number of transports that were created.
+    transports: u64,
 }
 
 impl Network {
@@ -56,6 +58,13 @@ impl Network {
         if let Some(replaced) = replaced {
             self.begin_close(&replaced);
         }
+    }
+
+    /// Returns a seed that no other transport of this network has.
+    pub(crate) fn next_seed(&self) -> u64 {
+        let mut topology = self.topology();
+        topology.transports += 1;
+        mix(mix(self.config.seed, 0), topology.transports)
     }
 
     /// Starts delivering messages and peer states to `inbound`, unless the node has closed.

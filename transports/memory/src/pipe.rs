@@ -139,6 +139,7 @@ impl Pipe {
                     tokio::task::coop::consume_budget().await;
                 }
                 Head::At(moment) => tokio::select! {
+                    biased;
                     () = tokio::time::sleep_until(moment) => {}
                     () = self.filled.notified() => {}
                 },

@@ -20,6 +20,7 @@ use crate::wire::Wire;
 pub struct MemoryTransport {
     node: Arc<Node>,
     network: Arc<Network>,
+    seed: u64,
     // Read for each message, written when a node becomes known.
     routes: RwLock<Routes>,
 }
@@ -33,7 +34,7 @@ struct Routes {
 
 impl MemoryTransport {
     pub(crate) fn new(node: Arc<Node>, network: Arc<Network>) -> Self {
-        Self { node, network, routes: RwLock::default() }
+        Self { node, seed: network.next_seed(), network, routes: RwLock::default() }
     }
 
     /// Runs `with` on the wire to `to`.
@@ -68,6 +69,10 @@ impl Transport for MemoryTransport {
             }
         }
         peers
+    }
+
+    fn seed(&self) -> Option<u64> {
+        Some(self.seed)
     }
 
     fn receive(&self, inbound: Arc<dyn Inbound>) {

@@ -242,6 +242,10 @@ struct Counted {
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl Transport for Counted {
+    fn seed(&self) -> Option<u64> {
+        self.inner.seed()
+    }
+
     fn local_id(&self) -> NodeId {
         self.inner.local_id()
     }

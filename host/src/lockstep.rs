@@ -1,0 +1,57 @@
+//! Runs a node without threads, so that a test in paused time repeats.
+//!
+//! A node is in *lockstep* if its clock follows a single-threaded runtime and its transport has a
+//! seed. All its work then happens on the runtime's thread, in an order that only the seed decides:
+//! rounds, flushes, checkpoints, log reads, snapshots, and the shutdown.
+
+use std::time::Duration;
+
+use quorate_replicator::{Durability, Env};
+use quorate_storage::{Group, Log, LogError, Seq};
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+use crate::HostConfig;
+
+/// How long a flush takes. A crash in this time loses the writes.
+const FLUSH_TIME: Duration = Duration::from_millis(1);
+
+/// Returns the seed of the node, if it can run in lockstep.
+///
+/// A real disk rules that out. It may block, and it outlives the transport, whose next instance
+/// could repeat a seed that the stored data has already seen.
+pub(crate) fn seed(config: &HostConfig, env: &Env, runtime: &Handle) -> Option<u64> {
+    let can_step = env.clock.follows_runtime()
+        && runtime.runtime_flavor() == RuntimeFlavor::CurrentThread
+        && (env.durability == Durability::Memory || config.is_disk_simulated);
+    env.transport.as_ref()?.seed().filter(|_| can_step)
+}
+
+/// A durable log that the rounds write themselves.
+#[derive(Debug)]
+pub(crate) struct SteppedLog {
+    pub(crate) log: Log,
+    flush_at: Option<Duration>,
+}
+
+impl SteppedLog {
+    pub(crate) const fn new(log: Log) -> Self {
+        Self { log, flush_at: None }
+    }
+
+    /// Starts a flush if the log needs one, and returns when it ends.
+    pub(crate) fn schedule(&mut self, now: Duration) -> Option<Duration> {
+        self.log.wants_commit().then(|| *self.flush_at.get_or_insert(now + FLUSH_TIME))
+    }
+
+    /// Ends the flush if it is due, and returns the writes that have become durable.
+    pub(crate) fn flush(&mut self, now: Duration) -> Result<Vec<(Group, Seq)>, LogError> {
+        let mut durable = Vec::new();
+        if self.flush_at.take_if(|at| *at <= now).is_some() {
+            while self.log.wants_commit() {
+                durable.extend(self.log.commit()?);
+            }
+            while self.log.maintain()? {}
+        }
+        Ok(durable)
+    }
+}
