@@ -22,6 +22,8 @@ use quorate_replicator::Registry;
 
 #[cfg(feature = "hosted")]
 use self::entry::{Entry, Factory};
+#[cfg(all(feature = "hosted", feature = "testing"))]
+pub(crate) use self::host_config::host_config;
 #[cfg(feature = "hosted")]
 pub use self::switch::SwitchReport;
 use crate::{Config, ConfigError};

@@ -1,4 +1,8 @@
-//! Support for tests of applications: a clock that can be paused, and a network in memory.
+//! Support for tests of applications: a cluster, a clock that can be paused, a network in memory.
+//!
+//! [`Cluster`] runs real nodes that a test crashes, restarts and partitions.
+//!
+//! # Nodes that you open yourself
 //!
 //! Give each node a [`TokioClock`], and pause the runtime's time, for example with
 //! `#[tokio::test(start_paused = true)]`. Time then stands still while a node works, and jumps to
@@ -26,54 +30,38 @@
 //! # }
 //! ```
 //!
-//! For a cluster, create one [`MemoryHub`], and pass `hub.connect(id)` to
+//! For several nodes, create one [`MemoryHub`], and pass `hub.connect(id)` to
 //! [`NodeBuilder::transport`](crate::NodeBuilder::transport) for each node. Open the founders
 //! concurrently, since each waits for the others. The hub can then partition the nodes, and delay
 //! or lose their messages.
+//!
+//! # What a seed repeats
+//!
+//! The nodes of a [`Cluster`] run without threads of their own. So do nodes with a [`TokioClock`],
+//! a [`MemoryHub`] and `durability = "memory"`, on a runtime with one thread. In paused time, the
+//! same program with the same seed then has the same messages, elections, batches, positions, log
+//! times, replies and timeouts, at the same moments. That includes crashes and snapshots.
+//!
+//! These values differ between runs, and do not affect the order of events: the ids of sessions,
+//! lock holders and data directories, hashes of the history, and calendar dates.
+//!
+//! These can change the order:
+//!
+//! - Your own threads, random numbers, and `tokio::select!` without `biased`.
+//! - The random pauses after a conflict in the event store, and the random ids of its consumers.
+//! - Backups and `cold.enabled`, which have threads.
+//! - `inline_rounds = false`, or a state machine that [may block](crate::StateMachine::may_block).
+//! - Long listings of namespaces, and the estimate of `Kv::log_time`. Both count real time.
 
-use std::time::Duration;
+mod clock;
+#[cfg(feature = "hosted")]
+mod cluster;
+#[cfg(feature = "hosted")]
+mod recipe;
 
-use quorate_replicator::Clock;
+pub use clock::TokioClock;
+#[cfg(feature = "hosted")]
+pub use cluster::{Cluster, ClusterBuilder};
 pub use quorate_transport_memory::{
     Counters, FaultsError, HubConfig, LinkFaults, MemoryHub, MemoryTransport,
 };
-use tokio::runtime::Handle;
-use tokio::time::Instant;
-
-/// The time of a tokio runtime, for nodes that are opened in that runtime.
-#[derive(Clone, Debug)]
-pub struct TokioClock {
-    runtime: Handle,
-    start: Instant,
-}
-
-impl TokioClock {
-    /// Creates a clock that follows the current runtime, starting at zero.
-    ///
-    /// # Panics
-    ///
-    /// Outside of a tokio runtime, or if its timers are disabled.
-    pub fn new() -> Self {
-        // Creating a timer fails now if timers are disabled, not later in a task of the node.
-        let start = tokio::time::sleep(Duration::ZERO).deadline();
-        Self { runtime: Handle::current(), start }
-    }
-}
-
-impl Default for TokioClock {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl Clock for TokioClock {
-    fn now(&self) -> Duration {
-        // Outside of the runtime, as on the engine thread, tokio would read the machine's clock.
-        let _context = self.runtime.enter();
-        self.start.elapsed()
-    }
-
-    fn follows_runtime(&self) -> bool {
-        true
-    }
-}

@@ -4,7 +4,7 @@ use quorate_host::{CheckpointPolicy, HostConfig, LogConfig, ProtocolVersion, Ret
 
 use crate::Config;
 
-pub(super) fn host_config(config: &Config) -> HostConfig {
+pub(crate) fn host_config(config: &Config) -> HostConfig {
     let Config { node, shard, limits, checkpoint, snapshot, log, retain, .. } = config;
     let mut host = HostConfig::default();
     host.cluster = node.cluster_id();

@@ -11,6 +11,8 @@ mod leadership;
 #[cfg(feature = "watch")]
 mod moves;
 mod paused_time;
+#[cfg(feature = "local")]
+mod scripted;
 mod stopped;
 mod time;
 mod types;

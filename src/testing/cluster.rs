@@ -1,0 +1,255 @@
+//! A cluster for scripted tests.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_replicator::{Error, ErrorKind, NodeId, Transport as _};
+use quorate_shard::ShardsBuilder;
+use quorate_shard::state::Replicated;
+use quorate_storage::{Keep, SimDisk};
+use quorate_transport_memory::{LinkFaults, MemoryHub, MemoryTransport};
+use tokio::time::{Instant, sleep};
+
+use super::recipe::Recipe;
+use crate::{Config, Node};
+
+/// The most nodes of a cluster. Each has a simulated disk of about 32 MiB.
+const SIZE_MAX: u64 = 16;
+
+/// How long the cluster waits for a leader, in paused time.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How often it checks for one.
+const LEADER_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long a node gets to confirm that it reaches a quorum.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Real nodes on simulated disks and a network in memory, which a test crashes and partitions.
+///
+/// It needs a runtime with one thread, and should have paused time:
+/// `#[tokio::test(start_paused = true)]`. A message takes 1 to 5 ms, and a flush 1 ms. The same seed
+/// and script [repeat the run](super#what-a-seed-repeats).
+///
+/// ```
+/// # #[cfg(not(feature = "raft"))] fn main() {}
+/// # #[cfg(feature = "raft")]
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), quorate::Error> {
+/// use quorate::ShardKey;
+/// use quorate::kv::{PutOptions, ReadOptions};
+/// use quorate::testing::Cluster;
+///
+/// let mut cluster = Cluster::builder("raft", 3).seed(7).start().await?;
+/// let users = ShardKey::new("acme", "users")?;
+/// let first = cluster.leader().await?;
+/// cluster.node(first).kv().put(&users, b"7", b"Ada", PutOptions::default()).await?;
+///
+/// cluster.crash(first).await;
+/// let second = cluster.leader().await?;
+/// let got = cluster.node(second).kv().get(&users, b"7", ReadOptions::default()).await?;
+/// assert!(got.entry.is_some());
+/// cluster.restart(first).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Cluster {
+    recipe: Recipe,
+    hub: MemoryHub,
+    disks: BTreeMap<NodeId, SimDisk>,
+    running: BTreeMap<NodeId, Running>,
+}
+
+#[derive(Debug)]
+struct Running {
+    node: Node,
+    transport: Arc<MemoryTransport>,
+}
+
+/// Describes a [`Cluster`].
+#[derive(Debug)]
+#[must_use]
+pub struct ClusterBuilder(Recipe);
+
+impl ClusterBuilder {
+    /// Sets the seed of the network and the nodes. The default is 0.
+    pub const fn seed(mut self, seed: u64) -> Self {
+        self.0.seed = seed;
+        self
+    }
+
+    /// Registers a [replicated type](crate::state) on every node.
+    pub fn register<T: Replicated>(self) -> Self {
+        self.shards(|_, shards| shards.register::<T>())
+    }
+
+    /// Adds services or rules to the [standard ones](crate::builtin::shards), at each start of a
+    /// node.
+    pub fn shards(
+        mut self,
+        add: impl Fn(NodeId, ShardsBuilder) -> ShardsBuilder + Send + Sync + 'static,
+    ) -> Self {
+        self.0.shards.push(Box::new(add));
+        self
+    }
+
+    /// Changes the settings at each start of a node. `node.id` is already set.
+    pub fn configure(mut self, change: impl Fn(&mut Config) + Send + Sync + 'static) -> Self {
+        self.0.settings.push(Box::new(change));
+        self
+    }
+
+    /// Starts all nodes, and waits until they are ready.
+    ///
+    /// # Errors
+    ///
+    /// The driver is not in this build or does not support the size, a setting is invalid, or the
+    /// runtime has several threads.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a tokio runtime with timers.
+    pub async fn start(self) -> Result<Cluster, Error> {
+        let Self(recipe) = self;
+        let invalid = |problem: String| Err(Error::new(ErrorKind::Invalid, problem));
+        if !(1..=SIZE_MAX).contains(&recipe.size) {
+            return invalid(format!("a cluster has 1 to {SIZE_MAX} nodes, not {}", recipe.size));
+        }
+        let flavor = tokio::runtime::Handle::current().runtime_flavor();
+        if flavor != tokio::runtime::RuntimeFlavor::CurrentThread {
+            return invalid(
+                "a test cluster needs a runtime with one thread; use \
+                 `#[tokio::test(start_paused = true)]`"
+                    .into(),
+            );
+        }
+        let hub = MemoryHub::new(recipe.seed);
+        let delay = Duration::from_millis(1)..=Duration::from_millis(5);
+        hub.set_faults(&LinkFaults::none().delay(delay))?;
+        let disks = recipe.ids().map(|id| (id, SimDisk::new(recipe.seed))).collect();
+        let mut cluster = Cluster { recipe, hub, disks, running: BTreeMap::new() };
+        for id in cluster.ids() {
+            cluster.restart(id).await?;
+        }
+        for node in cluster.nodes() {
+            node.ready(LEADER_TIMEOUT).await?;
+        }
+        Ok(cluster)
+    }
+}
+
+impl Cluster {
+    /// Describes a cluster of the nodes n1 to n`size` with the driver `local`, `raft` or `quorum`.
+    ///
+    /// The driver's Cargo feature must be enabled. With `quorum`, four or more validators tolerate
+    /// Byzantine faults, and fewer tolerate only crashes.
+    pub fn builder(driver: &str, size: u64) -> ClusterBuilder {
+        ClusterBuilder(Recipe::new(driver, size))
+    }
+
+    /// Returns the ids of all nodes, including those that have crashed.
+    pub fn ids(&self) -> Vec<NodeId> {
+        self.recipe.ids().collect()
+    }
+
+    /// Returns a running node.
+    ///
+    /// # Panics
+    ///
+    /// The node has crashed, or is not in the cluster.
+    #[track_caller]
+    pub fn node(&self, id: NodeId) -> &Node {
+        let Some(running) = self.running.get(&id) else { panic!("{id} is not running") };
+        &running.node
+    }
+
+    /// Returns the running nodes, in the order of their ids.
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.running.values().map(|running| &running.node)
+    }
+
+    /// Waits until a node leads group 0 and reaches a quorum. With `quorum`, that is the proposer.
+    ///
+    /// # Errors
+    ///
+    /// No node does so within a minute. The message has the health of each node.
+    pub async fn leader(&self) -> Result<NodeId, Error> {
+        let began = Instant::now();
+        while began.elapsed() < LEADER_TIMEOUT {
+            for (id, Running { node, .. }) in &self.running {
+                let leads = || node.status().groups[0].leader == Some(*id);
+                if leads() && node.ready(CONFIRM_TIMEOUT).await.is_ok() && leads() {
+                    return Ok(*id);
+                }
+            }
+            sleep(LEADER_INTERVAL).await;
+        }
+        let states = self.recipe.ids().map(|id| match self.running.get(&id) {
+            Some(running) => format!("{id} is {}", running.node.status().health),
+            None => format!("{id} has crashed"),
+        });
+        let (states, seed) = (states.collect::<Vec<_>>().join("; "), self.recipe.seed);
+        let problem = format!("no leader within {LEADER_TIMEOUT:?} with seed {seed}: {states}");
+        Err(Error::new(ErrorKind::Unavailable, problem))
+    }
+
+    /// Cuts the power of a node: it sends nothing more, and keeps only what it has flushed.
+    ///
+    /// Its handles fail from now on, also after a restart. Their writes in flight have an unknown
+    /// outcome. Does nothing if the node has already crashed.
+    ///
+    /// # Panics
+    ///
+    /// The node is not in the cluster.
+    pub async fn crash(&mut self, id: NodeId) {
+        let disk = self.disk(id);
+        let Some(Running { node, transport }) = self.running.remove(&id) else { return };
+        // The node winds down on a dead disk and network, so it cannot accept anything more.
+        self.disks.insert(id, disk.fork(Keep::None));
+        disk.cut_at(disk.ops());
+        transport.close().await;
+        // The error reports the dead disk.
+        let _ = node.replicator().close().await;
+    }
+
+    /// Starts a node from its disk, after a [crash](Self::crash) if it is running.
+    ///
+    /// It does not wait for the other nodes; [`Node::ready`] does.
+    ///
+    /// # Errors
+    ///
+    /// The node cannot be opened.
+    ///
+    /// # Panics
+    ///
+    /// The node is not in the cluster.
+    pub async fn restart(&mut self, id: NodeId) -> Result<(), Error> {
+        self.crash(id).await;
+        let transport = self.hub.connect(id);
+        let builder = self.recipe.builder(id, self.disk(id))?;
+        let node = builder.transport(Arc::clone(&transport) as _).open().await?;
+        self.running.insert(id, Running { node, transport });
+        Ok(())
+    }
+
+    /// Separates these nodes from the others, in place of any earlier partition.
+    pub fn partition(&self, nodes: &[NodeId]) {
+        self.hub.split(&[nodes]);
+    }
+
+    /// Ends all partitions.
+    pub fn heal(&self) {
+        self.hub.heal();
+    }
+
+    /// Returns the network, which can also cut single links, and lose or reorder messages.
+    pub const fn hub(&self) -> &MemoryHub {
+        &self.hub
+    }
+
+    fn disk(&self, id: NodeId) -> SimDisk {
+        self.disks.get(&id).unwrap_or_else(|| panic!("{id} is not in the cluster")).clone()
+    }
+}
