@@ -32,6 +32,7 @@ pub use cold::ColdConfig;
 pub use error::ConfigError;
 pub use http::{HttpConfig, HttpTls};
 use located::{ErrorLocation, Located};
+use origin::format_value;
 pub use origin::{Explained, Origin};
 pub use sections::{
     CheckpointConfig, DriverConfig, LimitsConfig, LogConfig, NodeConfig, RetainConfig, ShardConfig,
@@ -113,6 +114,58 @@ impl Config {
         config.node.durability = Durability::Memory;
         config.origins.insert("node.durability".into(), Origin::Code);
         config
+    }
+
+    /// Selects the driver of `settings`, and replaces its whole table with them.
+    ///
+    /// A relative path is relative to the configuration file, if there is one.
+    ///
+    /// # Errors
+    ///
+    /// TOML cannot represent a value, such as a path that is not UTF-8. Opening checks the ranges.
+    pub fn set_driver<S: DriverSettings>(&mut self, settings: &S) -> Result<(), ConfigError> {
+        self.set_table("driver", S::KIND, settings)?;
+        self.driver.kind = S::KIND.into();
+        Ok(())
+    }
+
+    /// Like [`set_driver`](Self::set_driver), for the transport.
+    ///
+    /// # Errors
+    ///
+    /// See [`set_driver`](Self::set_driver).
+    pub fn set_transport<S: TransportSettings>(&mut self, settings: &S) -> Result<(), ConfigError> {
+        self.set_table("transport", S::KIND, settings)?;
+        self.transport.kind = S::KIND.into();
+        Ok(())
+    }
+
+    fn set_table(
+        &mut self,
+        section: &str,
+        name: &str,
+        settings: &impl Serialize,
+    ) -> Result<(), ConfigError> {
+        let table = toml::Table::try_from(settings).map_err(|error| {
+            settings::problem(
+                section,
+                name,
+                format!("has a value that TOML cannot represent: {error}"),
+            )
+        })?;
+        let key = format!("{section}.{name}");
+        self.origins.retain(|known, _| !known.starts_with(&format!("{key}.")));
+        let mut lines = Vec::new();
+        settings::explain(&key, &table, &mut lines);
+        self.origins.extend(lines.into_iter().map(|line| (line.key, line.origin)));
+        self.origins.insert(format!("{section}.kind"), Origin::Code);
+        self.tables.insert(key, table);
+        Ok(())
+    }
+
+    /// Returns the table `[section.name]`, if the program has set it.
+    fn typed_table(&self, section: &str, name: &str) -> Option<toml::Table> {
+        self.tables.get(&format!("{section}.{name}")).cloned()
     }
 
     /// Returns every key with its effective value and origin.
@@ -215,19 +268,6 @@ impl Config {
     pub(crate) fn problem_at(&self, span: Range<usize>, problem: impl Into<String>) -> ConfigError {
         let source = self.source.as_ref().expect("a span implies a source text");
         source.problem(span, problem.into())
-    }
-}
-
-/// Formats a value in TOML syntax. Handles only the types that settings use.
-fn format_value(value: &Value) -> String {
-    match value {
-        Value::Integer(number) => number.to_string(),
-        Value::Boolean(flag) => flag.to_string(),
-        Value::String(text) => format!("{text:?}"),
-        Value::Array(values) => {
-            format!("[{}]", values.iter().map(format_value).collect::<Vec<_>>().join(", "))
-        }
-        other => format!("{other:?}"),
     }
 }
 

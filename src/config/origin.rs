@@ -52,3 +52,17 @@ pub struct Explained {
     /// Where the value was set.
     pub origin: Origin,
 }
+
+/// Formats a value in TOML syntax. Handles only the types that settings use.
+pub(super) fn format_value(value: &toml::Value) -> String {
+    use toml::Value;
+    match value {
+        Value::Integer(number) => number.to_string(),
+        Value::Boolean(flag) => flag.to_string(),
+        Value::String(text) => format!("{text:?}"),
+        Value::Array(values) => {
+            format!("[{}]", values.iter().map(format_value).collect::<Vec<_>>().join(", "))
+        }
+        other => format!("{other:?}"),
+    }
+}

@@ -3,15 +3,16 @@
 use serde::Serialize;
 use toml::Value;
 
-use super::{Config, ConfigError, Explained, Origin, format_value};
+use super::error::ConfigError;
+use super::origin::{Explained, Origin, format_value};
 
-/// The settings of a driver: its table `[driver.KIND]`. See [`Config::set_driver`].
+/// The table `[driver.KIND]`. See [`Config::set_driver`](crate::Config::set_driver).
 pub trait DriverSettings: Serialize {
     /// The name of the driver.
     const KIND: &'static str;
 }
 
-/// The settings of a transport: its table `[transport.KIND]`. See [`Config::set_transport`].
+/// The table `[transport.KIND]`. See [`Config::set_transport`](crate::Config::set_transport).
 pub trait TransportSettings: Serialize {
     /// The name of the transport.
     const KIND: &'static str;
@@ -35,56 +36,6 @@ impl DriverSettings for quorate_driver_quorum::QuorumConfig {
 #[cfg(feature = "quic")]
 impl TransportSettings for quorate_transport_quic::QuicConfig {
     const KIND: &'static str = "quic";
-}
-
-impl Config {
-    /// Selects the driver of `settings`, and replaces its whole table with them.
-    ///
-    /// A relative path is relative to the configuration file, if there is one.
-    ///
-    /// # Errors
-    ///
-    /// TOML cannot represent a value, such as a path that is not UTF-8. Opening checks the ranges.
-    pub fn set_driver<S: DriverSettings>(&mut self, settings: &S) -> Result<(), ConfigError> {
-        self.set_table("driver", S::KIND, settings)?;
-        self.driver.kind = S::KIND.into();
-        Ok(())
-    }
-
-    /// Like [`set_driver`](Self::set_driver), for the transport.
-    ///
-    /// # Errors
-    ///
-    /// See [`set_driver`](Self::set_driver).
-    pub fn set_transport<S: TransportSettings>(&mut self, settings: &S) -> Result<(), ConfigError> {
-        self.set_table("transport", S::KIND, settings)?;
-        self.transport.kind = S::KIND.into();
-        Ok(())
-    }
-
-    fn set_table(
-        &mut self,
-        section: &str,
-        name: &str,
-        settings: &impl Serialize,
-    ) -> Result<(), ConfigError> {
-        let table = toml::Table::try_from(settings).map_err(|error| {
-            problem(section, name, format!("has a value that TOML cannot represent: {error}"))
-        })?;
-        let key = format!("{section}.{name}");
-        self.origins.retain(|known, _| !known.starts_with(&format!("{key}.")));
-        let mut lines = Vec::new();
-        explain(&key, &table, &mut lines);
-        self.origins.extend(lines.into_iter().map(|line| (line.key, line.origin)));
-        self.origins.insert(format!("{section}.kind"), Origin::Code);
-        self.tables.insert(key, table);
-        Ok(())
-    }
-
-    /// Returns the table `[section.name]`, if the program has set it.
-    pub(super) fn typed_table(&self, section: &str, name: &str) -> Option<toml::Table> {
-        self.tables.get(&format!("{section}.{name}")).cloned()
-    }
 }
 
 /// Creates an error about a table that the program has set.
