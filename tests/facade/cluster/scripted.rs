@@ -221,7 +221,7 @@ async fn story(driver: &str, size: u64, seed: u64) -> Vec<String> {
     drop(guard);
     cluster.restart(first).await.unwrap();
     story.push(format!("{:?} at {:?}", journal(cluster.node(first)).await, began.elapsed()));
-    assert!(cluster.node(first).metrics().groups[0].snapshots_installed > 0, "{driver}");
+    assert!(cluster.node(first).metrics().snapshots_installed > 0, "{driver}");
 
     cluster.partition(&[first]);
     let lonely = cluster.node(first).kv().put(&shard(), b"k", b"v", PutOptions::default()).await;
