@@ -2,7 +2,9 @@
 
 #![allow(dead_code, reason = "the tutorial's `main` would write to the working directory")]
 
+mod evolution;
 mod processes;
+mod tellers;
 
 use std::collections::BTreeMap;
 use std::error::Error;

@@ -253,7 +253,11 @@ impl Cluster {
     }
 
     pub(crate) fn serve_command(&self, node: u64) -> Command {
-        let mut command = self.place.bare();
+        self.serve_through(self.place.bare(), node)
+    }
+
+    /// Adds the arguments that start a node to a binary.
+    pub(crate) fn serve_through(&self, mut command: Command, node: u64) -> Command {
         command.arg("serve").arg("--config").arg(self.node_toml(node));
         // A quarter of the default: files are filled with zeros before the node starts.
         command.env("QUORATE_LOG_SEGMENT_BYTES", (8 << 20).to_string());

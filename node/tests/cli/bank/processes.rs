@@ -1,18 +1,13 @@
 //! `examples/bank.rs` as real processes.
 
-use std::collections::BTreeMap;
 use std::fs;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use quorate::ShardKey;
-
-use super::{Bank, Command};
-use crate::common::process::{Cluster, PATIENCE, wait_until};
-use crate::common::writer::{Observer, connect, runtime};
+use super::tellers::{Tellers, balances};
+use crate::common::process::{Cluster, wait_until};
+use crate::common::writer::Observer;
 use crate::common::{Ended, TestDir, refused};
 
-fn cluster(nodes: usize, driver: &str) -> Cluster {
+pub(super) fn cluster(nodes: usize, driver: &str) -> Cluster {
     Cluster::in_place(TestDir::of_example("bank"), nodes, driver, &[]).with_patient_client()
 }
 
@@ -23,44 +18,19 @@ fn ann_has(balance: i64) -> String {
 
 #[test]
 fn each_transfer_is_applied_once_when_leaders_are_killed_under_load() {
-    const WRITERS: usize = 8;
     let cluster = cluster(3, "raft");
     let mut nodes = cluster.serve_all();
-    let (observer, runtime) = (Observer::new(&cluster.client_toml()), runtime());
-    let client = runtime.block_on(connect(&cluster.client_toml()));
-    let bank = client.state::<Bank>(&ShardKey::new("acme", "accounts").unwrap()).within(PATIENCE);
-    let (answered, stop) = (Arc::new(AtomicI64::new(0)), Arc::new(AtomicBool::new(false)));
-    let writers = (0..WRITERS).map(|writer| {
-        let (bank, answered, stop) = (bank.clone(), Arc::clone(&answered), Arc::clone(&stop));
-        runtime.spawn(async move {
-            let (account, mut paid) = (format!("writer{writer}"), 0);
-            while !stop.load(Ordering::Relaxed) {
-                let (from, to) = ("mint".into(), account.clone());
-                bank.propose(Command::Transfer { from, to, amount: 1 }).await.unwrap().unwrap();
-                answered.fetch_add(1, Ordering::Relaxed);
-                paid += 1;
-            }
-            (account, paid)
-        })
-    });
-    let writers: Vec<_> = writers.collect();
-    let await_transfers = || {
-        let enough = answered.load(Ordering::Relaxed) + 200;
-        wait_until(|| answered.load(Ordering::Relaxed) >= enough);
-    };
+    let (observer, tellers) = (Observer::new(&cluster.client_toml()), Tellers::start(&cluster));
     for _ in 0..3 {
-        await_transfers();
+        tellers.await_transfers();
         let leader = observer.whole(3);
         nodes[leader as usize - 1].kill();
-        await_transfers();
+        tellers.await_transfers();
         nodes[leader as usize - 1] = cluster.serve(leader);
     }
-    stop.store(true, Ordering::Relaxed);
-
-    let mut expected: BTreeMap<_, i64> =
-        writers.into_iter().map(|writer| runtime.block_on(writer).unwrap()).collect();
-    expected.insert("mint".into(), -answered.load(Ordering::Relaxed));
-    assert_eq!(runtime.block_on(bank.read(|bank| bank.balances.clone())).unwrap(), expected);
+    let mut expected = tellers.stop();
+    expected.insert("mint".into(), -expected.values().sum::<i64>());
+    assert_eq!(balances(&cluster.client_toml()), expected);
     observer.same_history(3);
     cluster.close(nodes);
 }
