@@ -26,7 +26,7 @@ const DEPTH_MAX: u32 = 16;
 
 /// Decodes a body, and rejects trailing bytes.
 pub(crate) fn decode_all<'de, T: Deserialize<'de>>(body: &'de [u8]) -> Result<T, Mismatch> {
-    let mut decoder = Decoder { rest: body, depth: 0 };
+    let mut decoder = Decoder { rest: body, depth: 0, variants: 0 };
     let value = T::deserialize(&mut decoder)?;
     if decoder.rest.is_empty() { Ok(value) } else { Err(Mismatch) }
 }
@@ -46,6 +46,8 @@ struct Decoder<'de> {
     rest: &'de [u8],
     /// Number of arrays and maps that are being decoded.
     depth: u32,
+    /// Number of newtype variants that are being decoded. A boxed one can contain itself.
+    variants: u32,
 }
 
 // These methods are not generic, so they are compiled once.
@@ -286,7 +288,11 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     }
 
     fn newtype_variant_seed<T: DeserializeSeed<'de>>(self, seed: T) -> Result<T::Value, Mismatch> {
-        seed.deserialize(self.content.ok_or(Mismatch)?)
+        let decoder = self.content.filter(|it| it.variants < DEPTH_MAX).ok_or(Mismatch)?;
+        decoder.variants += 1;
+        let value = seed.deserialize(&mut *decoder);
+        decoder.variants -= 1;
+        value
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Mismatch> {
