@@ -29,8 +29,8 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 /// Real nodes on simulated disks and a network in memory, which a test crashes and partitions.
 ///
 /// It needs a runtime with one thread, and should have paused time:
-/// `#[tokio::test(start_paused = true)]`. A message takes 1 to 5 ms, and a flush 1 ms. The same seed
-/// and script [repeat the run](super#what-a-seed-repeats).
+/// `#[tokio::test(start_paused = true)]`. A message takes 1 to 5 ms, and a flush 1 ms. The same
+/// seed and script [repeat the run](super#what-a-seed-repeats).
 ///
 /// ```
 /// # #[cfg(not(feature = "raft"))] fn main() {}
@@ -170,7 +170,10 @@ impl Cluster {
         self.running.values().map(|running| &running.node)
     }
 
-    /// Waits until a node leads group 0 and reaches a quorum. With `quorum`, that is the proposer.
+    /// Waits until a node leads group 0 and reaches a quorum.
+    ///
+    /// With `quorum`, that is the proposer. Idle validators keep a proposer that has failed; the
+    /// result is then another validator that reaches a quorum.
     ///
     /// # Errors
     ///
@@ -181,6 +184,11 @@ impl Cluster {
             for (id, Running { node, .. }) in &self.running {
                 let leads = || node.status().groups[0].leader == Some(*id);
                 if leads() && node.ready(CONFIRM_TIMEOUT).await.is_ok() && leads() {
+                    return Ok(*id);
+                }
+            }
+            for (id, Running { node, .. }) in &self.running {
+                if !self.recipe.elects_leader() && node.ready(CONFIRM_TIMEOUT).await.is_ok() {
                     return Ok(*id);
                 }
             }

@@ -32,6 +32,10 @@ impl Recipe {
         Self { driver: driver.into(), size, seed: 0, shards: Vec::new(), settings: Vec::new() }
     }
 
+    pub(super) fn elects_leader(&self) -> bool {
+        self.driver != "quorum"
+    }
+
     pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> {
         (1..=self.size).map(NodeId::new)
     }
