@@ -158,6 +158,8 @@ impl Client {
     }
 
     /// Returns the value of a replicated type in a namespace.
+    ///
+    /// Keep the client: dropping it closes all its handles.
     pub fn state<T: Replicated>(&self, namespace: &ShardKey) -> State<T> {
         State::new(self.kv.clone(), namespace)
     }

@@ -46,8 +46,9 @@ fn public_errors(source: &str) -> BTreeSet<&str> {
     let derived = source.split("#[derive(").filter_map(|rest| {
         let (traits, rest) = rest.split_once(")]")?;
         let item = ["pubenum", "pubstruct"].map(|it| rest.split_once(it));
-        let (_, name) = item.into_iter().flatten().min_by_key(|(before, _)| before.len())?;
-        traits.contains("Error").then(|| first_word(name))
+        let (before, name) = item.into_iter().flatten().min_by_key(|(before, _)| before.len())?;
+        let is_private = before.contains("enum") || before.contains("struct");
+        (traits.contains("Error") && !is_private).then(|| first_word(name))
     });
     let implemented = source.split("error::Errorfor").skip(1).map(first_word).filter(|name| {
         ["pubenum", "pubstruct"].iter().any(|it| source.contains(&format!("{it}{name}")))

@@ -65,3 +65,16 @@ async fn embedded_bank_continues_with_its_data() {
     assert_eq!(pay_ann(directory.path()).await.unwrap(), 100);
     assert_eq!(pay_ann(directory.path()).await.unwrap(), 200);
 }
+
+#[test]
+fn bank_survives_faults() {
+    const ACCOUNTS: [&str; 3] = ["mint", "ann", "bob"];
+    quorate_sim::Simulation::<Bank>::new(|random, _bank| Command::Transfer {
+        from: ACCOUNTS[random.usize(..3)].into(),
+        to: ACCOUNTS[random.usize(..3)].into(),
+        amount: random.u32(1..100),
+    })
+    .invariant("money is conserved", |bank| bank.balances.values().sum::<i64>() == 0)
+    .seeds(0..10)
+    .run();
+}

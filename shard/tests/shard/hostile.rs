@@ -103,9 +103,11 @@ fn check_answers(payloads: Vec<Bytes>) -> Result<(), TestCaseError> {
         let revision = harness.shards.kv().revision(&orders).unwrap();
         let reply = Reply::decode(&harness.op(&orders, payload.clone())).unwrap();
         match (Op::decode(&payload), reply) {
-            // These kinds belong to rules, the state limit, access, keys, moves and removal.
+            // These kinds belong to rules, the state limit, access, keys, moves, removal and types.
             (
-                Err(Refusal::UnknownKind { kind: 100 | 101 | 110 | 111 | 113 | 115 | 130 | 131 }),
+                Err(Refusal::UnknownKind {
+                    kind: 100 | 101 | 110 | 111 | 113 | 115 | 130 | 131 | 140..=143,
+                }),
                 _,
             ) => {}
             (Err(refusal), Reply::Refused(answered)) => {

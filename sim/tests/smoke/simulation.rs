@@ -268,17 +268,23 @@ impl Replicated for Leases {
 #[test]
 fn type_with_maps_distant_deadlines_and_random_numbers_passes_under_each_driver() {
     for driver in DRIVERS {
-        let coverage = Simulation::<Leases>::new(|random, _| random.u8(..12))
-            .invariant("each lease ends", |leases| leases.by_end.len() == leases.tokens.len())
-            .driver(driver)
-            .seeds(100..103)
-            .try_run()
-            .unwrap();
-        let of_clusters = ["snapshots", "membership changes", "reads"];
-        let cases = of_clusters.into_iter().filter(|_| driver != Driver::Local);
-        for case in cases.chain(["commands", "deadlines", "faults", "checkpoints"]) {
-            assert!(count(&coverage, case) > 0, "{driver:?} has no {case}: {coverage}");
+        let mut missing = vec!["commands", "deadlines", "faults", "checkpoints"];
+        if driver != Driver::Local {
+            missing.extend(["snapshots", "membership changes", "reads"]);
         }
+        for seed in 100..140 {
+            let coverage = Simulation::<Leases>::new(|random, _| random.u8(..12))
+                .invariant("each lease ends", |leases| leases.by_end.len() == leases.tokens.len())
+                .driver(driver)
+                .seeds(seed..seed + 1)
+                .try_run()
+                .unwrap();
+            missing.retain(|case| count(&coverage, case) == 0);
+            if missing.is_empty() {
+                break;
+            }
+        }
+        assert!(missing.is_empty(), "{driver:?} has no {missing:?}");
     }
 }
 

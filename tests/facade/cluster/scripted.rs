@@ -8,7 +8,7 @@ use quorate::kv::{PutOptions, ReadOptions};
 use quorate::lock::LockOptions;
 use quorate::state::{Context, Replicated, State};
 use quorate::testing::{Cluster, LinkFaults, MemoryHub};
-use quorate::{ErrorKind, Node, NodeId};
+use quorate::{ErrorKind, Node, NodeId, RaftConfig};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -203,6 +203,11 @@ async fn story(driver: &str, size: u64, seed: u64) -> Vec<String> {
     let (began, mut story) = (Instant::now(), Vec::new());
     let cluster = Cluster::builder(driver, size).seed(seed).register::<Bank>();
     let cluster = cluster.configure(|config| {
+        if config.driver.kind == "raft" {
+            let mut raft = RaftConfig::default();
+            raft.catch_up_bytes = 0;
+            config.set_driver(&raft).unwrap();
+        }
         (config.checkpoint.interval, config.retain.bytes) = (SECOND, 0);
         config.retain.age = Duration::ZERO;
     });
@@ -215,6 +220,11 @@ async fn story(driver: &str, size: u64, seed: u64) -> Vec<String> {
         story.push(format!("{node}: {:?} at {:?}", teller.await.unwrap(), began.elapsed()));
     }
     let second = cluster.leader().await.unwrap();
+    // The log is trimmed in pieces of 256 KiB.
+    for _ in 0..8 {
+        let (kv, filler) = (cluster.node(second).kv(), [0; 128 << 10]);
+        kv.put(&shard(), b"filler", &filler, PutOptions::default()).await.unwrap();
+    }
     let options = LockOptions::default();
     let guard = cluster.node(second).locks().acquire(&shard(), "vault", options).await.unwrap();
     sleep(MINUTE).await;

@@ -1,12 +1,14 @@
 //! A cluster goes from `examples/bank.rs` to `tests/programs/bank_with_fee.rs`, which has a new
 //! field, a new command and a changed rule.
 
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use super::processes::cluster;
 use super::tellers::{Tellers, balances};
-use crate::common::process::{Cluster, Process};
-use crate::common::{Ended, example, refused};
+use crate::common::process::{Cluster, Process, wait_until};
+use crate::common::{Ended, TestDir, example, refused};
 
 fn new_program(cluster: &Cluster) -> Command {
     cluster.place.bare_of(example("bank_with_fee"))
@@ -18,8 +20,12 @@ fn serve_new(cluster: &Cluster, node: u64) -> Process {
 
 /// Runs the new program as a client.
 fn run_new(cluster: &Cluster, line: &str) -> Ended {
+    run_new_as(cluster, &cluster.client_toml(), line)
+}
+
+fn run_new_as(cluster: &Cluster, client_toml: &Path, line: &str) -> Ended {
     let mut command = new_program(cluster);
-    command.arg("--connect").arg(cluster.client_toml()).args(line.split(' '));
+    command.arg("--connect").arg(client_toml).args(line.split(' '));
     Ended::of(command)
 }
 
@@ -38,7 +44,10 @@ fn upgrade_under_load(driver: &str, size: u64) {
     replace(1, &Cluster::serve);
     cluster.ok(&["backup", "old"]);
     (1..size).for_each(|node| replace(node, &serve_new));
-    refused(&run_new(&cluster, "freeze ann --within 2s"), 4, &["Freeze"]);
+    let freeze_at =
+        |node| run_new_as(&cluster, &cluster.client_of(&[node]), "freeze ann --within 2s");
+    refused(&freeze_at(1), 4, &["not active yet"]);
+    refused(&freeze_at(size), 2, &["Freeze", "another version of the program"]);
     assert!(!balances(&cluster.client_toml()).contains_key("fees"));
 
     replace(size, &serve_new);
@@ -88,15 +97,27 @@ fn validators_switch_at_one_command() {
 
 #[test]
 fn validators_with_access_rules_switch_when_an_admin_says_so() {
-    let cluster = cluster(1, "quorum");
+    let cluster = Cluster::in_place(TestDir::of_example("bank"), 1, "quorum", &["--signed-frames"]);
     let nodes = cluster.serve_all();
     cluster.ok(&["transfer", "mint", "ann", "1"]);
+    for principal in ["quorate-root", "client"] {
+        let keygen = format!("access keygen cluster/client/{principal}.signing");
+        fs::write(cluster.place.path(principal), cluster.place.ok(&keygen)).unwrap();
+    }
+    let config = fs::read_to_string(cluster.client_toml()).unwrap();
+    let signing = "[client]\nsigning_key_file = \"client.signing\"\n";
+    fs::write(cluster.client_toml(), config.replace("[client]\n", signing)).unwrap();
+    for principal in ["quorate-root", "client"] {
+        let public = fs::read_to_string(cluster.place.path(principal)).unwrap();
+        cluster.ok(&["access", "key", principal, public.trim()]);
+    }
     cluster.ok(&["access", "grant", "client", "*", "read,write,admin"]);
     drop(nodes);
 
     let _node = serve_new(&cluster, 1);
     assert_eq!(run_new(&cluster, "transfer mint ann 1 --within 60s").code, 0);
-    refused(&run_new(&cluster, "freeze ann --within 2s"), 4, &["type activate"]);
+    refused(&run_new(&cluster, "freeze ann --within 2s"), 4, &["not active yet"]);
+    wait_until(|| run_new(&cluster, "status").out.contains("type activate"));
     assert_eq!(run_new(&cluster, "type activate bank").code, 0);
     assert_eq!(run_new(&cluster, "freeze ann").code, 0);
 }

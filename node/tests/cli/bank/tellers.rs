@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use quorate::ShardKey;
 use quorate::state::State;
+use quorate::{Client, ShardKey};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
@@ -18,6 +18,8 @@ const TELLERS: usize = 8;
 
 /// Each teller moves 1 from the mint to an account of its own, again and again.
 pub(super) struct Tellers {
+    /// Dropping it would close the tellers' handles.
+    _client: Client,
     runtime: Runtime,
     tasks: Vec<JoinHandle<(String, i64)>>,
     progress: Arc<Progress>,
@@ -32,10 +34,10 @@ struct Progress {
 impl Tellers {
     pub(super) fn start(cluster: &Cluster) -> Self {
         let (runtime, progress) = (runtime(), Arc::<Progress>::default());
-        let bank = runtime.block_on(bank(&cluster.client_toml()));
-        let start = |number| runtime.spawn(pay(bank.clone(), number, Arc::clone(&progress)));
+        let client = runtime.block_on(connect(&cluster.client_toml()));
+        let start = |number| runtime.spawn(pay(bank(&client), number, Arc::clone(&progress)));
         let tasks = (0..TELLERS).map(start).collect();
-        Self { runtime, tasks, progress }
+        Self { _client: client, runtime, tasks, progress }
     }
 
     /// Waits until the bank has answered another hundred transfers.
@@ -63,13 +65,16 @@ async fn pay(bank: State<Bank>, number: usize, progress: Arc<Progress>) -> (Stri
     (account, paid)
 }
 
-async fn bank(client_toml: &Path) -> State<Bank> {
+fn bank(client: &Client) -> State<Bank> {
     let accounts = ShardKey::new("acme", "accounts").unwrap();
-    connect(client_toml).await.state(&accounts).within(PATIENCE)
+    client.state(&accounts).within(PATIENCE)
 }
 
 /// Returns the balances on a node of this client.
 pub(super) fn balances(client_toml: &Path) -> BTreeMap<String, i64> {
-    let read = async { bank(client_toml).await.read(|bank| bank.balances.clone()).await };
+    let read = async {
+        let client = connect(client_toml).await;
+        bank(&client).read(|bank| bank.balances.clone()).await
+    };
     runtime().block_on(read).unwrap()
 }
