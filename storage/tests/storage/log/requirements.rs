@@ -1,7 +1,7 @@
 //! Requirements derived from known failures of other logs.
 //!
-//! The numbers refer to the list in docs/decisions/0002-log.md. The checkpoint tests also cover 6,
-//! 7 and 12, and the data directory tests cover 10 and 11.
+//! The numbers refer to the list in `docs/decisions/0002`. The checkpoint tests also cover 6, 7 and
+//! 12, and the data directory tests cover 10 and 11.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
