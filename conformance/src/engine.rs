@@ -57,11 +57,12 @@ mod world;
 pub use durability::{a_crash_loses_nothing_that_was_delivered, deliveries_wait_for_their_write};
 pub use factory::EngineFactory;
 pub use foreign::inputs_for_others_do_no_harm;
-pub use inheritance::what_is_inherited_goes_on_with_one_node;
+pub use inheritance::inherited_state_continues_on_a_single_node;
 pub use membership::{
-    a_lost_disk_never_votes_again, members_change_under_faults, members_come_and_go,
+    a_lost_disk_never_votes_again, members_are_added_promoted_and_removed,
+    members_change_under_faults,
 };
-pub use network::{one_way_cuts_are_survived, who_was_away_is_brought_up};
+pub use network::{group_survives_one_way_partitions, lagging_node_catches_up_after_log_trim};
 pub use proposals::{
     a_group_that_idles_decides_again, an_offered_batch_is_decided,
     proposals_are_delivered_released_or_overtaken,
@@ -69,47 +70,37 @@ pub use proposals::{
 pub use reads::{reads_see_what_was_delivered_before, reads_survive_faults};
 pub use repeat::the_same_seed_gives_the_same_outputs;
 pub use restarts::{
-    a_life_of_faults_keeps_every_rule, an_empty_log_opens_empty,
-    opening_begins_after_the_checkpoint, opening_delivers_again_what_is_decided,
+    all_rules_hold_under_mixed_faults, an_empty_log_opens_empty,
+    opening_begins_after_the_checkpoint, restart_redelivers_decided_batches,
     trims_stay_below_what_a_checkpoint_allows,
 };
 
-macro_rules! cases {
-    ($($case:ident),* $(,)?) => {
-        /// The names of all cases, in the order in which [`engine`] runs them.
-        pub const CASES: &[&str] = &[$(stringify!($case)),*];
-
-        /// Runs all cases and returns their names.
-        ///
-        /// # Panics
-        ///
-        /// Panics at the first contract violation, naming the clause and the seed.
-        pub fn engine<F: EngineFactory>(factory: F) -> &'static [&'static str] {
-            $($case(&factory);)*
-            CASES
-        }
-    };
+crate::cases::cases! {
+    /// Runs all cases and returns [`CASES`].
+    ///
+    /// # Panics
+    ///
+    /// Panics at the first contract violation, naming the clause and the seed.
+    fn engine(EngineFactory) {
+        an_offered_batch_is_decided,
+        a_group_that_idles_decides_again,
+        deliveries_wait_for_their_write,
+        an_empty_log_opens_empty,
+        restart_redelivers_decided_batches was opening_delivers_again_what_is_decided,
+        a_crash_loses_nothing_that_was_delivered,
+        opening_begins_after_the_checkpoint,
+        trims_stay_below_what_a_checkpoint_allows,
+        proposals_are_delivered_released_or_overtaken,
+        reads_see_what_was_delivered_before,
+        reads_survive_faults,
+        inputs_for_others_do_no_harm,
+        group_survives_one_way_partitions was one_way_cuts_are_survived,
+        lagging_node_catches_up_after_log_trim was who_was_away_is_brought_up,
+        all_rules_hold_under_mixed_faults was a_life_of_faults_keeps_every_rule,
+        members_are_added_promoted_and_removed was members_come_and_go,
+        members_change_under_faults,
+        a_lost_disk_never_votes_again,
+        inherited_state_continues_on_a_single_node was what_is_inherited_goes_on_with_one_node,
+        the_same_seed_gives_the_same_outputs,
+    }
 }
-
-cases![
-    an_offered_batch_is_decided,
-    a_group_that_idles_decides_again,
-    deliveries_wait_for_their_write,
-    an_empty_log_opens_empty,
-    opening_delivers_again_what_is_decided,
-    a_crash_loses_nothing_that_was_delivered,
-    opening_begins_after_the_checkpoint,
-    trims_stay_below_what_a_checkpoint_allows,
-    proposals_are_delivered_released_or_overtaken,
-    reads_see_what_was_delivered_before,
-    reads_survive_faults,
-    inputs_for_others_do_no_harm,
-    one_way_cuts_are_survived,
-    who_was_away_is_brought_up,
-    a_life_of_faults_keeps_every_rule,
-    members_come_and_go,
-    members_change_under_faults,
-    a_lost_disk_never_votes_again,
-    what_is_inherited_goes_on_with_one_node,
-    the_same_seed_gives_the_same_outputs,
-];

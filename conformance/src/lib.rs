@@ -33,6 +33,7 @@ pub mod services;
 pub mod transport;
 
 mod budget;
+mod cases;
 mod eventually;
 mod sources;
 

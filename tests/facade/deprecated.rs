@@ -59,3 +59,29 @@ fn former_method_names_resolve() {
     #[cfg(feature = "quic")]
     let _ = quorate_transport_quic::QuicTransport::listens_on;
 }
+
+#[test]
+fn former_conformance_cases_resolve_and_stay_listed() {
+    use quorate_conformance::engine::{
+        a_life_of_faults_keeps_every_rule, members_come_and_go, one_way_cuts_are_survived,
+        opening_delivers_again_what_is_decided, what_is_inherited_goes_on_with_one_node,
+        who_was_away_is_brought_up,
+    };
+    use quorate_conformance::replicator::{
+        a_barrier_sees_what_was_answered, a_closed_node_is_closed,
+        a_closed_session_goes_on_under_a_new_id, a_decision_can_be_asked_for,
+        a_failing_handler_ends_where_it_was, a_frame_that_makes_no_sense_is_refused,
+        a_proposal_keeps_its_deadline, a_repeated_frame_happens_once,
+        a_session_goes_on_under_a_new_id, a_session_numbers_and_settles,
+        a_subscription_begins_where_it_is_told, an_ended_session_refuses, closing_ends_what_waits,
+        scopes_hold_what_they_name, status_tells_what_happened,
+    };
+    use quorate_conformance::transport::{
+        a_closed_transport_is_closed, a_cut_link_comes_back, bulk_cut_at_ten_places_resumes,
+        bulk_that_is_refused_says_why, nothing_arrives_twice_over_a_cut, the_sender_is_who_it_is,
+    };
+
+    assert!(quorate_conformance::engine::CASES.contains(&"who_was_away_is_brought_up"));
+    assert!(quorate_conformance::replicator::CASES.contains(&"a_closed_node_is_closed"));
+    assert!(quorate_conformance::transport::CASES.contains(&"the_sender_is_who_it_is"));
+}

@@ -26,9 +26,9 @@ const BATCHES: Index = 5;
 /// The engine delivers no earlier entries, decides from the next index on, and recovers its
 /// decisions after a restart. It then reports that it knows all decided entries. A driver that does
 /// not support inheriting must refuse with a reason.
-pub fn what_is_inherited_goes_on_with_one_node<F: EngineFactory>(factory: &F) {
+pub fn inherited_state_continues_on_a_single_node<F: EngineFactory>(factory: &F) {
     for seed in 0..factory.seeds() {
-        let context = format!("what_is_inherited_goes_on_with_one_node: (seed {seed})");
+        let context = format!("inherited_state_continues_on_a_single_node: (seed {seed})");
         let inherited = Inherited {
             group: GroupId::new(0),
             node: NODE,

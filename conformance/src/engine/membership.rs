@@ -9,11 +9,11 @@ use super::factory::EngineFactory;
 use super::world::{World, each_seed};
 
 /// A node is added, catches up and becomes a voter. Another node replaces it and is then removed.
-pub fn members_come_and_go<F: EngineFactory>(factory: &F) {
+pub fn members_are_added_promoted_and_removed<F: EngineFactory>(factory: &F) {
     if !factory.changes_members() {
         return;
     }
-    each_seed("members_come_and_go", factory, |world| {
+    each_seed("members_are_added_promoted_and_removed", factory, |world| {
         let founders = world.nodes();
         (0..10).for_each(|_| world.offer(0));
         world.finish();

@@ -6,8 +6,8 @@ use super::factory::EngineFactory;
 use super::world::each_seed;
 
 /// The group survives short and long one-way link failures.
-pub fn one_way_cuts_are_survived<F: EngineFactory>(factory: &F) {
-    each_seed("one_way_cuts_are_survived", factory, |world| {
+pub fn group_survives_one_way_partitions<F: EngineFactory>(factory: &F) {
+    each_seed("group_survives_one_way_partitions", factory, |world| {
         for _ in 0..30 {
             let (from, to) = (world.any_node(), world.any_node());
             let cut = world.random.u32(..3) > 0;
@@ -25,8 +25,8 @@ pub fn one_way_cuts_are_survived<F: EngineFactory>(factory: &F) {
 }
 
 /// A node catches up after the others have trimmed the entries that it missed.
-pub fn who_was_away_is_brought_up<F: EngineFactory>(factory: &F) {
-    each_seed("who_was_away_is_brought_up", factory, |world| {
+pub fn lagging_node_catches_up_after_log_trim<F: EngineFactory>(factory: &F) {
+    each_seed("lagging_node_catches_up_after_log_trim", factory, |world| {
         let nodes = world.nodes();
         world.offer(0);
         world.finish();

@@ -17,8 +17,8 @@ pub fn an_empty_log_opens_empty<F: EngineFactory>(factory: &F) {
 }
 
 /// Without a checkpoint, a restart delivers everything from the first index on.
-pub fn opening_delivers_again_what_is_decided<F: EngineFactory>(factory: &F) {
-    each_seed("opening_delivers_again_what_is_decided", factory, |world| {
+pub fn restart_redelivers_decided_batches<F: EngineFactory>(factory: &F) {
+    each_seed("restart_redelivers_decided_batches", factory, |world| {
         for _ in 0..3 {
             for node in 0..world.nodes() {
                 (0..4).for_each(|_| world.offer(node));
@@ -72,8 +72,8 @@ pub fn trims_stay_below_what_a_checkpoint_allows<F: EngineFactory>(factory: &F) 
 }
 
 /// All rules hold in a long mix of crashes, outages, partitions, slow disks, checkpoints and reads.
-pub fn a_life_of_faults_keeps_every_rule<F: EngineFactory>(factory: &F) {
-    each_seed("a_life_of_faults_keeps_every_rule", factory, run_faults);
+pub fn all_rules_hold_under_mixed_faults<F: EngineFactory>(factory: &F) {
+    each_seed("all_rules_hold_under_mixed_faults", factory, run_faults);
 }
 
 /// Runs a random sequence of requests and faults, without healing at the end.

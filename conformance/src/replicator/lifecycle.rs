@@ -17,8 +17,8 @@ use super::journal::count;
 use crate::eventually::{eventually, within};
 
 /// The status counts decided frames, and nodes at the same applied index report the same history.
-pub async fn status_tells_what_happened<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("status_tells_what_happened", factory).await;
+pub async fn status_reports_frames_and_history_hash<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("status_reports_frames_and_history_hash", factory).await;
     let session = fixture.session().await;
     let group = fixture.node(0).group(&fixture.shard);
     let status = |node: &Arc<dyn Replicator>| {
@@ -75,8 +75,8 @@ pub async fn status_tells_what_happened<F: ReplicatorFactory>(factory: &F) {
 }
 
 /// Closing a node fails its pending proposals with `Closed`.
-pub async fn closing_ends_what_waits<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("closing_ends_what_waits", factory).await;
+pub async fn close_fails_pending_proposals<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("close_fails_pending_proposals", factory).await;
     let session = fixture.session().await;
     if !fixture.cluster.stall(0, true).await {
         return fixture.skip("stall").await;
@@ -104,8 +104,8 @@ pub async fn closing_ends_what_waits<F: ReplicatorFactory>(factory: &F) {
 }
 
 /// Closing is idempotent. A closed node fails all calls with `Closed` and drops its handlers.
-pub async fn a_closed_node_is_closed<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("a_closed_node_is_closed", factory).await;
+pub async fn closed_node_fails_every_call<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("closed_node_fails_every_call", factory).await;
     let session = fixture.session().await;
     fixture.accept_many(session, 1, 3).await;
     let node = fixture.node(0);

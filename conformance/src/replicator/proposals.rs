@@ -127,8 +127,8 @@ pub async fn concurrent_proposers_share_one_order<F: ReplicatorFactory>(factory:
 }
 
 /// A retry on any node returns the frame's original position and reply, and has no effect.
-pub async fn a_repeated_frame_happens_once<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("a_repeated_frame_happens_once", factory).await;
+pub async fn retried_frame_is_applied_once<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("retried_frame_is_applied_once", factory).await;
     let session = fixture.session().await;
     let (subscription, collector) = fixture.subscribe(0, Scope::All, Cursor::beginning()).await;
     let frame = fixture.frame(session, 1, "once");
@@ -207,8 +207,8 @@ pub async fn a_reused_id_is_rejected<F: ReplicatorFactory>(factory: &F) {
 }
 
 /// A frame is refused without effect if its session is unknown or ended, or its serial is settled.
-pub async fn an_ended_session_refuses<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("an_ended_session_refuses", factory).await;
+pub async fn frame_of_an_ended_session_is_refused<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("frame_of_an_ended_session_is_refused", factory).await;
     let refused = async |what: &str, frame: Frame| {
         let id = frame.id;
         for node in 0..fixture.nodes().len() {
@@ -395,8 +395,8 @@ pub async fn a_frame_too_large_is_refused<F: ReplicatorFactory>(factory: &F) {
 }
 
 /// A frame that settles its own serial is refused as invalid.
-pub async fn a_frame_that_makes_no_sense_is_refused<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("a_frame_that_makes_no_sense_is_refused", factory).await;
+pub async fn frame_that_settles_itself_is_refused<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("frame_that_settles_itself_is_refused", factory).await;
     let session = fixture.session().await;
     let frame = Frame { settled: 3, ..fixture.frame(session, 2, "x") };
     let id = frame.id;
@@ -500,8 +500,8 @@ pub async fn a_batch_too_large_is_refused_whole<F: ReplicatorFactory>(factory: &
 }
 
 /// On a stalled node a proposal returns `Timeout` by its deadline, and the frame can be retried.
-pub async fn a_proposal_keeps_its_deadline<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("a_proposal_keeps_its_deadline", factory).await;
+pub async fn stalled_proposal_times_out_by_its_deadline<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("stalled_proposal_times_out_by_its_deadline", factory).await;
     let session = fixture.session().await;
     if !fixture.cluster.stall(0, true).await {
         return fixture.skip("stall").await;

@@ -12,8 +12,8 @@ use crate::eventually::within;
 
 /// A linearizable barrier on any node covers every acknowledged frame. Later barriers with weaker
 /// consistency on that node see at least as much.
-pub async fn a_barrier_sees_what_was_answered<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("a_barrier_sees_what_was_answered", factory).await;
+pub async fn barrier_covers_every_acknowledged_frame<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("barrier_covers_every_acknowledged_frame", factory).await;
     let session = fixture.session().await;
     for serial in 1..=30 {
         let frame = fixture.frame(session, serial, "x");
@@ -46,8 +46,8 @@ pub async fn a_barrier_sees_what_was_answered<F: ReplicatorFactory>(factory: &F)
 }
 
 /// A decision query on any node returns the frame's original answer.
-pub async fn a_decision_can_be_asked_for<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("a_decision_can_be_asked_for", factory).await;
+pub async fn decision_query_returns_the_original_answer<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("decision_query_returns_the_original_answer", factory).await;
     let session = fixture.session().await;
     let commits = fixture.accept_many(session, 1, 5).await;
     let ask = async |session: SessionId, serial| {

@@ -13,9 +13,9 @@ use crate::eventually::within;
 
 /// A session numbers its frames so that each applies once, and settles answered frames so that it
 /// never fills up.
-pub async fn a_session_numbers_and_settles<F: ReplicatorFactory>(factory: &F) {
+pub async fn session_numbers_frames_and_settles_replies<F: ReplicatorFactory>(factory: &F) {
     const TASKS: u64 = 8;
-    let fixture = Fixture::open("a_session_numbers_and_settles", factory).await;
+    let fixture = Fixture::open("session_numbers_frames_and_settles_replies", factory).await;
     let session = Arc::new(session(&fixture));
     let each = SESSION_UNSETTLED_MAX as u64 / TASKS + 20;
     let mut tasks = tokio::task::JoinSet::new();
@@ -52,8 +52,8 @@ pub async fn a_session_numbers_and_settles<F: ReplicatorFactory>(factory: &F) {
 }
 
 /// A session that the group has ended continues under a new id, and no frame is applied twice.
-pub async fn a_session_goes_on_under_a_new_id<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("a_session_goes_on_under_a_new_id", factory).await;
+pub async fn ended_session_continues_under_a_new_id<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("ended_session_continues_under_a_new_id", factory).await;
     let session = session(&fixture);
     for round in 1..=3 {
         let commit = session.propose(&fixture.shard, "x", WAIT).await;
@@ -194,8 +194,8 @@ pub async fn dropped_attempts_count_as_settled<F: ReplicatorFactory>(factory: &F
 }
 
 /// A closed session continues under a new id. Reusing the old id could reapply an earlier attempt.
-pub async fn a_closed_session_goes_on_under_a_new_id<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("a_closed_session_goes_on_under_a_new_id", factory).await;
+pub async fn closed_session_continues_under_a_new_id<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("closed_session_continues_under_a_new_id", factory).await;
     let session = session(&fixture);
     let attempt = session.begin(&fixture.shard, "first", None);
     let before = attempt.clone();

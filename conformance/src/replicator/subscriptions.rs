@@ -12,8 +12,8 @@ use super::fixture::{Fixture, WAIT, shard};
 use crate::eventually::{eventually, within};
 
 /// A subscription delivers exactly the frames after its cursor: the beginning, now, or a position.
-pub async fn a_subscription_begins_where_it_is_told<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("a_subscription_begins_where_it_is_told", factory).await;
+pub async fn subscription_starts_after_its_cursor<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("subscription_starts_after_its_cursor", factory).await;
     let session = fixture.session().await;
     let mut commits = fixture.accept_many(session, 1, 20).await;
     let mut subscribers = Vec::new();
@@ -55,8 +55,8 @@ pub async fn a_subscription_begins_where_it_is_told<F: ReplicatorFactory>(factor
 }
 
 /// A subscription delivers exactly the frames in its scope.
-pub async fn scopes_hold_what_they_name<F: ReplicatorFactory>(factory: &F) {
-    let fixture = Fixture::open("scopes_hold_what_they_name", factory).await;
+pub async fn subscription_delivers_only_its_scope<F: ReplicatorFactory>(factory: &F) {
+    let fixture = Fixture::open("subscription_delivers_only_its_scope", factory).await;
     // Names that are prefixes of one another must not be mixed up.
     let shards = [
         shard("acme", "orders"),
@@ -113,14 +113,14 @@ pub async fn scopes_hold_what_they_name<F: ReplicatorFactory>(factory: &F) {
 
 /// A handler error ends the subscription with a cursor after the last handled frame. Resuming from
 /// that cursor misses nothing.
-pub async fn a_failing_handler_ends_where_it_was<F: ReplicatorFactory>(factory: &F) {
+pub async fn handler_error_returns_a_resumable_cursor<F: ReplicatorFactory>(factory: &F) {
     fails_at(factory, Cursor::beginning(), 11).await;
     // The final cursor must be a concrete position: resuming from "now" would miss frames.
     fails_at(factory, Cursor::now(), 1).await;
 }
 
 async fn fails_at<F: ReplicatorFactory>(factory: &F, from: Cursor, frame: usize) {
-    let fixture = Fixture::open("a_failing_handler_ends_where_it_was", factory).await;
+    let fixture = Fixture::open("handler_error_returns_a_resumable_cursor", factory).await;
     let session = fixture.session().await;
     let group = fixture.node(0).group(&fixture.shard);
     let failing = Arc::new(Collector::failing_at(frame));

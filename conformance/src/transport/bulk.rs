@@ -47,8 +47,8 @@ pub async fn bulk_body_without_bytes_is_finished<F: TransportFactory>(factory: &
 }
 
 /// The receiver's reason for refusing a body reaches the sender.
-pub async fn bulk_that_is_refused_says_why<F: TransportFactory>(factory: &F) {
-    let fixture = Fixture::open("bulk_that_is_refused_says_why", factory, 2).await;
+pub async fn bulk_refusal_reaches_the_sender<F: TransportFactory>(factory: &F) {
+    let fixture = Fixture::open("bulk_refusal_reaches_the_sender", factory, 2).await;
     fixture.recorders[1].on_bulk(|_, _| Err("too old for me".into()));
     let source = Source::of(1000);
     let result = send(&fixture, Store::new(1000).offer(), Arc::clone(&source)).await;
@@ -158,9 +158,9 @@ pub async fn bulk_stalled_delays_no_message<F: TransportFactory>(factory: &F) {
 }
 
 /// A body interrupted at ten random offsets arrives complete, with less than 5% retransmitted.
-pub async fn bulk_cut_at_ten_places_resumes<F: TransportFactory>(factory: &F) {
+pub async fn bulk_resumes_after_interruptions<F: TransportFactory>(factory: &F) {
     let seed = fastrand::u64(..);
-    let fixture = Fixture::open("bulk_cut_at_ten_places_resumes", factory, 2).await;
+    let fixture = Fixture::open("bulk_resumes_after_interruptions", factory, 2).await;
     let mut random = fastrand::Rng::with_seed(seed);
     let mut offsets: Vec<_> = (0..10).map(|_| random.u64(1..BODY_BYTES)).collect();
     offsets.sort_unstable();

@@ -68,8 +68,8 @@ pub async fn order_holds_within_a_channel<F: TransportFactory>(factory: &F) {
 }
 
 /// `from` identifies the real sender, regardless of the message's contents.
-pub async fn the_sender_is_who_it_is<F: TransportFactory>(factory: &F) {
-    let fixture = Fixture::open("the_sender_is_who_it_is", factory, 3).await;
+pub async fn sender_id_cannot_be_forged<F: TransportFactory>(factory: &F) {
+    let fixture = Fixture::open("sender_id_cannot_be_forged", factory, 3).await;
     let ids: BTreeSet<_> = (0..3).map(|node| fixture.id(node)).collect();
     assert_eq!(ids.len(), 3, "{}: each transport has a local_id of its own", fixture.case);
     for from in 0..3 {

@@ -59,8 +59,8 @@ pub async fn peers_are_listed_and_announced<F: TransportFactory>(factory: &F) {
 }
 
 /// No message crosses a blocked link, and transports reconnect on their own once it is restored.
-pub async fn a_cut_link_comes_back<F: TransportFactory>(factory: &F) {
-    let fixture = Fixture::open("a_cut_link_comes_back", factory, 3).await;
+pub async fn transport_reconnects_after_a_partition<F: TransportFactory>(factory: &F) {
+    let fixture = Fixture::open("transport_reconnects_after_a_partition", factory, 3).await;
     let (a, b) = (fixture.id(0), fixture.id(1));
     for _ in 0..3 {
         fixture.network.cut(a, b).await;
@@ -98,10 +98,10 @@ pub async fn a_cut_link_comes_back<F: TransportFactory>(factory: &F) {
 }
 
 /// A partition may lose messages, but never duplicates or reorders them.
-pub async fn nothing_arrives_twice_over_a_cut<F: TransportFactory>(factory: &F) {
+pub async fn partition_never_duplicates_messages<F: TransportFactory>(factory: &F) {
     const ROUNDS: u64 = 10;
     const IN_ROUND: u64 = 200;
-    let fixture = Fixture::open("nothing_arrives_twice_over_a_cut", factory, 2).await;
+    let fixture = Fixture::open("partition_never_duplicates_messages", factory, 2).await;
     let (a, b) = (fixture.id(0), fixture.id(1));
     for round in 0..ROUNDS {
         for i in 0..IN_ROUND {
@@ -141,8 +141,8 @@ pub async fn nothing_arrives_twice_over_a_cut<F: TransportFactory>(factory: &F) 
 }
 
 /// Closing stops all activity and is idempotent. Later sends fail with `Closed`.
-pub async fn a_closed_transport_is_closed<F: TransportFactory>(factory: &F) {
-    let fixture = Fixture::open("a_closed_transport_is_closed", factory, 3).await;
+pub async fn closed_transport_refuses_sends<F: TransportFactory>(factory: &F) {
+    let fixture = Fixture::open("closed_transport_refuses_sends", factory, 3).await;
     let (a, b) = (fixture.id(0), fixture.id(1));
     // A receiver that is stalled in a message must not block `close`.
     fixture.recorders[1].stall(a, Channel::Entries);

@@ -2,8 +2,8 @@
 
 use quorate_conformance::budget;
 use quorate_conformance::replicator::{
-    ReplicatorFactory, a_repeated_frame_happens_once, a_restart_keeps_everything,
-    concurrent_proposers_share_one_order, replicator,
+    ReplicatorFactory, a_restart_keeps_everything, concurrent_proposers_share_one_order,
+    replicator, retried_frame_is_applied_once,
 };
 
 /// Runs the whole suite, or with the quick budget only the [`core_cases`].
@@ -20,6 +20,6 @@ pub(crate) async fn core_cases(factory: impl ReplicatorFactory) {
     if budget(factory.nodes() <= 3, true, true) {
         concurrent_proposers_share_one_order(&factory).await;
     }
-    a_repeated_frame_happens_once(&factory).await;
+    retried_frame_is_applied_once(&factory).await;
     a_restart_keeps_everything(&factory).await;
 }

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use quorate_conformance::EngineFactory;
 use quorate_conformance::engine::{
-    a_life_of_faults_keeps_every_rule, a_lost_disk_never_votes_again, members_change_under_faults,
-    one_way_cuts_are_survived, who_was_away_is_brought_up,
+    a_lost_disk_never_votes_again, all_rules_hold_under_mixed_faults,
+    group_survives_one_way_partitions, lagging_node_catches_up_after_log_trim,
+    members_change_under_faults,
 };
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 
@@ -49,17 +50,17 @@ impl EngineFactory for Factory {
 #[test]
 fn three_nodes_recover_with_snapshots() {
     members_change_under_faults(&Factory(3, 0));
-    who_was_away_is_brought_up(&Factory(3, 0));
+    lagging_node_catches_up_after_log_trim(&Factory(3, 0));
 }
 
 #[test]
 fn five_nodes_recover_from_retained_log() {
     members_change_under_faults(&Factory(5, 1 << 20));
-    one_way_cuts_are_survived(&Factory(5, 1 << 20));
+    group_survives_one_way_partitions(&Factory(5, 1 << 20));
 }
 
 #[test]
 fn four_nodes_survive_a_lost_disk() {
     a_lost_disk_never_votes_again(&Factory(4, 0));
-    a_life_of_faults_keeps_every_rule(&Factory(4, 0));
+    all_rules_hold_under_mixed_faults(&Factory(4, 0));
 }
