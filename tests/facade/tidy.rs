@@ -5,7 +5,7 @@ use std::path::Path;
 
 const COLUMNS_MAX: usize = 100;
 
-/// Phrases for which the vocabulary in STYLE.md has a better term.
+/// Phrases that hide the actor, or stand for one of the field's terms.
 const PHRASES: &[&str] =
     &["whoever", "somebody", "the one who", "lived through", "put in force", "own words"];
 
@@ -15,8 +15,8 @@ fn violations(directory: &Path, check: &dyn Fn(&str) -> bool) -> Vec<String> {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy();
-        // Released programs never change, and STYLE.md quotes the phrases.
-        if name.starts_with('.') || ["target", "released", "STYLE.md"].contains(&&*name) {
+        // Released programs never change.
+        if name.starts_with('.') || ["target", "released"].contains(&&*name) {
             continue;
         }
         if path.is_dir() {
@@ -54,4 +54,19 @@ fn prose_uses_the_vocabulary() {
         let line = line.to_lowercase();
         !PHRASES.iter().any(|phrase| line.contains(phrase))
     });
+}
+
+#[test]
+fn index_lists_every_decision_under_its_title() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/decisions");
+    let index = fs::read_to_string(directory.join("README.md")).unwrap().replace("\n  ", " ");
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().into_string().unwrap();
+        let page = fs::read_to_string(entry.path()).unwrap();
+        let heading = page.lines().next().and_then(|line| line.strip_prefix("# "));
+        if let Some((number, title)) = heading.and_then(|it| it.split_once(": ")) {
+            let item = format!("- [{number}]({name}) {title}");
+            assert!(number == "0000" || index.contains(&item), "the index lacks {item}");
+        }
+    }
 }
