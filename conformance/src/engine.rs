@@ -40,12 +40,10 @@
 //! - The same inputs produce the same outputs.
 //! - A driver that takes over from another driver continues after the last decided index.
 
-mod batch;
 mod durability;
 mod factory;
 mod foreign;
 mod inheritance;
-mod log_model;
 mod membership;
 mod network;
 mod proposals;

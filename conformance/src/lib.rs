@@ -27,6 +27,8 @@
 
 pub mod engine;
 pub mod fake;
+#[doc(hidden)]
+pub mod harness;
 pub mod linearizable;
 pub mod replicator;
 pub mod services;

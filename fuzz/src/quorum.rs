@@ -10,7 +10,7 @@ use quorate_storage::Record;
 
 use crate::genesis::{CHAIN, key};
 use crate::input::{Input, SeedBuilder, is_canonical, reaches_fixed_point};
-use crate::validators::Group;
+use crate::validators::Validators;
 
 /// Runs the decoder that the first byte selects. A message is a head followed by its bodies.
 pub(crate) fn check(bytes: &[u8]) {
@@ -33,18 +33,19 @@ pub(crate) fn check(bytes: &[u8]) {
 
 /// Returns one of each kind of message and record produced while deciding two batches.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let mut group = Group::new();
-    group.decide();
-    group.decide();
+    let mut validators = Validators::new();
+    validators.decide();
+    validators.decide();
+    let traffic = &validators.0.observer;
     // The message kind follows the version and the chain id.
     let kind_of = |message: &Message| message.head.get(9..11).map(<[u8]>::to_vec);
-    let kinds: BTreeMap<_, _> = group.recent.iter().map(|sent| (kind_of(sent), sent)).collect();
+    let kinds: BTreeMap<_, _> = traffic.recent.iter().map(|sent| (kind_of(sent), sent)).collect();
     let messages = kinds.into_values().map(|Message { head, bodies }| {
         bodies.iter().fold(SeedBuilder::default().u8(0).piece(head), |it, body| it.piece(body)).0
     });
     let plain = |which: u8, bytes: &[u8]| [&[which], bytes].concat();
     let mut written = BTreeMap::new();
-    for record in &group.written {
+    for record in &traffic.written {
         match record {
             Record::Note { note, .. } => written.insert((3, note.first()), note),
             Record::State(state) => written.insert((4, None), state),
@@ -52,7 +53,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         };
     }
     let written = written.into_iter().map(|((which, _), bytes)| plain(which, bytes));
-    let mark = group.marks.last().expect("a batch was decided");
+    let mark = &validators.0.host(1).node.running().applied.mark;
     let signers: Vec<_> = (1..=2).map(|node| (node.into(), Arc::new(key(node)))).collect();
     let vouchers = simulation::vouchers(&CHAIN, mark, &[0; 32], &signers);
     messages.chain(written).chain([plain(1, mark), plain(2, &vouchers)]).collect()

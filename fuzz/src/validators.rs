@@ -4,21 +4,17 @@
 //! The honest validators must not fault, must agree, and must keep making progress.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_certificate::{BodyKind, Header, ValueId, body_hash};
+use quorate_conformance::harness::{Group, Observer, batch};
 use quorate_driver_quorum::simulation::{self, Ballot, Heard};
-use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
-use quorate_engine::engine::{
-    Deliver, Demand, Engine, EngineDriver, Input as EngineInput, Message, Opening, Output,
-    StateHash, TimerId, Verdict,
-};
-use quorate_engine::{BatchEncoder, BatchHead, HistoryHash};
-use quorate_replicator::{Frame, FrameId, GroupId, LogTime, NodeId, SessionId, ShardKey};
-use quorate_storage::{Body, Entry, Index, Record, Recovered, Tag};
+use quorate_driver_quorum::{QuorumDriver, Setup};
+use quorate_engine::engine::Message;
+use quorate_replicator::{LogTime, NodeId};
+use quorate_storage::{Body, Record};
 
 use crate::genesis::{CHAIN, GENESIS, key};
 use crate::input::{Input, SeedBuilder};
@@ -38,13 +34,13 @@ const WAITING_INTERVAL: Duration = Duration::from_millis(100);
 /// The virtual time in which the nodes must decide a batch.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The maximum number of messages exchanged without any other event, to detect endless loops.
+/// The maximum number of messages exchanged in one step, to detect endless loops.
 const MESSAGES_MAX: usize = 10_000;
 
 pub(crate) fn check(bytes: &[u8]) {
-    let mut group = Group::new();
+    let mut group = Validators::new();
     group.decide();
-    group.nodes.remove(&BYZANTINE_NODE);
+    group.0.stop(BYZANTINE_NODE.into());
     let mut input = Input(bytes);
     for _ in 0..ACTIONS_MAX {
         if input.is_empty() {
@@ -73,233 +69,89 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     vec![votes.u8(6).u8(200).0, nonsense.0, numbers.0, again.u8(7).u8(6).u8(50).0]
 }
 
-/// Returns a batch of one frame with `payload` as its payload.
-fn batch(payload: impl Into<Bytes>) -> Body {
-    let id = FrameId { session: SessionId::new([1; 16]), serial: 1 };
-    let frame = Frame::new(
-        id,
-        ShardKey::new("fuzz", "validators").expect("the shard key is valid"),
-        payload,
-    );
-    let witness = HistoryHash { index: 0, history: [0; 32] };
-    let head = BatchHead { log_time: LogTime::ZERO, witness };
-    Body::Frames(BatchEncoder::default().encode(&head, [&frame].into_iter()))
-}
-
-/// An engine whose writes become durable immediately.
-struct Node {
-    engine: Box<dyn Engine>,
-    out: Output,
-    timers: BTreeMap<TimerId, Duration>,
-    /// The delivered entries, with their proofs.
-    log: Vec<(Entry, Bytes)>,
-    history: StateHash,
-    checks: Vec<(u64, Entry)>,
-}
-
-impl Node {
-    fn open(node: u8) -> Self {
-        let setup = Setup::new(GENESIS.clone(), Arc::new(key(node)));
-        let opening = Opening {
-            group: GroupId::new(0),
-            node: NodeId::new(node.into()),
-            members: (1..=4).map(NodeId::new).collect(),
-            incarnation: [node; 16],
-            seed: node.into(),
-            checkpoint: None,
-            log: Recovered { first: 1, ..Recovered::default() },
-        };
-        let mut out = Output::default();
-        let driver = QuorumDriver::with_setups([(opening.node, setup)]);
-        let engine = driver.open(&QuorumConfig::default(), opening, &mut out);
-        let mut engine = engine.expect("an engine opens on an empty log");
-        engine.step(Duration::ZERO, EngineInput::Clock(LogTime::ZERO), &mut out);
-        let (timers, log, checks) = (BTreeMap::new(), Vec::new(), Vec::new());
-        Self { engine, out, timers, log, history: [0; 32], checks }
-    }
-
-    /// Processes the engine's output, and returns the inputs that a host would reply with.
-    fn serve(&mut self, now: Duration) -> Vec<EngineInput> {
-        let out = &mut self.out;
-        let mut inputs: Vec<_> =
-            out.writes.last().map(|it| EngineInput::Durable(it.seq)).into_iter().collect();
-        for delivery in take(&mut out.deliveries) {
-            let Deliver::Batch { entry, proof, .. } = delivery.what else {
-                panic!("unexpected snapshot install")
-            };
-            let history = [&self.history[..], format!("{:?}", entry.tag).as_bytes()].concat();
-            self.history = body_hash(BodyKind::Frames, &history);
-            inputs.push(EngineInput::Applied { index: entry.index, state: self.history });
-            self.log.push((entry, proof));
-        }
-        self.checks.append(&mut out.checks);
-        let next = self.log.len() as Index + 1;
-        let checks = self.checks.extract_if(.., |(_, entry)| entry.index <= next);
-        inputs.extend(checks.map(|(ticket, entry)| {
-            let verdict = if entry.index == next { Verdict::Valid } else { Verdict::Invalid };
-            EngineInput::Checked { ticket, verdict }
-        }));
-        for (id, after) in take(&mut out.timers) {
-            match after {
-                Some(after) => drop(self.timers.insert(id, now + after)),
-                None => drop(self.timers.remove(&id)),
-            }
-        }
-        for (ticket, range, _) in take(&mut out.fetches) {
-            let entries = self.log.iter().filter(|(entry, _)| range.contains(&entry.index));
-            inputs.push(EngineInput::Fetched { ticket, entries: entries.cloned().collect() });
-        }
-        inputs.extend(out.seal.take().map(|index| EngineInput::Sealed { index, seal: None }));
-        inputs
-    }
-}
-
-/// The validators and the messages in flight between them.
-pub(crate) struct Group {
-    now: Duration,
-    nodes: BTreeMap<u8, Node>,
-    packets: VecDeque<(u8, u8, Message)>,
-    /// The first entry that any node delivered at each height.
-    decided: BTreeMap<Index, Tag>,
-    /// The number of batches offered. `wanted` holds the last one until it is decided.
-    offered: u32,
-    wanted: Option<Body>,
+/// What the validators have sent and written.
+#[derive(Default)]
+pub(crate) struct Traffic {
     /// The last header proposed at each height.
     headers: BTreeMap<u64, Header>,
     /// The most recent messages.
     pub(crate) recent: VecDeque<Message>,
     /// All records that the nodes have written.
     pub(crate) written: Vec<Record>,
-    pub(crate) marks: Vec<Bytes>,
 }
 
-impl Group {
-    /// Creates four honest validators.
+impl Observer for Traffic {
+    fn arrived(&mut self, message: &Message) {
+        if let Some(Heard::Proposal { header: Some(header), .. }) =
+            simulation::hear(&CHAIN, message)
+        {
+            self.headers.insert(header.height, *header);
+        }
+        if self.recent.len() == RECENT_MAX {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(message.clone());
+    }
+
+    fn written(&mut self, record: Record) {
+        self.written.push(record);
+    }
+}
+
+/// The harness panics if a validator faults, breaks a rule of the engine interface, or disagrees.
+pub(crate) struct Validators(pub(crate) Group<QuorumDriver, Traffic>);
+
+impl Validators {
+    /// Starts four honest validators.
     pub(crate) fn new() -> Self {
-        let mut group = Self {
-            now: Duration::ZERO,
-            nodes: (1..=4).map(|node| (node, Node::open(node))).collect(),
-            packets: VecDeque::new(),
-            decided: BTreeMap::new(),
-            offered: 0,
-            wanted: None,
-            headers: BTreeMap::new(),
-            recent: VecDeque::new(),
-            written: Vec::new(),
-            marks: Vec::new(),
-        };
-        (1..=4).for_each(|node| group.turn(node));
-        group
+        let setup =
+            |node: u8| (NodeId::new(node.into()), Setup::new(GENESIS.clone(), Arc::new(key(node))));
+        let driver = QuorumDriver::with_setups((1..=4).map(setup));
+        let mut group = Group::stopped(("validators", 0), driver, Traffic::default(), 4, 4);
+        group.start_all();
+        Self(group)
     }
 
     /// Offers a batch and runs until all nodes have delivered it.
     pub(crate) fn decide(&mut self) {
-        let until = self.now + DECISION_TIMEOUT;
+        let until = self.0.now + DECISION_TIMEOUT;
         self.offer();
-        let is_behind = |group: &Self| {
-            let height = group.decided.len();
-            group.wanted.is_some() || group.nodes.values().any(|node| node.log.len() < height)
-        };
-        while is_behind(self) {
-            assert!(self.now < until, "the group stopped deciding: {:?}", self.statuses());
+        loop {
             self.run(WAITING_INTERVAL);
-        }
-    }
-
-    fn statuses(&self) -> Vec<impl std::fmt::Debug> {
-        self.nodes.values().map(|node| (node.log.len(), node.engine.status())).collect()
-    }
-
-    fn offer(&mut self) {
-        self.offered += 1;
-        self.wanted = Some(batch(self.offered.to_string()));
-    }
-
-    /// Advances virtual time, firing timers and delivering messages.
-    fn run(&mut self, time: Duration) {
-        let until = self.now + time;
-        loop {
-            self.deliver_all();
-            let timers = self
-                .nodes
-                .iter()
-                .flat_map(|(node, it)| it.timers.iter().map(|(timer, at)| (*at, *node, *timer)));
-            let Some((at, node, timer)) = timers.min().filter(|(at, ..)| *at <= until) else {
-                break;
+            let group = &self.0;
+            let mut running = (1..=4).filter(|node| group.host(*node).node.running.is_some());
+            let Some(behind) = running.find(|node| {
+                let applied = group.host(*node).node.running().applied.index;
+                !group.has_delivered_all(*node) || applied < group.decided.len() as u64
+            }) else {
+                return;
             };
-            self.now = self.now.max(at);
-            self.nodes.get_mut(&node).expect("it has a timer").timers.remove(&timer);
-            self.inject(node, EngineInput::Timer(timer));
+            assert!(group.now < until, "n{behind} stopped deciding: {:?}", group.status(behind));
         }
-        self.now = until;
-        if self.wanted.is_some() {
-            for node in self.nodes.keys().copied().collect::<Vec<_>>() {
-                self.inject(node, EngineInput::Waiting);
-            }
-        }
-        self.deliver_all();
     }
 
-    /// Delivers messages until none are in flight.
-    fn deliver_all(&mut self) {
-        for _ in 0..MESSAGES_MAX {
-            let Some((from, to, message)) = self.packets.pop_front() else { return };
-            if let Some(Heard::Proposal { header: Some(header), .. }) =
-                simulation::hear(&CHAIN, &message)
-            {
-                self.headers.insert(header.height, *header);
-            }
-            if self.recent.len() == RECENT_MAX {
-                self.recent.pop_front();
-            }
-            self.recent.push_back(message.clone());
-            self.inject(to, EngineInput::Message { from: NodeId::new(from.into()), message });
-        }
-        panic!("the validators exchange messages endlessly");
+    /// Offers a batch in place of any earlier one.
+    fn offer(&mut self) {
+        self.0.offered.clear();
+        self.0.offer();
     }
 
-    fn inject(&mut self, to: u8, input: EngineInput) {
-        let Some(node) = self.nodes.get_mut(&to) else { return };
-        node.engine.step(self.now, input, &mut node.out);
-        self.turn(to);
+    /// Advances virtual time, and then notifies the nodes if a batch is still waiting.
+    fn run(&mut self, time: Duration) {
+        self.exchange(time);
+        if self.0.offered.iter().any(|batch| self.0.delivered(batch) == 0) {
+            self.0.report_waiting();
+            self.exchange(Duration::ZERO);
+        }
     }
 
-    /// Runs an engine and processes its output until it is idle.
-    fn turn(&mut self, id: u8) {
-        let node = self.nodes.get_mut(&id).expect("the node exists");
-        loop {
-            node.engine.settle(self.now, &mut node.out);
-            if let Some(fault) = &node.out.fault {
-                panic!("n{id} faulted: {fault}");
-            }
-            for delivery in &node.out.deliveries {
-                let Deliver::Batch { entry, mark, .. } = &delivery.what else { continue };
-                let first = self.decided.entry(entry.index).or_insert(entry.tag);
-                assert_eq!(
-                    *first, entry.tag,
-                    "n{id} decided a conflicting entry at {}",
-                    entry.index
-                );
-                self.marks.push(mark.clone());
-                self.wanted.take_if(|wanted| *wanted == entry.body);
-            }
-            let inputs = node.serve(self.now);
-            self.written.extend(take(&mut node.out.writes).into_iter().map(|write| write.record));
-            for send in take(&mut node.out.sends) {
-                for to in send.to {
-                    let to = u8::try_from(to.number()).expect("node ids fit in a byte");
-                    self.packets.push_back((id, to, send.message.clone()));
-                }
-            }
-            let is_wanted = matches!(node.engine.demand(), Demand::Here { .. });
-            if inputs.is_empty() {
-                let Some(wanted) = self.wanted.clone().filter(|_| is_wanted) else { return };
-                if node.engine.propose(self.now, wanted, &mut node.out).is_err() {
-                    return;
-                }
-            }
-            inputs.into_iter().for_each(|input| node.engine.step(self.now, input, &mut node.out));
-        }
+    /// Delivers the messages and fires the timers of the next `time`.
+    fn exchange(&mut self, time: Duration) {
+        let until = self.0.now + time;
+        self.0.message_budget = Some(MESSAGES_MAX);
+        self.0.run(time, |_| false);
+        assert_ne!(self.0.message_budget, Some(0), "the validators exchange messages endlessly");
+        self.0.now = until;
     }
 
     fn misbehave(&mut self, input: &mut Input<'_>) {
@@ -311,15 +163,14 @@ impl Group {
         }
         let to = input.u8();
         let Some(message) = self.forge_message(what, input) else { return };
-        for node in (2..=4).filter(|node| to >> (node - 1) & 1 == 1) {
-            self.packets.push_back((BYZANTINE_NODE, node, message.clone()));
-        }
-        self.deliver_all();
+        let to: Vec<_> = (2..=4).filter(|node| to >> (node - 1) & 1 == 1).collect();
+        self.0.inject(BYZANTINE_NODE.into(), &to, &message);
+        self.exchange(Duration::ZERO);
     }
 
     fn forge_message(&self, what: u8, input: &mut Input<'_>) -> Option<Message> {
         let own = key(BYZANTINE_NODE);
-        let last = self.decided.len() as u64;
+        let (traffic, last) = (&self.0.observer, self.0.decided.len() as u64);
         // Pick a height near the next one.
         let height =
             |input: &mut Input<'_>| (last + 1).wrapping_add_signed((input.u8() as i8).into());
@@ -332,7 +183,7 @@ impl Group {
                 let (height, round, which) = (height(input), input.u8().into(), input.u8());
                 let value: Option<ValueId> = match which >> 1 & 3 {
                     0 => None,
-                    1 => self.headers.get(&height).map(Header::id),
+                    1 => traffic.headers.get(&height).map(Header::id),
                     _ => Some([which; 32]),
                 };
                 let is_precommit = which & 1 == 1;
@@ -342,20 +193,19 @@ impl Group {
             }
             2 => {
                 let (height, round) = (height(input), input.u8().into());
-                let body = batch(input.piece().to_vec());
-                let before = self.headers.get(&last)?;
-                let Body::Frames(frames) = &body else { return None };
+                let frames = batch(input.piece().to_vec());
+                let before = traffic.headers.get(&last)?;
                 let header = Header {
                     height,
                     previous: before.id(),
                     proposer: BYZANTINE_NODE.into(),
                     state_index: last,
-                    state: self.nodes[&2].history,
+                    state: self.0.host(2).node.running().applied.state,
                     kind: BodyKind::Frames,
-                    body: body_hash(BodyKind::Frames, frames),
+                    body: body_hash(BodyKind::Frames, &frames),
                     ..before.clone()
                 };
-                simulation::proposal((&CHAIN, 0), round, &header, &body, &own)
+                simulation::proposal((&CHAIN, 0), round, &header, &Body::Frames(frames), &own)
             }
             3 => {
                 let (which, number) = (input.u8(), input.u64());
@@ -366,7 +216,7 @@ impl Group {
                 })
             }
             _ => {
-                let mut message = self.recent.get(usize::from(input.u8()))?.clone();
+                let mut message = traffic.recent.get(usize::from(input.u8()))?.clone();
                 if what == 5 {
                     let (at, with) = (usize::from(input.u8()), input.u8());
                     let mut head = message.head.to_vec();

@@ -91,6 +91,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
             allowed.extend([
                 "quorate",
                 "quorate-certificate",
+                "quorate-conformance",
                 "quorate-engine",
                 "quorate-shard",
                 "quorate-client",

@@ -4,12 +4,10 @@
 //! This module checks every turn of every engine, so cases only have to inject requests and faults.
 
 mod admin_request;
-mod checker;
 mod deliveries;
 mod membership;
 mod network;
 mod node;
-mod opening;
 mod reads;
 mod shell;
 mod shutdown;
@@ -19,16 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use quorate_engine::engine::{Checkpointed, Input, Now};
+use quorate_engine::engine::{Input, Now};
 use quorate_replicator::{Member, NodeId};
 use quorate_storage::{Body, Index, Tag};
 use quorate_transport_memory::{Link, LinkFaults};
 
 use self::admin_request::AdminRequest;
-use self::node::{Event, Node, Offered, Payload, Read, Reading};
-use super::batch::batch;
+use self::node::{Event, Offered, Payload, Read, Reading, Shell};
 use super::factory::EngineFactory;
-use super::log_model::LogModel;
+use crate::harness::{Node, batch};
 
 /// Event times are rounded up to a multiple of this, so that events coincide and share a turn.
 const GRAIN: Duration = Duration::from_micros(100);
@@ -55,6 +52,7 @@ pub(super) struct World<'f, F: EngineFactory> {
     pub(super) random: fastrand::Rng,
     members: Vec<NodeId>,
     nodes: Vec<Node>,
+    shells: Vec<Shell>,
     events: BTreeMap<(Now, u64), Event>,
     scheduled: u64,
     links: BTreeMap<(usize, usize, bool), Link>,
@@ -98,17 +96,6 @@ impl<'f, F: EngineFactory> World<'f, F> {
         let count = factory.nodes();
         assert!(count > 0, "{case}: a group has at least one node");
         let members: Vec<_> = (1..).take(count).map(NodeId::new).collect();
-        let node = |id: &NodeId| Node {
-            id: *id,
-            incarnation: [u8::try_from(id.number()).expect("there are few nodes"); 16],
-            lost: None,
-            log: LogModel::new(),
-            checkpoints: BTreeMap::new(),
-            staged: BTreeMap::new(),
-            generation: 0,
-            disk_stalled: false,
-            running: None,
-        };
         let delays = Duration::from_micros(50)..=Duration::from_millis(2);
         let mut world = Self {
             case,
@@ -117,7 +104,8 @@ impl<'f, F: EngineFactory> World<'f, F> {
             driver: factory.driver(),
             now: Duration::from_secs(1),
             random: fastrand::Rng::with_seed(seed),
-            nodes: members.iter().map(node).collect(),
+            nodes: members.iter().map(|id| Node::new(id.number(), case, seed)).collect(),
+            shells: members.iter().map(|_| Shell::default()).collect(),
             members,
             events: BTreeMap::new(),
             scheduled: 0,
@@ -154,7 +142,7 @@ impl<'f, F: EngineFactory> World<'f, F> {
     pub(super) fn offer(&mut self, node: usize) {
         let number = self.payloads.len();
         let text = format!("{}, seed {}, batch {number}", self.case, self.seed);
-        self.offer_body(node, batch(text));
+        self.offer_body(node, Body::Frames(batch(text)));
     }
 
     fn offer_body(&mut self, home: usize, body: Body) -> Payload {
@@ -164,9 +152,16 @@ impl<'f, F: EngineFactory> World<'f, F> {
         payload
     }
 
+    /// Offers a batch again, unless its node has delivered it.
+    fn offer_again(&mut self, payload: Payload) {
+        if !self.payloads[payload].done {
+            self.payloads[payload].idle_since = Some(self.now);
+        }
+    }
+
     /// Asks for a linearizable read at `node`.
     pub(super) fn read(&mut self, node: usize) {
-        let generation = self.nodes[node].generation;
+        let generation = self.shells[node].generation;
         let floor = self.last_delivered();
         self.reads.push(Read { node, generation, asked: None, floor, stage: Reading::Asked });
         self.request_read(self.reads.len() - 1);
@@ -187,30 +182,44 @@ impl<'f, F: EngineFactory> World<'f, F> {
 
     /// Like `checkpoint`, but lets the node trim the fraction `part` of the earlier log.
     pub(super) fn checkpoint_trimming(&mut self, node: usize, part: f64) {
-        let Some(running) = &mut self.nodes[node].running else { return };
-        if running.applied == 0 {
-            return;
+        let Some(running) = &self.nodes[node].running else { return };
+        if running.applied.index > 0 {
+            let trim_below = 1 + (part * running.applied.index as f64) as Index;
+            let trim_below = running.trim_below.max(trim_below);
+            let input = self.nodes[node].checkpoint(trim_below);
+            self.inject(node, input);
         }
-        let (index, mark) = (running.applied, running.mark.clone());
-        let state = running.history;
-        let trim_below = 1 + (part * index as f64) as Index;
-        running.trim_below = running.trim_below.max(trim_below);
-        let trim_below = running.trim_below;
-        let checkpoint = Checkpointed { index, mark: mark.clone(), state };
-        self.nodes[node].checkpoints.insert(index, checkpoint);
-        self.inject(node, Input::Checkpointed { index, mark, state, trim_below });
     }
 
     /// Reports a checkpoint's seal to an engine, first storing the checkpoint if `index` is the
     /// applied index. Equal histories have equal seals.
     pub(super) fn seal(&mut self, node: usize, index: Index) {
-        let applied = self.nodes[node].running.as_ref().map_or(0, |running| running.applied);
+        let applied = self.nodes[node].running().applied.index;
         if applied == index && !self.nodes[node].checkpoints.contains_key(&index) {
             self.checkpoint(node);
         }
         let newest = self.nodes[node].checkpoints.last_key_value();
         let seal = newest.filter(|(newest, _)| **newest == index).map(|(_, known)| known.state);
         self.step(node, Input::Sealed { index, seal });
+    }
+
+    /// Opens a node from its durable state, unless it is already running.
+    pub(super) fn start(&mut self, node: usize) {
+        if self.nodes[node].running.is_some() {
+            return;
+        }
+        let (seed, config) = (self.random.u64(..), self.factory.config());
+        let last = self.nodes[node].start(self.now, (&self.driver, &config), &self.members, seed);
+        if self.nodes.len() == 1 {
+            // A single node has no peers, so it must recover every delivered entry from its log.
+            self.nodes[node].check_delivered_again(last, self.last_delivered());
+        }
+        // The checkpoint may be a snapshot that was staged before the restart.
+        self.holds_up_to(node, self.nodes[node].running().applied.index);
+        // The new engine has not received any liveness notifications.
+        self.reported_down.retain(|(reported, _)| *reported != node);
+        self.missed(node);
+        self.turn(node);
     }
 
     /// Cuts a node's power. The durable writes and a random prefix of the others survive.
@@ -222,16 +231,15 @@ impl<'f, F: EngineFactory> World<'f, F> {
 
     /// Like `crash`, but exactly `kept` pending writes survive.
     pub(super) fn crash_keeping(&mut self, node: usize, kept: usize) {
-        let now = self.now;
-        let at = &mut self.nodes[node];
-        let Some(running) = at.running.take() else { return };
-        at.generation += 1;
-        at.log.crash(kept);
-        for payload in running.placed.into_values() {
-            if !self.payloads[payload].done {
-                self.payloads[payload].idle_since = Some(now);
-            }
+        if self.nodes[node].running.is_none() {
+            return;
         }
+        self.nodes[node].crash(kept);
+        let Shell { lost, generation, disk_stalled, placed, .. } =
+            std::mem::take(&mut self.shells[node]);
+        let generation = generation + 1;
+        self.shells[node] = Shell { lost, generation, disk_stalled, ..Shell::default() };
+        placed.into_values().for_each(|payload| self.offer_again(payload));
         // The node's pending reads end with it.
         self.reads.iter_mut().filter(|read| read.node == node).for_each(|read| {
             read.stage = Reading::Over;
@@ -241,7 +249,7 @@ impl<'f, F: EngineFactory> World<'f, F> {
 
     /// Stalls or resumes the syncs of a node's disk.
     pub(super) fn stall_disk(&mut self, node: usize, stalled: bool) {
-        self.nodes[node].disk_stalled = stalled;
+        self.shells[node].disk_stalled = stalled;
         if !stalled {
             self.sync(node);
         }
@@ -288,8 +296,7 @@ impl<'f, F: EngineFactory> World<'f, F> {
 
     /// Panics with a violated clause of the contract.
     pub(super) fn violation(&self, node: usize, clause: impl fmt::Display) -> ! {
-        let Self { case, seed, now, .. } = self;
-        panic!("{case}: {clause} (node {}, seed {seed}, virtual time {now:?})", node + 1);
+        self.nodes[node].violation_at(self.now, clause)
     }
 }
 

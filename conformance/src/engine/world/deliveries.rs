@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::{Deliver, Delivery, Input, Verdict};
+use quorate_engine::engine::{Deliver, Input, Verdict};
 use quorate_storage::{Body, Entry, Index};
 
 use super::World;
@@ -12,58 +12,81 @@ use crate::engine::factory::EngineFactory;
 impl<F: EngineFactory> World<'_, F> {
     /// Schedules the next delivery to be applied, once its write is durable.
     pub(super) fn apply_next(&mut self, node: usize) {
-        let at = &mut self.nodes[node];
-        let running = at.running.as_mut().expect("the node is running");
-        let ready = running.deliveries.front().is_some_and(|next| next.after <= running.durable);
-        if ready && !running.applying {
-            running.applying = true;
-            let (generation, after) = (at.generation, self.draw(Duration::from_millis(1)));
+        if self.nodes[node].can_apply() && !self.shells[node].applying {
+            self.shells[node].applying = true;
+            let generation = self.shells[node].generation;
+            let after = self.draw(Duration::from_millis(1));
             self.schedule(after, Event::Apply { node, generation });
         }
     }
 
     pub(super) fn apply(&mut self, node: usize) {
-        let running = self.nodes[node].running.as_mut().expect("the node is running");
-        running.applying = false;
-        let Delivery { what, .. } = running.deliveries.pop_front().expect("a delivery is ready");
-        let index = match what {
-            Deliver::Batch { entry, mark, .. } => {
-                running.mark = mark;
-                running.applied = entry.index;
-                let mut hasher = blake3::Hasher::new();
-                hasher.update(&running.history).update(&entry.index.to_le_bytes());
-                hasher.update(format!("{:?}", entry.body).as_bytes());
-                running.history = *hasher.finalize().as_bytes();
+        self.shells[node].applying = false;
+        let (what, applied) = self.nodes[node].apply().expect("a delivery is ready");
+        match what {
+            Deliver::Batch { entry, .. } => {
                 self.check_batch(node, &entry);
                 self.batch_done(node, &entry);
-                entry.index
             }
-            Deliver::Install { index, mark } => {
-                running.mark = mark;
-                running.applied = index;
-                self.install(node, index);
-                index
+            Deliver::Install { index, .. } => {
+                self.shells[node].settle_up_to(index).for_each(|it| self.offer_again(it));
+                self.holds_up_to(node, index);
             }
-        };
-        let running = self.nodes[node].running.as_mut().expect("the node is running");
-        let state = running.history;
-        self.step(node, Input::Applied { index, state });
+        }
+        self.step(node, applied);
     }
 
     /// Answers the engine's validation requests for candidates with all predecessors applied (R10).
     pub(super) fn check(&mut self, node: usize) {
-        let running = self.nodes[node].running.as_mut().expect("the node is running");
-        let next = running.applied + 1;
-        let checks = running.checks.extract_if(.., |(_, entry)| entry.index <= next);
-        for (ticket, entry) in checks.collect::<Vec<_>>() {
-            let verdict = if entry.index == next { Verdict::Valid } else { Verdict::Invalid };
+        for (ticket, entry) in self.nodes[node].take_checks() {
+            let verdict = if entry.is_some() { Verdict::Valid } else { Verdict::Invalid };
             self.step(node, Input::Checked { ticket, verdict });
+        }
+    }
+
+    /// Checks agreement, validity and durability of a batch when it is delivered.
+    fn check_batch(&mut self, node: usize, entry: &Entry) {
+        let Entry { index, tag, body, .. } = entry;
+        let agreed = self.agreed.entry(*index).or_insert_with(|| (*tag, body.clone()));
+        if (&agreed.0, &agreed.1) != (tag, body) {
+            let first = agreed.0;
+            self.violation(
+                node,
+                format_args!(
+                    "the same (tag, batch) is delivered at an index at all nodes and across \
+                     restarts, but index {index} is now {tag:?} {body:?}, previously {first:?}"
+                ),
+            );
+        }
+        let invented = matches!(body, Body::Frames(_))
+            && !self.payloads.iter().any(|offered| offered.body == *body);
+        if invented {
+            self.violation(
+                node,
+                format_args!(
+                    "only batches that were offered are delivered, but index {index} holds {body:?}"
+                ),
+            );
+        }
+        let founders = &self.nodes[..self.members.len()];
+        let holders = founders.iter().filter(|other| other.log.holds(*index, *tag)).count();
+        let all = founders.len();
+        // Skip the check after a membership change, when only the engines know the majority, and
+        // after a disk loss, which destroys replicas.
+        let known = self.agreed_members.len() < 2 && !self.disks_lost;
+        if holders <= all / 2 && known {
+            self.violation(
+                node,
+                format_args!(
+                    "R3: a batch is delivered when it is durable on a majority, but index {index} \
+                     is on {holders} of {all}"
+                ),
+            );
         }
     }
 
     /// Settles the proposals whose outcome this delivery determines.
     pub(super) fn batch_done(&mut self, node: usize, entry: &Entry) {
-        let now = self.now;
         for (number, offered) in self.payloads.iter_mut().enumerate() {
             let here = offered.home == node && offered.body == entry.body;
             if here && matches!(entry.body, Body::Frames(_)) {
@@ -76,37 +99,12 @@ impl<F: EngineFactory> World<'_, F> {
                 }
             }
         }
-        let running = self.nodes[node].running.as_mut().expect("the node is running");
-        for payload in running.settle_up_to(entry.index) {
-            let offered = &mut self.payloads[payload];
+        for payload in self.shells[node].settle_up_to(entry.index) {
             // Do not offer a delivered batch again: the node that forwarded it will deliver it too.
-            if !offered.done && offered.body != entry.body {
-                offered.idle_since = Some(now);
+            if self.payloads[payload].body != entry.body {
+                self.offer_again(payload);
             }
         }
-    }
-
-    pub(super) fn install(&mut self, node: usize, index: Index) {
-        let now = self.now;
-        let at = &mut self.nodes[node];
-        let Some(staged) = at.staged.remove(&index) else {
-            self.violation(node, format_args!("R5: the snapshot at {index} is installed once"));
-        };
-        if at.log.recovered().first <= index {
-            self.violation(
-                node,
-                format_args!("R5: an install waits until the reset at {index} is durable"),
-            );
-        }
-        let running = at.running.as_mut().expect("the node is running");
-        running.history = staged.state;
-        at.checkpoints.insert(index, staged);
-        for payload in running.settle_up_to(index) {
-            if !self.payloads[payload].done {
-                self.payloads[payload].idle_since = Some(now);
-            }
-        }
-        self.holds_up_to(node, index);
     }
 
     /// Marks the batches covered by a snapshot as done, because this node will not deliver them.

@@ -8,9 +8,9 @@ use quorate_storage::Index;
 
 use super::World;
 use super::admin_request::AdminRequest;
-use super::node::Node;
+use super::node::Shell;
 use crate::engine::factory::EngineFactory;
-use crate::engine::log_model::LogModel;
+use crate::harness::Node;
 
 /// How many times an unsuccessful admin request is retried, or polled for its answer.
 const ADMIN_RETRIES: u32 = 200;
@@ -19,18 +19,8 @@ impl<F: EngineFactory> World<'_, F> {
     /// Starts a non-member node with an empty disk and the same configuration as the others.
     pub(in crate::engine) fn newcomer(&mut self) -> usize {
         let node = self.nodes.len();
-        let number = node as u64 + 1;
-        self.nodes.push(Node {
-            id: NodeId::new(number),
-            incarnation: [u8::try_from(number).expect("there are few nodes"); 16],
-            lost: None,
-            log: LogModel::new(),
-            checkpoints: Default::default(),
-            staged: Default::default(),
-            generation: 0,
-            disk_stalled: false,
-            running: None,
-        });
+        self.nodes.push(Node::new(node as u64 + 1, self.case, self.seed));
+        self.shells.push(Shell::default());
         self.start(node);
         node
     }
@@ -44,34 +34,28 @@ impl<F: EngineFactory> World<'_, F> {
     pub(in crate::engine) fn lose_disk(&mut self, node: usize) {
         self.crash_keeping(node, 0);
         self.disks_lost = true;
-        let member = self.is_member(node);
-        let at = &mut self.nodes[node];
-        at.log = LogModel::new();
-        at.checkpoints.clear();
-        at.staged.clear();
-        at.incarnation[15] ^= 0x80;
-        at.incarnation[0] = at.incarnation[0].wrapping_add(16);
-        at.lost = member.then(String::new);
+        self.nodes[node].lose_disk();
+        self.shells[node].lost = self.is_member(node).then(String::new);
         self.start(node);
     }
 
     /// Starts a node that refused to serve.
     pub(in crate::engine) fn restart_refused(&mut self, node: usize) {
-        self.nodes[node].lost = None;
+        self.shells[node].lost = None;
         self.crash_keeping(node, 0);
         self.start(node);
     }
 
     /// Returns why a node that lost its disk refuses to serve, from its fault or its status.
     pub(in crate::engine) fn refusal(&mut self, node: usize) -> Option<String> {
-        let reported = self.nodes[node].lost.clone().filter(|text| !text.is_empty());
-        let status = self.call(node, |running| running.engine.status());
+        let reported = self.shells[node].lost.clone().filter(|text| !text.is_empty());
+        let status = self.call(node, |engine, _| engine.status());
         reported.or_else(|| status.and_then(|status| status.reason))
     }
 
     /// Returns the proposer according to `node`.
     pub(in crate::engine) fn proposer(&mut self, node: usize) -> Option<NodeId> {
-        self.call(node, |running| running.engine.proposer())?
+        self.call(node, |engine, _| engine.proposer())?
     }
 
     /// Sends an admin request to one engine and returns its ticket.
@@ -187,12 +171,12 @@ impl<F: EngineFactory> World<'_, F> {
 
     /// Returns whether a node is a member and has not lost its disk.
     pub(super) fn serves(&self, node: usize) -> bool {
-        self.nodes[node].lost.is_none() && self.is_member(node)
+        self.shells[node].lost.is_none() && self.is_member(node)
     }
 
     pub(super) fn record_request(&mut self, node: usize, input: &Input) {
         let Input::Admin { ticket, admin } = input else { return };
-        let generation = self.nodes[node].generation;
+        let generation = self.shells[node].generation;
         let request = AdminRequest { node, generation, admin: admin.clone(), answer: None };
         if self.nodes[node].running.is_some() {
             self.admin_requests.insert(*ticket, request);
@@ -212,7 +196,7 @@ impl<F: EngineFactory> World<'_, F> {
         ticket: u64,
         answer: Result<(), AdminError>,
     ) {
-        let generation = self.nodes[node].generation;
+        let generation = self.shells[node].generation;
         let asked =
             |request: &&mut AdminRequest| (request.node, request.generation) == (node, generation);
         match self.admin_requests.get_mut(&ticket).filter(asked) {
@@ -251,13 +235,13 @@ impl<F: EngineFactory> World<'_, F> {
 
     /// Handles an engine fault, which is allowed only on a node that lost its disk.
     pub(super) fn faulted(&mut self, node: usize, cause: String) {
-        if self.nodes[node].lost.is_none() {
+        if self.shells[node].lost.is_none() {
             self.violation(
                 node,
                 format_args!("an engine does not fault when nothing is wrong: {cause}"),
             );
         }
         self.crash_keeping(node, 0);
-        self.nodes[node].lost = Some(cause);
+        self.shells[node].lost = Some(cause);
     }
 }

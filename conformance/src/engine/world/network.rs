@@ -41,10 +41,7 @@ impl<F: EngineFactory> World<'_, F> {
     }
 
     pub(super) fn send_held(&mut self, node: usize) {
-        let running = self.nodes[node].running.as_mut().expect("the node is running");
-        let durable = running.durable;
-        let ready: Vec<_> = running.sends.extract_if(.., |send| send.after <= durable).collect();
-        for Outgoing { to, urgent, message, .. } in ready {
+        for Outgoing { to, urgent, message, .. } in self.nodes[node].take_sends() {
             for to in to {
                 let Some(to) = self.nodes.iter().position(|other| other.id == to) else { continue };
                 self.carry(node, to, urgent, message.clone());

@@ -1,57 +1,29 @@
-//! The state of a node, and pending requests and events.
+//! What the suite tracks for each node, and pending requests and events.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_engine::engine::{
-    Checkpointed, Delivery, Engine, Message, Now, Outgoing, Output, ReadId, StateHash, TimerId,
-};
-use quorate_replicator::NodeId;
+use quorate_engine::engine::{Checkpointed, Message, Now, ReadId, TimerId};
 use quorate_storage::{Body, Entry, Index, Seq, Tag};
 
-use crate::engine::log_model::LogModel;
-
-/// A node. Everything except `running` survives a crash.
-pub(super) struct Node {
-    pub(super) id: NodeId,
-    pub(super) incarnation: [u8; 16],
+/// The state of a node's shell. A crash resets all but the first three fields.
+#[derive(Default)]
+pub(super) struct Shell {
     /// Set if the node lost its disk as a member and may refuse to serve. Holds the fault message
     /// once the node has refused.
     pub(super) lost: Option<String>,
-    pub(super) log: LogModel,
-    pub(super) checkpoints: BTreeMap<Index, Checkpointed>,
-    pub(super) staged: BTreeMap<Index, Checkpointed>,
     pub(super) generation: u32,
     pub(super) disk_stalled: bool,
-    pub(super) running: Option<Running>,
-}
-
-/// The volatile state of an engine and its shell.
-pub(super) struct Running {
-    pub(super) engine: Box<dyn Engine>,
-    pub(super) out: Output,
-    pub(super) written: Seq,
-    pub(super) durable: Seq,
     pub(super) syncing: bool,
-    pub(super) sends: Vec<Outgoing>,
-    pub(super) deliveries: VecDeque<Delivery>,
-    /// The index of the newest delivery that the engine has emitted.
-    pub(super) last_emitted: Index,
-    pub(super) applied: Index,
     pub(super) applying: bool,
-    pub(super) mark: Bytes,
-    pub(super) history: StateHash,
-    pub(super) timers: BTreeMap<TimerId, Now>,
-    pub(super) checks: Vec<(u64, Entry)>,
     /// Proposals that are placed but not settled.
     pub(super) placed: BTreeMap<(Index, Tag), Payload>,
     /// All proposals placed since the node started.
     pub(super) ever_placed: BTreeSet<(Index, Tag)>,
-    pub(super) trim_below: Index,
     pub(super) decided: Index,
 }
 
-impl Running {
+impl Shell {
     /// Removes and returns the proposals at or below `index`, whose outcome is now known.
     pub(super) fn settle_up_to(&mut self, index: Index) -> impl Iterator<Item = Payload> + use<> {
         let above = self.placed.split_off(&(index + 1, Tag::ZERO));

@@ -1,11 +1,12 @@
 //! Issuing linearizable reads and checking their answers.
 
 use quorate_engine::engine::{Input, ReadAnswer, ReadId};
+use quorate_storage::Body;
 
 use super::World;
 use super::node::{Offered, Read, Reading};
-use crate::engine::batch::batch;
 use crate::engine::factory::EngineFactory;
+use crate::harness::batch;
 
 impl<F: EngineFactory> World<'_, F> {
     pub(super) fn request_read(&mut self, read: usize) {
@@ -46,7 +47,8 @@ impl<F: EngineFactory> World<'_, F> {
             #[expect(deprecated, reason = "engines may still give this answer")]
             ReadAnswer::ThroughLog => {
                 let number = self.payloads.len();
-                let body = batch(format!("{}, seed {}, marker {number}", self.case, self.seed));
+                let text = format!("{}, seed {}, marker {number}", self.case, self.seed);
+                let body = Body::Frames(batch(text));
                 let idle_since = Some(self.now);
                 self.payloads.push(Offered { home: node, body, idle_since, done: false });
                 self.reads[read_index].stage = Reading::Through(number);
@@ -56,7 +58,7 @@ impl<F: EngineFactory> World<'_, F> {
     }
 
     pub(super) fn serve_reads(&mut self, node: usize) {
-        let applied = self.nodes[node].running.as_ref().map_or(0, |running| running.applied);
+        let applied = self.nodes[node].running().applied.index;
         for read in self.reads.iter_mut().filter(|read| read.node == node) {
             if matches!(read.stage, Reading::Waits(index) if index <= applied) {
                 read.stage = Reading::Over;

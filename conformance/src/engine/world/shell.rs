@@ -1,39 +1,29 @@
 //! The shell of one engine. It runs turns as the host does, but without threads or files.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use quorate_engine::engine::{Demand, EngineStatus, Input, Placed, TimerId};
-use quorate_engine::panic_message;
+use quorate_engine::engine::{Demand, Engine, Input, Output, Placed};
 use quorate_replicator::NodeId;
 
-use super::node::{Event, Offered, Payload, Running};
+use super::node::{Event, Offered, Payload};
 use super::{OFFERED_PER_TURN, WAITING_AFTER, World};
 use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
     pub(super) fn step(&mut self, node: usize, input: Input) {
         let (now, text) = (self.now, self.trace.is_some().then(|| format!("{input:?}")));
-        self.call(node, |running| running.engine.step(now, input, &mut running.out));
+        self.nodes[node].step(now, input);
         if let (Some(trace), Some(text)) = (&mut self.trace, text) {
             trace.push(format!("node {} at {now:?} receives {text}", node + 1));
         }
     }
 
-    /// Calls into an engine, and reports a panic as a contract violation.
     pub(super) fn call<T>(
         &mut self,
         node: usize,
-        call: impl FnOnce(&mut Running) -> T,
+        call: impl FnOnce(&mut dyn Engine, &mut Output) -> T,
     ) -> Option<T> {
-        let running = self.nodes[node].running.as_mut()?;
-        match catch_unwind(AssertUnwindSafe(|| call(running))) {
-            Ok(answer) => Some(answer),
-            Err(panic) => {
-                let text = panic_message(&*panic).to_owned();
-                self.violation(node, format_args!("no input makes an engine panic: {text}"))
-            }
-        }
+        self.nodes[node].call(self.now, call)
     }
 
     /// Ends a turn as the host does: settles the engine, processes its output and offers batches.
@@ -44,20 +34,16 @@ impl<F: EngineFactory> World<'_, F> {
     }
 
     pub(super) fn settle(&mut self, node: usize) {
-        let now = self.now;
-        if self.call(node, |running| running.engine.settle(now, &mut running.out)).is_some() {
+        if self.nodes[node].settle(self.now) {
             self.drain(node);
         }
     }
 
     /// Checks the engine's status.
     pub(super) fn check_status(&mut self, node: usize) {
-        let reported = self.call(node, |running| {
-            let status: EngineStatus = running.engine.status();
-            let before = std::mem::replace(&mut running.decided, status.decided);
-            (status.decided, before, running.applied)
-        });
-        let Some((decided, before, applied)) = reported else { return };
+        let Some(decided) = self.call(node, |engine, _| engine.status().decided) else { return };
+        let before = std::mem::replace(&mut self.shells[node].decided, decided);
+        let applied = self.nodes[node].running().applied.index;
         if decided < before || decided < applied {
             self.violation(
                 node,
@@ -74,7 +60,7 @@ impl<F: EngineFactory> World<'_, F> {
         for _ in 0..OFFERED_PER_TURN {
             let idle = |offered: &Offered| offered.home == node && offered.idle_since.is_some();
             let Some(payload) = self.payloads.iter().position(idle) else { return };
-            let Some(demand) = self.call(node, |running| running.engine.demand()) else { return };
+            let Some(demand) = self.call(node, |engine, _| engine.demand()) else { return };
             let at = match demand {
                 Demand::Here { batches: 0, .. } => {
                     self.violation(node, "Demand::Here asks for at least one batch")
@@ -108,16 +94,14 @@ impl<F: EngineFactory> World<'_, F> {
         let asked = if patient { nodes[0] } else { nodes[self.random.usize(..nodes.len())] };
         let at = self.nodes.iter().position(|other| other.id == asked)?;
         let cut = self.is_cut(node, at) || self.is_cut(at, node);
-        let wanted = self.call(at, |running| running.engine.demand());
+        let wanted = self.call(at, |engine, _| engine.demand());
         (!cut && at != node && matches!(wanted, Some(Demand::Here { .. }))).then_some(at)
     }
 
     pub(super) fn propose(&mut self, node: usize, payload: Payload) -> bool {
         let (now, body) = (self.now, self.payloads[payload].body.clone());
         let offered = body.clone();
-        let Some(answer) =
-            self.call(node, |running| running.engine.propose(now, offered, &mut running.out))
-        else {
+        let Some(answer) = self.call(node, |engine, out| engine.propose(now, offered, out)) else {
             return false;
         };
         match answer {
@@ -129,10 +113,9 @@ impl<F: EngineFactory> World<'_, F> {
                 return false;
             }
             Ok(Placed { index, tag }) => {
-                let running = self.nodes[node].running.as_mut().expect("the node is running");
-                let (emitted, new) =
-                    (running.last_emitted, running.ever_placed.insert((index, tag)));
-                running.placed.insert((index, tag), payload);
+                let emitted = self.nodes[node].running().last_emitted;
+                let new = self.shells[node].ever_placed.insert((index, tag));
+                self.shells[node].placed.insert((index, tag), payload);
                 self.payloads[payload].idle_since = None;
                 if !new || index <= emitted {
                     self.violation(
@@ -149,41 +132,26 @@ impl<F: EngineFactory> World<'_, F> {
         true
     }
 
-    /// Takes, checks and executes the engine's output.
+    /// Executes the engine's output.
     pub(super) fn drain(&mut self, node: usize) {
-        let running = self.nodes[node].running.as_mut().expect("the node is running");
         if let Some(trace) = &mut self.trace {
+            let running = self.nodes[node].running();
             let demand = running.engine.demand();
             trace.push(format!("node {} outputs {:?}, then {demand:?}", node + 1, running.out));
         }
-        let out = &mut running.out;
-        let writes = std::mem::take(&mut out.writes);
-        let sends = std::mem::take(&mut out.sends);
-        let deliveries = std::mem::take(&mut out.deliveries);
-        let timers = std::mem::take(&mut out.timers);
-        let fetches = std::mem::take(&mut out.fetches);
-        let reads = std::mem::take(&mut out.reads);
-        let snapshots = std::mem::take(&mut out.snapshots);
-        let released = std::mem::take(&mut out.released);
-        let seal = out.seal.take();
-        let fault = out.fault.take();
-        let members = std::mem::take(&mut out.members);
-        let answers = std::mem::take(&mut out.admin);
-        out.evidence.clear();
-        running.checks.append(&mut running.out.checks);
-        if let Some(cause) = fault {
+        let out = self.nodes[node].drain();
+        if let Some(cause) = out.fault {
             return self.faulted(node, cause);
         }
-        members.into_iter().for_each(|(from, members)| self.members_reported(node, from, members));
-        answers
-            .into_iter()
-            .for_each(|(ticket, answer)| self.request_answered(node, ticket, answer));
-        writes.into_iter().for_each(|write| self.written(node, write));
-        sends.into_iter().for_each(|send| self.sent(node, send));
-        deliveries.into_iter().for_each(|delivery| self.delivery(node, delivery));
-        self.set_timers(node, timers);
-        let generation = self.nodes[node].generation;
-        for (ticket, range, _) in fetches {
+        out.members.into_iter().for_each(|(from, all)| self.members_reported(node, from, all));
+        out.admin.into_iter().for_each(|(ticket, it)| self.request_answered(node, ticket, it));
+        let generation = self.shells[node].generation;
+        for (id, after) in out.timers {
+            if let Some(after) = after {
+                self.schedule(after, Event::Timer { node, generation, id });
+            }
+        }
+        for (ticket, range, _) in out.fetches {
             let mut entries = self.nodes[node].log.fetch(range);
             // Any non-empty prefix of the range is a valid answer.
             let count = self.random.usize(..=entries.len()).max(1);
@@ -191,22 +159,13 @@ impl<F: EngineFactory> World<'_, F> {
             let after = self.draw(Duration::from_millis(2));
             self.schedule(after, Event::Fetched { node, generation, ticket, entries });
         }
-        let running = self.nodes[node].running.as_ref().expect("the node is running");
-        if running.checks.iter().any(|(_, entry)| entry.index <= running.applied + 1) {
+        if self.nodes[node].can_check() {
             let after = self.draw(Duration::from_millis(1));
             self.schedule(after, Event::Check { node, generation });
         }
-        reads.into_iter().for_each(|(id, answer)| self.answered(node, id, answer));
-        for (to, index, head) in snapshots {
-            let found = self.nodes[node].checkpoints.get(&index).cloned();
-            let Some(checkpoint) = found else {
-                self.violation(
-                    node,
-                    format_args!(
-                        "R6: a snapshot is a checkpoint that was stored, but none was at {index}"
-                    ),
-                );
-            };
+        out.reads.into_iter().for_each(|(id, answer)| self.answered(node, id, answer));
+        for (to, index, head) in out.snapshots {
+            let checkpoint = self.nodes[node].snapshot(index);
             if let Some(to) = self.nodes.iter().position(|other| other.id == to) {
                 let after = self.draw(Duration::from_millis(20));
                 self.schedule(
@@ -215,11 +174,11 @@ impl<F: EngineFactory> World<'_, F> {
                 );
             }
         }
-        if let Some(index) = seal {
+        if let Some(index) = out.seal {
             let after = self.draw(Duration::from_millis(5));
             self.schedule(after, Event::Seal { node, generation, index });
         }
-        for placed in released {
+        for placed in out.released {
             self.released(node, placed);
         }
         self.sync(node);
@@ -228,24 +187,8 @@ impl<F: EngineFactory> World<'_, F> {
         self.serve_reads(node);
     }
 
-    pub(super) fn set_timers(&mut self, node: usize, timers: Vec<(TimerId, Option<Duration>)>) {
-        let (now, generation) = (self.now, self.nodes[node].generation);
-        for (id, after) in timers {
-            let running = self.nodes[node].running.as_mut().expect("the node is running");
-            let Some(after) = after else {
-                running.timers.remove(&id);
-                continue;
-            };
-            running.timers.insert(id, now + after);
-            self.schedule(after, Event::Timer { node, generation, id });
-        }
-    }
-
-    pub(super) fn released(&mut self, node: usize, placed: Placed) {
-        let now = self.now;
-        let Placed { index, tag } = placed;
-        let running = self.nodes[node].running.as_mut().expect("the node is running");
-        if !running.ever_placed.contains(&(index, tag)) {
+    pub(super) fn released(&mut self, node: usize, Placed { index, tag }: Placed) {
+        if !self.shells[node].ever_placed.contains(&(index, tag)) {
             self.violation(
                 node,
                 format_args!(
@@ -254,23 +197,18 @@ impl<F: EngineFactory> World<'_, F> {
                 ),
             );
         }
-        if let Some(payload) = running.placed.remove(&(index, tag))
-            && !self.payloads[payload].done
-        {
-            self.payloads[payload].idle_since = Some(now);
+        if let Some(payload) = self.shells[node].placed.remove(&(index, tag)) {
+            self.offer_again(payload);
         }
     }
 
     /// Starts a sync if one is needed and none is in progress.
     pub(super) fn sync(&mut self, node: usize) {
-        let at = &mut self.nodes[node];
-        let Some(running) = at.running.as_mut() else { return };
-        if running.syncing || at.disk_stalled {
-            return;
-        }
-        let Some(seq) = at.log.wants_sync() else { return };
-        running.syncing = true;
-        let (generation, after) = (at.generation, self.draw(Duration::from_millis(3)));
+        let shell = &mut self.shells[node];
+        let is_free = !shell.syncing && !shell.disk_stalled;
+        let Some(seq) = self.nodes[node].log.wants_sync().filter(|_| is_free) else { return };
+        shell.syncing = true;
+        let (generation, after) = (shell.generation, self.draw(Duration::from_millis(3)));
         self.schedule(after, Event::Synced { node, generation, seq });
     }
 }

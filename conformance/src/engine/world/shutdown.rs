@@ -1,7 +1,7 @@
 //! The end of a run: healing all faults and checking liveness.
 
 use super::World;
-use super::node::{Node, Reading};
+use super::node::Reading;
 use crate::engine::factory::EngineFactory;
 
 impl<F: EngineFactory> World<'_, F> {
@@ -12,7 +12,7 @@ impl<F: EngineFactory> World<'_, F> {
         self.cuts.clear();
         for node in 0..self.nodes() {
             self.stall_disk(node, false);
-            if self.nodes[node].lost.is_none() {
+            if self.shells[node].lost.is_none() {
                 self.start(node);
             }
         }
@@ -25,15 +25,14 @@ impl<F: EngineFactory> World<'_, F> {
 
     fn is_finished(&self) -> bool {
         let last_delivered = self.last_delivered();
-        let settled = |node: &Node| {
-            node.running.as_ref().is_some_and(|running| {
-                running.applied == last_delivered && running.placed.is_empty()
-            })
+        let settled = |node: usize| {
+            let applied = self.nodes[node].running.as_ref().map(|running| running.applied.index);
+            applied == Some(last_delivered) && self.shells[node].placed.is_empty()
         };
         self.payloads.iter().all(|offered| offered.done || !self.serves(offered.home))
             && self.reads.iter().all(|read| read.stage == Reading::Over || !self.serves(read.node))
             && self.admin_requests.values().all(|request| !self.is_owed(request))
-            && (0..self.nodes.len()).all(|node| !self.serves(node) || settled(&self.nodes[node]))
+            && (0..self.nodes.len()).all(|node| !self.serves(node) || settled(node))
     }
 
     fn report_unfinished(&self) -> ! {
@@ -42,7 +41,7 @@ impl<F: EngineFactory> World<'_, F> {
             let Some(running) = node.running.as_ref().filter(|_| self.serves(number)) else {
                 continue;
             };
-            if let Some((index, tag)) = running.placed.keys().next() {
+            if let Some((index, tag)) = self.shells[number].placed.keys().next() {
                 self.violation(
                     number,
                     format_args!(
@@ -51,13 +50,13 @@ impl<F: EngineFactory> World<'_, F> {
                     ),
                 );
             }
-            if running.applied < self.last_delivered() {
+            if running.applied.index < self.last_delivered() {
                 self.violation(
                     number,
                     format_args!(
                         "every decided entry is delivered at every node, but after {patience:?} \
                          this node has applied {} of {}; {} deliveries are waiting for a log write",
-                        running.applied,
+                        running.applied.index,
                         self.last_delivered(),
                         running.deliveries.len()
                     ),

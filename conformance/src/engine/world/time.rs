@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_engine::engine::{Checkpointed, Input, Now};
+use quorate_engine::engine::{Input, Now};
 
 use super::node::{Event, Reading};
 use super::{GRAIN, READ_RETRY_INTERVAL, TICK, WAITING_AFTER, World};
@@ -52,16 +52,13 @@ impl<F: EngineFactory> World<'_, F> {
                 touched.insert(to);
             }
             Event::Synced { node, generation, seq } if self.is_current(node, generation) => {
-                let at = &mut self.nodes[node];
-                let running = at.running.as_mut().expect("the node is running");
-                running.syncing = false;
-                if at.disk_stalled {
-                    return;
+                self.shells[node].syncing = false;
+                if !self.shells[node].disk_stalled
+                    && let Some(durable) = self.nodes[node].flush(seq)
+                {
+                    self.step(node, durable);
+                    touched.insert(node);
                 }
-                running.durable = seq;
-                at.log.sync(seq);
-                self.step(node, Input::Durable(seq));
-                touched.insert(node);
             }
             Event::Apply { node, generation } if self.is_current(node, generation) => {
                 self.apply(node);
@@ -90,10 +87,7 @@ impl<F: EngineFactory> World<'_, F> {
                 let arrived = !self.is_cut(from, to) && self.nodes[to].running.is_some();
                 let (sender, receiver) = (self.nodes[from].id, self.nodes[to].id);
                 if arrived {
-                    let Checkpointed { index, mark, state } = checkpoint.clone();
-                    self.nodes[to].staged.insert(index, checkpoint);
-                    let (from, seal) = (sender, state);
-                    let staged = Input::SnapshotStaged { from, index, mark, seal, head };
+                    let staged = self.nodes[to].stage(sender, checkpoint, head);
                     self.step(to, staged);
                     touched.insert(to);
                 }
@@ -122,7 +116,7 @@ impl<F: EngineFactory> World<'_, F> {
     }
 
     pub(super) fn is_current(&self, node: usize, generation: u32) -> bool {
-        self.nodes[node].generation == generation && self.nodes[node].running.is_some()
+        self.shells[node].generation == generation && self.nodes[node].running.is_some()
     }
 
     pub(super) fn tick(&mut self) {

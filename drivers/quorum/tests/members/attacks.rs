@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use quorate_certificate::{ChainId, Scheme, ValueId};
+use quorate_conformance::harness::batch;
 use quorate_driver_api::Message;
 use quorate_driver_quorum::simulation::{self, Ballot};
 
-use crate::harness::{Harness, batch, key};
+use crate::harness::{Harness, Validators as _, key};
 
 /// The Byzantine validator.
 const BYZANTINE: u64 = 3;
@@ -105,18 +106,21 @@ fn invalid_votes_are_not_counted() {
     harness.settle(&[1, 2, 3, 4, 5]);
     harness.stop(BYZANTINE);
     harness.stop(MISSING);
-    harness.votes.clear();
+    harness.observer.votes.clear();
     let batch = batch("one vote short");
     harness.offer_batch(batch.clone());
-    let foreign = Harness::with(Scheme::Ed25519, |it| it.with_signed_frames()).genesis.chain(0);
+    let foreign = Harness::with(|it| it.with_signed_frames()).observer.genesis.chain(0);
     for is_precommit in [false, true] {
         harness.run(MOMENT, |_| false);
         let is_voted = |vote: &&Ballot| vote.is_precommit == is_precommit && vote.value.is_some();
-        let ballot = harness.votes.iter().find(is_voted).expect("two validators vote").clone();
-        let attack = Attack { chain: harness.genesis.chain(0), foreign, ballot };
+        let ballot =
+            harness.observer.votes.iter().find(is_voted).expect("two validators vote").clone();
+        let attack = Attack { chain: harness.observer.genesis.chain(0), foreign, ballot };
         // A prevote quorum leads to precommits, and a precommit quorum to a decision.
         let counted = |harness: &Harness| match is_precommit {
-            false => harness.votes.iter().any(|vote| vote.is_precommit && vote.value.is_some()),
+            false => {
+                harness.observer.votes.iter().any(|vote| vote.is_precommit && vote.value.is_some())
+            }
             true => harness.delivered(&batch) > 0,
         };
         for (what, from, message) in attack.attempts() {

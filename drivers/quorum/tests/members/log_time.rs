@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_certificate::Scheme;
 use quorate_replicator::NodeId;
 
-use crate::harness::Harness;
+use crate::harness::{Harness, Validators as _};
 
 const HOUR: Duration = Duration::from_secs(3600);
 const AWAY: Duration = Duration::from_secs(10);
@@ -21,32 +21,34 @@ fn slightly_early_batch_gets_votes_after_delay() {
         harness.settle(&[1, 2, 3]);
     }
     harness.audit(1);
-    assert!(harness.votes.iter().all(|vote| vote.round == 0), "{:?}", harness.votes);
+    assert!(
+        harness.observer.votes.iter().all(|vote| vote.round == 0),
+        "{:?}",
+        harness.observer.votes
+    );
 }
 
 #[test]
 fn lagging_clock_adopts_time_of_two_peers() {
     let mut harness = Harness::new(Scheme::Ed25519);
     harness.stop(4);
-    harness.nodes[0].ahead = AWAY;
-    harness.nodes[1].ahead = AWAY;
-    harness.restart_clocks();
+    harness.set_clock(1, AWAY);
+    harness.set_clock(2, AWAY);
     harness.offer();
     harness.settle(&[1, 2, 3]);
-    assert_eq!(harness.nodes[2].ahead, AWAY);
-    assert!(harness.votes.iter().all(|vote| vote.round == 0), "it asks before it refuses");
+    assert_eq!(harness.host(3).ahead, AWAY);
+    assert!(harness.observer.votes.iter().all(|vote| vote.round == 0), "it asks before it refuses");
 }
 
 #[test]
 fn single_fast_clock_is_ignored_and_corrected() {
     let mut harness = Harness::new(Scheme::Ed25519);
-    harness.nodes[0].ahead = HOUR;
-    harness.restart_clocks();
+    harness.set_clock(1, HOUR);
     for _ in 0..5 {
         harness.offer();
         harness.settle(&[1, 2, 3, 4]);
     }
-    let ahead: Vec<_> = harness.nodes.iter().map(|test_node| test_node.ahead).collect();
+    let ahead: Vec<_> = harness.hosts.iter().map(|host| host.ahead).collect();
     assert_eq!(ahead, [Duration::ZERO; 5]);
 }
 

@@ -9,11 +9,11 @@ use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::Recovered;
 
-use crate::harness::{Harness, key};
+use crate::harness::{Harness, Validators as _, genesis, key};
 
 /// Returns a running cluster that has grown from `founders` to `to` validators.
 fn grown(founders: u64, to: u64) -> Harness {
-    let mut harness = Harness::of(founders, to, FaultModel::Byzantine, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(founders, to, FaultModel::Byzantine);
     for node in founders + 1..=to {
         let operators: Vec<_> = (1..node).collect();
         harness.change(&add(&harness, node), &operators);
@@ -24,7 +24,8 @@ fn grown(founders: u64, to: u64) -> Harness {
 
 fn add(harness: &Harness, node: u64) -> ChangeProposal {
     let key = key(Scheme::Ed25519, node as u8);
-    let change = ValidatorChange::add(&harness.genesis.key_chain(), node, 1, &key).unwrap();
+    let change =
+        ValidatorChange::add(&harness.observer.genesis.key_chain(), node, 1, &key).unwrap();
     ChangeProposal::new(vec![change], Vec::new()).unwrap()
 }
 
@@ -40,16 +41,22 @@ fn stop_when_voted(harness: &mut Harness, node: u64) -> u64 {
     harness.offer();
     let has_voted =
         |vote: &Ballot| (vote.node, vote.height, vote.is_precommit) == (node, height, true);
-    assert!(harness.run(Duration::from_secs(60), |harness| harness.votes.iter().any(has_voted)));
+    assert!(
+        harness.run(Duration::from_secs(60), |harness| harness
+            .observer
+            .votes
+            .iter()
+            .any(has_voted))
+    );
     assert_eq!(harness.status(node).decided + 1, height);
     harness.stop_all();
-    harness.votes.clear();
+    harness.observer.votes.clear();
     height
 }
 
 /// Returns the heights at which `node` has voted since all nodes were stopped.
 fn voted_for(harness: &Harness, node: u64) -> Vec<u64> {
-    harness.votes.iter().filter(|vote| vote.node == node).map(|vote| vote.height).collect()
+    harness.observer.votes.iter().filter(|vote| vote.node == node).map(|vote| vote.height).collect()
 }
 
 /// The lagging founders missed heights that the wiped node decided with newer validators.
@@ -80,7 +87,7 @@ fn lagging_founders_cannot_make_wiped_node_vote_twice() {
 /// that time.
 #[test]
 fn wiped_node_is_recognized_after_original_peers_leave() {
-    let mut harness = Harness::of(6, 6, FaultModel::Byzantine, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(6, 6, FaultModel::Byzantine);
     (4..=5).for_each(|node| harness.stop(node));
     harness.run(Duration::from_secs(5), |_| false);
     for late in 4..=5 {
@@ -109,7 +116,7 @@ fn wiped_node_is_recognized_after_original_peers_leave() {
 /// When the node announced its first directory, the lagging peers did not know it as a validator.
 #[test]
 fn wiped_node_is_recognized_by_peers_that_lagged_when_it_joined() {
-    let mut harness = Harness::of(7, 8, FaultModel::Byzantine, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(7, 8, FaultModel::Byzantine);
     harness.offer();
     harness.settle(&[1, 2, 3, 4, 5, 6, 7]);
     (6..=7).for_each(|node| harness.stop(node));
@@ -144,7 +151,7 @@ fn wiped_node_is_recognized_by_peers_that_lagged_when_it_joined() {
 /// that are now offline, and by one that was removed.
 #[test]
 fn wiped_node_does_not_vote_twice_at_first_height_of_epoch() {
-    let mut harness = Harness::of(7, 7, FaultModel::Byzantine, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(7, 7, FaultModel::Byzantine);
     harness.offer();
     harness.settle(&[1, 2, 3, 4, 5, 6, 7]);
     (6..=7).for_each(|node| harness.stop(node));
@@ -163,10 +170,16 @@ fn wiped_node_does_not_vote_twice_at_first_height_of_epoch() {
     let height = harness.status(4).decided + 1;
     harness.offer();
     let has_voted = |vote: &Ballot| (vote.node, vote.height) == (4, height);
-    assert!(harness.run(Duration::from_secs(60), |harness| harness.votes.iter().any(has_voted)));
+    assert!(
+        harness.run(Duration::from_secs(60), |harness| harness
+            .observer
+            .votes
+            .iter()
+            .any(has_voted))
+    );
     assert_eq!(harness.status(4).decided + 1, height);
     harness.stop_all();
-    harness.votes.clear();
+    harness.observer.votes.clear();
 
     (6..=7).for_each(|node| harness.start(node));
     harness.lose_disk(4);
@@ -182,7 +195,7 @@ fn wiped_node_does_not_vote_twice_at_first_height_of_epoch() {
 /// The peers lost their disks earlier, so they have forgotten this node's directory id.
 #[test]
 fn last_node_to_lose_its_disk_does_not_vote_twice() {
-    let mut harness = Harness::of(4, 4, FaultModel::Byzantine, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(4, 4, FaultModel::Byzantine);
     harness.offer();
     harness.settle(&[1, 2, 3, 4]);
     for lost in [4, 3, 2] {
@@ -220,7 +233,7 @@ fn goes_on_above(harness: &mut Harness, height: u64, nodes: &[u64]) {
 /// Both nodes have forgotten a height that they decided with a third node, which is offline.
 #[test]
 fn two_wiped_nodes_ignore_each_others_claims() {
-    let mut harness = Harness::of(5, 5, FaultModel::Crash, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(5, 5, FaultModel::Crash);
     harness.offer();
     harness.settle(&[1, 2, 3, 4, 5]);
     (4..=5).for_each(|node| harness.stop(node));
@@ -245,7 +258,7 @@ fn two_wiped_nodes_ignore_each_others_claims() {
 /// validators that had never started.
 #[test]
 fn first_start_needs_enough_validators_to_detect_later_disk_loss() {
-    let mut harness = Harness::of(6, 6, FaultModel::Crash, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(6, 6, FaultModel::Crash);
     (5..=6).for_each(|node| harness.stop(node));
     harness.offer();
     let has_decided = |harness: &Harness| (1..=4).any(|node| harness.status(node).decided > 0);
@@ -263,7 +276,7 @@ fn first_start_needs_enough_validators_to_detect_later_disk_loss() {
 /// disk.
 #[test]
 fn two_wiped_nodes_ignore_each_others_claims_while_fifth_starts() {
-    let mut harness = Harness::of(5, 5, FaultModel::Crash, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(5, 5, FaultModel::Crash);
     harness.stop(5);
     harness.offer();
     harness.settle(&[1, 2, 3, 4]);
@@ -280,7 +293,7 @@ fn two_wiped_nodes_ignore_each_others_claims_while_fifth_starts() {
 /// The wiped node cannot know whether node 3 had an earlier directory, but height 1 needs node 3.
 #[test]
 fn early_disk_loss_does_not_block_first_start() {
-    let mut harness = Harness::of(3, 3, FaultModel::Crash, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(3, 3, FaultModel::Crash);
     harness.stop(3);
     harness.run(Duration::from_secs(1), |_| false);
     harness.lose_disk(1);
@@ -296,7 +309,7 @@ fn early_disk_loss_does_not_block_first_start() {
 /// No batch is offered between the two losses, and a wiped node may not vote at the next height.
 #[test]
 fn idle_group_survives_two_successive_disk_losses() {
-    let mut harness = Harness::of(4, 4, FaultModel::Byzantine, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(4, 4, FaultModel::Byzantine);
     harness.offer();
     harness.settle(&[1, 2, 3, 4]);
     for lost in [4, 1] {
@@ -337,7 +350,7 @@ fn wiped_founder_rejoins_grown_cluster() {
 
 #[test]
 fn empty_nodes_join_after_all_founders_are_replaced() {
-    let mut harness = Harness::of(4, 9, FaultModel::Byzantine, Scheme::Ed25519, |it| it);
+    let mut harness = Harness::of(4, 9, FaultModel::Byzantine);
     for (old, new) in [(1, 5), (2, 6), (3, 7), (4, 8)] {
         let rest: Vec<_> = (old..new).collect();
         harness.change(&add(&harness, new), &rest);
@@ -359,7 +372,7 @@ fn empty_nodes_join_after_all_founders_are_replaced() {
 /// This holds regardless of the founding files next to the key.
 #[test]
 fn founder_with_configured_peers_does_not_start_alone() {
-    let genesis = Harness::of(1, 1, FaultModel::Byzantine, Scheme::Ed25519, |it| it).genesis;
+    let genesis = genesis(1, FaultModel::Byzantine);
     let decides = |founders: &[u64]| {
         let setup = Setup::new(genesis.clone(), key(Scheme::Ed25519, 1));
         let driver = QuorumDriver::with_setups([(NodeId::new(1), setup)]);

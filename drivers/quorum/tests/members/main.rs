@@ -11,7 +11,7 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use harness::{Harness, key, next_key};
+use harness::{Harness, Validators as _, genesis, key, next_key};
 use quorate_certificate::{
     BodyKind, ChainId, ChangeProposal, FaultModel, Header, NewKey, Scheme, ValidatorChange,
     body_hash,
@@ -23,7 +23,7 @@ use quorate_replicator::{AdminError, GroupId, NodeId, Role};
 use quorate_storage::{Body, Recovered};
 
 fn chain(harness: &Harness) -> ChainId {
-    harness.genesis.chain(0)
+    harness.observer.genesis.chain(0)
 }
 
 fn change_proposal(change: ValidatorChange) -> ChangeProposal {
@@ -64,7 +64,7 @@ fn four_become_five_and_four_again_while_batches_are_decided() {
     harness.change(&add, &[1, 2, 3, 4]);
     harness.settle(&[5]);
     assert_eq!(members(&harness, 5), [1, 2, 3, 4, 5]);
-    let reached = &harness.nodes[0].members;
+    let reached = &harness.host(1).members;
     let there = reached.iter().find(|member| member.node == NodeId::new(5)).unwrap();
     assert_eq!(there.address, "host-5:7000");
     // With one of five validators down, a quorum needs the new one.
@@ -140,7 +140,7 @@ fn validator_signs_with_next_key_once_rotation_takes_effect() {
 /// The genesis does not contain the new key, and an empty directory has no record of the rotation.
 #[test]
 fn empty_node_reports_key_unknown_to_genesis() {
-    let genesis = Harness::new(Scheme::Ed25519).genesis;
+    let genesis = genesis(4, FaultModel::Byzantine);
     let open = |is_changed: bool| {
         let mut setup = Setup::new(genesis.clone(), next_key(Scheme::Ed25519, 2));
         setup.next_key = is_changed.then(|| next_key(Scheme::Ed25519, 2));
@@ -242,9 +242,9 @@ fn consensus_messages_update_peer_heights() {
     let mut harness = Harness::new(Scheme::Ed25519);
     harness.settle(&[1, 2, 3, 4]);
     (0..50).for_each(|_| harness.offer());
-    let begun = harness.now();
+    let begun = harness.now;
     harness.settle(&[1, 2, 3, 4]);
-    assert!(harness.now() < begun + Duration::from_millis(200), "there was no time to ask");
+    assert!(harness.now < begun + Duration::from_millis(200), "there was no time to ask");
     for node in 1..=4 {
         let status = harness.status(node);
         assert!(status.decided >= 50);
@@ -389,7 +389,7 @@ fn abandoned_approvals_do_not_block_new_approval() {
 fn validators_reject_change_without_quorum_of_approvals() {
     let proposed = |approved_by: &[u64]| {
         let mut harness = Harness::new(Scheme::Ed25519);
-        let (chain, set) = (chain(&harness), harness.genesis.validators().clone());
+        let (chain, set) = (chain(&harness), harness.observer.genesis.validators().clone());
         let change_proposal = remove(4);
         let approve = |node: &u64| {
             let approval =
@@ -417,7 +417,8 @@ fn validators_reject_change_without_quorum_of_approvals() {
         harness.offer();
         harness.settle(&[2, 3, 4]);
         let first = |vote: &&Ballot| !vote.is_precommit && (vote.height, vote.round) == (1, 0);
-        let voted: Vec<_> = harness.votes.iter().filter(first).map(|vote| vote.value).collect();
+        let voted: Vec<_> =
+            harness.observer.votes.iter().filter(first).map(|vote| vote.value).collect();
         assert!(voted.len() >= 3, "{voted:?}");
         let is_for = voted.iter().all(|value| *value == Some(header.id()));
         assert!(is_for || voted.iter().all(Option::is_none), "{voted:?}");
@@ -476,7 +477,7 @@ fn restarted_validator_catches_up_with_high_latency() {
 /// An idle group sends no messages and decides no empty batches.
 #[test]
 fn a_group_that_is_idle_is_silent() {
-    let mut harness = Harness::of(4, 4, FaultModel::Byzantine, Scheme::Ed25519, |genesis| genesis);
+    let mut harness = Harness::of(4, 4, FaultModel::Byzantine);
     harness.offer();
     harness.settle(&[1, 2, 3, 4]);
     // Let the announcements of the last height finish, including retries.
@@ -494,17 +495,17 @@ fn a_group_that_is_idle_is_silent() {
 fn a_validator_that_is_down_costs_one_propose_timeout_in_each_of_its_turns() {
     const TURN: u64 = 5;
     let turn = NonZeroU64::new(TURN).unwrap();
-    let mut harness = Harness::with(Scheme::Ed25519, |genesis| genesis.with_rotate_every(turn));
+    let mut harness = Harness::with(|genesis| genesis.with_rotate_every(turn));
     harness.offer();
     harness.settle(&[1, 2, 3, 4]);
     harness.stop(4);
-    let (begun, turns) = (harness.now(), 4);
+    let (begun, turns) = (harness.now, 4);
     // The other three validators each have a turn between two turns of node 4.
     for _ in 0..turns * 3 * TURN {
         harness.offer();
         harness.settle(&[1, 2, 3]);
     }
-    let (timeout, took) = (harness.config.propose_timeout, harness.now() - begun);
+    let (timeout, took) = (harness.config.propose_timeout, harness.now - begun);
     assert!(took >= timeout * (turns as u32 - 1), "it had its turns: {took:?}");
     assert!(took <= timeout * (turns as u32 + 1), "{took:?}");
 }
@@ -529,9 +530,10 @@ fn equivocation_is_reported_and_evidence_is_stored() {
         let status = harness.status(node);
         let two = status.peers.iter().find(|peer| peer.node == NodeId::new(2)).unwrap();
         assert!(two.note.contains("prevoted for two values at height 1"), "{}", two.note);
-        let kept = evidence_in(&harness.genesis, 0, &harness.state(node).unwrap()).unwrap();
+        let state = harness.host(node).node.log.durable.state.as_ref().unwrap();
+        let kept = evidence_in(&harness.observer.genesis, 0, state).unwrap();
         let [ref evidence, ..] = kept[..] else { panic!("n{node} has kept it") };
-        assert_eq!(evidence.verify(&chain, harness.genesis.validators()), Ok(()));
+        assert_eq!(evidence.verify(&chain, harness.observer.genesis.validators()), Ok(()));
         assert_eq!(evidence.validator(), 2);
     }
 }
@@ -552,7 +554,8 @@ fn validator_change_survives_power_loss_at_any_step() {
         harness.message_budget = Some(messages);
         // A node that is being added sends its status once a second.
         harness.run(Duration::from_secs(3), |_| false);
-        harness.lose_power();
+        harness.stop_all();
+        harness.start_all();
         decided_early += usize::from(harness.audit(1).epoch > 0);
         // Batches that got votes before the power loss are decided first.
         harness.offer();
@@ -578,7 +581,14 @@ fn decision_stored_only_in_checkpoint_is_served_to_lagging_peer() {
     harness.offer();
     harness.settle(&[1, 2, 3]);
     for node in [1, 2, 3] {
-        harness.checkpoint_without_decision(node);
+        // The node stores a checkpoint, and a power loss drops its last decision record.
+        let stopped = &mut harness.host_mut(node).node;
+        let index = stopped.running().applied.index;
+        stopped.checkpoint(0);
+        assert_eq!(stopped.log.durable.decided.pop().expect("something is decided").0, index);
+        // Recovery does not return journal records that the checkpoint covers.
+        stopped.log.durable.notes.retain(|(at, _)| *at > index);
+        harness.start(node);
     }
     // A quorum now needs node 4, which lacks the last height.
     harness.stop(3);

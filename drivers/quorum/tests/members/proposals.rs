@@ -7,12 +7,13 @@ use bytes::Bytes;
 use quorate_certificate::{
     BodyKind, ChangeProposal, Header, Scheme, ValidatorChange, ValueId, body_hash,
 };
+use quorate_conformance::harness::batch;
 use quorate_driver_api::{DecodedBatch, Message};
 use quorate_driver_quorum::simulation::{self, Ballot};
 use quorate_storage::Body;
 
 use crate::chain;
-use crate::harness::{Harness, batch, key};
+use crate::harness::{Harness, Validators as _, key};
 
 /// The proposer of round 0 at height 1.
 const BYZANTINE: u64 = 1;
@@ -29,7 +30,7 @@ fn harness() -> Harness {
 
 /// Returns a valid header for `batch` at height 1.
 fn header(harness: &Harness, batch: &Bytes) -> Header {
-    let set = harness.genesis.validators();
+    let set = harness.observer.genesis.validators();
     Header {
         height: 1,
         previous: *chain(harness).as_bytes(),
@@ -87,7 +88,12 @@ fn third_proposal_is_accepted_once_it_has_prevote_quorum() {
     let decided = |harness: &Harness| harness.delivered(&batch) == 3;
     assert!(harness.run(Duration::from_secs(60), decided), "{:#?}", harness.status(4));
     let is_lock = |vote: &&Ballot| vote.is_precommit && vote.round == 0;
-    let locks = harness.votes.iter().filter(is_lock).filter(|vote| vote.value == Some(header.id()));
+    let locks = harness
+        .observer
+        .votes
+        .iter()
+        .filter(is_lock)
+        .filter(|vote| vote.value == Some(header.id()));
     assert_eq!(locks.count(), 2);
 }
 
@@ -101,7 +107,7 @@ fn proposal_flood_does_not_displace_other_proposers() {
         let junk = junk(&harness, round, number);
         harness.inject(BYZANTINE, &[2, 3, 4], &junk);
         for node in [2, 3, 4] {
-            let batch = batch(&format!("{number} for n{node}"));
+            let batch = batch(format!("{number} for n{node}"));
             let right = proposal(&harness, round, &header(&harness, &batch), &batch);
             harness.inject(BYZANTINE, &[node], &right);
         }
@@ -118,7 +124,7 @@ fn validators_reject_batch_with_unprovable_frames() {
     odd.insert(1, 0xd0);
     let odd = Bytes::from(odd);
     assert_eq!(DecodedBatch::decode(&odd), DecodedBatch::decode(&batch("odd")));
-    harness.lie(odd.clone());
+    harness.forge(odd.clone());
     harness.offer();
     harness.settle(&[1, 2, 3, 4]);
     assert_eq!(harness.delivered(&odd), 0);
@@ -131,7 +137,7 @@ fn proposer_cannot_censor_its_own_removal() {
     harness.offer();
     harness.settle(&[1, 2, 3, 4]);
     assert_eq!(harness.status(2).proposer.map(|node| node.number()), Some(BYZANTINE));
-    harness.drops_approvals = Some(BYZANTINE);
+    harness.observer.drops_approvals = Some(BYZANTINE);
     let remove = ChangeProposal::new(vec![ValidatorChange::Remove { node: BYZANTINE }], Vec::new());
     harness.change(&remove.unwrap(), &[2, 3, 4]);
 }

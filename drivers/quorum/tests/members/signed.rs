@@ -3,13 +3,14 @@
 
 use bytes::Bytes;
 use quorate_certificate::{Genesis, Scheme};
+use quorate_conformance::harness::batch_of;
 use quorate_driver_api::DecodedBatch;
 use quorate_replicator::{
     CallSignature, Durability, Frame, FrameId, Health, LogTime, NodeId, SessionId, ShardKey,
     Signer, Status, limits,
 };
 
-use crate::harness::{Harness, batch_of};
+use crate::harness::{Harness, Validators as _};
 
 const ALL: [u64; 5] = [1, 2, 3, 4, 5];
 
@@ -18,7 +19,7 @@ fn shard(name: &str) -> ShardKey {
 }
 
 fn harness() -> Harness {
-    Harness::with(Scheme::Ed25519, Genesis::with_signed_frames)
+    Harness::with(Genesis::with_signed_frames)
 }
 
 fn signer(harness: &Harness) -> Signer {
@@ -49,7 +50,7 @@ fn signed(frames: &mut [Frame]) -> &mut CallSignature {
 fn attempts(harness: &Harness) -> Vec<(&'static str, Vec<Frame>)> {
     let honest = call(harness);
     let forger = signer(harness);
-    let foreign = Harness::with(Scheme::Ed25519, |genesis| {
+    let foreign = Harness::with(|genesis| {
         let validators = genesis.validators().validators().to_vec();
         let (model, scheme) = (genesis.fault_model(), Scheme::Ed25519);
         Genesis::new([8; 16], model, scheme, 500, validators).unwrap().with_signed_frames()
@@ -138,7 +139,7 @@ fn honest_validators_reject_forged_frames() {
             !harness.inspector(2).admits_batch(&batch),
             "{what}: the batch must not be admitted"
         );
-        harness.lie(batch.clone());
+        harness.forge(batch.clone());
         let honest = batch_of(&call(&harness));
         assert!(harness.inspector(2).admits_batch(&honest), "{what}");
         harness.offer_batch(honest);
@@ -157,7 +158,7 @@ fn forged_frames_are_decided_if_signatures_are_not_required() {
         let mut harness = Harness::new(Scheme::Ed25519);
         assert!(harness.inspector(1).signer(1).unwrap().is_none());
         assert!(harness.inspector(2).admits_batch(&batch), "{what}");
-        harness.lie(batch.clone());
+        harness.forge(batch.clone());
         harness.offer();
         harness.settle(&ALL);
         assert_eq!(harness.delivered(&batch), ALL.len(), "{what}");

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_conformance::harness::Node;
 use quorate_driver_api::codec::Reader;
 use quorate_driver_api::{
-    Admin, Checkpointed, Deliver, Delivery, Engine, EngineDriver, Input, LogWrite, Message, Now,
-    Opening, Outgoing, Output, ReadAnswer, ReadId,
+    Admin, Checkpointed, Deliver, Input, Message, Now, Outgoing, ReadAnswer, ReadId,
 };
-use quorate_replicator::{GroupId, MemberChange, MemberRole, NodeId};
-use quorate_storage::{Body, Entry, Index, Record, Recovered, Seq};
+use quorate_replicator::{MemberChange, MemberRole, NodeId};
+use quorate_storage::{Body, Entry, Index, Record, Seq};
 
 use crate::core::{format_message, read_message};
 use crate::head::Head;
@@ -20,7 +20,7 @@ use crate::{RaftConfig, RaftDriver};
 
 #[derive(Default)]
 pub(crate) struct Group {
-    nodes: BTreeMap<u64, Host>,
+    nodes: BTreeMap<u64, Node>,
     founders: Vec<NodeId>,
     /// Bytes of log retained for a follower that receives a snapshot.
     retention: u64,
@@ -34,26 +34,6 @@ pub(crate) struct Group {
     stopped: bool,
     events: Vec<String>,
     silent: bool,
-}
-
-/// The disk of a node, and its process if it is running.
-struct Host {
-    incarnation: [u8; 16],
-    writes: VecDeque<LogWrite>,
-    log: Recovered,
-    checkpoint: Option<Checkpointed>,
-    staged: BTreeMap<Index, Checkpointed>,
-    running: Option<Running>,
-}
-
-struct Running {
-    engine: Box<dyn Engine>,
-    out: Output,
-    durable: Seq,
-    sends: Vec<Outgoing>,
-    deliveries: VecDeque<Delivery>,
-    applied: (Index, Bytes),
-    is_commit_timer_set: bool,
 }
 
 impl Group {
@@ -92,8 +72,8 @@ impl Group {
             "stabilize" => self.stabilize(),
             "exchange" => self.exchange(),
             "stabilize-quietly" => self.quietly(Self::stabilize),
-            "durable" => self.durable(id(1), usize::MAX),
-            "durable-first" => self.durable(id(1), 1),
+            "durable" => _ = self.durable(id(1), Seq::MAX),
+            "durable-first" => _ = self.durable(id(1), self.nodes[&id(1)].running().durable + 1),
             "stream" => assert!(self.deliver_snapshot(), "{line}: no snapshot is in transit"),
             "deliver" => while self.deliver_one(|_, to| to == id(1)) {},
             "copy" => {
@@ -106,9 +86,12 @@ impl Group {
             "cut" => self.blocked_links.extend([(id(1), id(2)), (id(2), id(1))]),
             "cut-one-way" => self.blocked_links.extend([(id(1), id(2))]),
             "heal" => self.blocked_links.clear(),
-            "crash" => self.crash(id(1)),
+            "crash" => self.node(id(1)).crash(0),
             "lost" => self.step(id(1), Input::Peer { node: NodeId::new(id(2)), alive: false }),
-            "lose-disk" => self.lose_disk(id(1)),
+            "lose-disk" => {
+                self.node(id(1)).lose_disk();
+                self.start(id(1));
+            }
             "start" => self.start(id(1)),
             // The optional argument is the first index that the host still needs.
             "checkpoint" => self.checkpoint(id(1), (words.len() > 2).then(|| id(2))),
@@ -169,76 +152,33 @@ impl Group {
         });
     }
 
+    fn node(&mut self, node: u64) -> &mut Node {
+        self.nodes.get_mut(&node).unwrap()
+    }
+
     fn add(&mut self, node: u64) {
-        let incarnation = [u8::try_from(node).unwrap(); 16];
-        let log = Recovered { first: 1, ..Recovered::default() };
-        let new = Host {
-            incarnation,
-            writes: VecDeque::new(),
-            log,
-            checkpoint: None,
-            staged: BTreeMap::new(),
-            running: None,
-        };
-        self.nodes.insert(node, new);
+        self.nodes.insert(node, Node::new(node, "transcript", 0));
         self.start(node);
     }
 
-    fn start(&mut self, node: u64) {
-        let host = self.nodes.get_mut(&node).unwrap();
+    fn start(&mut self, number: u64) {
+        let node = self.nodes.get_mut(&number).unwrap();
         // Like real recovery, skip the entries that the checkpoint covers.
-        let stored = host.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.index);
-        host.log.entries.retain(|entry| entry.index > stored);
-        let opening = Opening {
-            group: GroupId::new(0),
-            node: NodeId::new(node),
-            members: self.founders.clone(),
-            incarnation: host.incarnation,
-            seed: node,
-            checkpoint: host.checkpoint.clone(),
-            log: host.log.clone(),
-        };
-        let mut out = Output::default();
+        let stored = node.checkpoints.keys().next_back().copied().unwrap_or(0);
+        node.log.durable.entries.retain(|entry| entry.index > stored);
         // Retain no extra log, so that lagging followers need a snapshot.
         let mut config = RaftConfig::default();
         (config.catch_up_bytes, config.snapshot_catch_up_bytes) = (0, self.retention);
-        let engine = RaftDriver.open(&config, opening, &mut out).unwrap();
-        let checkpoint = host.checkpoint.as_ref();
-        let applied =
-            checkpoint.map_or((0, Bytes::new()), |known| (known.index, known.mark.clone()));
-        host.running = Some(Running {
-            engine,
-            out,
-            durable: 0,
-            sends: Vec::new(),
-            deliveries: VecDeque::new(),
-            applied,
-            is_commit_timer_set: false,
-        });
-        self.drain(node);
-    }
-
-    fn crash(&mut self, node: u64) {
-        let host = self.nodes.get_mut(&node).unwrap();
-        host.running = None;
-        host.writes.clear();
-    }
-
-    fn lose_disk(&mut self, node: u64) {
-        self.nodes.remove(&node);
-        self.quietly(|group| group.add(node));
-        let host = self.nodes.get_mut(&node).unwrap();
-        host.incarnation[15] ^= 0x80;
-        self.start(node);
+        node.start(self.now, (&RaftDriver, &config), &self.founders, number);
+        self.drain(number);
     }
 
     pub(crate) fn step(&mut self, node: u64, input: Input) {
         let now = self.now;
-        let host = self.nodes.get_mut(&node).unwrap();
-        let Some(running) = &mut host.running else { return };
-        running.engine.step(now, input, &mut running.out);
-        running.engine.settle(now, &mut running.out);
-        self.drain(node);
+        self.node(node).step(now, input);
+        if self.node(node).settle(now) {
+            self.drain(node);
+        }
     }
 
     fn tick(&mut self, node: u64) {
@@ -248,15 +188,16 @@ impl Group {
 
     fn propose(&mut self, node: u64, what: &str, forwarder: Option<u64>) {
         let now = self.now;
-        let host = self.nodes.get_mut(&node).unwrap();
-        let running = host.running.as_mut().unwrap();
         let body = Body::Frames(Bytes::from(what.to_owned()));
-        let placed = running.engine.propose(now, body, &mut running.out);
-        if let (Ok(placed), Some(forwarder)) = (&placed, forwarder) {
-            running.engine.forwarded_by(*placed, NodeId::new(forwarder));
-        }
-        running.engine.settle(now, &mut running.out);
-        if placed.is_err() {
+        let placed = self.node(node).call(now, |engine, out| {
+            let placed = engine.propose(now, body, out);
+            if let (Ok(placed), Some(forwarder)) = (&placed, forwarder) {
+                engine.forwarded_by(*placed, NodeId::new(forwarder));
+            }
+            engine.settle(now, out);
+            placed
+        });
+        if placed.unwrap().is_err() {
             self.report(format!("n{node} refuses the batch {what}"));
         }
         self.drain(node);
@@ -274,112 +215,68 @@ impl Group {
     }
 
     fn checkpoint(&mut self, node: u64, wanted: Option<Index>) {
-        let host = self.nodes.get_mut(&node).unwrap();
-        let (index, mark) = host.running.as_ref().unwrap().applied.clone();
-        let state = [0; 32];
-        host.checkpoint = Some(Checkpointed { index, mark: mark.clone(), state });
-        let trim_below = wanted.unwrap_or(index + 1);
-        self.step(node, Input::Checkpointed { index, mark, state, trim_below });
+        let next = self.nodes[&node].running().applied.index + 1;
+        let input = self.node(node).checkpoint(wanted.unwrap_or(next));
+        self.step(node, input);
     }
 
-    /// Records a node's output, queues its writes, and sends the messages that are ready.
+    /// Records a node's output, and releases the sends and deliveries whose write is durable.
     fn drain(&mut self, node: u64) {
-        let host = self.nodes.get_mut(&node).unwrap();
-        let Some(running) = &mut host.running else { return };
-        let out = &mut running.out;
-        let mut lines = Vec::new();
-        for write in out.writes.drain(..) {
-            lines.push(format!("n{node} writes {}", format_record(&write.record)));
-            host.writes.push_back(write);
+        let out = self.node(node).drain();
+        for write in out.writes {
+            self.report(format!("n{node} writes {}", format_record(&write.record)));
         }
-        running.sends.append(&mut out.sends);
-        running.deliveries.extend(out.deliveries.drain(..));
-        for (_, answer) in out.reads.drain(..) {
-            lines.push(match answer {
+        for (_, answer) in out.reads {
+            self.report(match answer {
                 ReadAnswer::At(index) => format!("n{node} answers a read at {index}"),
                 _ => format!("n{node} answers a read with retry"),
             });
         }
-        for placed in out.released.drain(..) {
-            lines.push(format!("n{node} releases {}", placed.index));
+        for placed in out.released {
+            self.report(format!("n{node} releases {}", placed.index));
         }
-        for (_, answer) in out.admin.drain(..) {
-            lines.push(match answer {
+        for (_, answer) in out.admin {
+            self.report(match answer {
                 Ok(()) => format!("n{node} answers: ok"),
                 Err(error) => format!("n{node} answers: {error}"),
             });
         }
-        for (to, index, head) in out.snapshots.drain(..) {
-            lines.push(format!("n{node} -> {to} snapshot at {index}"));
-            let checkpoint = host.checkpoint.clone().unwrap();
-            assert_eq!(checkpoint.index, index);
-            self.snapshots.push_back((node, to.number(), checkpoint, head));
+        for (to, index, head) in out.snapshots {
+            self.report(format!("n{node} -> {to} snapshot at {index}"));
+            let newest = self.nodes[&node].checkpoints.values().next_back().unwrap();
+            assert_eq!(newest.index, index);
+            self.snapshots.push_back((node, to.number(), newest.clone(), head));
         }
-        if let Some(fault) = out.fault.take() {
-            lines.push(format!("n{node} stops: {fault}"));
+        if let Some(fault) = out.fault {
+            self.report(format!("n{node} stops: {fault}"));
             self.stopped = true;
         }
-        let fetches = std::mem::take(&mut out.fetches);
-        running.is_commit_timer_set |= out.timers.drain(..).any(|(id, _)| id == COMMIT_TIMER);
-        out.members.clear();
-        lines.into_iter().for_each(|text| self.report(text));
-        for (ticket, range, _) in fetches {
-            let log = &self.nodes[&node].log;
-            let entries = log.entries.iter().filter(|entry| range.contains(&entry.index));
-            let entries = entries.map(|entry| (entry.clone(), Bytes::new())).collect();
-            self.step(node, Input::Fetched { ticket, entries });
+        for (ticket, range, _) in out.fetches {
+            self.step(node, Input::Fetched { ticket, entries: self.nodes[&node].log.fetch(range) });
         }
-        self.release(node);
-    }
-
-    /// Releases the sends and deliveries whose write is durable.
-    fn release(&mut self, node: u64) {
-        let host = self.nodes.get_mut(&node).unwrap();
-        let Some(running) = &mut host.running else { return };
-        let durable = running.durable;
-        let ready: Vec<_> = running.sends.extract_if(.., |send| send.after <= durable).collect();
-        let mut applied = Vec::new();
-        while let Some(next) = running.deliveries.pop_front_if(|next| next.after <= durable) {
-            applied.push(next.what);
-        }
-        for Outgoing { to, message, .. } in ready {
+        for Outgoing { to, message, .. } in self.node(node).take_sends() {
             for to in to {
                 let (to, text) = (to.number(), format_packed(&message));
                 text.into_iter().for_each(|text| self.report(format!("n{node} -> n{to} {text}")));
                 self.in_flight.push_back((node, to, message.clone()));
             }
         }
-        for what in applied {
-            let host = self.nodes.get_mut(&node).unwrap();
-            let running = host.running.as_mut().unwrap();
-            let index = match what {
-                Deliver::Batch { entry, mark, .. } => {
-                    running.applied = (entry.index, mark);
-                    self.report(format!("n{node} delivers {}", format_entry(&entry)));
-                    entry.index
+        while let Some((what, applied)) = self.node(node).apply() {
+            self.report(match what {
+                Deliver::Batch { entry, .. } => {
+                    format!("n{node} delivers {}", format_entry(&entry))
                 }
-                Deliver::Install { index, mark } => {
-                    running.applied = (index, mark);
-                    host.checkpoint = host.staged.remove(&index);
-                    self.report(format!("n{node} installs the snapshot at {index}"));
-                    index
+                Deliver::Install { index, .. } => {
+                    format!("n{node} installs the snapshot at {index}")
                 }
-            };
-            self.step(node, Input::Applied { index, state: [0; 32] });
+            });
+            self.step(node, applied);
         }
     }
 
-    /// Flushes the oldest pending writes of a node.
-    fn durable(&mut self, node: u64, writes_max: usize) {
-        let host = self.nodes.get_mut(&node).unwrap();
-        let Some(running) = &mut host.running else { return };
-        let flushed = ..writes_max.min(host.writes.len());
-        let Some(last) = host.writes.range(flushed).next_back().map(|write| write.seq) else {
-            return;
-        };
-        running.durable = last;
-        host.writes.drain(flushed).for_each(|write| apply_record(&mut host.log, write.record));
-        self.step(node, Input::Durable(last));
+    /// Flushes the pending writes of a node up to `seq`. Returns `false` if there are none.
+    fn durable(&mut self, node: u64, seq: Seq) -> bool {
+        self.node(node).flush(seq).map(|durable| self.step(node, durable)).is_some()
     }
 
     /// Delivers the first message that matches `wanted`. Returns `false` if there is none.
@@ -402,10 +299,8 @@ impl Group {
         let is_running = self.nodes.get(&to).is_some_and(|node| node.running.is_some());
         let arrived = is_running && !self.blocked_links.contains(&(from, to));
         if arrived {
-            let Checkpointed { index, mark, state } = checkpoint.clone();
-            self.nodes.get_mut(&to).unwrap().staged.insert(index, checkpoint);
-            let from = NodeId::new(from);
-            self.step(to, Input::SnapshotStaged { from, index, mark, seal: state, head });
+            let staged = self.node(to).stage(NodeId::new(from), checkpoint, head);
+            self.step(to, staged);
         }
         self.step(from, Input::SnapshotSent { to: NodeId::new(to), arrived });
         true
@@ -424,7 +319,7 @@ impl Group {
     /// Returns a node whose commit timer is set, and clears that timer.
     fn take_commit_timer(&mut self) -> Option<u64> {
         self.nodes.iter_mut().find_map(|(node, host)| {
-            std::mem::take(&mut host.running.as_mut()?.is_commit_timer_set).then_some(*node)
+            host.running.as_mut()?.timers.remove(&COMMIT_TIMER).map(|_| *node)
         })
     }
 
@@ -432,9 +327,8 @@ impl Group {
     fn exchange(&mut self) {
         loop {
             let nodes: Vec<u64> = self.nodes.keys().copied().collect();
-            let busy = nodes.iter().any(|node| !self.nodes[node].writes.is_empty());
-            nodes.into_iter().for_each(|node| self.durable(node, usize::MAX));
-            if !self.deliver_one(|_, _| true) && !self.deliver_snapshot() && !busy {
+            let flushed = nodes.into_iter().filter(|node| self.durable(*node, Seq::MAX)).count();
+            if !self.deliver_one(|_, _| true) && !self.deliver_snapshot() && flushed == 0 {
                 return;
             }
         }
@@ -448,7 +342,7 @@ impl Group {
         let leader = status.proposer.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
         let mut text = format!(
             "n{node} {:?} term={} leader={leader} commit={} applied={} members={:?}",
-            status.role, status.term, status.decided, running.applied.0, status.members
+            status.role, status.term, status.decided, running.applied.index, status.members
         );
         if !status.learners.is_empty() {
             text += &format!(" learners={:?}", status.learners);
@@ -466,35 +360,15 @@ impl Group {
     }
 
     fn report_demand(&mut self, node: u64) {
-        let running = self.nodes[&node].running.as_ref().unwrap();
+        let running = self.nodes[&node].running();
         let text = format!("n{node} wants batches: {:?}", running.engine.demand());
         self.report(text);
     }
 
     fn report_log(&mut self, node: u64) {
-        let log = &self.nodes[&node].log;
+        let log = &self.nodes[&node].log.durable;
         let entries: Vec<_> = log.entries.iter().map(format_entry).collect();
         self.report(format!("n{node} holds {}", entries.join(", ")));
-    }
-}
-
-fn apply_record(log: &mut Recovered, record: Record) {
-    match record {
-        Record::Put(entry) => {
-            log.entries.retain(|known| known.index != entry.index);
-            log.entries.push(entry);
-        }
-        Record::Cut { from } => log.entries.retain(|entry| entry.index < from),
-        Record::State(state) => log.state = Some(state),
-        Record::Reset { index } => {
-            log.entries.clear();
-            (log.first, log.reset) = (index + 1, Some(index));
-        }
-        Record::Trim { below } => {
-            log.first = log.first.max(below);
-            log.entries.retain(|entry| entry.index >= below);
-        }
-        Record::Decide { .. } | Record::Note { .. } => unreachable!("unused by Raft"),
     }
 }
 

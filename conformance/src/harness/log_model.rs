@@ -8,9 +8,9 @@ use quorate_storage::{Entry, Index, Record, Recovered, Seq, Tag};
 
 /// The log of one node, across restarts.
 #[derive(Debug)]
-pub(super) struct LogModel {
+pub struct LogModel {
     /// The durable records, applied as the real log applies them.
-    durable: Recovered,
+    pub durable: Recovered,
     /// The writes that are not durable yet, in order.
     pending: VecDeque<LogWrite>,
 }
@@ -25,7 +25,7 @@ impl LogModel {
     }
 
     /// Returns the last write that a sync started now would cover, or `None` if no flush is needed.
-    pub(super) fn wants_sync(&self) -> Option<Seq> {
+    pub(crate) fn wants_sync(&self) -> Option<Seq> {
         let flush = self.pending.iter().any(|write| write.flush);
         self.pending.back().filter(|_| flush).map(|write| write.seq)
     }
@@ -44,23 +44,18 @@ impl LogModel {
     }
 
     /// Returns the number of writes that are not durable.
-    pub(super) fn pending(&self) -> usize {
+    pub(crate) fn pending(&self) -> usize {
         self.pending.len()
     }
 
-    /// Returns the log as an engine would recover it.
-    pub(super) fn recovered(&self) -> &Recovered {
-        &self.durable
-    }
-
     /// Returns whether this entry is on stable storage, or its index has been trimmed.
-    pub(super) fn holds(&self, index: Index, tag: Tag) -> bool {
+    pub(crate) fn holds(&self, index: Index, tag: Tag) -> bool {
         index < self.durable.first || self.position(index, tag).is_some()
     }
 
     /// Returns consecutive durable entries with their proofs, from the start of `range`. Picks the
     /// decided entry at each index, or else the newest.
-    pub(super) fn fetch(&self, range: std::ops::Range<Index>) -> Vec<(Entry, bytes::Bytes)> {
+    pub fn fetch(&self, range: std::ops::Range<Index>) -> Vec<(Entry, bytes::Bytes)> {
         let mut found = Vec::new();
         for index in range {
             let decided = self.durable.decided.iter().find(|(at, ..)| *at == index);
@@ -177,14 +172,14 @@ mod tests {
         log.write(LogWrite { seq: 7, flush: true, record: Record::Cut { from: 2 } });
         log.sync(7);
         // The decided candidate remains. Its rival and the later undecided entries are discarded.
-        let left: Vec<_> = log.recovered().entries.iter().map(|e| (e.index, e.tag.0[0])).collect();
+        let left: Vec<_> = log.durable.entries.iter().map(|e| (e.index, e.tag.0[0])).collect();
         assert_eq!(left, [(1, 0), (2, 1)]);
         assert_eq!(log.fetch(1..9).len(), 2);
         log.write(LogWrite { seq: 8, flush: true, record: Record::Trim { below: 2 } });
         log.sync(8);
-        assert_eq!((log.recovered().first, log.recovered().entries.len()), (2, 1));
+        assert_eq!((log.durable.first, log.durable.entries.len()), (2, 1));
         log.write(LogWrite { seq: 9, flush: true, record: Record::Reset { index: 9 } });
         log.sync(9);
-        assert_eq!((log.recovered().first, log.recovered().entries.len()), (10, 0));
+        assert_eq!((log.durable.first, log.durable.entries.len()), (10, 0));
     }
 }
