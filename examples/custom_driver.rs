@@ -16,7 +16,7 @@ use quorate::{Config, Node, NodeBuilder};
 use quorate_conformance::engine::engine;
 use quorate_conformance::replicator::{Cluster, MachineMaker, replicator};
 use quorate_conformance::{EngineFactory, ReplicatorFactory};
-use quorate_engine::engine::*;
+use quorate_driver_api::*;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::*;
 use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
