@@ -1,15 +1,116 @@
-#![doc = include_str!("../README.md")]
+//! A replication framework: propose a [`Frame`], get a [`Decision`], subscribe to accepted frames.
 //!
-//! # In this crate
+//! A consensus protocol puts the frames in one order, and every node applies each of them once. The
+//! key `driver.kind` of the [`Config`] selects the protocol, and the program stays the same:
 //!
-//! This crate re-exports the replication traits and types, [`shard`] and its services, and includes
-//! the drivers that its Cargo features select.
+//! - `local`: one node, which survives crashes and power loss.
+//! - `raft`: a cluster that tolerates the loss of a minority of its nodes.
+//! - `quorum`: validators that tolerate crashes and lies of less than a third of them.
 //!
-//! - [`Node`] embeds a node in your program.
-//! - [`state`] replicates your own Rust types on it.
-//! - [`Config`] describes every setting.
-//! - [`builtin`] lists the drivers and transports of this build. [`Drivers`] and [`Transports`] add
-//!   custom ones.
+//! quorate is not yet used in production, and the BFT core of `quorum` is not audited. The
+//! repository has the full status in its README, and the manual under `docs/`.
+//!
+//! # Where to start
+//!
+//! Open a [`Node`], and use it at the level that fits:
+//!
+//! - [`Node::kv`], [`Node::locks`] and [`Node::event_store`] are complete services.
+//! - [`state`] replicates a Rust type of your own.
+//! - [`Node::replicator`] is the trait [`Replicator`], on which all of these are built.
+//!
+//! ```
+//! use quorate::kv::{PutOptions, ReadOptions};
+//! use quorate::{Config, Node, ShardKey};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), quorate::Error> {
+//! // `Config::in_dir` gives a durable node, and `Config::builder` reads a file.
+//! let node = Node::open(Config::in_memory()).await?;
+//! let settings = ShardKey::new("acme", "settings")?;
+//! let put = node.kv().put(&settings, b"colour", b"green", PutOptions::default()).await?;
+//! let got = node.kv().get(&settings, b"colour", ReadOptions::default()).await?;
+//! assert_eq!(got.entry.unwrap().modified, put.revision);
+//! node.close().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A write returns when it is committed, durable as configured, and applied on this node. Reads are
+//! linearizable by default. After a timeout the outcome is unknown, and a [`Session`] can repeat
+//! the write without applying it twice.
+//!
+//! # Cargo features
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `local` (default), `raft`, `quorum` | the driver of that name |
+//! | `quic` | the network transport, its TLS certificates, and `Client` |
+//! | `watch` (default), `audit`, `ndjson`, `testing` | the module of that name |
+//! | `json` | the JSON codec for typed events |
+//!
+//! # Names for applications
+//!
+//! | to | use |
+//! |---|---|
+//! | run a node | [`Node`], [`NodeBuilder`], [`Namespaces`], [`CloseReport`], [`builtin`] |
+//! | connect to a cluster | [`Client`], [`ClientConfig`], [`read_signing_key`], [`tls`] |
+//! | use the services | [`state`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`], [`access`], [`moves`], [`ndjson`] |
+//! | propose | [`Replicator`], [`ReplicatorExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`], [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
+//! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`], [`Position`], [`LogTime`] |
+//! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`], [`AcceptedStream`], [`Subscription`], [`SubscriptionEnd`], [`Scope`], [`Cursor`] |
+//! | configure | [`Config`], [`ConfigBuilder`], [`Origin`], [`Explained`], [`Durability`], [`LocalConfig`], [`RaftConfig`], [`QuorumConfig`], [`QuicConfig`] |
+//! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`], [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`], [`HttpTls`] |
+//! | manage members | [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`], [`MemberChange`], [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |
+//! | observe | [`Status`], [`GroupStatus`], [`PeerStatus`], [`QuicStatus`], [`Health`], [`Role`], [`Voting`], [`Timeline`], [`TimelineId`], [`Problem`], [`ProblemKind`], [`Event`], [`EventStream`] |
+//! | measure | [`Metrics`], [`GroupMetrics`], [`PeerMetrics`], [`BackupMetrics`], [`Stages`], [`Histogram`] |
+//! | verify decisions | [`Proof`], [`DecidedBatch`], [`audit`], [`certificate`] |
+//! | test | [`testing`], [`Clock`], [`MonotonicClock`] |
+//! | handle any error | [`Error`], [`ErrorKind`] |
+//! | handle one error | [`NodeError`], [`ConfigError`], [`OpenError`], [`CloseError`], [`ClientError`], [`ProposeError`], [`SessionError`], [`SessionCloseError`], [`ReadError`], [`SubscribeError`], [`HandlerError`], [`AdminError`], [`NameError`], [`IdError`], [`Resource`] |
+//!
+//! # Names for driver authors
+//!
+//! Applications need none of these. A new protocol usually implements `Engine` of the crate
+//! `quorate-driver-api`, and gets the log, sessions and snapshots from the host.
+//! `docs/extending.md` explains each extension point.
+//!
+//! | to write | use |
+//! |---|---|
+//! | a driver with an engine | [`Drivers`], [`DriverSettings`], [`key_file`] |
+//! | a driver with its own storage | [`Driver`], [`Env`], [`Registry`], [`RegistryError`], [`Unregistered`], [`SubscriptionControl`], [`FrameRole`] |
+//! | a transport | [`Transport`], [`TransportExt`], [`Transports`], [`TransportKind`], [`TransportSettings`], [`Channel`], [`Inbound`], [`PeerState`], [`SendError`] |
+//! | its snapshot transfers | [`BulkOffer`], [`BulkId`], [`BulkSource`], [`BulkSink`], [`BulkError`] |
+//! | a state machine | [`StateMachine`], [`Batch`], [`BatchFrame`], [`Outcomes`], [`Pair`], [`CheckpointPairs`], [`CheckpointReader`], [`RestoreError`] |
+//! | a service or a server | [`shard`], [`Shards`], [`Authorizer`] |
+//!
+//! # Internal names
+//!
+//! These are public because the crates of quorate share them. Use the service in the first column.
+//!
+//! | behind | names |
+//! |---|---|
+//! | the crate `quorate-backup` | [`BackupSource`], [`BackupSourceError`], [`BackupRequest`], [`BackupHead`], [`BackupGroup`], [`BackupOrigin`], [`BackupCheckpoint`], [`BackupChunk`], [`BackupPart`], [`CalendarTime`] |
+//! | [`moves`] | [`Router`], [`Route`], [`routed_barrier`] |
+//! | [`Session`] | [`Signer`], [`CallSignature`] |
+//!
+// Without its feature, a name links to the table of features.
+#![cfg_attr(
+    not(feature = "quic"),
+    doc = "[`Authorizer`]: #cargo-features\n[`Client`]: #cargo-features",
+    doc = "[`ClientConfig`]: #cargo-features\n[`ClientError`]: #cargo-features",
+    doc = "[`QuicConfig`]: #cargo-features\n[`QuicStatus`]: #cargo-features",
+    doc = "[`read_signing_key`]: #cargo-features\n[`tls`]: #cargo-features"
+)]
+#![cfg_attr(
+    not(feature = "audit"),
+    doc = "[`audit`]: #cargo-features\n[`certificate`]: #cargo-features"
+)]
+#![cfg_attr(not(feature = "local"), doc = "[`LocalConfig`]: #cargo-features")]
+#![cfg_attr(not(feature = "ndjson"), doc = "[`ndjson`]: #cargo-features")]
+#![cfg_attr(not(feature = "quorum"), doc = "[`QuorumConfig`]: #cargo-features")]
+#![cfg_attr(not(feature = "raft"), doc = "[`RaftConfig`]: #cargo-features")]
+#![cfg_attr(not(feature = "testing"), doc = "[`testing`]: #cargo-features")]
+#![cfg_attr(not(feature = "watch"), doc = "[`watch`]: #cargo-features")]
 
 #[cfg(feature = "audit")]
 pub mod audit;
@@ -86,6 +187,11 @@ pub use quorate_transport_quic::QuicConfig;
 #[cfg(feature = "watch")]
 pub use quorate_watch as watch;
 pub use transports::{TransportKind, Transports};
+
+/// Makes the Rust examples of the README doctests.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+mod readme {}
 
 /// Makes the Rust examples of the manual doctests.
 #[cfg(all(doctest, feature = "quic"))]
