@@ -53,9 +53,8 @@ macro_rules! scenarios {
 scenarios! {
     quick_start_works: [
         Block("Quick start", 0),
-        Block("Quick start", 1),
-        Dev("Quick start", 2),
-        Block("Quick start", 3),
+        Dev("The server", 0),
+        Block("The server", 1),
     ],
     nodes_are_added_replaced_and_removed: [
         Block("Set up a cluster", 0),

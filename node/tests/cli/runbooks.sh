@@ -12,7 +12,8 @@ quorate() {
 cargo() {
     case "$*" in
         "run -- "*) shift 2; quorate "$@" ;;
-        "test "* | "install "*) ;;
+        # `.ci/run` runs the example.
+        "run --example replicate" | "test "* | "install "*) ;;
         *) return 2 ;;
     esac
 }
