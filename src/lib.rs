@@ -169,6 +169,7 @@ pub use problem_kind::ProblemKind;
 pub use quic::QuicStatus;
 /// Signing keys, vote certificates, and their verification.
 #[cfg(feature = "audit")]
+#[doc(inline)]
 pub use quorate_certificate as certificate;
 #[cfg(feature = "quic")]
 pub use quorate_client::{Authorizer, Client, ClientConfig, ClientError, read_signing_key};
@@ -178,13 +179,17 @@ pub use quorate_driver_local::LocalConfig;
 pub use quorate_driver_quorum::QuorumConfig;
 #[cfg(feature = "raft")]
 pub use quorate_driver_raft::RaftConfig;
+#[doc(inline)]
 pub use quorate_events as events;
+#[doc(inline)]
 pub use quorate_lock as lock;
 pub use quorate_replicator::*;
+#[doc(inline)]
 pub use quorate_shard::{self as shard, Kv, Shards, access, kv, moves};
 #[cfg(feature = "quic")]
 pub use quorate_transport_quic::QuicConfig;
 #[cfg(feature = "watch")]
+#[doc(inline)]
 pub use quorate_watch as watch;
 pub use transports::{TransportKind, Transports};
 
