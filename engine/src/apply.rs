@@ -116,7 +116,6 @@ fn decode(
         )
     })?;
     if !state.agrees(&batch.head.witness) {
-        // The simulator matches "differs", so that text must not change.
         return Err(format!(
             "this node's history at index {} differs from that of the proposer of index {index}: \
              {HISTORY_ADVICE}",

@@ -52,7 +52,7 @@ use crate::reads::Reads;
 use crate::responders::{ResponderTable, Responders};
 use crate::state::GroupState;
 use crate::status::Status;
-use crate::stopped::Stopped;
+use crate::stopped::{FaultKind, Stopped};
 use crate::subscription_output::SubscriptionEndReason;
 use crate::subscriptions::Subscriptions;
 
@@ -114,7 +114,7 @@ impl<C: Responders> HostCore<C> {
             trace_span!(target: "quorate::frame", parent: None, "turn", %node, %group).entered();
         // A panic in the state machine or the engine stops only this group, and fails its callers.
         let again = catch_panic(|| self.run(now, effects)).unwrap_or_else(|message| {
-            self.fail(panic_at(self.state.applied() + 1, &message), effects);
+            self.fail_as(FaultKind::Panic, panic_at(self.state.applied() + 1, &message), effects);
             false
         });
         self.responders.flush(&mut effects.answers);
@@ -257,7 +257,8 @@ impl<C: Responders> HostCore<C> {
         }
         effects.evidence.append(&mut out.evidence);
         if let Some(cause) = out.fault.take() {
-            self.fail(cause, effects);
+            let kind = if out.has_diverged { FaultKind::Diverged } else { FaultKind::Other };
+            self.fail_as(kind, cause, effects);
         }
     }
 
@@ -311,7 +312,7 @@ impl<C: Responders> HostCore<C> {
                         *frames_left = frames_left.saturating_sub(frames);
                         applied = true;
                     }
-                    Err(cause) => self.fail(cause, effects),
+                    Err(cause) => self.fail_as(FaultKind::Diverged, cause, effects),
                 },
                 Deliver::Install { index, mark } => {
                     self.log.begin_install(index, mark);
@@ -436,6 +437,14 @@ impl<C: Responders> HostCore<C> {
     /// Stops the group permanently after a failure, such as a failed write, sync or thread.
     pub fn fail(&mut self, cause: impl Into<String>, effects: &mut Effects<C>) {
         self.stop(Stopped::Faulted(cause.into()), effects);
+    }
+
+    #[cold]
+    fn fail_as(&mut self, kind: FaultKind, cause: String, effects: &mut Effects<C>) {
+        if !self.status.is_stopped() {
+            self.status.fault_kind = kind;
+            self.fail(cause, effects);
+        }
     }
 
     /// Stops the group gracefully and fails all pending calls. Durable state is always consistent,

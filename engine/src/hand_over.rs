@@ -84,7 +84,6 @@ pub(crate) fn fork(state: &mut GroupState, timeline: Timeline) -> Result<(), Han
 }
 
 fn panicked(panic: &str) -> HandOverError {
-    // The simulator matches "panic", so that text must not change.
     HandOverError::Faulted { cause: format!("the state machine panicked: {panic}") }
 }
 

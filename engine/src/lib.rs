@@ -101,6 +101,7 @@ pub use snapshot::{
 };
 pub use start::{Start, StoredCheckpoint};
 pub use state::checkpoint_position;
+pub use stopped::FaultKind;
 pub use stores::{GroupStores, RecoveredCheckpoint, Stores, StoresConfig};
 pub use subscription_output::{Chunk, SubscriptionEndReason, SubscriptionId};
 pub use wire::{Forward, Packet, PacketError, Refusal, Refused};

@@ -23,7 +23,6 @@ pub fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
 
 /// Describes a panic that stopped a group before it had applied `index`.
 pub(crate) fn panic_at(index: u64, message: &str) -> String {
-    // The simulator matches "panic", so that text must not change.
     format!(
         "a panic at index {index}: {message}; if it is in the state machine, every node with this \
          program version stops at the same frame, also after a restart; correct the program so \

@@ -9,7 +9,7 @@ use quorate_replicator::{Event, GroupId, GroupStatus, NodeId, Role, Voting};
 use quorate_storage::Index;
 
 use crate::state::GroupState;
-use crate::stopped::Stopped;
+use crate::stopped::{FaultKind, Stopped};
 
 /// How often the core refreshes the status of a busy engine.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,6 +29,8 @@ pub(crate) struct Status {
     is_stale: bool,
     has_been_ready: bool,
     stopped: Option<Stopped>,
+    /// Set where a fault is found, which can be before the shell stops the core.
+    pub(crate) fault_kind: FaultKind,
     accepted: u64,
     rejected: u64,
     timeouts: u64,
@@ -55,6 +57,7 @@ impl Status {
             is_stale: false,
             has_been_ready: false,
             stopped: None,
+            fault_kind: FaultKind::Other,
             accepted: 0,
             rejected: 0,
             timeouts: 0,

@@ -2,6 +2,18 @@
 
 use quorate_replicator::{AdminError, ProposeError, ReadError, SubscribeError};
 
+/// The kind of fault that has stopped a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FaultKind {
+    /// The state machine or the engine panicked.
+    Panic,
+    /// This node cannot apply a decided batch as the other nodes do.
+    Diverged,
+    /// Any other fault that the engine or the shell has reported, such as a failed write.
+    Other,
+}
+
 /// Why a core has stopped.
 #[derive(Clone, Debug)]
 pub(crate) enum Stopped {

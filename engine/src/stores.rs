@@ -254,7 +254,6 @@ impl CheckedPairs {
         if self.0.is_intact() {
             return Ok(());
         }
-        // The simulator matches "is damaged", so that text must not change.
         Err(RestoreError::new(
             "the checkpoint is damaged: its pairs do not match its digests; restore this node from \
              another one or from a backup",

@@ -445,7 +445,6 @@ pub enum OpenError {
         problem: String,
     },
     /// The stored log or checkpoint is corrupt.
-    // The simulator matches "is damaged"; keep that fragment.
     #[error("stored data is damaged: {problem}")]
     Corrupt {
         /// The corruption, its location, and what to do.

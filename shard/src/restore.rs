@@ -1,6 +1,4 @@
 //! Reads a whole machine from a checkpoint.
-//!
-//! The simulator matches "is damaged" in the errors of this module; keep that fragment.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

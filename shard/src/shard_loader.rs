@@ -1,6 +1,4 @@
 //! Builds one shard from its checkpoint pairs, and validates them.
-//!
-//! The simulator matches "is damaged" in the errors of this module; keep that fragment.
 
 use quorate_replicator::{RestoreError, ShardKey};
 

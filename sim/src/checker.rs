@@ -372,7 +372,6 @@ pub(crate) fn line(
         bytes => format!(".. {bytes} more, {:x}", digest.finish()),
     };
     let (key, value) = (key.escape_ascii(), format!("{}{rest}", printed.escape_ascii()));
-    // `cluster::healing` matches ", expires Some(", so that text must not change.
     format!("{shard} {key} = {value}, created {created}, modified {modified}, expires {expires:?}")
 }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_engine::engine::{Admin, EngineDriver, Input, LogWrite};
 use quorate_engine::{
-    Answer, CheckpointJob, CheckpointPolicy, CoreConfig, Effects, Fetch, Fetched, GroupStores,
-    HashedFrame, HostCore, MemberList, Packet, ProtocolVersion, RecoveredCheckpoint, Responders,
-    Retain, Sent, SessionLimits, Start, Stores, StoresConfig, SubscriptionEndReason,
+    Answer, CheckpointJob, CheckpointPolicy, CoreConfig, Effects, FaultKind, Fetch, Fetched,
+    GroupStores, HashedFrame, HostCore, MemberList, Packet, ProtocolVersion, RecoveredCheckpoint,
+    Responders, Retain, Sent, SessionLimits, Start, Stores, StoresConfig, SubscriptionEndReason,
     SubscriptionId,
 };
 use quorate_replicator::{
@@ -20,8 +20,8 @@ use quorate_replicator::{
 };
 use quorate_shard::{ColdLimits, Shards, ShardsBuilder};
 use quorate_storage::{
-    CheckpointStore, DataDir, DataMode, Disk, Entry, Group, Health, Identity, Index, Log,
-    LogConfig, LogError, LogReader, Pin, Recovered, SimDisk, Staged,
+    CheckpointError, CheckpointStore, DataDir, DataMode, Disk, Entry, Group, Health, Identity,
+    Index, Log, LogConfig, LogError, LogReader, Pin, Recovered, SimDisk, Staged,
 };
 
 use crate::checker::{CheckedMachine, Checker};
@@ -141,6 +141,8 @@ pub(crate) struct Node {
     full: bool,
     reclaims: bool,
     is_unflushed: bool,
+    /// Whether the node has stopped because its stored data is corrupt.
+    found_corruption: bool,
     /// A received snapshot that awaits installation, with the id that its sender assigned.
     staged: Option<(u128, Staged)>,
     /// The index of the staged snapshot that the engine has asked to install.
@@ -264,6 +266,7 @@ impl Node {
             full: false,
             reclaims: settings.reclaims,
             is_unflushed: start_params.is_unflushed,
+            found_corruption: false,
             staged: None,
             install: None,
             copies,
@@ -416,13 +419,22 @@ impl Node {
                     }
                 }
                 Err(LogError::Full) => return,
-                Err(error) => return self.fail(error.to_string()),
+                Err(error) => return self.fail_log(&error),
             }
         }
     }
 
-    fn fail(&mut self, cause: String) {
-        self.core.fail(cause, &mut self.effects);
+    fn stop(&mut self, cause: impl ToString, is_corruption: bool) {
+        self.found_corruption |= is_corruption && self.core.faulted().is_none();
+        self.core.fail(cause.to_string(), &mut self.effects);
+    }
+
+    fn fail_log(&mut self, error: &LogError) {
+        self.stop(error, matches!(error, LogError::Corrupt { .. }));
+    }
+
+    fn fail_checkpoint(&mut self, error: &CheckpointError) {
+        self.stop(error, matches!(error, CheckpointError::Damaged { .. }));
     }
 
     // ----- the log
@@ -434,7 +446,7 @@ impl Node {
             match self.log.commit_write() {
                 Ok(written) => self.written = written,
                 Err(LogError::Full) => {}
-                Err(error) => self.fail(error.to_string()),
+                Err(error) => self.fail_log(&error),
             }
         }
         self.written
@@ -451,7 +463,7 @@ impl Node {
                 }
             }
             Err(LogError::Full) => {}
-            Err(error) => self.fail(error.to_string()),
+            Err(error) => self.fail_log(&error),
         }
     }
 
@@ -461,7 +473,7 @@ impl Node {
             match self.log.maintain() {
                 Ok(true) => {}
                 Ok(false) | Err(LogError::Full) => return,
-                Err(error) => return self.fail(error.to_string()),
+                Err(error) => return self.fail_log(&error),
             }
         }
     }
@@ -473,7 +485,7 @@ impl Node {
         } else if !self.begin_commit() {
             match self.log.maintain() {
                 Ok(_) | Err(LogError::Full) => {}
-                Err(error) => self.fail(error.to_string()),
+                Err(error) => self.fail_log(&error),
             }
         }
         self.turn(now);
@@ -497,7 +509,7 @@ impl Node {
             let pin = self.checkpoints.pin().map(|pin| pin.filter(|it| it.meta().index == index));
             match pin.and_then(|pin| pin.map(|pin| pin.seal()).transpose()) {
                 Ok(seal) => self.core.input(Input::Sealed { index, seal }),
-                Err(error) => self.fail(error.to_string()),
+                Err(error) => self.fail_checkpoint(&error),
             }
             self.turn(now);
         }
@@ -506,7 +518,7 @@ impl Node {
         let stored = self.checkpoints.write(job.into_write(self.reader.durable_lsn()));
         match stored {
             Ok(()) => self.core.checkpointed(now, index, &mut self.effects),
-            Err(error) => self.fail(error.to_string()),
+            Err(error) => self.fail_checkpoint(&error),
         }
         self.turn(now);
         self.core.faulted().is_none()
@@ -575,10 +587,15 @@ impl Node {
             Ok(pin) => {
                 let mut recovered = RecoveredCheckpoint::new(pin.expect("it was installed"));
                 if let Err(error) = self.core.installed(now, recovered.stored()) {
-                    self.fail(error.to_string());
+                    // The error is only text. If the disk can read the data, they are corrupt.
+                    match self.checkpoints.pin().and_then(|pin| pin.map(|it| it.seal()).transpose())
+                    {
+                        Ok(_) => self.stop(error, true),
+                        Err(unreadable) => self.fail_checkpoint(&unreadable),
+                    }
                 }
             }
-            Err(error) => self.fail(error.to_string()),
+            Err(error) => self.fail_checkpoint(&error),
         }
         self.turn(now);
     }
@@ -595,11 +612,11 @@ impl Node {
         let fetched = match self.reader.read(LOG_GROUP, fetch.range, fetch.bytes_max) {
             // The real host treats this as corruption: engines request only entries that exist.
             Ok(entries) if entries.is_empty() => {
-                return self.fail("the requested log entries do not exist".into());
+                return self.stop("the requested log entries do not exist", false);
             }
             Ok(entries) => Fetched::Entries(entries),
             Err(LogError::Trimmed { first }) => Fetched::Trimmed(first),
-            Err(error) => return self.fail(error.to_string()),
+            Err(error) => return self.fail_log(&error),
         };
         self.core.fetched(fetch.reader, fetched, &mut self.effects);
         self.turn(now);
@@ -634,6 +651,15 @@ impl Node {
 
     pub(crate) fn faulted(&self) -> Option<&str> {
         self.core.faulted()
+    }
+
+    /// Returns whether the fault of the node is one that no disk or network may cause.
+    pub(crate) fn has_bug(&self) -> bool {
+        matches!(self.core.fault_kind(), Some(FaultKind::Panic | FaultKind::Diverged))
+    }
+
+    pub(crate) const fn found_corruption(&self) -> bool {
+        self.found_corruption
     }
 
     pub(crate) fn status(&self) -> GroupStatus {

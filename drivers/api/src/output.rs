@@ -52,6 +52,8 @@ pub struct Output {
     pub evidence: Vec<Bytes>,
     /// A fatal fault. The engine stops permanently, and the host ignores any later output.
     pub fault: Option<String>,
+    /// Whether the cause of `fault` is that this node's history differs from the group's.
+    pub has_diverged: bool,
     /// Sequence number of the last write across all turns, assigned by [`Output::write`].
     last_seq: Seq,
 }
@@ -89,6 +91,7 @@ impl Output {
             members,
             evidence,
             fault,
+            has_diverged: _,
             last_seq: _,
         } = self;
         writes.is_empty()

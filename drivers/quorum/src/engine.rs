@@ -34,7 +34,7 @@ mod timers;
 mod unreadable;
 mod usable_keys;
 mod view;
-mod voting_status;
+pub(crate) mod voting_status;
 mod wakeup;
 
 use std::sync::Arc;
@@ -165,7 +165,7 @@ impl Engine for QuorumEngine {
             }
         }
         if let Some(fault) = self.fault.clone() {
-            out.fault = Some(fault);
+            (out.fault, out.has_diverged) = (Some(fault), self.history_check.has_failed());
         }
     }
 

@@ -8,9 +8,10 @@ use quorate_certificate::{
     CallKey, Certificate, ChainId, Header, SigningKey, ValidatorSet, ValueId,
 };
 use quorate_driver_api::Message;
-use quorate_replicator::{LogTime, Signer};
+use quorate_replicator::{GroupStatus, LogTime, Signer};
 use quorate_storage::{Body, Seal};
 
+use crate::engine::voting_status::UNCONFIRMED;
 use crate::keys::SignatureCache;
 use crate::mark::Mark;
 use crate::message::{self, CertifiedBlock, PeerMessage};
@@ -238,4 +239,9 @@ fn ballots_of(proof: &[u8]) -> Option<Vec<Ballot>> {
         ballot_of(*node, &consensus_message)
     });
     Some(votes.collect())
+}
+
+/// Returns whether a validator still waits for its peers to confirm its new data directory.
+pub fn awaits_confirmation(status: &GroupStatus) -> bool {
+    status.reason.as_ref().is_some_and(|reason| reason.starts_with(UNCONFIRMED))
 }

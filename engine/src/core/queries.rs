@@ -10,7 +10,7 @@ use super::HostCore;
 use crate::meter::TurnTimes;
 use crate::proved::ProvedBatch;
 use crate::responders::Responders;
-use crate::stopped::Stopped;
+use crate::stopped::{FaultKind, Stopped};
 
 impl<C: Responders> HostCore<C> {
     /// Returns the name of the driver.
@@ -87,6 +87,11 @@ impl<C: Responders> HostCore<C> {
             Some(Stopped::Faulted(cause)) => Some(cause),
             Some(Stopped::Closed) | None => None,
         }
+    }
+
+    /// Returns the kind of the fault, if one has stopped the group.
+    pub fn fault_kind(&self) -> Option<FaultKind> {
+        self.faulted().map(|_| self.status.fault_kind)
     }
 
     /// Looks up the batch decided at `index`, with its proof.

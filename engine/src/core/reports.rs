@@ -12,6 +12,7 @@ use crate::local_metadata::LocalMetadata;
 use crate::panics::catch_panic;
 use crate::responders::Responders;
 use crate::start::StoredCheckpoint;
+use crate::stopped::FaultKind;
 use crate::subscriptions::Retained;
 use crate::wire::Packet;
 
@@ -131,8 +132,8 @@ impl<C: Responders> HostCore<C> {
         let own = LocalMetadata::decode(&own)?;
         let words = (&words[..], &own.state[..]);
         let restore = || self.state.restore(index, state, words, machine, host);
-        // The simulator matches "panic", so that text must not change.
         catch_panic(restore).unwrap_or_else(|panic| {
+            self.status.fault_kind = FaultKind::Panic;
             Err(RestoreError::new(format!("panic during restore: {panic}")))
         })?;
         self.observe_log_time(now, true);

@@ -7,7 +7,6 @@ use quorate_storage::CheckpointError;
 #[non_exhaustive]
 pub enum SnapshotError {
     /// The stream is corrupt.
-    // The simulator matches "is damaged", so that text must not change.
     #[error("the snapshot is damaged before byte {at}: {what}; it must be sent again")]
     Damaged {
         /// The stream offset at which the corruption was detected.

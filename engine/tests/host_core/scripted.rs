@@ -525,7 +525,7 @@ fn engine_panic_stops_the_group_and_fails_pending_calls() {
     let (answered, answer) = harness.proposed.pop().expect("an answer");
     assert_eq!(answered, call);
     assert!(answer.unwrap_err().to_string().contains("the script says so"));
-    assert!(harness.core.faulted().is_some());
+    assert_eq!(harness.core.fault_kind(), Some(quorate_engine::FaultKind::Panic));
 }
 
 #[test]
@@ -556,5 +556,6 @@ fn output_after_an_engine_fault_is_ignored_with_volatile_writes() {
     script.with(|script| script.faults = true);
     harness.core.turn(harness.now, &mut harness.effects);
     assert_eq!(harness.core.faulted(), Some("the script says so"));
+    assert_eq!(harness.core.fault_kind(), Some(quorate_engine::FaultKind::Other));
     assert!(harness.effects.writes.is_empty(), "{:?}", harness.effects.writes);
 }

@@ -12,7 +12,7 @@ use super::event::Event;
 use super::quorum::votes::Votes;
 use super::swarm::{CONVERGENCE_TIMEOUTS, MS};
 use crate::node::Node;
-use crate::state_dump::dump_state;
+use crate::state_dump::{dump_state, has_expiring_key};
 use crate::violation::{Checked, violation};
 
 impl Cluster<'_> {
@@ -253,12 +253,9 @@ impl Cluster<'_> {
 
     /// Returns whether any member has a key or a lock with a deadline.
     pub(super) fn awaits_expiry(&self) -> bool {
-        // This fragment must not change: it matches the output of `checker::line`.
-        let has_time = |line: &String| line.contains(", expires Some(");
         let members = self.members().into_iter();
         let mut nodes = members.filter_map(|index| self.machines[index].node.as_ref());
-        nodes.any(|node| dump_state(node).iter().any(has_time))
-            || self.oracle.checker.awaits_expiry()
+        nodes.any(has_expiring_key) || self.oracle.checker.awaits_expiry()
     }
 
     /// Returns how long a healed cluster may take to converge.

@@ -4,6 +4,7 @@ use std::hash::Hash;
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
+use quorate_driver_quorum::simulation::awaits_confirmation;
 use quorate_engine::engine::Input;
 use quorate_engine::{Packet, Sent};
 use quorate_replicator::{Channel, LogTime, NodeId};
@@ -396,11 +397,10 @@ impl Cluster<'_> {
         let Some(node) = &machine.node else { return Ok(()) };
         if let Some(cause) = node.faulted() {
             let cause = cause.to_owned();
-            // These fragments must not change: they match the fault messages of the product.
-            if !lies && (cause.contains("panic") || cause.contains("differs")) {
+            if !lies && node.has_bug() {
                 return violation(format!("{} stopped: {cause}", machine.id));
             }
-            if !lies && !machine.corrupted && cause.contains("is damaged") {
+            if !lies && !machine.corrupted && node.found_corruption() {
                 return violation(format!(
                     "{} reported corruption on an intact disk: {cause}",
                     machine.id
@@ -418,10 +418,7 @@ impl Cluster<'_> {
             return Ok(());
         }
         let status = node.status();
-        // A node reports this reason until its peers have recorded its data directory.
-        // The fragment must not change: it matches the quorum driver's status.
-        let waits = status.reason.as_deref().is_some_and(|it| it.contains("new directory"));
-        machine.is_founded |= !waits;
+        machine.is_founded |= !awaits_confirmation(&status);
         self.oracle.seen(&status)?;
         self.oracle.follow(node)?;
         self.report.upgrades += u64::from(self.upgrades.check(&status, &machine.voters[0])?);

@@ -29,7 +29,6 @@ pub enum CheckpointError {
         /// The path of the file.
         path: String,
     },
-    // The simulator matches "is damaged", so that fragment must not change.
     /// The file is corrupt.
     #[error(
         "checkpoint {path} is damaged: {what}; restore the data directory from a backup or, in a \

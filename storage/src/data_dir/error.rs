@@ -41,7 +41,6 @@ pub enum DataDirError {
          node join as a new member"
     )]
     NoLog,
-    // The simulator matches "is damaged", so that fragment must not change.
     /// The manifest is corrupt.
     #[error("the MANIFEST is damaged ({what}): restore it from a backup")]
     Damaged {

@@ -19,7 +19,6 @@ pub enum LogError {
         /// The underlying I/O error.
         source: Arc<io::Error>,
     },
-    // The simulator matches "is damaged", so that fragment must not change.
     /// Durable data is corrupt. Unlike a torn tail, it is never truncated silently.
     #[error(
         "the log is damaged at byte {offset} of segment {segment}{}: {what}; restore the data \

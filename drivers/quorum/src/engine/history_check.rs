@@ -10,6 +10,7 @@ use quorate_storage::Index;
 #[derive(Debug, Default)]
 pub(super) struct HistoryCheck {
     signed: BTreeMap<Index, StateHash>,
+    has_failed: bool,
 }
 
 impl HistoryCheck {
@@ -24,13 +25,18 @@ impl HistoryCheck {
         let differs = self.signed.get(&index).is_some_and(|signed| *signed != state);
         self.forget_through(index);
         if differs {
-            // The simulator matches "differs" in this message; it must not change.
+            self.has_failed = true;
             return Err(format!(
                 "this node's history at index {index} differs from the one that a quorum of \
                  validators has signed: {HISTORY_ADVICE}"
             ));
         }
         Ok(())
+    }
+
+    /// Returns whether any comparison has found a difference.
+    pub(super) const fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
     /// Drops the hashes up to and including `index`.
@@ -53,6 +59,7 @@ mod tests {
             assert_eq!(check.compare((1, [1; 32])), Ok(()));
             let names_version = check.compare((2, applied)).map_err(|it| it.contains("version"));
             assert_eq!(names_version, if is_ok { Ok(()) } else { Err(true) });
+            assert_eq!(check.has_failed(), !is_ok);
         }
     }
 }

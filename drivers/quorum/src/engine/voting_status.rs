@@ -49,6 +49,9 @@ const LOST_FOR: Duration = Duration::from_secs(1);
 /// not know yet that this node is a validator.
 const HELLO_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How the status of a node begins while it waits for its peers to confirm its directory.
+pub(crate) const UNCONFIRMED: &str = "this node has a new directory";
+
 /// A directory id, and the height since which its node has been a validator.
 type Directory = (Incarnation, u64);
 
@@ -230,13 +233,11 @@ impl VotingStatus {
                     .filter(|node| !self.answers.contains_key(node))
                     .map(|node| node.to_string())
                     .collect();
-                // The simulator matches "new directory" in both messages; it must not change.
                 if silent.is_empty() {
-                    return "this node has a new directory, and votes once it has caught up".into();
+                    return format!("{UNCONFIRMED}, and votes once it has caught up");
                 }
                 format!(
-                    "this node has a new directory and votes once enough peers have recorded it; \
-                     no contact with {}",
+                    "{UNCONFIRMED} and votes once enough peers have recorded it; no contact with {}",
                     silent.join(", ")
                 )
             }
