@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use quorate_sim::{
     Changed, ClusterReport, Control, Coverage, MovesReport, QuorumSubject, RaftSubject, Scenario,
-    Subject, Workload, run, run_cluster, run_cluster_with, run_moves, run_with, sweep,
+    Subject, Violation, Workload, run, run_cluster, run_cluster_with, run_moves, run_with, sweep,
     sweep_validators,
 };
 
@@ -110,38 +110,6 @@ fn raft_runs_are_deterministic() {
     }
 }
 
-/// Raft seeds that once exposed a bug, each with a description.
-#[test]
-fn raft_regression_seeds_pass() {
-    for (seed, found) in [
-        (2, "a frame was reported as refused, but another copy of it was decided"),
-        (17, "after a snapshot a subscriber was repeatedly sent to a trimmed position"),
-        (98, "a disk error at startup was reported as corruption"),
-        (1505, "a duplicated request confirmed a read at a deposed leader"),
-        (397, "a follower that lagged by more than 1,024 small entries never caught up"),
-        (112, "a list was reported as refused after its first frames were accepted"),
-        (
-            1061,
-            "a full session refused the list with its oldest open serial, and nothing could \
-                   be settled",
-        ),
-        (1114, "a node that became leader while it installed a snapshot panicked"),
-        (3448, "a frame was refused as SessionEnded, although a snapshot covered its decision"),
-        (6642, "a checkpoint was lost whose directory could not be synced before a restart"),
-        (13, "a duplicate opening frame revived a session, whose frames were applied again"),
-        (300003, "log time jumped when a follower with a fast clock became leader"),
-        (310459, "a new leader assigned log time before it knew its predecessor's log time"),
-        (400638, "a corrupt checkpoint was restored"),
-        (1138, "`verify` reported the data of a killed node as corrupt"),
-        (2612260154, "a hello, which has no term, was taken for a message of the next term"),
-        (2612261815, "a stale member list made a correct upgrade look premature"),
-        (26125632, "a corrupt page number in a checkpoint was reported as a disk error"),
-    ] {
-        println!("seed {seed}: {found}");
-        run_raft(seed);
-    }
-}
-
 #[test]
 fn no_seed_shows_a_violation() {
     let mut frames = 0;
@@ -155,23 +123,6 @@ fn no_seed_shows_a_violation() {
 fn single_node_runs_are_deterministic() {
     for seed in 0..budget(25) {
         assert_eq!(run_local(seed), run_local(seed), "seed {seed}");
-    }
-}
-
-/// Single-node seeds that once exposed a bug, each with a description.
-#[test]
-fn single_node_regression_seeds_pass() {
-    for (seed, found) in [
-        (2, "a session full of later serials refused its oldest open one for ever"),
-        (12, "a block whose sync had failed was trusted by the next process"),
-        (63, "a disk error during a driver switch was reported as corruption"),
-        (1503, "a directory survived a power cut, but its parent did not"),
-        (5942, "a rename that survived a power cut gave the name to another file"),
-        (7267, "a subscriber read rejected frames of a log whose trimming was lost with the power"),
-        (19, "a duplicate opening frame revived a session, whose frames were applied again"),
-    ] {
-        println!("seed {seed}: {found}");
-        run_local(seed);
     }
 }
 
@@ -255,62 +206,39 @@ fn validator_set_changes_under_faults() {
     run_until(is_enough, &mut total, Scenario::Changes, 10 + budget(3)..100);
 }
 
-/// Quorum seeds that once exposed a bug, each with a description.
+/// Seeds that once exposed a bug, each with the planted bug that is most like it.
+///
+/// A seed makes another run as soon as the code draws other random numbers. A build with planted
+/// bugs, as that of CI, therefore requires that the seed still finds its bug. If it does not,
+/// delete it: the small test of the original fix remains.
 #[test]
-fn quorum_regression_seeds_pass() {
-    for (scenario, seed, found) in [
-        (
-            Scenario::Withhold,
-            56,
-            "a duplicate opening frame revived a session, whose frames were applied again",
-        ),
-        (Scenario::Swarm, 1, "a vote was sent in a certificate before it was durable"),
-        (
-            Scenario::HiddenLock,
-            3,
-            "a lock that one node alone knew of delayed a decision to round 10",
-        ),
-        (Scenario::Equivocation, 1, "the same"),
-        (
-            Scenario::Equivocation,
-            148,
-            "a subscriber received a losing candidate before the decision reached the log",
-        ),
-        (Scenario::Twins, 0, "the same"),
-        (
-            Scenario::Silent,
-            47,
-            "a returning validator, needed for a quorum, assumed that the others were ahead",
-        ),
-        (Scenario::HiddenLock, 58, "the same"),
-        (Scenario::FarFuture, 0, "the same"),
-        (Scenario::Swarm, 15, "a decision stored only in checkpoints was never sent to peers"),
-        (Scenario::Invent, 1188, "a retried session opening returned a different position"),
-        (Scenario::Invent, 26, "a stale copy of a decided frame blocked the votes for every batch"),
-        (
-            Scenario::Swarm,
-            135,
-            "one of two alternating proposers suspected the other forever, starving its callers",
-        ),
-        (Scenario::Amnesia, 1362, "a retried session opening returned a different position"),
-        (Scenario::Changes, 1433, "the same"),
-        (
-            Scenario::Flood,
-            86,
-            "the second part of a list was forwarded without the first, whose caller had gone",
-        ),
-    ] {
-        println!("{}, seed {seed}: {found}", scenario.name());
-        run_quorum(scenario, seed);
+fn regression_seeds_pass_and_still_find_their_bugs() {
+    let local = |seed| run(seed, &mut |_| {}).map(drop);
+    let raft = |seed| run_cluster(&RaftSubject, seed, None).map(drop);
+    let quorum =
+        |scenario, seed| run_cluster(&QuorumSubject::new(Some(scenario)), seed, None).map(drop);
+    type Run<'a> = &'a dyn Fn() -> Result<(), Violation>;
+    let seeds: [(&str, Run<'_>); _] = [
+        // A duplicate opening frame revived a session, whose frames were applied again.
+        ("applied-twice", &|| local(19)),
+        ("applied-twice", &|| raft(13)),
+        ("applied-twice", &|| quorum(Scenario::Withhold, 56)),
+        // A subscriber read rejected frames of a log whose trimming was lost with the power.
+        ("skips-forgotten", &|| local(7267)),
+        // A vote was sent in a certificate before it was durable.
+        ("words-not-synced", &|| quorum(Scenario::Swarm, 1)),
+        // A lock that only one validator knew of delayed a decision to round 10.
+        ("lock-ignored", &|| quorum(Scenario::HiddenLock, 3)),
+    ];
+    for (row, (bug, run)) in seeds.into_iter().enumerate() {
+        assert_eq!(run(), Ok(()), "row {row}, without `{bug}`");
+        #[cfg(quorate_planted)]
+        {
+            let planted = quorate_planted::Bug::ALL.iter().find(|it| it.name() == bug);
+            let _planted = planted.expect("the bug exists").plant();
+            assert!(run().is_err(), "the seed of row {row} no longer finds `{bug}`; delete it");
+        }
     }
-}
-
-/// In this seed, operators once removed a validator while one was Byzantine and another had a
-/// corrupt log that it had not noticed yet. The remaining six could not tolerate both.
-#[test]
-fn operators_count_a_corrupt_disk_as_a_fault() {
-    let outcome = run_cluster(&QuorumSubject::new(None), 26125494, None);
-    assert_eq!(outcome.err().map(|violation| violation.to_string()), None);
 }
 
 #[test]
