@@ -1,96 +1,22 @@
 //! Validation of Ed25519 public keys, of which aws-lc checks only the length.
-//!
-//! The curve is `-x² + y² = 1 + d x² y²` modulo `p = 2²⁵⁵ - 19`, with `d = -121665 / 121666`. A key
-//! holds `y` and the sign of `x` (RFC 8032, 5.1.3). Keys are public, so the arithmetic need not run
-//! in constant time.
+
+use curve25519_dalek::edwards::CompressedEdwardsY;
 
 use crate::scheme::ED25519_KEY_BYTES;
 
 /// Checks that `key` is the canonical encoding of a point whose order is not small.
 pub(crate) fn check_point(key: &[u8; ED25519_KEY_BYTES]) -> Result<(), &'static str> {
-    let (halves, _) = key.as_chunks();
-    let y = U256 {
-        high: u128::from_le_bytes(halves[1]) & (u128::MAX >> 1),
-        low: u128::from_le_bytes(halves[0]),
+    let Some(point) = CompressedEdwardsY(*key).decompress() else {
+        return Err("it is not a point on the Ed25519 curve, so it verifies no signature");
     };
-    if y >= P {
+    // Decoding reduces y modulo the prime, which changes its lowest byte if it was too large.
+    if point.compress().as_bytes()[0] != key[0] {
         return Err("it is not a canonical encoding of an Ed25519 point");
     }
-    // x² = u / v, both scaled by the denominator of d.
-    let yy = y.mul_mod(y);
-    let u = U256::new(121_666).mul_mod(yy.sub_mod(ONE));
-    let v = U256::new(121_666).sub_mod(U256::new(121_665).mul_mod(yy));
-    // Orders 1 and 2 have x = 0, order 4 has y = 0, and order 8 has x² + y² = 0.
-    if u == ZERO || y == ZERO || u.add_mod(yy.mul_mod(v)) == ZERO {
+    if point.is_small_order() {
         return Err("it is an Ed25519 point of small order, so anyone can forge its signatures");
     }
-    // u / v is a square exactly if u v is one.
-    if !u.mul_mod(v).is_square() {
-        return Err("it is not a point on the Ed25519 curve, so it verifies no signature");
-    }
     Ok(())
-}
-
-/// An unsigned integer. The operands of the `_mod` methods must be less than [`P`].
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct U256 {
-    high: u128,
-    low: u128,
-}
-
-const ZERO: U256 = U256::new(0);
-const ONE: U256 = U256::new(1);
-const P: U256 = U256 { high: u128::MAX >> 1, low: u128::MAX - 18 };
-
-impl U256 {
-    const fn new(low: u128) -> Self {
-        Self { high: 0, low }
-    }
-
-    fn minus(self, smaller: Self) -> Self {
-        let (low, borrow) = self.low.overflowing_sub(smaller.low);
-        Self { high: self.high - smaller.high - u128::from(borrow), low }
-    }
-
-    fn half(self) -> Self {
-        Self { high: self.high >> 1, low: (self.low >> 1) | (self.high << 127) }
-    }
-
-    fn sub_mod(self, other: Self) -> Self {
-        if self >= other { self.minus(other) } else { P.minus(other.minus(self)) }
-    }
-
-    fn add_mod(self, other: Self) -> Self {
-        self.sub_mod(ZERO.sub_mod(other))
-    }
-
-    fn mul_mod(mut self, mut other: Self) -> Self {
-        let mut product = ZERO;
-        while self != ZERO {
-            if self.low & 1 == 1 {
-                product = product.add_mod(other);
-            }
-            (self, other) = (self.half(), other.add_mod(other));
-        }
-        product
-    }
-
-    /// Whether this is a square modulo [`P`], by the binary algorithm for the Jacobi symbol.
-    fn is_square(self) -> bool {
-        let (mut a, mut n, mut is_square) = (self, P, true);
-        while a != ZERO {
-            if a.low & 1 == 0 {
-                a = a.half();
-                is_square ^= matches!(n.low % 8, 3 | 5);
-            } else if a < n {
-                (a, n) = (n, a);
-                is_square ^= a.low % 4 == 3 && n.low % 4 == 3;
-            } else {
-                a = a.minus(n);
-            }
-        }
-        is_square
-    }
 }
 
 #[cfg(test)]
