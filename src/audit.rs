@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_certificate::{
     Audit, AuditError, AuditReport, BodyKind, Decided, DecidedFrame, Evidence, Genesis, Header,
-    HistoryError, HistoryWriter, ProvenFrame, ValidatorHistory, ValueId, frames_of,
+    HistoryError, HistoryWriter, ProvenFrame, ValidatorHistory, ValueId, frames_of, hex,
 };
 use quorate_replicator::{ErrorKind, GroupId, into_error};
 use quorate_storage::{
@@ -357,13 +357,4 @@ fn open(data_dir: &Path, group: GroupId) -> Result<StoredGroup, StoredAuditError
     let mark = checkpoint.latest().map(|meta| meta.mark).unwrap_or_default();
     let state = recovered.remove(&group).and_then(|recovered| recovered.state);
     Ok(StoredGroup { reader: log.reader(), mark, state })
-}
-
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").expect("writing to a String cannot fail");
-        text
-    })
 }

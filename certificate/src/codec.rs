@@ -169,7 +169,7 @@ pub(crate) fn hash(context: &str, parts: &[&[u8]]) -> [u8; 32] {
 }
 
 /// Encodes bytes as lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     use std::fmt::Write;
 
     bytes.iter().fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {

@@ -85,6 +85,8 @@ pub use change_proposal::{
     ApprovalError, CHANGE_PROPOSAL_BYTES_MAX, ChangeProposal, ChangeProposalError,
 };
 pub use codec::Malformed;
+#[doc(hidden)]
+pub use codec::hex;
 pub use decided::Decided;
 pub use deprecated::*;
 pub use evidence::{Evidence, EvidenceError};

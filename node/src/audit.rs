@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use quorate::audit::{AuditOptions, StoredAuditError, stored};
 use quorate::builtin;
-use quorate::certificate::{AuditReport, Genesis, HistoryFileError, Tip, audit_history};
+use quorate::certificate::{AuditReport, Genesis, HistoryFileError, Tip, audit_history, hex};
 use quorate::{Config, GroupId};
 use serde_json::json;
 
@@ -14,7 +14,6 @@ use crate::cli::{AuditArgs, Output};
 use crate::exit::{Exit, Failure};
 use crate::founding::{GENESIS_FILE, QUORUM, read_genesis};
 use crate::output::print_as;
-use crate::status::hex;
 use crate::stderr::eprint_line;
 use crate::{open, proof};
 

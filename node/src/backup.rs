@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 use std::time::{Duration, SystemTime};
 
 use indicatif::HumanBytes;
+use quorate::certificate::hex;
 use quorate::{Consistency, Position};
 use quorate_backup::{
     BackupError, BackupId, BackupInfo, BackupOptions, Created, Repository, StoreError,
@@ -17,7 +18,6 @@ use self::arguments::{BackupArgs, BackupCommand};
 use crate::cli::{Global, Output};
 use crate::exit::{Exit, Failure};
 use crate::output::{print_as, print_done};
-use crate::status::hex;
 use crate::stderr::eprint_line;
 use crate::target::TargetSpec;
 use crate::within::Within;

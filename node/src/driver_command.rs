@@ -3,6 +3,7 @@
 use quorate::builtin::{
     self, DataDirInfo, GroupSwitched, SwitchError, SwitchOptions, SwitchReport, shell_word,
 };
+use quorate::certificate::hex;
 use quorate::{Config, Durability, NodeError};
 use serde_json::{Value, json};
 
@@ -12,7 +13,6 @@ use crate::exit::{Exit, Failure};
 use crate::founding::QUORUM;
 use crate::machine::Machine;
 use crate::output::{print_as, print_done};
-use crate::status::hex;
 use crate::stderr::eprint_line;
 use crate::{open, program, stored};
 

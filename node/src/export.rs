@@ -126,7 +126,7 @@ impl Export<'_> {
     fn write(&mut self, shard: &ShardKey, entries: &[Entry]) -> Result<(), Failure> {
         for entry in entries {
             let Ok(key) = std::str::from_utf8(&entry.key) else {
-                let key = status::hex(&entry.key);
+                let key = quorate::certificate::hex(&entry.key);
                 eprint_line(&format!("{shard}: skipped key 0x{key}, which is not UTF-8\n"));
                 self.exit = Exit::Problems;
                 continue;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate::NodeId;
 use quorate::builtin::shell_word;
-use quorate::certificate::FaultModel;
+use quorate::certificate::{FaultModel, hex};
 use serde_json::json;
 
 use crate::address::NodeAt;
@@ -18,7 +18,6 @@ use crate::exit::{Exit, Failure};
 use crate::founding::{Founding, GENESIS_FILE, GenesisOptions, QUORUM};
 use crate::machine::Machine;
 use crate::output::print_done;
-use crate::status::hex;
 use crate::{program, tolerance};
 
 /// The default driver, because a cluster usually has several nodes.

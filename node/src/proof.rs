@@ -9,7 +9,7 @@ use quorate::access::operation_of;
 use quorate::audit::{AuditOptions, StoredAuditError, prove};
 use quorate::builtin;
 use quorate::certificate::{
-    DecidedFrame, Genesis, PROOF_BYTES_MAX, PROOF_MAGIC, ProvenFrame, VerifiedProof,
+    DecidedFrame, Genesis, PROOF_BYTES_MAX, PROOF_MAGIC, ProvenFrame, VerifiedProof, hex,
 };
 use quorate::kv::{Op, TransactionOp};
 use quorate::{Config, GroupId, ShardKey};
@@ -21,7 +21,6 @@ use crate::founding::QUORUM;
 use crate::open;
 use crate::output::print_as;
 use crate::output_file::{Access, write_new};
-use crate::status::hex;
 use crate::stderr::eprint_line;
 
 /// Saves and prints a proof of the newest decided write of a key, from a stopped node's data.

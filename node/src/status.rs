@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use quorate::certificate::hex;
 use quorate::{Client, GroupStatus, Health, NodeId, Problem, Status};
 use serde_json::{Value, json};
 
@@ -320,10 +321,6 @@ fn state(health: &Health) -> &'static str {
         Health::Faulted { .. } => "faulted",
         _ => "unknown",
     }
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! `quorate verify`: checks every stored record and checkpoint, without writing and without a node.
 
 use quorate::builtin::{self, VerifyReport};
+use quorate::certificate::hex;
 use quorate::{Config, Durability};
 use serde_json::{Value, json};
 
@@ -8,7 +9,6 @@ use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::output::print_as;
-use crate::status::hex;
 use crate::{open, stored};
 
 pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<Exit, Failure> {

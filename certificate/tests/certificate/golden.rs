@@ -1,20 +1,11 @@
 //! Encodings must never change, because signatures must remain verifiable for years.
 
-use std::fmt::Write;
-
 use quorate_certificate::{
-    BodyKind, CallFrame, FaultModel, Scheme, VoteType, call_bytes, checkpoint_bytes,
+    BodyKind, CallFrame, FaultModel, Scheme, VoteType, call_bytes, checkpoint_bytes, hex,
     proposal_bytes, session_of, vote_bytes,
 };
 
 use crate::common::Cluster;
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").unwrap();
-        text
-    })
-}
 
 #[test]
 fn encodings_match_golden_file() {

@@ -42,10 +42,6 @@ fn target() -> Harness {
     target
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Logs and checkpoints store these bytes. Never change them.
 #[test]
 fn page_and_placement_keep_their_formats() {
@@ -56,12 +52,15 @@ fn page_and_placement_keep_their_formats() {
         6a00000000000000000100000000000000010000000000000075c393c409ff0000000000000001c40c02\
         000000000000000101006ac393c409ff0000000000000002c42503000000000000000101006b0e000000\
         000000000300000000000000030000000000000076c3c3";
-    assert_eq!(hex(&copy), page);
+    assert_eq!(format!("{copy:x}"), page);
     let mut target = target();
     target.op(&shard("a/b"), copy.into());
     target.checkpoint();
     let head = &target.store.0[&b"\x01a\0b\0\0"[..]];
-    assert_eq!(hex(&head[32..]), "969301a753657276696e67000505c0c400c400");
+    assert_eq!(
+        format!("{:x}", Bytes::copy_from_slice(&head[32..])),
+        "969301a753657276696e67000505c0c400c400"
+    );
 }
 
 #[test]
