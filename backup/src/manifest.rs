@@ -113,9 +113,7 @@ impl Manifest {
 }
 
 fn decode_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Option<T> {
-    let mut decoder = rmp_serde::Deserializer::from_read_ref(body);
-    decoder.set_max_depth(DEPTH_MAX);
-    T::deserialize(&mut decoder).ok()
+    quorate::msgpack::decode_first(body, DEPTH_MAX).ok()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_replicator::limits::GROUPS_MAX;
-use quorate_replicator::{Event, Health, NodeId, Status, Timeline};
+use quorate_replicator::{Backoff, Event, Health, NodeId, Status, Timeline};
 use quorate_transport_quic::QuicClient;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinSet;
@@ -29,12 +29,8 @@ const STAGGER: Duration = Duration::from_millis(250);
 /// retrying the others.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Initial backoff after all nodes have failed. It doubles up to [`PAUSE_MAX`]. The actual delay is
-/// random, between 50% and 100% of it.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
-
-/// Maximum backoff.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The pauses after all nodes have failed.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// How long an abandoned, lost or unreachable node is avoided while another one answers.
 const NODE_PAUSE: Duration = Duration::from_secs(1);
@@ -296,7 +292,7 @@ type Opening = Pin<Box<dyn Future<Output = Result<Arc<Link>, String>> + Send>>;
 
 impl LinkManager {
     async fn run(mut self) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF;
         loop {
             let now = Instant::now();
             self.shunned.retain(|_, until| *until > now);
@@ -308,13 +304,12 @@ impl LinkManager {
             };
             match opened {
                 Ok(link) => {
-                    pause = PAUSE_MIN;
+                    backoff.reset();
                     self.stay(link).await;
                 }
                 Err(problem) => {
                     self.set_state(ConnectionState::Connecting(problem));
-                    tokio::time::sleep(pause.mul_f64(0.5 + 0.5 * fastrand::f64())).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    tokio::time::sleep(backoff.jittered(fastrand::f64())).await;
                 }
             }
         }

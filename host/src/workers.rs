@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_engine::{CheckpointJob, Fetch, Fetched, catch_panic};
-use quorate_replicator::GroupId;
+use quorate_replicator::{Backoff, GroupId};
 use quorate_storage::{
     CheckpointError, CheckpointStore, CheckpointWrite, Group, Index, LogError, LogReader,
 };
@@ -21,7 +21,7 @@ use crate::snapshots::Snapshots;
 /// The initial delay before retrying a checkpoint on a full disk. It doubles after each attempt,
 /// because each one writes until the disk is full.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(1);
-const DISK_FULL_RETRY_MAX: Duration = Duration::from_secs(60);
+const DISK_FULL_BACKOFF: Backoff = Backoff::new(DISK_FULL_RETRY, Duration::from_secs(60));
 
 /// The minimum gain in free space that triggers an early retry.
 const EARLY_RETRY_BYTES: u64 = 1 << 20;
@@ -135,14 +135,15 @@ struct Checkpoints {
 struct DiskFullBackoff {
     since: Instant,
     pause: Duration,
+    backoff: Backoff,
     free: Option<u64>,
 }
 
 impl DiskFullBackoff {
     /// Records a failed attempt and the current free space.
     fn again(before: Option<Self>, free: Option<u64>) -> Self {
-        let pause = before.map_or(DISK_FULL_RETRY, |full| 2 * full.pause);
-        Self { since: Instant::now(), pause: pause.min(DISK_FULL_RETRY_MAX), free }
+        let mut backoff = before.map_or(DISK_FULL_BACKOFF, |full| full.backoff);
+        Self { since: Instant::now(), pause: backoff.pause(), backoff, free }
     }
 
     fn should_retry(&self, free: Option<u64>) -> bool {

@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate::NodeId;
 use quorate::builtin::shell_word;
+use quorate::{Backoff, NodeId};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::signal::unix::{SignalKind, signal};
@@ -44,10 +44,8 @@ const CLIENT: &str = "client";
 /// Validity of the TLS certificates.
 const VALIDITY_DAYS: u32 = 365;
 
-/// Delay before restarting a node. Doubles up to [`PAUSE_MAX`] while the node keeps exiting early.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The delays before restarting a node that keeps exiting early.
+const RESTART_DELAYS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 /// A node that runs for this long resets its restart delay.
 const STABLE_UPTIME: Duration = Duration::from_secs(10);
@@ -287,7 +285,7 @@ struct Supervised {
 impl Supervised {
     /// Runs the node until `ends` requests a shutdown.
     async fn run(self, mut ends: oneshot::Receiver<()>) -> Result<Exit, Failure> {
-        let mut pause = PAUSE_MIN;
+        let mut delays = RESTART_DELAYS;
         loop {
             let begun = Instant::now();
             let (mut child, pipe) = self.start().map_err(|error| {
@@ -305,8 +303,9 @@ impl Supervised {
             let _ = fs::remove_file(self.directory.join(PROCESS_FILE));
             let ended = ended.map_err(Failure::service)?;
             if begun.elapsed() >= STABLE_UPTIME {
-                pause = PAUSE_MIN;
+                delays.reset();
             }
+            let pause = delays.pause();
             log(&format!(
                 "{} ended {}; restarting it in {pause:?}",
                 self.node,
@@ -316,7 +315,6 @@ impl Supervised {
                 () = tokio::time::sleep(pause) => {}
                 _ = &mut ends => return Ok(Exit::Done),
             }
-            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 

@@ -30,7 +30,10 @@
 pub mod denial_prefix;
 pub mod key_file;
 pub mod limits;
+#[doc(hidden)]
+pub mod msgpack;
 
+mod backoff;
 mod backup;
 mod calendar_time;
 mod call_signature;
@@ -68,6 +71,8 @@ mod voting;
 
 pub use bytes::Bytes;
 
+#[doc(hidden)]
+pub use backoff::Backoff;
 pub use backup::{
     BackupCheckpoint, BackupChunk, BackupGroup, BackupHead, BackupOrigin, BackupPart,
     BackupRequest, BackupSource, BackupSourceError,

@@ -11,6 +11,7 @@
 mod version;
 
 use bytes::Bytes;
+use quorate_replicator::msgpack;
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
@@ -76,17 +77,11 @@ pub fn decode_nested<'a, T: Deserialize<'a>>(
     body: &'a [u8],
     depth_max: usize,
 ) -> Result<T, Refusal> {
-    let mut decoder = rmp_serde::Deserializer::from_read_ref(body);
-    decoder.set_max_depth(depth_max);
-    // This text is hashed into the history and must not change.
-    let value = T::deserialize(&mut decoder)
-        .map_err(|_| Refusal::malformed("its body does not hold what its kind says"))?;
-    // The decoder does not expose its position, but reading a marker fails only at the end of
-    // input.
-    match <()>::deserialize(&mut decoder) {
-        Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
-        // This text is hashed into the history and must not change.
-        _ => Err(Refusal::malformed("bytes follow its body")),
+    // These texts are hashed into the history and must not change.
+    match msgpack::decode_all(body, depth_max) {
+        Ok(Some(value)) => Ok(value),
+        Ok(None) => Err(Refusal::malformed("bytes follow its body")),
+        Err(_) => Err(Refusal::malformed("its body does not hold what its kind says")),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quorate_driver_api::StateHash;
+use quorate_driver_api::codec::{Malformed, Reader};
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::{Index, Summary, Tally};
 
@@ -110,7 +111,7 @@ impl SnapshotHead {
 
     /// Validates the prefix and returns the length of the rest of the head.
     pub(super) fn rest_bytes(prefix: &[u8; PREFIX_BYTES]) -> Result<usize, SnapshotError> {
-        let mut bytes = Reader(prefix);
+        let mut bytes = Reader::new(prefix);
         let fixed = "the prefix has a fixed length";
         if bytes.array::<8>().expect(fixed) != *MAGIC {
             return Err(damaged(PREFIX_BYTES as u64, "it is not a snapshot"));
@@ -134,22 +135,19 @@ impl SnapshotHead {
         let Some((body, _)) = whole.filter(|(body, sum)| blake3::hash(body) == **sum) else {
             return Err(damaged(at, "the checksum of its head is wrong"));
         };
-        let metadata = |mut metadata: Reader<'_>| {
+        let metadata = |mut metadata: Reader<'_>| -> Result<Self, Malformed> {
             let group = GroupId::new(metadata.u32()?);
             let index = metadata.u64()?;
             let state = metadata.array()?;
-            let mut tally = || Some(Tally { pairs: metadata.u64()?, digest: metadata.array()? });
+            let mut tally = || Ok(Tally { pairs: metadata.u64()?, digest: metadata.array()? });
             let summary = Summary { machine: tally()?, host: tally()? };
             let bytes = metadata.u64()?;
-            let mut sized = || {
-                let length = metadata.u32()? as usize;
-                Some(Bytes::copy_from_slice(metadata.take(length)?))
-            };
+            let mut sized = || metadata.bytes(METADATA_BYTES_MAX).map(Bytes::copy_from_slice);
             let (position, mark) = (sized()?, sized()?);
-            let head = Self { group, index, state, summary, bytes, position, mark };
-            metadata.0.is_empty().then_some(head)
+            metadata.finish()?;
+            Ok(Self { group, index, state, summary, bytes, position, mark })
         };
-        let found = body.get(PREFIX_BYTES..).and_then(|body| metadata(Reader(body)));
+        let found = body.get(PREFIX_BYTES..).and_then(|body| metadata(Reader::new(body)).ok());
         found.ok_or_else(|| damaged(at, "the lengths in its head do not add up"))
     }
 }
@@ -186,7 +184,7 @@ impl PieceHead {
 
     pub(super) fn decode(bytes: &[u8; PIECE_HEAD_BYTES], at: u64) -> Result<Self, SnapshotError> {
         let fixed = "the head of a piece has a fixed length";
-        let mut bytes = Reader(bytes);
+        let mut bytes = Reader::new(bytes);
         let table = match bytes.array::<1>().expect(fixed) {
             [1] => Table::Machine,
             [2] => Table::Host,
@@ -231,9 +229,9 @@ pub(super) fn pair_head(key: &[u8], value: &[u8]) -> [u8; PAIR_HEAD_BYTES] {
 
 /// Removes and returns the next pair of `piece`, or `None` if the remaining bytes are invalid.
 pub(crate) fn take_pair(piece: &mut Bytes) -> Option<(Bytes, Bytes)> {
-    let mut head = Reader(piece);
-    let (key, value) = (head.u32()? as usize, head.u32()? as usize);
-    if key > KEY_BYTES_MAX || value > VALUE_BYTES_MAX || key + value > head.0.len() {
+    let mut head = Reader::new(piece);
+    let (key, value) = (head.u32().ok()? as usize, head.u32().ok()? as usize);
+    if key > KEY_BYTES_MAX || value > VALUE_BYTES_MAX || key + value > head.rest().len() {
         return None;
     }
     drop(piece.split_to(PAIR_HEAD_BYTES));
@@ -242,29 +240,4 @@ pub(crate) fn take_pair(piece: &mut Bytes) -> Option<(Bytes, Bytes)> {
 
 pub(super) fn damaged(at: u64, what: impl Into<String>) -> SnapshotError {
     SnapshotError::Damaged { at, what: what.into() }
-}
-
-/// A cursor over bytes. Its methods return `None` if the input is too short.
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn take(&mut self, bytes: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(bytes)?;
-        self.0 = rest;
-        Some(taken)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (taken, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*taken)
-    }
-
-    fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
-    }
 }

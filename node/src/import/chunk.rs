@@ -9,7 +9,7 @@ use quorate::{
 };
 use tokio::time::Instant;
 
-use super::retry::{ATTEMPT_TIMEOUT, Backoff};
+use super::retry::{ATTEMPT_TIMEOUT, BACKOFF};
 use crate::exit::Failure;
 
 /// Frames that are proposed together, in the order of their serials.
@@ -53,7 +53,7 @@ impl Chunk {
         let Self { frames, keys, .. } = self;
         let mut outcomes: Vec<Option<Outcome>> = frames.iter().map(|_| None).collect();
         let mut timeouts = 0;
-        let mut backoff = Backoff::new();
+        let mut backoff = BACKOFF;
         let mut retry_until = begun + within;
         // Maximum frames per call. Drops to one after an invalid call, to find the bad frame.
         let mut frames_per_call = frames.len();
@@ -92,7 +92,7 @@ impl Chunk {
                             }
                         }
                         if timeouts == before {
-                            backoff = Backoff::new();
+                            backoff.reset();
                             continue;
                         }
                         "no decision in time".to_string()
@@ -120,7 +120,7 @@ impl Chunk {
                     within.as_secs_f64()
                 )));
             }
-            backoff.wait().await;
+            tokio::time::sleep(backoff.pause()).await;
         }
         let outcomes = frames.iter().zip(outcomes).map(|(frame, outcome)| {
             (frame.id.serial, outcome.expect("the loop ends when all are answered"))

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::chunk::{Chunk, ChunkResult, sign};
 use super::operation;
 use super::pass::Pass;
-use super::retry::{ATTEMPT_TIMEOUT, Backoff};
+use super::retry::{ATTEMPT_TIMEOUT, BACKOFF};
 use super::state::ImportState;
 use super::window::WINDOW_FRAMES;
 use crate::cli::ImportArgs;
@@ -264,7 +264,7 @@ impl<'a> Session<'a> {
     async fn decision(&self, shard: &ShardKey, serial: u64) -> Result<Option<Decision>, Failure> {
         let id = FrameId { session: self.id, serial };
         let deadline = Instant::now() + self.within;
-        let mut backoff = Backoff::new();
+        let mut backoff = BACKOFF;
         loop {
             match self.replicator.decision(shard, id, self.within.min(ATTEMPT_TIMEOUT)).await {
                 Ok(decision) => return Ok(Some(decision)),
@@ -274,7 +274,7 @@ impl<'a> Session<'a> {
                     if error.kind() == ErrorKind::Unavailable && Instant::now() < deadline => {}
                 Err(error) => return Err(Failure::service(error)),
             }
-            backoff.wait().await;
+            tokio::time::sleep(backoff.pause()).await;
         }
     }
 
@@ -292,7 +292,7 @@ impl<'a> Session<'a> {
 
     async fn open(&self, shard: &ShardKey) -> Result<(), Failure> {
         let deadline = Instant::now() + self.within;
-        let mut backoff = Backoff::new();
+        let mut backoff = BACKOFF;
         loop {
             let open = match &self.signer {
                 Some(signer) => signer.open_session(shard, &self.replicator.status()),
@@ -322,7 +322,7 @@ impl<'a> Session<'a> {
                     "the session could not be opened: {problem}"
                 )));
             }
-            backoff.wait().await;
+            tokio::time::sleep(backoff.pause()).await;
         }
     }
 

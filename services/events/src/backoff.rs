@@ -3,16 +3,18 @@
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use quorate_replicator::Backoff;
+
 /// Maximum number of attempts per update.
 pub(crate) const ATTEMPTS_MAX: u32 = 24;
 
-/// How many times the upper bound of the random retry delay doubles, starting at one millisecond.
-const PAUSE_DOUBLINGS: u32 = 8;
+/// The upper bounds of the random pauses.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(256));
 
 /// Pauses after the attempt with this number, counted from 0.
 pub(crate) async fn pause(attempt: u32) {
-    let most = 1000 << attempt.min(PAUSE_DOUBLINGS);
-    tokio::time::sleep(Duration::from_micros(random() % (most + 1))).await;
+    let share = random() as f64 / u64::MAX as f64;
+    tokio::time::sleep(BACKOFF.after(attempt).mul_f64(share)).await;
 }
 
 /// Returns a random number. Each `RandomState` has new keys, which is random enough for pauses and

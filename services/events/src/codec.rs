@@ -1,5 +1,6 @@
 //! The encodings of typed events and their snapshots.
 
+use quorate_replicator::msgpack;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -34,11 +35,9 @@ impl Codec for MessagePack {
     }
 
     fn decode<T: DeserializeOwned>(data: &[u8]) -> Result<T, CodecError> {
-        /// As in `serde_json`. Deeper data could overflow the stack.
+        /// As in `serde_json`.
         const DEPTH_MAX: usize = 128;
-        let mut decoder = rmp_serde::Deserializer::from_read_ref(data);
-        decoder.set_max_depth(DEPTH_MAX);
-        Ok(T::deserialize(&mut decoder)?)
+        Ok(msgpack::decode_first(data, DEPTH_MAX)?)
     }
 }
 

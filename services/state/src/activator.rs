@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Consistency, Error, ErrorKind, GroupStatus, NodeId, ReplicatorExt as _, ShardKey,
+    Backoff, Consistency, Error, ErrorKind, GroupStatus, NodeId, ReplicatorExt as _, ShardKey,
     join_unordered,
 };
 use quorate_shard::Kv;
@@ -14,10 +14,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::types::Types;
 
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-
-/// Well below the timeout of a command, which may wait for the activation.
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The longest pause is well below the timeout of a command, which may wait for the activation.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_secs(1));
 
 /// Members that start together need this long at most, which is no problem yet.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -50,7 +48,7 @@ impl Drop for Activator {
 async fn run(types: Types, report: impl Fn(Option<String>)) {
     let replicator = types.kv.session().replicator();
     let mut pending = replicator.shard_of_each_group();
-    let (began, mut pause, mut reported) = (Instant::now(), PAUSE_MIN, None);
+    let (began, mut backoff, mut reported) = (Instant::now(), BACKOFF, None);
     while !pending.is_empty() {
         let (status, mut problem) = (replicator.status(), None);
         for shards in std::mem::take(&mut pending).chunks(GROUPS_AT_ONCE) {
@@ -75,8 +73,7 @@ async fn run(types: Types, report: impl Fn(Option<String>)) {
             reported = problem;
         }
         if !pending.is_empty() {
-            sleep(pause).await;
-            pause = PAUSE_MAX.min(2 * pause);
+            sleep(backoff.pause()).await;
         }
     }
 }

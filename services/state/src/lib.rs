@@ -4,7 +4,7 @@
 //! [`Types`] shows which versions the groups use.
 
 mod activator;
-mod backoff;
+mod retries;
 mod state;
 mod types;
 mod untyped;

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
-use crate::backoff::Backoff;
+use crate::retries::Retries;
 
 /// Long enough for the election of a leader.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,11 +100,11 @@ impl Untyped {
     where
         F: Future<Output = Result<T, KvReadError>>,
     {
-        let (mut backoff, mut options) = (Backoff::new(self.options.within), self.options);
+        let (mut retries, mut options) = (Retries::new(self.options.within), self.options);
         loop {
             match read(options).await {
                 Err(error) if error.kind() == ErrorKind::Unavailable => {
-                    options.within = backoff.pause().await.ok_or(error)?;
+                    options.within = retries.pause().await.ok_or(error)?;
                 }
                 read => return Ok(read?),
             }
@@ -119,7 +119,7 @@ impl Untyped {
         body: &impl Serialize,
         mut attempt: Option<Attempt>,
     ) -> Result<T, KvError> {
-        let (mut backoff, mut within) = (Backoff::new(self.options.within), self.options.within);
+        let (mut retries, mut within) = (Retries::new(self.options.within), self.options.within);
         let (has_body, is_keyed) = (attempt.is_none(), self.kv.idempotency_key().is_some());
         // With a key, each attempt is a new frame, whose refusal says nothing about earlier ones.
         let mut unknown = None;
@@ -134,7 +134,7 @@ impl Untyped {
             };
             attempt = unresolved(&error).filter(|_| !is_keyed);
             let can_go_on = is_transient(&error) && (has_body || attempt.is_some());
-            match if can_go_on { backoff.pause().await } else { None } {
+            match if can_go_on { retries.pause().await } else { None } {
                 Some(left) => within = left,
                 None if error.may_commit() => return Err(error),
                 None => return Err(unknown.unwrap_or(error)),

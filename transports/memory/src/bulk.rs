@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::limits::BULK_HEAD_BYTES_MAX;
-use quorate_replicator::{BulkError, BulkOffer, BulkSink, BulkSource, NodeId};
+use quorate_replicator::{Backoff, BulkError, BulkOffer, BulkSink, BulkSource, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -54,7 +54,9 @@ impl<'a> BulkTransfer<'a> {
         let HubConfig { seed, bulk_pause_min, bulk_pause_max, bulk_give_up_after, .. } =
             self.network.config;
         let mut jitter = fastrand::Rng::with_seed(mix(seed, self.from.number()));
-        let mut pause = bulk_pause_min;
+        // Without any pause, paused time would never advance.
+        let shortest = Duration::from_millis(1);
+        let mut backoff = Backoff::new(bulk_pause_min.max(shortest), bulk_pause_max.max(shortest));
         let mut reached_at = Instant::now();
         loop {
             let interrupted = match self.attempt().await {
@@ -62,13 +64,12 @@ impl<'a> BulkTransfer<'a> {
                 Err(interrupted) => interrupted,
             };
             if interrupted.reached {
-                (pause, reached_at) = (bulk_pause_min, Instant::now());
+                backoff.reset();
+                reached_at = Instant::now();
             } else if reached_at.elapsed() >= bulk_give_up_after {
                 return Err(BulkError::Unreachable(interrupted.reason));
             }
-            // Sleep for 50% to 100% of the pause, so that senders do not retry in lockstep.
-            tokio::time::sleep(pause.mul_f64(0.5 + 0.5 * jitter.f64())).await;
-            pause = (pause * 2).min(bulk_pause_max).max(Duration::from_millis(1));
+            tokio::time::sleep(backoff.jittered(jitter.f64())).await;
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quinn::{ConnectionError, SendStream, VarInt};
 use quorate_replicator::limits::BULK_HEAD_BYTES_MAX;
-use quorate_replicator::{BulkError, BulkOffer, BulkSource};
+use quorate_replicator::{Backoff, BulkError, BulkOffer, BulkSource};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -28,8 +28,7 @@ const AHEAD_BYTES_MIN: u64 = 256 << 10;
 const AHEAD_PART: u64 = 256;
 
 /// The backoff between attempts on an established connection.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 
 /// The error code for resetting a stream.
 const RESET_CODE: VarInt = VarInt::from_u32(1);
@@ -61,7 +60,7 @@ pub(crate) async fn send(
         node.track_transfer(Progress::new(peer.id, Direction::Sending, offer.id, offer.bytes));
     let give_up_after = node.limits.bulk_give_up_after;
     let mut reached_at = Instant::now();
-    let mut pause = PAUSE_MIN;
+    let mut backoff = BACKOFF;
     loop {
         let left = give_up_after.saturating_sub(reached_at.elapsed());
         let interrupted = match tokio::time::timeout(left, connected(peer)).await {
@@ -76,12 +75,11 @@ pub(crate) async fn send(
             Err(_) => Interrupted { reached: false, reason: disconnect_reason(peer) },
         };
         if interrupted.reached {
-            (pause, reached_at) = (PAUSE_MIN, Instant::now());
+            (backoff, reached_at) = (BACKOFF, Instant::now());
         } else if reached_at.elapsed() >= give_up_after {
             return Err(BulkError::Unreachable(interrupted.reason));
         }
-        tokio::time::sleep(pause.mul_f64(0.5 + 0.5 * fastrand::f64())).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        tokio::time::sleep(backoff.jittered(fastrand::f64())).await;
     }
 }
 

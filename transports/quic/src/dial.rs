@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_replicator::Backoff;
 use tokio::time::Instant;
 
 use crate::codec::Kind;
@@ -30,8 +31,7 @@ enum Failure {
 
 /// Dials `peer` whenever it is disconnected, until it is removed.
 pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
-    let (pause_min, pause_max) = (node.limits.backoff_min, node.limits.backoff_max);
-    let mut pause = pause_min;
+    let mut backoff = Backoff::new(node.limits.backoff_min, node.limits.backoff_max);
     while !peer.is_removed() {
         let began = Instant::now();
         let attempt = node.next_dial();
@@ -45,19 +45,17 @@ pub(crate) async fn keep_connected(node: Arc<Node>, peer: Arc<Peer>) {
             }
         };
         match ended {
-            Ok(()) if began.elapsed() >= BACKOFF_RESET_AFTER => pause = pause_min,
+            Ok(()) if began.elapsed() >= BACKOFF_RESET_AFTER => backoff.reset(),
             Err(Failure::Because(reason)) => {
                 peer.failed(reason);
                 node.changed();
             }
-            Err(Failure::Crossed) => pause = pause_min,
+            Err(Failure::Crossed) => backoff.reset(),
             Ok(()) | Err(Failure::Overtaken) => {}
         }
-        // Jitter keeps nodes that disconnected together from redialling together. An address change
-        // ends the pause early.
-        let drawn = pause.mul_f64(0.5 + 0.5 * fastrand::f64());
-        let _ = tokio::time::timeout(drawn, peer.moved.notified()).await;
-        pause = (pause * 2).min(pause_max);
+        // An address change ends the pause early.
+        let pause = backoff.jittered(fastrand::f64());
+        let _ = tokio::time::timeout(pause, peer.moved.notified()).await;
     }
 }
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use quorate_certificate::{ChangeProposal, Signature};
 use quorate_driver_api::{Admin, Now, Output};
-use quorate_replicator::{AdminError, MemberChange, NodeId};
+use quorate_replicator::{AdminError, Backoff, MemberChange, NodeId};
 use quorate_storage::Body;
 
 use self::approvals::Approvals;
@@ -40,11 +40,8 @@ use crate::inspection::Inspection;
 use crate::keys::Keys;
 use crate::message;
 
-/// Initial rebroadcast interval, which doubles each time.
-const REBROADCAST_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Maximum rebroadcast interval.
-const REBROADCAST_INTERVAL_MAX: Duration = Duration::from_secs(30);
+/// The intervals at which this node sends its approvals again.
+const REBROADCASTS: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// How long an admin request may wait for this node to catch up, or for a new validator to appear
 /// and catch up.
@@ -63,7 +60,8 @@ pub(super) struct MemberChanges {
     approvals: Approvals,
     preconditions: Preconditions,
     requests: Vec<AdminRequest>,
-    rebroadcast_interval: Duration,
+    /// The number of broadcasts since the last news.
+    broadcasts: u32,
 }
 
 #[derive(Debug)]
@@ -169,7 +167,7 @@ impl ChangeHandler<'_> {
         let had_approved = self.state.has_approved(view);
         self.state.approvals.add(from, &change_proposal, approvals);
         if !had_approved && self.state.has_approved(view) {
-            self.state.rebroadcast_interval = REBROADCAST_INTERVAL;
+            self.state.broadcasts = 0;
             self.broadcast();
         }
     }
@@ -192,7 +190,7 @@ impl ChangeHandler<'_> {
             } else if lags || request.waits_until.is_some() {
                 // The other change may predate this request, so evaluate the request again.
                 request.waits_until.get_or_insert(view.now + APPROVE_TIMEOUT);
-                self.out.timers.push((APPROVE, Some(REBROADCAST_INTERVAL)));
+                self.out.timers.push((APPROVE, Some(REBROADCASTS.after(0))));
                 self.state.requests.push(request);
             } else {
                 let reason = "another change was decided first; check the members, and approve \
@@ -249,8 +247,8 @@ impl ChangeHandler<'_> {
             }
         }
         if is_any_blocked {
-            self.state.rebroadcast_interval = REBROADCAST_INTERVAL;
-            self.out.timers.push((APPROVE, Some(REBROADCAST_INTERVAL)));
+            self.state.broadcasts = 0;
+            self.out.timers.push((APPROVE, Some(REBROADCASTS.after(0))));
         }
     }
 
@@ -267,7 +265,7 @@ impl ChangeHandler<'_> {
         let approval = change_proposal.approve(&view.chain, base.epoch(), node, key);
         let approval = approval.map_err(|error| Blocker::Permanent(error.to_string()))?;
         self.state.approvals.add(view.node, change_proposal, vec![(node, approval)]);
-        self.state.rebroadcast_interval = REBROADCAST_INTERVAL;
+        self.state.broadcasts = 0;
         self.broadcast();
         Ok(())
     }
@@ -284,9 +282,8 @@ impl ChangeHandler<'_> {
                 message::approvals(&view.chain, epoch, &open.change_proposal, &open.approvals);
             send::large(view.others(), message, self.out);
         }
-        let interval = self.state.rebroadcast_interval;
-        self.out.timers.push((APPROVE, Some(interval)));
-        self.state.rebroadcast_interval = (interval * 2).min(REBROADCAST_INTERVAL_MAX);
+        self.out.timers.push((APPROVE, Some(REBROADCASTS.after(self.state.broadcasts))));
+        self.state.broadcasts = self.state.broadcasts.saturating_add(1);
         if self.state.has_approved(view) {
             self.wakeup.wake_all(view, self.out);
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_driver_api::Output;
-use quorate_replicator::NodeId;
+use quorate_replicator::{Backoff, NodeId};
 
 use super::peers::Peers;
 use crate::engine::send;
@@ -31,21 +31,22 @@ pub(super) const STATUS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// Repeats the last height, with backoff, while a peer may lack it.
 #[derive(Debug)]
 pub(super) struct Announcer {
-    interval: Duration,
+    intervals: Backoff,
 }
 
 impl Default for Announcer {
     fn default() -> Self {
-        Self { interval: ANNOUNCE_AFTER }
+        Self { intervals: Backoff::new(ANNOUNCE_AFTER, ANNOUNCE_INTERVAL_MAX) }
     }
 }
 
 impl Announcer {
     /// Resets the backoff for a new last height.
     pub(super) fn restart(&mut self, view: &View, out: &mut Output) {
-        self.interval = ANNOUNCE_AFTER;
+        self.intervals.reset();
+        let interval = self.intervals.pause();
         if !view.others().is_empty() {
-            out.timers.push((ANNOUNCE, Some(self.interval)));
+            out.timers.push((ANNOUNCE, Some(interval)));
         }
     }
 
@@ -65,8 +66,7 @@ impl Announcer {
         if to.is_empty() {
             return;
         }
-        self.interval = (self.interval * 2).min(ANNOUNCE_INTERVAL_MAX);
-        out.timers.push((ANNOUNCE, Some(self.interval)));
+        out.timers.push((ANNOUNCE, Some(self.intervals.pause())));
         send_status(to, true, view, out);
     }
 }
