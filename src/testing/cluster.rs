@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Error, ErrorKind, NodeId, Transport as _};
+use quorate_replicator::{Clock, Error, ErrorKind, NodeId, Transport as _};
 use quorate_shard::ShardsBuilder;
 use quorate_shard::state::Replicated;
 use quorate_storage::{Keep, SimDisk};
@@ -101,6 +101,17 @@ impl ClusterBuilder {
         self
     }
 
+    /// Creates the clock of a node at each of its starts, for example one with a wrong date.
+    ///
+    /// The clock must wrap a [`TokioClock`](super::TokioClock), and forward `follows_runtime`.
+    pub fn clock(
+        mut self,
+        make: impl Fn(NodeId) -> Arc<dyn Clock> + Send + Sync + 'static,
+    ) -> Self {
+        self.0.clock = Box::new(make);
+        self
+    }
+
     /// Starts all nodes, and waits until they are ready.
     ///
     /// # Errors
@@ -113,22 +124,19 @@ impl ClusterBuilder {
     /// Outside of a tokio runtime with timers.
     pub async fn start(self) -> Result<Cluster, Error> {
         let Self(recipe) = self;
-        let invalid = |problem: String| Err(Error::new(ErrorKind::Invalid, problem));
-        if !(1..=SIZE_MAX).contains(&recipe.size) {
-            return invalid(format!("a cluster has 1 to {SIZE_MAX} nodes, not {}", recipe.size));
-        }
+        check_size(recipe.size)?;
         let flavor = tokio::runtime::Handle::current().runtime_flavor();
         if flavor != tokio::runtime::RuntimeFlavor::CurrentThread {
-            return invalid(
+            return Err(Error::new(
+                ErrorKind::Invalid,
                 "a test cluster needs a runtime with one thread; use \
-                 `#[tokio::test(start_paused = true)]`"
-                    .into(),
-            );
+                 `#[tokio::test(start_paused = true)]`",
+            ));
         }
         let hub = MemoryHub::new(recipe.seed);
         let delay = Duration::from_millis(1)..=Duration::from_millis(5);
         hub.set_faults(&LinkFaults::none().delay(delay))?;
-        let disks = recipe.ids().map(|id| (id, SimDisk::new(recipe.seed))).collect();
+        let disks = recipe.founders().map(|id| (id, SimDisk::new(recipe.seed))).collect();
         let mut cluster = Cluster { recipe, hub, disks, running: BTreeMap::new() };
         for id in cluster.ids() {
             cluster.restart(id).await?;
@@ -151,7 +159,7 @@ impl Cluster {
 
     /// Returns the ids of all nodes, including those that have crashed.
     pub fn ids(&self) -> Vec<NodeId> {
-        self.recipe.ids().collect()
+        self.disks.keys().copied().collect()
     }
 
     /// Returns a running node.
@@ -194,7 +202,7 @@ impl Cluster {
             }
             sleep(LEADER_INTERVAL).await;
         }
-        let states = self.recipe.ids().map(|id| match self.running.get(&id) {
+        let states = self.disks.keys().map(|id| match self.running.get(id) {
             Some(running) => format!("{id} is {}", running.node.status().health),
             None => format!("{id} has crashed"),
         });
@@ -242,6 +250,22 @@ impl Cluster {
         Ok(())
     }
 
+    /// Starts a further node with the next id and an empty disk, and returns its id.
+    ///
+    /// The node is no member until a [membership change](crate::Replicator::change_members) adds
+    /// it. That change may name any address.
+    ///
+    /// # Errors
+    ///
+    /// The cluster already has 16 nodes, or the node cannot be opened.
+    pub async fn join(&mut self) -> Result<NodeId, Error> {
+        let id = NodeId::new(self.disks.len() as u64 + 1);
+        check_size(id.number())?;
+        self.disks.insert(id, SimDisk::new(self.recipe.seed));
+        self.restart(id).await.inspect_err(|_| drop(self.disks.remove(&id)))?;
+        Ok(id)
+    }
+
     /// Separates these nodes from the others, in place of any earlier partition.
     pub fn partition(&self, nodes: &[NodeId]) {
         self.hub.split(&[nodes]);
@@ -260,4 +284,11 @@ impl Cluster {
     fn disk(&self, id: NodeId) -> SimDisk {
         self.disks.get(&id).unwrap_or_else(|| panic!("{id} is not in the cluster")).clone()
     }
+}
+
+fn check_size(size: u64) -> Result<(), Error> {
+    if (1..=SIZE_MAX).contains(&size) {
+        return Ok(());
+    }
+    Err(Error::new(ErrorKind::Invalid, format!("a cluster has 1 to {SIZE_MAX} nodes, not {size}")))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_host::HostConfig;
-use quorate_replicator::{Error, NodeId, Registry};
+use quorate_replicator::{Clock, Error, NodeId, Registry};
 use quorate_shard::ShardsBuilder;
 use quorate_storage::SimDisk;
 
@@ -18,6 +18,7 @@ const SEGMENT_BYTES: u64 = 8 << 20;
 
 type AddShards = Box<dyn Fn(NodeId, ShardsBuilder) -> ShardsBuilder + Send + Sync>;
 type ChangeSettings = Box<dyn Fn(&mut Config) + Send + Sync>;
+type MakeClock = Box<dyn Fn(NodeId) -> Arc<dyn Clock> + Send + Sync>;
 
 pub(super) struct Recipe {
     driver: String,
@@ -25,18 +26,27 @@ pub(super) struct Recipe {
     pub(super) seed: u64,
     pub(super) shards: Vec<AddShards>,
     pub(super) settings: Vec<ChangeSettings>,
+    pub(super) clock: MakeClock,
 }
 
 impl Recipe {
     pub(super) fn new(driver: &str, size: u64) -> Self {
-        Self { driver: driver.into(), size, seed: 0, shards: Vec::new(), settings: Vec::new() }
+        let clock: MakeClock = Box::new(|_| Arc::new(TokioClock::new()));
+        Self {
+            driver: driver.into(),
+            size,
+            seed: 0,
+            shards: Vec::new(),
+            settings: Vec::new(),
+            clock,
+        }
     }
 
     pub(super) fn elects_leader(&self) -> bool {
         self.driver != "quorum"
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn founders(&self) -> impl Iterator<Item = NodeId> {
         (1..=self.size).map(NodeId::new)
     }
 
@@ -55,7 +65,7 @@ impl Recipe {
         host.is_disk_simulated = true;
         let shards = self.shards.iter().fold(builtin::shards(), |shards, add| add(id, shards));
         let builder = NodeBuilder::new(config).registry(self.registry(id, &host));
-        Ok(builder.shards(shards).clock(Arc::new(TokioClock::new())))
+        Ok(builder.shards(shards).clock((self.clock)(id)))
     }
 
     #[cfg_attr(not(feature = "quorum"), allow(unused_variables, reason = "only it needs the id"))]
@@ -86,7 +96,7 @@ impl Recipe {
         };
         let validator =
             |id| Validator { key: key(id).public().clone(), node: id.number(), power: 1 };
-        let validators = self.ids().map(validator).collect();
+        let validators = self.founders().map(validator).collect();
         let model = if self.size >= 4 { FaultModel::Byzantine } else { FaultModel::Crash };
         let genesis = Genesis::new([1; 16], model, Scheme::Ed25519, DRIFT_MS_MAX, validators);
         let genesis = genesis.expect("the validators are few and distinct");

@@ -23,13 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::kv::{PutOptions, ReadOptions};
-use quorate::testing::{MemoryHub, TokioClock};
-use quorate::{
-    Clock, Config, GroupId, MemberChange, MemberRole, Node, NodeBuilder, NodeId, Registry, ShardKey,
-};
-use quorate_certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
-use quorate_driver_quorum::{QuorumDriver, Setup};
-use quorate_host::{HostConfig, Hosted};
+use quorate::testing::{Cluster, ClusterBuilder, LinkFaults, MemoryHub, TokioClock};
+use quorate::{Config, GroupId, MemberChange, MemberRole, Node, NodeBuilder, NodeId, ShardKey};
 
 const GROUP: GroupId = GroupId::new(0);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -38,70 +33,53 @@ fn shard() -> ShardKey {
     ShardKey::new("acme", "jobs").unwrap()
 }
 
-/// Configures a node of the cluster that n1, n2 and n3 found, which does not wait for the others.
-fn config(id: u64, settings: &str) -> Config {
-    let config = Config::from_toml(&format!(
-        "node = {{ id = {id}, founders = [1, 2, 3], durability = 'memory', open_within = '0s' }}
-         driver.kind = 'raft'
-         log.segment_bytes = 8388608
-         {settings}"
-    ));
-    config.unwrap()
+/// Describes a Raft node in memory, for a test that must own it. It does not wait for the other
+/// two founders.
+fn builder(hub: &MemoryHub, id: u64) -> NodeBuilder {
+    let mut config = Config::in_memory();
+    (config.node.id, config.node.founders) = (id, vec![1, 2, 3]);
+    (config.node.open_within, config.driver.kind) = (Duration::ZERO, "raft".into());
+    config.log.segment_bytes = 8 << 20;
+    let builder = NodeBuilder::new(config).clock(Arc::new(TokioClock::new()));
+    builder.transport(hub.connect(NodeId::new(id)))
 }
 
-async fn open(hub: &MemoryHub, id: u64, settings: &str) -> Node {
-    let builder = NodeBuilder::new(config(id, settings)).clock(Arc::new(TokioClock::new()));
-    builder.transport(hub.connect(NodeId::new(id))).open().await.unwrap()
+async fn open(hub: &MemoryHub, id: u64) -> Node {
+    builder(hub, id).open().await.unwrap()
 }
 
-/// Three nodes, of which the first leads all groups.
-async fn cluster(settings: &str) -> (MemoryHub, [Node; 3]) {
-    let hub = MemoryHub::new(1);
-    let open = |id| open(&hub, id, settings);
-    let nodes = [open(1).await, open(2).await, open(3).await];
-    nodes[0].ready(MINUTE).await.unwrap();
-    for group in nodes[0].status().groups {
-        nodes[0].replicator().transfer(group.group, id(&nodes[0]), MINUTE).await.unwrap();
+/// Starts a cluster whose messages take no time.
+async fn start(builder: ClusterBuilder) -> Cluster {
+    let cluster = builder.start().await.unwrap();
+    cluster.hub().set_faults(&LinkFaults::none()).unwrap();
+    cluster
+}
+
+/// Three Raft nodes, of which the first leads all groups.
+async fn raft(settings: &'static str) -> Cluster {
+    raft_with(Cluster::builder("raft", 3), settings).await
+}
+
+/// Like `raft`, from this builder. `settings` is a configuration without `[node]` and `[log]`.
+async fn raft_with(builder: ClusterBuilder, settings: &'static str) -> Cluster {
+    let builder = builder.configure(move |config| {
+        let base = std::mem::replace(config, Config::from_toml(settings).unwrap());
+        (config.node, config.driver, config.log) = (base.node, base.driver, base.log);
+    });
+    let cluster = start(builder).await;
+    let first = cluster.node(NodeId::new(1));
+    for group in first.status().groups {
+        first.replicator().transfer(group.group, id(first), MINUTE).await.unwrap();
     }
-    for node in &nodes {
+    for node in cluster.nodes() {
         node.ready(MINUTE).await.unwrap();
     }
-    (hub, nodes)
+    cluster
 }
 
-/// Two validators that tolerate no lies.
-async fn validators() -> (MemoryHub, [Node; 2]) {
-    validators_with(FaultModel::Crash, [(); 2].map(|()| Arc::new(TokioClock::new()) as _)).await
-}
-
-/// One validator for each clock.
-async fn validators_with<const N: usize>(
-    fault_model: FaultModel,
-    clocks: [Arc<dyn Clock>; N],
-) -> (MemoryHub, [Node; N]) {
-    let keys = [(); N].map(|()| Arc::new(SigningKey::generate(Scheme::Ed25519).unwrap()));
-    let validators =
-        (1..).zip(&keys).map(|(node, key)| Validator { node, power: 1, key: key.public().clone() });
-    let genesis =
-        Genesis::new([7; 16], fault_model, Scheme::Ed25519, 500, validators.collect()).unwrap();
-    let hub = MemoryHub::new(1);
-    let mut nodes = Vec::new();
-    for (number, (key, clock)) in (1..).zip(keys.into_iter().zip(clocks)) {
-        let id = NodeId::new(number);
-        let driver = QuorumDriver::with_setups([(id, Setup::new(genesis.clone(), key))]);
-        let mut config = Config::in_memory();
-        (config.node.id, config.node.founders) = (number, (1..=N as u64).collect());
-        (config.node.open_within, config.driver.kind) = (Duration::ZERO, "quorum".into());
-        let builder = NodeBuilder::new(config)
-            .registry(Registry::new().with(Hosted::new(driver, HostConfig::default())))
-            .transport(hub.connect(id))
-            .clock(clock);
-        nodes.push(builder.open().await.unwrap());
-    }
-    for node in &nodes {
-        node.ready(MINUTE).await.unwrap();
-    }
-    (hub, nodes.try_into().unwrap())
+/// Returns the first `N` nodes.
+fn nodes<const N: usize>(cluster: &Cluster) -> [&Node; N] {
+    std::array::from_fn(|at| cluster.node(NodeId::new(at as u64 + 1)))
 }
 
 fn id(node: &Node) -> NodeId {

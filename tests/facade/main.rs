@@ -3,7 +3,7 @@
 mod architecture;
 #[cfg(all(feature = "audit", feature = "quorum"))]
 mod audit;
-#[cfg(all(feature = "raft", feature = "testing"))]
+#[cfg(all(feature = "quorum", feature = "raft", feature = "testing"))]
 mod cluster;
 mod cold;
 mod config;

@@ -14,7 +14,7 @@ use quorate::{
 };
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::{MINUTE, cluster, id, shard};
+use super::{MINUTE, id, nodes, raft, shard};
 
 #[derive(Debug)]
 struct Recorder(UnboundedSender<Accepted>);
@@ -59,13 +59,14 @@ async fn first_frame(replicator: &Arc<dyn Replicator>) -> Frame {
 
 #[tokio::test(start_paused = true)]
 async fn grants_and_revocations_hold_in_every_group_on_every_node() {
-    let (_hub, nodes) = cluster(GROUPS).await;
+    let cluster = raft(GROUPS).await;
+    let nodes: [_; 3] = nodes(&cluster);
     let shards = nodes[0].replicator().shard_of_each_group();
     let alice = nodes.each_ref().map(|node| kv(node, "alice"));
     put(&alice[1], &shards[0]).await.unwrap();
     assert!(!nodes[1].shards().has_policy());
 
-    grant(&nodes[1], "alice", "acme/*", &[Right::Write]).await;
+    grant(nodes[1], "alice", "acme/*", &[Right::Write]).await;
     for (may_write, at) in [(false, 0), (true, 1), (false, 2)] {
         for shard in &shards {
             for (node, alice) in nodes.iter().zip(&alice) {
@@ -84,15 +85,16 @@ async fn grants_and_revocations_hold_in_every_group_on_every_node() {
 
 #[tokio::test(start_paused = true)]
 async fn node_that_missed_the_first_rule_cannot_bypass_it() {
-    let (hub, nodes) = cluster("").await;
-    let bob = caller(&nodes[2], "bob");
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
+    let bob = caller(nodes[2], "bob");
     let frame = first_frame(&bob).await;
-    hub.disconnect(id(&nodes[2]));
-    grant(&nodes[0], "alice", "*", &[Right::Admin]).await;
+    cluster.hub().disconnect(id(nodes[2]));
+    grant(nodes[0], "alice", "*", &[Right::Admin]).await;
     assert!(!nodes[2].shards().has_policy());
     let reconnect = async {
         tokio::task::yield_now().await;
-        hub.reconnect(id(&nodes[2]));
+        cluster.hub().reconnect(id(nodes[2]));
     };
     let (decision, ()) = tokio::join!(bob.propose(frame, MINUTE), reconnect);
     let Ok(Decision::Reject(Rejection::Refused { reason })) = decision else {
@@ -103,12 +105,13 @@ async fn node_that_missed_the_first_rule_cannot_bypass_it() {
 
 #[tokio::test(start_paused = true)]
 async fn frame_ids_and_names_of_other_principals_are_useless() {
-    let (_hub, nodes) = cluster("").await;
-    let [alice, bob] = ["alice", "bob"].map(|name| caller(&nodes[0], name));
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
+    let [alice, bob] = ["alice", "bob"].map(|name| caller(nodes[0], name));
     let early = first_frame(&alice).await;
     let early_decision = alice.propose(early.clone(), MINUTE).await.unwrap();
-    grant(&nodes[0], "alice", "acme/*", &[Right::Read, Right::Write]).await;
-    grant(&nodes[0], "bob", "acme/*", &[Right::Write]).await;
+    grant(nodes[0], "alice", "acme/*", &[Right::Read, Right::Write]).await;
+    grant(nodes[0], "bob", "acme/*", &[Right::Write]).await;
 
     // A retry from before the policy finds its decision, and is not applied again.
     assert_eq!(alice.propose(early.clone(), MINUTE).await.unwrap(), early_decision);
@@ -122,7 +125,7 @@ async fn frame_ids_and_names_of_other_principals_are_useless() {
     let reused = bob.propose(frame.clone(), MINUTE).await.unwrap();
     assert_eq!(reused, Decision::Reject(Rejection::IdReused));
     assert!(has_no_reply(bob.decision(&shard(), frame.id, MINUTE).await.unwrap()));
-    caller(&nodes[0], "carol").decision(&shard(), frame.id, MINUTE).await.unwrap_err();
+    caller(nodes[0], "carol").decision(&shard(), frame.id, MINUTE).await.unwrap_err();
 
     let payload = [b"\x01\x6e\x00\x05alice\x00\x00", &frame.payload[..]].concat();
     assert_eq!(Attributed::decode(&payload).unwrap().principal, "alice");
@@ -133,8 +136,9 @@ async fn frame_ids_and_names_of_other_principals_are_useless() {
 
 #[tokio::test(start_paused = true)]
 async fn subscribers_get_the_operations_that_they_may_watch() {
-    let (_hub, nodes) = cluster("").await;
-    let node = &nodes[0];
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
+    let node = nodes[0];
     let subscribe = async |replicator: &Arc<dyn Replicator>| {
         let (sender, receiver) = unbounded_channel();
         let subscribing =
@@ -183,7 +187,8 @@ async fn subscribers_get_replies_only_with_the_read_right() {
         }
     }
 
-    let (_hub, [node, _second, _third]) = cluster("").await;
+    let cluster = raft("").await;
+    let [node] = nodes(&cluster);
     grant(&node, "alice", "acme/*", &[Right::Watch, Right::Read]).await;
     grant(&node, "bob", "acme/*", &[Right::Watch]).await;
     for (principal, gets_replies) in [("alice", true), ("bob", false)] {
@@ -201,7 +206,8 @@ async fn read_right_suffices_for_the_log_time_of_a_moved_namespace() {
     use quorate::GroupId;
     use quorate::kv::ReadOptions;
 
-    let (_hub, [node, other, _third]) = cluster("shard = { groups = 1, added_groups = 1 }").await;
+    let cluster = raft("shard = { groups = 1, added_groups = 1 }").await;
+    let [node, other] = nodes(&cluster);
     put(node.kv(), &shard()).await.unwrap();
     node.moves().move_to(&shard(), GroupId::new(1), MINUTE).await.unwrap();
     grant(&node, "alice", "acme/*", &[Right::Read]).await;
@@ -217,17 +223,19 @@ async fn read_right_suffices_for_the_log_time_of_a_moved_namespace() {
 
 #[tokio::test(start_paused = true)]
 async fn concurrent_changes_all_take_effect() {
-    let (_hub, nodes) = cluster(GROUPS).await;
-    let grant = |at: usize, principal| grant(&nodes[at], principal, "*", &[Right::Admin]);
+    let cluster = raft(GROUPS).await;
+    let nodes: [_; 3] = nodes(&cluster);
+    let grant = |at: usize, principal| grant(nodes[at], principal, "*", &[Right::Admin]);
     tokio::join!(grant(0, "a"), grant(1, "b"), grant(2, "c"), grant(0, "d"));
-    let policies = Access::new(kv(&nodes[2], "a")).policies(MINUTE).await.unwrap();
+    let policies = Access::new(kv(nodes[2], "a")).policies(MINUTE).await.unwrap();
     assert_eq!(policies.iter().map(|it| it.rules().count()).collect::<Vec<_>>(), [4, 4, 4]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn next_change_completes_an_interrupted_one() {
-    let (_hub, nodes) = cluster(GROUPS).await;
-    let node = &nodes[0];
+    let cluster = raft(GROUPS).await;
+    let nodes: [_; 3] = nodes(&cluster);
+    let node = nodes[0];
     grant(node, "alice", "*", &[Right::Admin]).await;
     let counts = |policies: Vec<Policy>| -> Vec<_> {
         policies.iter().map(|policy| policy.rules().count()).collect()
@@ -249,8 +257,9 @@ async fn next_change_completes_an_interrupted_one() {
 
 #[tokio::test(start_paused = true)]
 async fn limits_refuse_writes_but_not_their_own_removal() {
-    let (_hub, nodes) = cluster("").await;
-    let alice = kv(&nodes[1], "alice");
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
+    let alice = kv(nodes[1], "alice");
     let mut limit = Limit::default();
     limit.bytes_per_second = NonZeroU64::new(1);
     let access = Access::new(alice.clone());
@@ -266,6 +275,6 @@ async fn limits_refuse_writes_but_not_their_own_removal() {
         let mut names = (0..8000).map(|number| format!("{number:064}"));
         names.try_for_each(|name| policy.grant(&name, Pattern::all(), &[Right::Read]))
     };
-    let refused = Access::new(kv(&nodes[1], ROOT)).change(too_many, MINUTE).await;
+    let refused = Access::new(kv(nodes[1], ROOT)).change(too_many, MINUTE).await;
     assert!(matches!(refused, Err(AccessError::Invalid(_))));
 }

@@ -6,7 +6,7 @@ use quorate::events::{Append, Filter, GroupOptions, Start, SubscriptionError};
 use quorate::testing::LinkFaults;
 use tokio::time::{sleep, timeout};
 
-use super::{cluster, shard};
+use super::{nodes, raft, shard};
 
 const TICK: Duration = Duration::from_millis(5);
 
@@ -22,7 +22,8 @@ async fn beside_ticks<T>(mut call: impl AsyncFnMut() -> T) -> T {
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_calls_make_progress_and_repeat_no_write() {
-    let (hub, [leader, follower, _third]) = cluster("").await;
+    let cluster = raft("").await;
+    let [leader, follower] = nodes(&cluster);
     let (store, shard) = (follower.event_store(), shard());
     let mut subscription = store.subscribe(&shard, Filter::default(), Start::Oldest).await.unwrap();
     let mut consumer = store.join(&shard, "g", GroupOptions::default()).await.unwrap();
@@ -31,7 +32,7 @@ async fn cancelled_calls_make_progress_and_repeat_no_write() {
         let _ = store.append(&shard, stream, None, &Append::default().event("")).await.unwrap();
     }
     let _ = store.delete(&shard, "erased", None).await.unwrap();
-    hub.set_faults(&LinkFaults::none().delay(2 * TICK..=2 * TICK)).unwrap();
+    cluster.hub().set_faults(&LinkFaults::none().delay(2 * TICK..=2 * TICK)).unwrap();
     // Now each reader needs a barrier, and the consumer a sync.
     sleep(Duration::from_secs(6)).await;
     let accepted = || leader.status().groups[0].accepted;
@@ -51,7 +52,8 @@ async fn cancelled_calls_make_progress_and_repeat_no_write() {
 
 #[tokio::test(start_paused = true)]
 async fn short_poll_does_not_continue_a_cancelled_long_one() {
-    let (_hub, [node, _second, _third]) = cluster("").await;
+    let cluster = raft("").await;
+    let [node] = nodes(&cluster);
     let (store, shard) = (node.event_store(), shard());
     let mut subscription = store.subscribe(&shard, Filter::default(), Start::Now).await.unwrap();
     timeout(TICK, subscription.next()).await.unwrap_err();

@@ -8,7 +8,7 @@ use quorate::lock::{LockError, LockOptions};
 use quorate::testing::LinkFaults;
 use tokio::time::{sleep, timeout};
 
-use super::{GROUP, MINUTE, cluster, id, put, shard};
+use super::{GROUP, MINUTE, id, nodes, put, raft, shard};
 
 /// A link that counts as connected, and delivers nothing.
 fn silent() -> LinkFaults {
@@ -19,12 +19,13 @@ fn silent() -> LinkFaults {
 
 #[tokio::test(start_paused = true)]
 async fn closing_leader_hands_over_every_group() {
-    let (_hub, [leader, follower, _other]) = cluster("shard.groups = 3").await;
+    let cluster = raft("shard.groups = 3").await;
+    let [leader, follower] = nodes(&cluster);
     let report = leader.close_with_report().await.unwrap();
     // Half an election timeout of paused time.
     let before_election = Duration::from_millis(500);
     follower.ready(before_election).await.unwrap();
-    put(&follower, PutOptions::default().within(before_election)).await;
+    put(follower, PutOptions::default().within(before_election)).await;
     for group in follower.status().groups {
         assert_eq!(report.transfers[&group.group], Ok(group.leader.unwrap()));
     }
@@ -33,7 +34,8 @@ async fn closing_leader_hands_over_every_group() {
 
 #[tokio::test(start_paused = true)]
 async fn followers_and_last_node_transfer_nothing() {
-    let (_hub, nodes) = cluster("").await;
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
     for node in nodes.iter().rev() {
         assert!(node.close_with_report().await.unwrap().transfers.is_empty());
     }
@@ -42,27 +44,30 @@ async fn followers_and_last_node_transfer_nothing() {
 #[tokio::test(start_paused = true)]
 async fn close_skips_a_successor_that_does_not_answer() {
     for (crashed, healthy) in [(1, 2), (2, 1)] {
-        let (hub, nodes) = cluster("").await;
-        hub.set_link_faults(id(&nodes[0]), id(&nodes[crashed]), &silent()).unwrap();
-        hub.cut(id(&nodes[crashed]), id(&nodes[healthy]));
+        let cluster = raft("").await;
+        let nodes: [_; 3] = nodes(&cluster);
+        cluster.hub().set_link_faults(id(nodes[0]), id(nodes[crashed]), &silent()).unwrap();
+        cluster.hub().cut(id(nodes[crashed]), id(nodes[healthy]));
         let report = nodes[0].close_with_report().await.unwrap();
-        assert_eq!(report.transfers[&GROUP], Ok(id(&nodes[healthy])));
+        assert_eq!(report.transfers[&GROUP], Ok(id(nodes[healthy])));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn close_gives_up_if_no_peer_answers() {
-    let (hub, nodes) = cluster("").await;
-    hub.set_faults(&silent()).unwrap();
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
+    cluster.hub().set_faults(&silent()).unwrap();
     let closed = timeout(Duration::from_millis(2100), nodes[0].close_with_report()).await;
     assert!(closed.unwrap().unwrap().transfers[&GROUP].is_err());
 }
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_close_still_closes_the_node() {
-    let (hub, nodes) = cluster("").await;
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
     let mut watch = nodes[0].watch_leadership(GROUP).unwrap();
-    hub.set_faults(&silent()).unwrap();
+    cluster.hub().set_faults(&silent()).unwrap();
     timeout(Duration::from_millis(10), nodes[0].close()).await.unwrap_err();
     while timeout(MINUTE, watch.next()).await.unwrap().is_some() {}
     assert_eq!(nodes[0].status().health, Health::Closed);
@@ -70,7 +75,8 @@ async fn cancelled_close_still_closes_the_node() {
 
 #[tokio::test(start_paused = true)]
 async fn close_releases_dropped_guards_and_lets_live_ones_expire() {
-    let (_hub, [leader, follower, _other]) = cluster("").await;
+    let cluster = raft("").await;
+    let [leader, follower] = nodes(&cluster);
     let (shard, options) = (shard(), LockOptions::default().wait(Duration::ZERO));
     let acquire = |name| leader.locks().acquire(&shard, name, options.clone());
     let live = acquire("live").await.unwrap();

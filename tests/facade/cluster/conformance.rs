@@ -1,32 +1,27 @@
 //! The conformance suite of locks and events on each driver, with a client on every node.
 
-use std::sync::Arc;
-
-use quorate::testing::TokioClock;
-use quorate::{Config, Node, NodeBuilder};
+use quorate::testing::Cluster;
 use quorate_conformance::services::services;
 
-use super::{cluster, validators};
+use super::start;
 
-async fn run_suite(nodes: &[Node]) {
-    let clients: Vec<_> = nodes.iter().map(|node| node.kv().clone()).collect();
+async fn run_suite(driver: &str, size: u64) {
+    let cluster = start(Cluster::builder(driver, size)).await;
+    let clients: Vec<_> = cluster.nodes().map(|node| node.kv().clone()).collect();
     services(&clients).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn locks_and_events_conform_on_one_node() {
-    let builder = NodeBuilder::new(Config::in_memory()).clock(Arc::new(TokioClock::new()));
-    run_suite(&[builder.open().await.unwrap()]).await;
+    run_suite("local", 1).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn locks_and_events_conform_with_raft() {
-    let (_hub, nodes) = cluster("").await;
-    run_suite(&nodes).await;
+    run_suite("raft", 3).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn locks_and_events_conform_with_validators() {
-    let (_hub, nodes) = validators().await;
-    run_suite(&nodes).await;
+    run_suite("quorum", 2).await;
 }

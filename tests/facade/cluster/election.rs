@@ -5,11 +5,12 @@ use std::time::Duration;
 use quorate::kv::ReadOptions;
 use quorate::lock::LockOptions;
 
-use super::{MINUTE, cluster, id, shard};
+use super::{MINUTE, id, nodes, raft, shard};
 
 #[tokio::test(start_paused = true)]
 async fn candidate_takes_over_from_a_leader_whose_node_is_cut_off() {
-    let (hub, [first, second, third]) = cluster("").await;
+    let cluster = raft("").await;
+    let [first, second, third] = nodes(&cluster);
     let lease = first.locks().grant_lease(&shard(), Duration::from_secs(5), "").await.unwrap();
     let deposed = lease.election("a").campaign("first", LockOptions::default()).await.unwrap();
     let _other = lease.acquire("b", LockOptions::default()).await.unwrap();
@@ -18,8 +19,8 @@ async fn candidate_takes_over_from_a_leader_whose_node_is_cut_off() {
     assert_eq!(observer.next().await.unwrap().unwrap().value, "first");
 
     // This node also leads the group, so the observer and the candidate see an outage.
-    hub.cut(id(&first), id(&second));
-    hub.cut(id(&first), id(&third));
+    cluster.hub().cut(id(first), id(second));
+    cluster.hub().cut(id(first), id(third));
     let election = second.locks().election(&shard(), "a");
     let (guard, leader) =
         tokio::join!(election.campaign("second", LockOptions::default()), observer.next());

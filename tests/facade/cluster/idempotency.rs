@@ -7,7 +7,7 @@ use quorate::shard::IdempotencyKey;
 use quorate::{Accepted, Bytes, Cursor, GroupId, Handler, HandlerError, Node, Scope};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-use super::{MINUTE, cluster, shard};
+use super::{MINUTE, nodes, raft, shard};
 
 /// Makes an attempt of the same request, and returns whether it was a repeat.
 async fn attempt(node: &Node) -> (PutDone, bool) {
@@ -18,12 +18,13 @@ async fn attempt(node: &Node) -> (PutDone, bool) {
 
 #[tokio::test(start_paused = true)]
 async fn key_moves_with_its_namespace_and_expires_there() {
-    let (_hub, [one, two, three]) = cluster("shard = { groups = 1, added_groups = 1 }").await;
-    let (first, _) = attempt(&one).await;
+    let cluster = raft("shard = { groups = 1, added_groups = 1 }").await;
+    let [one, two, three] = nodes(&cluster);
+    let (first, _) = attempt(one).await;
     two.moves().move_to(&shard(), GroupId::new(1), MINUTE).await.unwrap();
-    assert_eq!(attempt(&three).await, (first, true));
+    assert_eq!(attempt(three).await, (first, true));
     tokio::time::sleep(2 * MINUTE).await;
-    assert!(!attempt(&two).await.1);
+    assert!(!attempt(two).await.1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -49,7 +50,8 @@ async fn subscriber_gets_the_plain_operation_and_a_repeat_as_refused() {
         }
     }
 
-    let (_hub, [node, _second, _third]) = cluster("").await;
+    let cluster = raft("").await;
+    let [node] = nodes(&cluster);
     // The first write raises the protocol version.
     node.kv().put(&shard(), b"other", b"", PutOptions::default().within(MINUTE)).await.unwrap();
     let (sender, mut frames) = unbounded_channel();

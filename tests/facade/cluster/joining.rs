@@ -3,13 +3,14 @@
 use quorate::ReadError;
 use quorate::kv::{KvReadError, OrgReadOptions, PutOptions, ReadOptions};
 
-use super::{add, cluster, has_key, id, open, put, shard};
+use super::{add, has_key, id, nodes, put, raft, shard};
 
 #[tokio::test(start_paused = true)]
 async fn reads_explain_that_the_node_waits_to_be_added() {
-    let (hub, nodes) = cluster("shard.groups = 2").await;
-    put(&nodes[0], PutOptions::default()).await;
-    let new = open(&hub, 4, "shard.groups = 2").await;
+    let mut cluster = raft("shard.groups = 2").await;
+    put(cluster.nodes().next().unwrap(), PutOptions::default()).await;
+    cluster.join().await.unwrap();
+    let [first, _, _, new] = nodes(&cluster);
     let (kv, shard) = (new.kv(), shard());
     let errors = [
         kv.get(&shard, b"key", ReadOptions::local()).await.unwrap_err(),
@@ -24,24 +25,26 @@ async fn reads_explain_that_the_node_waits_to_be_added() {
         assert!(error.to_string().contains("waits to be added"), "{error}");
     }
 
-    add(&nodes[0], &new).await;
-    assert!(has_key(&new, ReadOptions::local()).await);
+    add(first, new).await;
+    assert!(has_key(new, ReadOptions::local()).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn isolated_member_times_out_and_serves_local_reads() {
-    let (hub, nodes) = cluster("").await;
-    put(&nodes[1], PutOptions::default()).await;
-    hub.disconnect(id(&nodes[1]));
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
+    put(nodes[1], PutOptions::default()).await;
+    cluster.hub().disconnect(id(nodes[1]));
     let error = nodes[1].kv().get(&shard(), b"key", ReadOptions::default()).await.unwrap_err();
     assert_eq!(error, KvReadError::Read(ReadError::Timeout));
-    assert!(has_key(&nodes[1], ReadOptions::local()).await);
+    assert!(has_key(nodes[1], ReadOptions::local()).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn write_timeout_explains_that_the_node_waits_to_be_added() {
-    let (hub, _nodes) = cluster("").await;
-    let new = open(&hub, 4, "").await;
+    let mut cluster = raft("").await;
+    cluster.join().await.unwrap();
+    let [_, _, _, new] = nodes(&cluster);
     let error = new.kv().put(&shard(), b"key", b"", PutOptions::default()).await.unwrap_err();
     assert!(error.to_string().contains("waits to be added"), "{error}");
 }

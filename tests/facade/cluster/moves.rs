@@ -8,7 +8,7 @@ use quorate::watch::{WatchEvent, WatchOptions};
 use quorate::{GroupId, Node};
 use tokio::time::sleep;
 
-use super::{MINUTE, cluster, has_key, put, shard};
+use super::{MINUTE, has_key, nodes, put, raft, shard};
 
 const WRITES: u64 = 20;
 
@@ -25,9 +25,10 @@ async fn write(node: &Node) -> Vec<u64> {
 
 #[tokio::test(start_paused = true)]
 async fn writes_watches_locks_and_expiry_continue_over_moves() {
-    let (_hub, [one, two, three]) = cluster("shard = { groups = 2, added_groups = 1 }").await;
+    let cluster = raft("shard = { groups = 2, added_groups = 1 }").await;
+    let [one, two, three] = nodes(&cluster);
     let shard = shard();
-    put(&one, PutOptions::default().ttl_ms(60_000)).await;
+    put(one, PutOptions::default().ttl_ms(60_000)).await;
     let guard = two.locks().acquire(&shard, "job", LockOptions::default()).await.unwrap();
     let watch = three.watch(&shard, WatchOptions::default().prefix(b"counter"));
     let mut watch = watch.await.unwrap();
@@ -37,7 +38,7 @@ async fn writes_watches_locks_and_expiry_continue_over_moves() {
             two.moves().page_bytes(64).move_to(&shard, GroupId::new(to), MINUTE).await.unwrap();
         }
     };
-    let (mut written, more, ()) = tokio::join!(write(&one), write(&three), moving);
+    let (mut written, more, ()) = tokio::join!(write(one), write(three), moving);
     written.extend(more);
     written.sort_unstable();
     let mut watched = Vec::new();
@@ -49,9 +50,9 @@ async fn writes_watches_locks_and_expiry_continue_over_moves() {
     assert_eq!(watched, written);
 
     sleep(Duration::from_secs(55)).await;
-    assert!(has_key(&three, ReadOptions::default()).await);
+    assert!(has_key(three, ReadOptions::default()).await);
     sleep(Duration::from_secs(10)).await;
-    assert!(!has_key(&three, ReadOptions::default()).await);
+    assert!(!has_key(three, ReadOptions::default()).await);
     assert!(one.locks().check(&shard, "job", guard.token()).await.unwrap());
     assert!(guard.release().await.unwrap());
     for node in [one, two, three] {

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::lock::LockOptions;
-use quorate::testing::{LinkFaults, TokioClock};
+use quorate::testing::{Cluster, LinkFaults, TokioClock};
 use quorate::{Config, NodeBuilder};
 use tokio::time::{Instant, advance, sleep, timeout};
 
-use super::{MINUTE, add, cluster, has_key, open, put, shard, validators};
+use super::{MINUTE, add, has_key, nodes, put, raft, shard, start};
 
 #[tokio::test(start_paused = true)]
 async fn key_expires_in_paused_time_and_disk_takes_none() {
@@ -30,17 +30,19 @@ async fn key_expires_in_paused_time_and_disk_takes_none() {
 
 #[tokio::test(start_paused = true)]
 async fn validators_expire_keys_in_paused_time() {
-    let (_hub, [one, two]) = validators().await;
-    put(&one, PutOptions::default().ttl_ms(10_000)).await;
-    assert!(has_key(&two, ReadOptions::default()).await);
+    let cluster = start(Cluster::builder("quorum", 2)).await;
+    let [one, two] = nodes(&cluster);
+    put(one, PutOptions::default().ttl_ms(10_000)).await;
+    assert!(has_key(two, ReadOptions::default()).await);
     sleep(Duration::from_secs(15)).await;
-    assert!(!has_key(&two, ReadOptions::local()).await);
+    assert!(!has_key(two, ReadOptions::local()).await);
     assert!(one.close_with_report().await.unwrap().transfers.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn lock_survives_sleep_but_not_a_jump() {
-    let (_hub, nodes) = cluster("").await;
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
     let guard = nodes[1].locks().acquire(&shard(), "job", LockOptions::default()).await.unwrap();
     sleep(2 * LockOptions::default().ttl).await;
     assert!(!guard.is_lost());
@@ -56,30 +58,33 @@ async fn rate_limited_snapshot_arrives_in_paused_time() {
                     retain.bytes = 0
                     driver.raft.catch_up_bytes = 0
                     snapshot.bytes_per_second = 1048576";
-    let (hub, nodes) = cluster(settings).await;
+    let mut cluster = raft(settings).await;
+    let [first] = nodes(&cluster);
     for key in 0..8 {
         let value = vec![key; 256 << 10];
-        nodes[0].kv().put(&shard(), &[key], &value, PutOptions::default()).await.unwrap();
+        first.kv().put(&shard(), &[key], &value, PutOptions::default()).await.unwrap();
     }
     for _ in 0..3 {
-        put(&nodes[0], PutOptions::default()).await;
+        put(first, PutOptions::default()).await;
         sleep(Duration::from_secs(2)).await;
     }
-    assert!(nodes[0].status().groups[0].log_first > 1, "the new node needs a snapshot");
-    let new = open(&hub, 4, settings).await;
-    add(&nodes[0], &new).await;
-    assert!(has_key(&new, ReadOptions::local()).await);
+    assert!(first.status().groups[0].log_first > 1, "the new node needs a snapshot");
+    cluster.join().await.unwrap();
+    let [first, _, _, new] = nodes(&cluster);
+    add(first, new).await;
+    assert!(has_key(new, ReadOptions::local()).await);
 }
 
 #[tokio::test(start_paused = true)]
 async fn delays_of_the_hub_pass_in_paused_time() {
-    let (hub, nodes) = cluster("").await;
-    put(&nodes[0], PutOptions::default()).await;
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
+    put(nodes[0], PutOptions::default()).await;
     // Paused time is now far ahead of the machine's.
     sleep(MINUTE).await;
     let delay = Duration::from_millis(50);
-    hub.set_faults(&LinkFaults::none().delay(delay..=delay)).unwrap();
+    cluster.hub().set_faults(&LinkFaults::none().delay(delay..=delay)).unwrap();
     let began = Instant::now();
-    put(&nodes[0], PutOptions::default()).await;
+    put(nodes[0], PutOptions::default()).await;
     assert!((2 * delay..4 * delay).contains(&began.elapsed()), "{:?}", began.elapsed());
 }

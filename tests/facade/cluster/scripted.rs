@@ -20,11 +20,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const TRANSFERS: u64 = 30;
 
 /// The drivers for several nodes, each with a size that survives the loss of one.
-const CLUSTERS: &[(&str, u64)] = &[
-    ("raft", 3),
-    #[cfg(feature = "quorum")]
-    ("quorum", 4),
-];
+const CLUSTERS: &[(&str, u64)] = &[("raft", 3), ("quorum", 4)];
 
 #[derive(Default, Serialize, Deserialize)]
 struct Bank {
@@ -191,6 +187,13 @@ async fn impossible_cluster_is_refused() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn node_that_cannot_join_is_not_in_the_cluster() {
+    let mut cluster = Cluster::builder("local", 1).start().await.unwrap();
+    assert_eq!(cluster.join().await.unwrap_err().kind(), ErrorKind::Invalid);
+    assert_eq!(cluster.ids(), [NodeId::new(1)]);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn runtime_with_several_threads_is_refused() {
     let error = Cluster::builder("raft", 3).start().await.unwrap_err();
@@ -261,7 +264,7 @@ fn nodes_in_memory_repeat_from_the_seed_of_their_hub() {
     async fn leaders(seed: u64) -> Vec<(NodeId, Duration)> {
         let (hub, began, mut leaders) = (MemoryHub::new(seed), Instant::now(), Vec::new());
         hub.set_faults(&LinkFaults::none().delay(MS..=5 * MS)).unwrap();
-        let nodes = [open(&hub, 1, "").await, open(&hub, 2, "").await, open(&hub, 3, "").await];
+        let nodes = [open(&hub, 1).await, open(&hub, 2).await, open(&hub, 3).await];
         for _ in 0..4 {
             nodes[0].ready(MINUTE).await.unwrap();
             put(&nodes[0], PutOptions::default()).await;

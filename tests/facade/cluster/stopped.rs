@@ -1,18 +1,18 @@
 //! What the log and the status report about a node that can no longer take part.
 
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
-use quorate::testing::{MemoryHub, TokioClock};
+use quorate::testing::MemoryHub;
 use quorate::{
-    Batch, CheckpointPairs, CheckpointReader, Config, Cursor, NodeBuilder, NodeId, Outcomes,
-    ReplicatorExt as _, RestoreError, Scope, StateMachine,
+    Batch, CheckpointPairs, CheckpointReader, Cursor, NodeId, Outcomes, ReplicatorExt as _,
+    RestoreError, Scope, StateMachine,
 };
 use tokio::runtime::Builder;
 use tracing::field::Field;
 use tracing::{Event, Level, Metadata, Subscriber, span};
 
-use super::{GROUP, MINUTE, cluster, shard};
+use super::{GROUP, MINUTE, builder, nodes, raft, shard};
 
 /// The errors that the process has logged.
 static LOG: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -63,14 +63,9 @@ impl StateMachine for Fragile {
 async fn stopped_group_is_logged_and_named_by_its_peers() {
     tracing::subscriber::set_global_default(Errors).unwrap();
     let hub = MemoryHub::new(1);
-    let open = |id| {
-        let mut config = Config::in_memory();
-        (config.node.id, config.node.founders) = (id, vec![1, 2, 3]);
-        config.driver.kind = "raft".into();
-        let builder = NodeBuilder::new(config).clock(Arc::new(TokioClock::new()));
-        builder.transport(hub.connect(NodeId::new(id))).open_with(Fragile(id))
-    };
+    let open = |id| builder(&hub, id).open_with(Fragile(id));
     let (one, _two, _three) = tokio::try_join!(open(1), open(2), open(3)).unwrap();
+    one.ready(MINUTE).await.unwrap();
     one.replicator().transfer(GROUP, NodeId::new(1), MINUTE).await.unwrap();
     let session = one.session().unwrap();
     session.propose(&shard(), "", MINUTE).await.unwrap();
@@ -89,11 +84,12 @@ async fn stopped_group_is_logged_and_named_by_its_peers() {
 fn node_and_subscriptions_report_the_end_of_their_runtime() {
     let runtime = || Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
     let first = runtime();
-    let (_hub, nodes) = first.block_on(cluster(""));
-    let subscribe = || nodes[0].replicator().accepted(Scope::All, Cursor::now());
+    let cluster = first.block_on(raft(""));
+    let [node] = nodes(&cluster);
+    let subscribe = || node.replicator().accepted(Scope::All, Cursor::now());
     let early = first.block_on(subscribe()).unwrap();
     drop(first);
-    let health = nodes[0].status().health.to_string();
+    let health = node.status().health.to_string();
     assert!(health.contains("runtime in which the node was opened has shut down"), "{health}");
     runtime().block_on(async {
         for stream in [early, subscribe().await.unwrap()] {

@@ -1,44 +1,32 @@
 //! Log time counts quiet periods across restarts, and validators bound the dates of batches.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use quorate::kv::{PutOptions, ReadOptions};
-use quorate::testing::{MemoryHub, TokioClock};
-use quorate::{CalendarTime, Clock, Config, Node, NodeBuilder, NodeId};
-use quorate_certificate::FaultModel;
+use quorate::testing::{Cluster, TokioClock};
+use quorate::{CalendarTime, Clock, NodeId};
 use quorate_engine::batch_date;
 use tokio::time::{Instant, sleep};
 
-use super::{GROUP, MINUTE, has_key, put, validators_with};
+use super::{GROUP, MINUTE, has_key, nodes, put, start};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-async fn open_in(directory: &Path, hub: &MemoryHub, id: u64, founders: &[u64]) -> Node {
-    let mut config = Config::in_dir(directory.join(id.to_string()));
-    (config.node.id, config.node.founders) = (id, founders.into());
-    (config.node.open_within, config.driver.kind) = (Duration::ZERO, "raft".into());
-    (config.log.segment_bytes, config.log.spares) = (8 << 20, 1);
-    let builder = NodeBuilder::new(config).clock(Arc::new(TokioClock::new()));
-    builder.transport(hub.connect(NodeId::new(id))).open().await.unwrap()
-}
+const FIRST: NodeId = NodeId::new(1);
 
 #[tokio::test(start_paused = true)]
 async fn ttl_counts_quiet_time_across_a_rolling_restart() {
-    let (directory, hub) = (tempfile::tempdir().unwrap(), MemoryHub::new(1));
-    let open = async |id| open_in(directory.path(), &hub, id, &[1, 2, 3]).await;
-    let mut nodes = vec![open(1).await, open(2).await, open(3).await];
-    nodes[0].ready(MINUTE).await.unwrap();
+    let mut cluster = start(Cluster::builder("raft", 3)).await;
     let began = Instant::now();
-    put(&nodes[0], PutOptions::default().ttl_ms(600_000)).await;
+    put(cluster.node(FIRST), PutOptions::default().ttl_ms(600_000)).await;
     sleep(9 * MINUTE).await;
-    for id in 1..=3 {
-        nodes.remove(0).close().await.unwrap();
-        nodes.push(open(id).await);
-        nodes[2].ready(MINUTE).await.unwrap();
+    for id in cluster.ids() {
+        cluster.node(id).close().await.unwrap();
+        cluster.restart(id).await.unwrap();
+        cluster.node(id).ready(MINUTE).await.unwrap();
     }
-    while has_key(&nodes[0], ReadOptions::default()).await {
+    while has_key(cluster.node(FIRST), ReadOptions::default()).await {
         sleep(SECOND).await;
     }
     assert!((10 * MINUTE..11 * MINUTE).contains(&began.elapsed()), "{:?}", began.elapsed());
@@ -46,18 +34,19 @@ async fn ttl_counts_quiet_time_across_a_rolling_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn long_ttl_ends_on_a_node_that_keeps_restarting() {
-    let (directory, hub) = (tempfile::tempdir().unwrap(), MemoryHub::new(1));
+    let mut cluster = start(Cluster::builder("raft", 1)).await;
     let mut restarts = 0;
     loop {
-        let node = open_in(directory.path(), &hub, 1, &[1]).await;
+        let node = cluster.node(FIRST);
         node.ready(MINUTE).await.unwrap();
         if restarts == 0 {
             // A sixteenth of this TTL is longer than the node runs.
-            put(&node, PutOptions::default().ttl_ms(100_000)).await;
+            put(node, PutOptions::default().ttl_ms(100_000)).await;
         }
         sleep(5 * SECOND).await;
-        let is_alive = has_key(&node, ReadOptions::local()).await;
+        let is_alive = has_key(node, ReadOptions::local()).await;
         node.close().await.unwrap();
+        cluster.restart(FIRST).await.unwrap();
         restarts += 1;
         if !is_alive {
             break;
@@ -91,8 +80,10 @@ fn hour(number: u64) -> SystemTime {
 
 /// Writes through validators whose wall clocks show these hours. Returns the dates of all batches.
 async fn dates(hours: [u64; 4]) -> Vec<Option<CalendarTime>> {
-    let clocks = hours.map(|number| Arc::new(Dated(TokioClock::new(), hour(number))) as _);
-    let (_hub, nodes) = validators_with(FaultModel::Byzantine, clocks).await;
+    let builder = Cluster::builder("quorum", 4)
+        .clock(move |id| Arc::new(Dated(TokioClock::new(), hour(hours[id.number() as usize - 1]))));
+    let cluster = start(builder).await;
+    let nodes: [_; 4] = nodes(&cluster);
     for node in nodes.iter().cycle().take(12) {
         put(node, PutOptions::default().within(MINUTE)).await;
     }

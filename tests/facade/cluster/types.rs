@@ -6,15 +6,14 @@ use std::time::Duration;
 use quorate::access::{Caller, Limit, Pattern, Right};
 use quorate::moves::MoveError;
 use quorate::state::{Context, IdempotencyKey, Queries, Query, Replicated, State};
-use quorate::testing::{MemoryHub, TokioClock};
+use quorate::testing::{Cluster, MemoryHub};
 use quorate::{
-    Config, Consistency, ErrorKind, GroupId, Kv, LogTime, MemberChange, Node, NodeBuilder, NodeId,
-    Session, ShardKey,
+    Config, Consistency, ErrorKind, GroupId, Kv, LogTime, MemberChange, Node, Session, ShardKey,
 };
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{MINUTE, add, id, shard};
+use super::{MINUTE, add, builder, id, nodes, raft_with, shard};
 
 /// A counter as the version `V` of a program has it.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -82,21 +81,13 @@ impl Query<Counter<1>> for Unlisted {
     fn answer(self, _: &Counter<1>) {}
 }
 
-fn builder(hub: &MemoryHub, id: u64, settings: &str) -> NodeBuilder {
-    NodeBuilder::new(super::config(id, settings))
-        .clock(Arc::new(TokioClock::new()))
-        .transport(hub.connect(NodeId::new(id)))
-}
-
-async fn open<const V: u32>(hub: &MemoryHub, id: u64, settings: &str) -> Node {
-    builder(hub, id, settings).register::<Counter<V>>().open().await.unwrap()
-}
-
-async fn cluster(settings: &str) -> (MemoryHub, [Node; 3]) {
-    let hub = MemoryHub::new(1);
-    let open = |id| open::<1>(&hub, id, settings);
-    let nodes = [open(1).await, open(2).await, open(3).await];
-    (hub, nodes)
+/// Starts founders with version 1 of the counter. Nodes that join later have version 2.
+async fn raft(settings: &'static str) -> Cluster {
+    let builder = Cluster::builder("raft", 3).shards(|id, shards| match id.number() {
+        ..=3 => shards.register::<Counter<1>>(),
+        _ => shards.register::<Counter<2>>(),
+    });
+    raft_with(builder, settings).await
 }
 
 fn counter(node: &Node) -> State<Counter<1>> {
@@ -110,46 +101,48 @@ fn problem(node: &Node) -> Option<String> {
 
 #[tokio::test(start_paused = true)]
 async fn every_node_proposes_reads_and_waits_for_changes() {
-    let (hub, [one, two, three]) = cluster("shard.groups = 2").await;
-    assert_eq!(counter(&one).propose(Command::Add).await.unwrap(), 1);
-    assert_eq!(counter(&two).propose(Command::Add).await.unwrap(), 2);
-    assert_eq!(counter(&three).query(Times(10)).await.unwrap(), 20);
+    let cluster = raft("shard.groups = 2").await;
+    let [one, two, three] = nodes(&cluster);
+    assert_eq!(counter(one).propose(Command::Add).await.unwrap(), 1);
+    assert_eq!(counter(two).propose(Command::Add).await.unwrap(), 2);
+    assert_eq!(counter(three).query(Times(10)).await.unwrap(), 20);
     let other = one.state::<Counter<1>>(&ShardKey::new("acme", "other").unwrap());
     assert_eq!(other.read(|it| it.count).await.unwrap(), 0);
 
     let began = Instant::now();
-    counter(&one).propose(Command::ResetIn(90_000)).await.unwrap();
-    let seen = counter(&three).changed(0).await.unwrap();
-    assert!(timeout(MINUTE, counter(&three).changed(seen)).await.is_err());
-    assert!(counter(&three).changed(seen).await.unwrap() > seen);
+    counter(one).propose(Command::ResetIn(90_000)).await.unwrap();
+    let seen = counter(three).changed(0).await.unwrap();
+    assert!(timeout(MINUTE, counter(three).changed(seen)).await.is_err());
+    assert!(counter(three).changed(seen).await.unwrap() > seen);
     assert_eq!(began.elapsed().as_secs(), 90);
-    assert_eq!(counter(&three).read(|it| it.count).await.unwrap(), 0);
+    assert_eq!(counter(three).read(|it| it.count).await.unwrap(), 0);
 
-    hub.disconnect(id(&three));
-    assert_eq!(counter(&one).propose(Command::Add).await.unwrap(), 1);
-    let stale = counter(&three).consistency(Consistency::Local);
+    cluster.hub().disconnect(id(three));
+    assert_eq!(counter(one).propose(Command::Add).await.unwrap(), 1);
+    let stale = counter(three).consistency(Consistency::Local);
     assert_eq!(stale.read(|it| it.count).await.unwrap(), 0);
-    let error = counter(&three).read(|it| it.count).await.unwrap_err();
+    let error = counter(three).read(|it| it.count).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable);
 
-    let unknown = counter(&three).propose(Command::Add).await.unwrap_err();
+    let unknown = counter(three).propose(Command::Add).await.unwrap_err();
     assert_eq!(unknown.kind(), ErrorKind::OutcomeUnknown);
-    hub.heal();
-    assert_eq!(counter(&three).resume(unknown).await.unwrap(), 2);
-    assert_eq!(counter(&one).read(|it| it.count).await.unwrap(), 2);
-    assert!([&one, &two, &three].into_iter().all(|node| problem(node).is_none()));
+    cluster.hub().heal();
+    assert_eq!(counter(three).resume(unknown).await.unwrap(), 2);
+    assert_eq!(counter(one).read(|it| it.count).await.unwrap(), 2);
+    assert!([one, two, three].into_iter().all(|node| problem(node).is_none()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn mistakes_are_invalid_and_change_nothing() {
-    let (_hub, [one, _two, _three]) = cluster("").await;
+    let cluster = raft("").await;
+    let [one] = nodes(&cluster);
     let plain = Node::open(Config::in_memory()).await.unwrap();
     for (error, words) in [
         (counter(&plain).propose(Command::Add).await.map(drop), "register it"),
         (counter(&plain).read(|_| ()).await, "register it"),
         (one.state::<Counter<2>>(&shard()).within(MINUTE).read(|_| ()).await, "register it"),
-        (counter(&one).query(Unlisted).await, "Replicated::queries"),
-        (counter(&one).propose(Command::Pad("x".repeat(2 << 20))).await.map(drop), "too large"),
+        (counter(one).query(Unlisted).await, "Replicated::queries"),
+        (counter(one).propose(Command::Pad("x".repeat(2 << 20))).await.map(drop), "too large"),
         (one.types().activate("bank").await, "counter"),
     ] {
         let error = error.unwrap_err();
@@ -163,48 +156,50 @@ async fn mistakes_are_invalid_and_change_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn group_switches_when_its_last_old_member_is_gone() {
-    let (hub, [one, two, three]) = cluster("").await;
-    counter(&one).propose(Command::Add).await.unwrap();
-    let mut new = Vec::new();
-    for (old, number) in [one, two, three].into_iter().zip(4..) {
-        let node = open::<2>(&hub, number, "").await;
-        add(&old, &node).await;
+    let mut cluster = raft("").await;
+    counter(cluster.nodes().next().unwrap()).propose(Command::Add).await.unwrap();
+    for old in cluster.ids() {
+        let new = cluster.join().await.unwrap();
+        let (member, node) = (cluster.node(old), cluster.node(new));
+        add(member, node).await;
         sleep(MINUTE).await;
-        assert!(problem(&node).unwrap().contains(&id(&old).to_string()));
-        assert_eq!(counter(&old).propose(Command::Add).await.unwrap(), number - 2);
-        let removal = MemberChange::Remove { node: id(&old) };
-        node.replicator().change_members(removal, MINUTE).await.unwrap();
-        new.push(node);
+        assert!(problem(node).unwrap().contains(&old.to_string()));
+        assert_eq!(counter(member).propose(Command::Add).await.unwrap(), new.number() - 2);
+        node.replicator().change_members(MemberChange::Remove { node: old }, MINUTE).await.unwrap();
     }
     sleep(MINUTE).await;
-    assert_eq!(counter(&new[0]).propose(Command::Add).await.unwrap(), 6);
-    for node in &new {
+    let [_, _, _, new @ ..] = nodes::<6>(&cluster);
+    assert_eq!(counter(new[0]).propose(Command::Add).await.unwrap(), 6);
+    for node in new {
         assert_eq!((problem(node), node.shards().types()[0].active_version), (None, Some(2)));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn new_type_stops_no_member_that_lacks_it_until_the_operator_insists() {
-    let hub = MemoryHub::new(1);
-    let [one, _two] = [open::<1>(&hub, 1, "").await, open::<1>(&hub, 2, "").await];
-    let old = builder(&hub, 3, "").open().await.unwrap();
-    let error = counter(&one).propose(Command::Add).await.unwrap_err();
+    let builder = Cluster::builder("raft", 3).shards(|id, shards| match id.number() {
+        3 => shards,
+        _ => shards.register::<Counter<1>>(),
+    });
+    let cluster = raft_with(builder, "").await;
+    let [one, _, old] = nodes(&cluster);
+    let error = counter(one).propose(Command::Add).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    assert_eq!(one.types().list().await.unwrap()[0].waits_for, [id(&old)]);
+    assert_eq!(one.types().list().await.unwrap()[0].waits_for, [id(old)]);
     old.ready(MINUTE).await.unwrap();
 
-    one.replicator().transfer(super::GROUP, id(&one), MINUTE).await.unwrap();
     one.types().activate("counter").await.unwrap();
-    assert_eq!(counter(&one).propose(Command::Add).await.unwrap(), 1);
+    assert_eq!(counter(one).propose(Command::Add).await.unwrap(), 1);
     let stopped = old.ready(MINUTE).await.unwrap_err().to_string();
     assert!(stopped.contains("no type `counter`"), "{stopped}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn rights_limits_and_keys_apply() {
-    let (_hub, [one, two, _three]) = cluster("").await;
-    counter(&one).propose(Command::Add).await.unwrap();
-    assert_eq!(counter(&one).read(|it| it.author.clone()).await.unwrap(), None);
+    let cluster = raft("").await;
+    let [one, two] = nodes(&cluster);
+    counter(one).propose(Command::Add).await.unwrap();
+    assert_eq!(counter(one).read(|it| it.author.clone()).await.unwrap(), None);
     let acme: Pattern = "acme/*".parse().unwrap();
     one.access().grant("root2", Pattern::all(), &[Right::Admin], MINUTE).await.unwrap();
     one.access().grant("ann", acme.clone(), &[Right::Read, Right::Write], MINUTE).await.unwrap();
@@ -214,7 +209,7 @@ async fn rights_limits_and_keys_apply() {
         State::<Counter<1>>::new(kv, namespace).within(MINUTE)
     };
     assert_eq!(of("ann", &shard()).propose(Command::Add).await.unwrap(), 2);
-    assert_eq!(counter(&two).read(|it| it.author.clone()).await.unwrap().unwrap(), "ann");
+    assert_eq!(counter(two).read(|it| it.author.clone()).await.unwrap().unwrap(), "ann");
     assert_eq!(
         of("bob", &shard()).propose(Command::Add).await.unwrap_err().kind(),
         ErrorKind::Denied
@@ -232,20 +227,21 @@ async fn rights_limits_and_keys_apply() {
     limited.change(|it| it.limit_namespaces(acme.clone(), Some(limit)), MINUTE).await.unwrap();
     let second = of("ann", &ShardKey::new("acme", "second").unwrap());
     assert_eq!(second.propose(Command::Add).await.unwrap_err().kind(), ErrorKind::Full);
-    assert!(counter(&one).remove().await.unwrap());
-    assert_eq!(counter(&two).read(|it| it.count).await.unwrap(), 0);
+    assert!(counter(one).remove().await.unwrap());
+    assert_eq!(counter(two).read(|it| it.count).await.unwrap(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn namespace_with_a_value_stays_in_its_group() {
-    let (_hub, [one, _two, _three]) = cluster("shard.added_groups = 1").await;
+    let cluster = raft("shard.added_groups = 1").await;
+    let [one] = nodes(&cluster);
     let (added, moved) = (GroupId::new(1), ShardKey::new("acme", "a").unwrap());
-    counter(&one).propose(Command::Add).await.unwrap();
+    counter(one).propose(Command::Add).await.unwrap();
     one.kv().put(&moved, b"key", b"", Default::default()).await.unwrap();
     sleep(MINUTE).await;
     let error = one.moves().move_to(&shard(), added, MINUTE).await.unwrap_err();
     assert!(matches!(error, MoveError::Refused { .. }), "{error}");
-    assert_eq!(counter(&one).propose(Command::Add).await.unwrap(), 2);
+    assert_eq!(counter(one).propose(Command::Add).await.unwrap(), 2);
     assert_eq!(
         one.moves().plan_rebalance(added, MINUTE).await.unwrap(),
         std::slice::from_ref(&moved)
@@ -262,7 +258,7 @@ async fn namespace_with_a_value_stays_in_its_group() {
 #[tokio::test(start_paused = true)]
 async fn dropped_node_ends_although_its_type_is_not_active() {
     let hub = MemoryHub::new(1);
-    let alone = open::<1>(&hub, 1, "").await;
+    let alone = builder(&hub, 1).register::<Counter<1>>().open().await.unwrap();
     let replicator = Arc::downgrade(alone.replicator());
     sleep(MINUTE).await;
     drop(alone);

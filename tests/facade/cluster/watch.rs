@@ -9,7 +9,7 @@ use quorate::watch::{Watch, WatchCursor, WatchError, WatchEvent, WatchOptions};
 use quorate::{Config, Node, NodeBuilder, ReadError};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{MINUTE, cluster, id, put, shard};
+use super::{MINUTE, id, nodes, put, raft, shard};
 
 async fn single(settings: &str) -> Node {
     let config = Config::from_toml(&format!("node.durability = 'memory'\n{settings}")).unwrap();
@@ -69,10 +69,11 @@ async fn changes_arrive_at_once_and_progress_at_the_interval() {
 
 #[tokio::test(start_paused = true)]
 async fn watch_resumes_on_any_node_after_any_event() {
-    let (_hub, nodes) = cluster("").await;
-    transact(&nodes[0], &[b"k1"]).await;
-    transact(&nodes[0], &[b"k2", b"other", b"k2", b"k3", b"other"]).await;
-    transact(&nodes[0], &[b"other"]).await;
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
+    transact(nodes[0], &[b"k1"]).await;
+    transact(nodes[0], &[b"k2", b"other", b"k2", b"k3", b"other"]).await;
+    transact(nodes[0], &[b"other"]).await;
     let mut cursor = WatchCursor::after(0);
     let events = ["1 put k1", "2.1 put k2", "2.2 put k2", "2 put k3", "3 progress"];
     for (node, expected) in nodes.iter().cycle().zip(events) {
@@ -87,14 +88,15 @@ async fn watch_resumes_on_any_node_after_any_event() {
 async fn watch_on_a_partitioned_node_reports_it_and_then_catches_up() {
     // The leader, and a follower.
     for cut_off in [0, 1] {
-        let (hub, nodes) = cluster("").await;
+        let cluster = raft("").await;
+        let nodes: [_; 3] = nodes(&cluster);
         let mut watch = nodes[cut_off].watch(&shard(), WatchOptions::default()).await.unwrap();
         assert_next(&mut watch, &["0 progress"]).await;
-        hub.disconnect(id(&nodes[cut_off]));
+        cluster.hub().disconnect(id(nodes[cut_off]));
         sleep(Duration::from_secs(4)).await;
-        put(&nodes[2], PutOptions::default().within(MINUTE)).await;
+        put(nodes[2], PutOptions::default().within(MINUTE)).await;
         assert_next(&mut watch, &["stale", "stale"]).await;
-        hub.reconnect(id(&nodes[cut_off]));
+        cluster.hub().reconnect(id(nodes[cut_off]));
         assert_next(&mut watch, &["1 put key", "1 progress"]).await;
     }
 }
