@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_events::EventStore;
+use quorate_lock::Locks;
 use quorate_replicator::{Event, NodeId, Replicator, Session, ShardKey, Status};
 use quorate_shard::Kv;
 use quorate_shard::access::Access;
@@ -26,6 +28,9 @@ use crate::trust::Trust;
 
 /// The driver whose decisions have certificates. Compared with a node's status; must not change.
 const PROVING_DRIVER: &str = "quorum";
+
+/// How long `close` waits for the release of locks, which expire otherwise.
+const LOCKS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client of a remote cluster.
 ///
@@ -52,6 +57,8 @@ pub struct Client {
     quic: Arc<QuicClient>,
     remote: Arc<Remote>,
     kv: Kv,
+    locks: Locks,
+    event_store: EventStore,
 }
 
 impl Client {
@@ -138,7 +145,9 @@ impl Client {
         let of_kv = unmarked.unwrap_or_else(|| Arc::clone(&remote));
         let session = Session::new(Arc::clone(&of_kv) as _).map_err(ClientError::Random)?;
         let kv = Kv::with_reads(Arc::new(session), of_kv);
-        Ok(Self { config, quic, remote, kv })
+        let locks = Locks::new(kv.clone()).map_err(ClientError::Random)?;
+        let event_store = EventStore::new(kv.clone());
+        Ok(Self { config, quic, remote, kv, locks, event_store })
     }
 
     /// Returns a replicator with the same contract as that of an embedded node.
@@ -155,6 +164,16 @@ impl Client {
     /// it. Propose to such a machine with a [`session`](Self::session).
     pub fn kv(&self) -> &Kv {
         &self.kv
+    }
+
+    /// Returns the lock service, which uses its own session.
+    pub fn locks(&self) -> &Locks {
+        &self.locks
+    }
+
+    /// Returns the event store, which shares the session of [`kv`](Self::kv).
+    pub fn event_store(&self) -> &EventStore {
+        &self.event_store
     }
 
     /// Returns the value of a replicated type in a namespace.
@@ -232,12 +251,14 @@ impl Client {
         statuses
     }
 
-    /// Closes the connection. Unanswered proposals may still be decided.
+    /// [Closes its locks](Locks::close), and then the connection. Unanswered proposals may still be
+    /// decided.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: call it again to wait until the connection is closed.
     pub async fn close(&self) {
+        self.locks.close(LOCKS_TIMEOUT).await;
         self.remote.links().close();
         self.quic.close().await;
     }

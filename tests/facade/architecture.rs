@@ -38,7 +38,8 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         }
         "quorate-client" => {
             allowed.extend(["quorate-certificate", "quorate-replicator", "quorate-shard"]);
-            allowed.extend(["quorate-state", "quorate-transport-quic", "quorate-watch"]);
+            allowed.extend(["quorate-events", "quorate-lock", "quorate-state", "quorate-watch"]);
+            allowed.push("quorate-transport-quic");
         }
         _ if name.starts_with("quorate-transport-") => allowed.push("quorate-replicator"),
         "quorate" => {

@@ -42,7 +42,7 @@ fn signalled_waiter_leaves_the_queue() {
     let _nodes = cluster.serve_all();
     let runtime = runtime();
     let client = runtime.block_on(connect(&cluster.client_toml()));
-    let locks = Locks::new(client.kv().clone()).unwrap();
+    let locks = client.locks().clone();
     let shard = ShardKey::new("acme", "jobs").unwrap();
     let options = LockOptions::default().ttl(Duration::from_secs(3600));
     let _guard = runtime.block_on(locks.acquire(&shard, "a", options)).unwrap();

@@ -121,7 +121,7 @@ pub(super) async fn consume(client: &Client, state: &mut State, count: usize) {
 }
 
 pub(super) fn event_store(client: &Client) -> EventStore {
-    EventStore::new(client.kv().clone()).within(PATIENCE)
+    client.event_store().clone().within(PATIENCE)
 }
 
 pub(super) fn record((stream, event): &(String, Event)) -> Record {
