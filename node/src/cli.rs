@@ -791,16 +791,21 @@ pub(crate) enum KvCommand {
         #[arg(long, value_name = "N", conflicts_with = "if_absent")]
         if_revision: Option<u64>,
     },
-    /// Delete a key and print the revision of the deletion
+    /// Delete a key, or all keys with a prefix, and print the revision of the deletion
+    #[command(visible_alias = "delete")]
     Del {
         /// Organisation and namespace
         #[arg(value_name = "ORG/NS", value_parser = shard)]
         shard: ShardKey,
         /// The key
-        key: String,
+        #[arg(required_unless_present = "prefix")]
+        key: Option<String>,
         /// Only if the key has this revision, as printed by `kv get` and `kv list`
         #[arg(long, value_name = "N")]
         if_revision: Option<u64>,
+        /// Delete all keys that start with this, 10,000 in each write; '' matches every key
+        #[arg(long, value_name = "P", conflicts_with_all = ["key", "if_revision"])]
+        prefix: Option<String>,
     },
     /// Print keys in order: key, revision and value, with tabs between them
     List {

@@ -84,7 +84,11 @@ async fn execute(
             };
             put(kv, shard, key, &value.unwrap_or_default(), options, output).await
         }
-        KvCommand::Del { shard, key, if_revision } => {
+        KvCommand::Del { shard, key: None, prefix, .. } => {
+            let prefix = prefix.as_deref().expect("clap requires a key or a prefix");
+            del_prefix(kv, shard, prefix, within, output).await
+        }
+        KvCommand::Del { shard, key: Some(key), if_revision, .. } => {
             let mut options = DeleteOptions::default().within(within);
             options.condition = if_revision.map(Condition::Revision);
             del(kv, shard, key, options, output).await
@@ -185,6 +189,33 @@ async fn del(
         || json!({ "key": key, "revision": done.revision }),
         || done.revision.to_string(),
     );
+    Ok(Exit::Done)
+}
+
+async fn del_prefix(
+    kv: &Kv,
+    shard: &ShardKey,
+    prefix: &str,
+    within: Duration,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let mut removed = 0;
+    let revision = loop {
+        let done = kv.delete_prefix(shard, prefix.as_bytes(), within).await.map_err(|error| {
+            let Failure { exit, mut message } = write_failure(kv, error);
+            if removed > 0 {
+                message += &format!("; {removed} keys were deleted before");
+            }
+            Failure { exit, message }
+        })?;
+        removed += u64::from(done.removed);
+        if !done.more {
+            break done.revision;
+        }
+    };
+    eprint_line(&format!("keys deleted: {removed}\n"));
+    let json = || json!({ "removed": removed, "revision": revision });
+    print_done(output, json, || revision.to_string());
     Ok(Exit::Done)
 }
 
