@@ -80,7 +80,7 @@ pub(crate) async fn begin(
     };
     let mut feed = Feed::open(lane, &request).await.map_err(BackupSourceError::new)?;
     let head = receive(&mut feed, within + STALL_TIMEOUT).await.map_err(|problem| {
-        BackupSourceError::new(format!("{node}: {problem}; if it runs release 0.1.0, upgrade it"))
+        BackupSourceError::new(format!("{node}: {problem}; if it runs release a58d63e, upgrade it"))
     })??;
     let mut source = RemoteSource { head, origin: None, feed, link };
     if source.link.knows_timelines {

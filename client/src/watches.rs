@@ -52,7 +52,7 @@ pub(crate) async fn waiting_query(
         reply.map_err(|error| outlast_node(remote, error))
     };
     let reply = send(query.encode(), options.within.saturating_add(query.wait)).await?;
-    // A node of release 0.1.0 cannot wait.
+    // A node of release a58d63e cannot wait.
     if let Ok(Err(Refusal::UnknownKind { kind: WaitingQuery::KIND })) =
         envelope::open_answer(&reply)
     {
@@ -83,7 +83,7 @@ async fn long_poll(
     let malformed = |problem: String| KvReadError::Answer { problem };
     match envelope::open_answer(&reply).map_err(|error| malformed(error.to_string()))? {
         Ok(body) => protocol::decode(body).map_err(|error| malformed(error.to_string())),
-        // A node of release 0.1.0 cannot wait for changes.
+        // A node of release a58d63e cannot wait for changes.
         Err(Refusal::UnknownKind { .. }) => {
             poll.pause().await;
             remote.read(plain_read(shard, poll, options), options.within).await

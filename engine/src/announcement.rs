@@ -1,6 +1,6 @@
 //! A member's statement of the protocol versions that it can use.
 //!
-//! An announcement travels as the refusal of a reserved stream. Nodes of release 0.1.0 ignore the
+//! An announcement travels as the refusal of a reserved stream. Nodes of release a58d63e ignore the
 //! refusal of a stream that they have not opened, and [`Packet`] needs no new variant.
 
 use crate::wire::{Packet, Refusal, Refused};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 use quorate::shard::ShardsBuilder;
 use quorate::state::Replicated;
-use quorate::{Namespaces, Node, StateMachine};
+use quorate::{Config, Namespaces, Node, StateMachine};
 
 use crate::cli::{Cli, Global};
 use crate::exit::{Exit, Failure};
@@ -222,12 +222,14 @@ impl<S> fmt::Debug for App<S> {
 
 /// Returns what `--version` prints after the name. clap needs a static string.
 fn versions(name: &str, version: Option<&str>) -> &'static str {
-    const OURS: &str = env!("CARGO_PKG_VERSION");
+    let newest = Config::default().node.protocol_max;
+    let (ours, protocols) = (env!("CARGO_PKG_VERSION"), format!("protocol versions 1 to {newest}"));
     match version {
-        Some(version) => format!("{version} (quorate {OURS})").leak(),
-        None if name == program::STOCK => OURS,
-        None => format!("(quorate {OURS})").leak(),
+        Some(version) => format!("{version} (quorate {ours}, {protocols})"),
+        None if name == program::STOCK => format!("{ours} ({protocols})"),
+        None => format!("(quorate {ours}, {protocols})"),
     }
+    .leak()
 }
 
 fn parse<T: FromArgMatches>(matches: &ArgMatches) -> T {

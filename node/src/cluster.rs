@@ -75,7 +75,7 @@ struct ClusterFile {
 }
 
 impl Cluster {
-    /// Returns the setting for the added groups. Release 0.1.0 refuses it, so it is omitted if 0.
+    /// Returns the setting for the added groups. Release a58d63e refuses it, so it is omitted if 0.
     pub(crate) fn added_groups_line(&self) -> String {
         match self.added_groups {
             0 => String::new(),

@@ -125,7 +125,7 @@ async fn lock_filter(
     Ok(filter)
 }
 
-/// Reads a page. A node of release 0.1.0 can only select by prefix, and reports no details.
+/// Reads a page. A node of release a58d63e can only select by prefix, and reports no details.
 async fn page(
     client: &LockClient<'_>,
     shard: &ShardKey,

@@ -132,7 +132,7 @@ impl Refusal {
 
 into_error!(Refusal);
 
-/// Uses a variant that clients of release 0.1.0 can decode.
+/// Uses a variant that clients of release a58d63e can decode.
 impl From<Denial> for Refusal {
     fn from(denial: Denial) -> Self {
         Self::Other { code: DENIAL_CODE, detail: denial.message }

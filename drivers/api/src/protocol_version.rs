@@ -9,7 +9,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ProtocolVersion {
-    /// The formats of release 0.1.0.
+    /// The formats of release a58d63e.
     V1 = 1,
     /// The history hash covers the same data in fewer bytes.
     V2 = 2,

@@ -33,7 +33,7 @@ struct StateFile {
     /// Whether any line was refused. A resumed import does not see settled refusals again.
     #[serde(default)]
     refused: bool,
-    /// Whether any namespace was outside of its home group. Release 0.1.0 refuses this field.
+    /// Whether any namespace was outside of its home group. Release a58d63e refuses this field.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     moved: bool,
     /// Omitted if possible, because older versions refuse this field.

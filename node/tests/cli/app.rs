@@ -11,7 +11,8 @@ use crate::common::{TestDir, refused};
 fn help_version_and_advice_name_the_application() {
     let place = TestDir::of_example("counter");
     let version = place.ok("--version");
-    assert_eq!(version, format!("counter 7.1 (quorate {})\n", env!("CARGO_PKG_VERSION")));
+    let ours = env!("CARGO_PKG_VERSION");
+    assert_eq!(version, format!("counter 7.1 (quorate {ours}, protocol versions 1 to 4)\n"));
     let help = place.ok("--help");
     assert!(help.starts_with("Counts frames\n") && help.contains("Commands:\n  next "), "{help}");
     assert!(place.ok("dev --help").contains("  counter dev --nodes 3"));

@@ -37,7 +37,7 @@ static OLD_PROTOCOL: LazyLock<u8> = LazyLock::new(|| {
     let mut explain = place.bare_of(binary);
     explain.args(["config", "explain"]);
     let settings = succeed(explain);
-    // Release 0.1.0 has no such setting.
+    // Release a58d63e has no such setting.
     let Some((_, rest)) = settings.split_once("protocol_max") else { return 1 };
     rest.split_whitespace().find_map(|word| word.parse().ok()).expect("the setting has a value")
 });
@@ -123,7 +123,7 @@ impl Upgrade {
     }
 
     fn await_protocol(&self, version: u8) {
-        // A node of 0.1.0 reports none.
+        // A node of a58d63e reports none.
         let has_it = |status: &Status| status.groups[0].protocol.unwrap_or(1) == version;
         self.observer.wait_for("at that protocol version", |all| {
             (all.len() == self.nodes.len() && all.iter().all(has_it)).then_some(())

@@ -1,6 +1,6 @@
 //! The event store's reply types.
 //!
-//! Fields that release 0.1.0 lacks come last, and are omitted while they have their default. Rows
+//! Fields that release a58d63e lacks come last, and are omitted while they have their default. Rows
 //! and replies without them thus keep their encoding.
 
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ impl Event {
         calendar_time(self.time_ms?)
     }
 
-    /// Removes the fields that a client of release 0.1.0 cannot decode.
+    /// Removes the fields that a client of release a58d63e cannot decode.
     pub(crate) fn downgrade(&mut self) {
         (self.time_ms, self.event_type) = (None, None);
     }
@@ -99,7 +99,7 @@ impl Head {
         self.lifecycle.created > revision
     }
 
-    /// Removes the fields that a client of release 0.1.0 cannot decode.
+    /// Removes the fields that a client of release a58d63e cannot decode.
     pub(crate) fn downgrade(&mut self) {
         self.lifecycle = Lifecycle::default();
         if let Some(status) = &mut self.status {

@@ -58,7 +58,7 @@ impl Append {
     /// Sets the calendar time of the events and the status. A time before 1970 is raised to 1970.
     ///
     /// The time is part of the operation, so all nodes store the same. It does not order events.
-    /// Nodes of release 0.1.0 do not know appends with a time.
+    /// Nodes of release a58d63e do not know appends with a time.
     #[must_use]
     pub fn at(mut self, time: SystemTime) -> Self {
         self.time_ms = Some(unix_ms(time));
@@ -204,7 +204,7 @@ fn apply<'a>(
 
 /// Returns the events after `expected`, as many as fit in a reply that a session retains.
 fn missed(context: &ShardContext<'_>, stream: &str, expected: u64, is_timed: bool) -> Vec<Event> {
-    /// Maximum encoded size of an event of release 0.1.0, excluding its data.
+    /// Maximum encoded size of an event of release a58d63e, excluding its data.
     const EVENT_BYTES: usize = 24;
     /// Maximum encoded size of a time and of the length of a type.
     const TIMED_BYTES: usize = 12;

@@ -379,7 +379,7 @@ impl EventStore {
         Ok(self.kv.call(shard, kind, body, self.within).await?.answer)
     }
 
-    /// Sends a query of release 0.1.0, and requests the newer fields if the node has them.
+    /// Sends a query of release a58d63e, and requests the newer fields if the node has them.
     async fn ask<T: DeserializeOwned>(
         &self,
         shard: &ShardKey,

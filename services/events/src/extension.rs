@@ -115,7 +115,7 @@ impl Extension for Events {
     }
 }
 
-/// Answers a query of release 0.1.0. Unless `is_full`, the reply has only that release's fields.
+/// Answers a query of release a58d63e. Unless `is_full`, the reply has only that release's fields.
 fn read(
     kind: u16,
     body: &[u8],

@@ -36,7 +36,7 @@
 //! | [`ARCHIVE_QUEUE`] | nothing | [`ArchiveQueue`](crate::ArchiveQueue) |
 //! | [`GROUPS`] | nothing | a list of [`Group`](crate::Group)s |
 //!
-//! `FOLLOW` and `ARCHIVE_QUEUE` can [wait](quorate_shard::Kv::ask_waiting). Release 0.1.0 has the
+//! `FOLLOW` and `ARCHIVE_QUEUE` can [wait](quorate_shard::Kv::ask_waiting). Release a58d63e has the
 //! kinds 220 to 222 and 230 to 235; their replies have only the fields of that release.
 
 use serde::{Deserialize, Serialize};
@@ -92,7 +92,7 @@ pub const LABEL_VALUES: u16 = 234;
 /// Reads the events of all streams in commit order.
 pub const FEED: u16 = 235;
 
-/// Runs another query, and keeps the fields that release 0.1.0 lacks in its reply.
+/// Runs another query, and keeps the fields that release a58d63e lacks in its reply.
 pub const FULL: u16 = 236;
 
 /// Reads selected events in commit order.

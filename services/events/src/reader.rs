@@ -174,7 +174,7 @@ impl EventStore {
         let options = self.reads().consistency(level).at_least(request.after.revision);
         let query = WaitingQuery::new(protocol::FOLLOW, request, wait, SLEEP);
         match self.kv().ask_waiting(shard, &query, options).await {
-            // A node of release 0.1.0 has no filters.
+            // A node of release a58d63e has no filters.
             Err(KvReadError::Refused(Refusal::UnknownKind { .. }))
                 if request.filter.label.is_none() => {}
             answer => return answer,

@@ -25,10 +25,10 @@ pub(crate) const LEASES: u8 = 27;
 /// Empty rows, keyed by a lease's id and by the table and key of a holder or waiter in that lease.
 pub(crate) const CLAIMS: u8 = 28;
 
-/// The first protocol version at which the operations of release 0.1.0 record [`Details`].
+/// The first protocol version at which the operations of release a58d63e record [`Details`].
 pub(crate) const DETAILS_FROM_PROTOCOL: u8 = 3;
 
-/// The fields of a holder or waiter that release 0.1.0 cannot read. Without them, a row has the
+/// The fields of a holder or waiter that release a58d63e cannot read. Without them, a row has the
 /// layout of that release, and counts in no statistics.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Details {

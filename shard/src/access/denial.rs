@@ -1,6 +1,6 @@
 //! Refusals by the access policy.
 //!
-//! A denial travels as text inside of errors that clients of release 0.1.0 can decode. Its prefix
+//! A denial travels as text inside of errors that clients of release a58d63e can decode. Its prefix
 //! identifies its kind.
 
 use std::fmt;

@@ -402,7 +402,7 @@ impl Kv {
     /// [nothing new to report](crate::Extension::awaited).
     ///
     /// The answer may report nothing new at any time, so call this in a loop. `options` applies
-    /// before the wait. A remote node waits for at most a minute; one of release 0.1.0 is queried
+    /// before the wait. A remote node waits for at most a minute; one of release a58d63e is queried
     /// after a short pause instead.
     ///
     /// # Errors

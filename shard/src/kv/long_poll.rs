@@ -31,7 +31,7 @@ pub struct LongPoll {
 }
 
 impl LongPoll {
-    /// The query kind under which a client sends this request. Nodes of release 0.1.0 refuse it
+    /// The query kind under which a client sends this request. Nodes of release a58d63e refuse it
     /// with [`UnknownKind`](crate::Refusal::UnknownKind).
     pub const KIND: u16 = 99;
 
@@ -60,7 +60,7 @@ pub struct WaitingQuery {
 }
 
 impl WaitingQuery {
-    /// The query kind under which a client sends this request. Nodes of release 0.1.0 refuse it
+    /// The query kind under which a client sends this request. Nodes of release a58d63e refuse it
     /// with [`UnknownKind`](Refusal::UnknownKind).
     pub const KIND: u16 = 98;
 

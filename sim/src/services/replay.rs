@@ -10,7 +10,7 @@ use super::wire;
 use crate::coverage::Coverage;
 use crate::violation::{Checked, Violation};
 
-/// The first protocol version at which the operations of release 0.1.0 record more.
+/// The first protocol version at which the operations of release a58d63e record more.
 const DETAILS_FROM_PROTOCOL: u8 = 3;
 
 /// The batch that a model is applying.

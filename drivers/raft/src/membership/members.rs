@@ -267,7 +267,7 @@ impl Members {
         for removed in &self.removed {
             writer.u64(removed.raft_id).node(removed.node).u64(removed.at);
         }
-        // A list without data keeps the encoding that release 0.1.0 reads.
+        // A list without data keeps the encoding that release a58d63e reads.
         if self.list.iter().any(|member| !member.data.is_empty()) {
             for member in &self.list {
                 writer.short_bytes(&member.data);

@@ -102,7 +102,7 @@ async fn loss_is_reported_once_and_not_for_events_removed_before_the_start() {
     assert_eq!(names(&subscribe().await.unwrap().next().await.unwrap()), ["b1"]);
 }
 
-/// The event store of release 0.1.0.
+/// The event store of release a58d63e.
 #[derive(Debug)]
 struct OldEvents;
 

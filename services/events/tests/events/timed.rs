@@ -1,4 +1,4 @@
-//! Times and types in the state machine, and what clients of release 0.1.0 see of them.
+//! Times and types in the state machine, and what clients of release a58d63e see of them.
 
 use std::collections::BTreeMap;
 

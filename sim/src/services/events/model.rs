@@ -21,7 +21,7 @@ const MISSED_MIN: usize = 8;
 pub(super) struct Append {
     pub(super) expected: Option<u64>,
     pub(super) as_of: Option<u64>,
-    /// `None` for the operation of release 0.1.0.
+    /// `None` for the operation of release a58d63e.
     pub(super) time_ms: Option<u64>,
     /// The type, which may be empty, and the data of each event.
     pub(super) events: Vec<(String, Bytes)>,

@@ -19,7 +19,7 @@ use crate::violation::{Checked, violation};
 /// The paging arguments for a whole list.
 const ALL: (Option<Bytes>, u64) = (None, 1000);
 
-/// Sends a query of release 0.1.0 as that release does, or so that the answer has all fields.
+/// Sends a query of release a58d63e as that release does, or so that the answer has all fields.
 pub(super) fn ask_as<T: DeserializeOwned>(
     node: &Shards,
     is_full: bool,
