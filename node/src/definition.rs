@@ -3,6 +3,7 @@
 use clap::{Command, CommandFactory as _};
 
 use crate::cli::Cli;
+use crate::command_list::grouped;
 use crate::program::STOCK;
 
 /// The commands that need the standard state machine.
@@ -44,13 +45,16 @@ pub(crate) fn complete(own: Command, has_shards: bool) -> Command {
         })
         .collect();
     let about = own.get_about().or_else(|| stock.get_about().filter(|_| name == STOCK)).cloned();
-    own.about(about.unwrap_or_default())
+    let own_names: Vec<_> = own.get_subcommands().map(|it| it.get_name().to_owned()).collect();
+    let program = own
+        .about(about.unwrap_or_default())
         .args(stock.get_arguments())
         .subcommands(inherited)
         .after_help(stock.get_after_help().cloned().unwrap_or_default())
         .propagate_version(true)
         .subcommand_required(true)
-        .arg_required_else_help(true)
+        .arg_required_else_help(true);
+    grouped(program, &own_names)
 }
 
 fn assert_distinct_arguments(command: &Command, stock: &Command) {
@@ -85,10 +89,12 @@ mod tests {
     }
 
     #[test]
-    fn stock_program_keeps_its_help() {
-        let own = Command::new(STOCK).version(env!("CARGO_PKG_VERSION"));
-        let help = |mut command: Command| command.render_long_help().to_string();
-        assert_eq!(help(complete(own, true)), help(Cli::command()));
+    fn help_lists_own_commands_first_and_once() {
+        let help = with(Command::new("watch").about("own")).render_help().to_string();
+        let at = |text| help.find(text).unwrap_or_else(|| panic!("no {text} in {help}"));
+        assert!(at("Commands:\n  watch  own\n") < at("Run nodes:\n  dev "), "{help}");
+        assert!(at("  serve ") < at("  kv ") && at("  man ") < at("--config"), "{help}");
+        assert_eq!(help.matches("\n  watch ").count(), 1, "{help}");
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod change_file;
 mod cli;
 mod cluster;
 mod cluster_status;
+mod command_list;
 mod config_command;
 mod definition;
 mod dev;

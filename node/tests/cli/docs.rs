@@ -143,8 +143,11 @@ fn collect_help(place: &TestDir, command: &[&str], global: &Names, found: &mut N
         found.insert(name);
     }
     let global = if command.is_empty() { &options } else { global };
-    let listed = items().skip_while(|item| *item != "Commands:").skip(1);
-    for item in listed.take_while(|item| !item.is_empty()) {
+    let lists = help.split("\n\n").skip_while(|part| !part.starts_with("Usage:")).skip(1);
+    let lists = lists.take_while(|part| !part.starts_with("Options"));
+    let lists = lists.filter(|part| command.is_empty() || part.starts_with("Commands:"));
+    let listed = lists.flat_map(|list| list.lines().skip(1));
+    for item in listed.filter(|line| !line.starts_with("    ")).map(str::trim) {
         let subcommand = item.split(' ').next().unwrap();
         if subcommand != "help" {
             collect_help(place, &[command, &[subcommand]].concat(), global, found);
