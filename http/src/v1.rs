@@ -5,7 +5,6 @@ mod binary;
 mod body;
 mod bounded;
 pub(crate) mod conditions;
-mod entry;
 mod frames;
 mod groups;
 pub(crate) mod idempotency;

@@ -1,6 +1,7 @@
 //! `quorate elect`: runs a command as the leader of an election, or observes the leader.
 
 use quorate::lock::{Leader, Lease, LockOptions};
+use quorate_json::Observed;
 use serde_json::json;
 
 use crate::cli::Output;
@@ -65,6 +66,6 @@ async fn observe(
             }
             None => "no leader".into(),
         };
-        print_as(output, || json!({ "leader": leader }), text)?;
+        print_as(output, || json!(Observed::from(leader.clone())), text)?;
     }
 }

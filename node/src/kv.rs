@@ -3,8 +3,6 @@
 use std::io::{self, Read as _, Write as _};
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use quorate::kv::{
     Condition, DeleteOptions, Entry, KvError, KvReadError, PutOptions, ReadOptions, Scan,
 };
@@ -16,7 +14,9 @@ use serde_json::json;
 use crate::cli::{KvCommand, Output};
 use crate::cluster_status::status_hint;
 use crate::exit::{Exit, Failure};
-use crate::output::{Stdout, column, is_terminal, output_failure, print, print_as, print_done};
+use crate::output::{
+    Stdout, column, is_terminal, json_with, output_failure, print, print_as, print_done,
+};
 use crate::stderr::eprint_line;
 use crate::target::TargetSpec;
 use crate::within::Within;
@@ -289,24 +289,9 @@ fn missing(shard: &ShardKey, key: &str) -> Result<Exit, Failure> {
     Err(Failure { exit: Exit::Problems, message: format!("no key {key:?} in {shard}") })
 }
 
-/// Returns an entry as JSON. Keys and values that are not UTF-8 are encoded in base64.
 pub(crate) fn as_json(entry: &Entry, namespace_revision: u64) -> serde_json::Value {
-    let mut json = json!({
-        "revision": entry.modified,
-        "created": entry.created,
-        "namespace_revision": namespace_revision,
-    });
-    set_bytes(&mut json, "key", "key_base64", &entry.key);
-    set_bytes(&mut json, "text", "val", &entry.value);
-    json
-}
-
-/// Sets the field `text`, or the field `base64` if the bytes are not UTF-8.
-pub(crate) fn set_bytes(json: &mut serde_json::Value, text: &str, base64: &str, bytes: &[u8]) {
-    match std::str::from_utf8(bytes) {
-        Ok(utf8) => json[text] = utf8.into(),
-        Err(_) => json[base64] = STANDARD.encode(bytes).into(),
-    }
+    let own = json!({ "namespace_revision": namespace_revision });
+    json_with(quorate_json::Entry::from(entry), own)
 }
 
 /// Converts the error of a possibly conditional write.

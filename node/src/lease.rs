@@ -11,7 +11,7 @@ use crate::hold::Hold;
 use crate::lock_args::{LeaseCommand, LeaseGrantArgs, LeaseId, LeaseRunArgs};
 use crate::lock_client::{LockClient, describe_process};
 use crate::lock_show::{Now, duration};
-use crate::output::{escaped, print_as, print_done};
+use crate::output::{escaped, json_with, print_as, print_done};
 use crate::signals::Stop;
 use crate::target::TargetSpec;
 use crate::within::Within;
@@ -70,12 +70,11 @@ async fn show(client: &LockClient<'_>, shard: &ShardKey, output: Output) -> Resu
         let Some(last) = page.last() else { return Ok(Exit::Done) };
         from = last.id.saturating_add(1);
         let now = Now::read(client, shard).await;
-        for LeaseInfo { id, ttl_ms, expires, metadata, claims, .. } in &page {
+        for lease @ LeaseInfo { id, ttl_ms, expires, metadata, claims, .. } in &page {
             let json = || {
-                json!({
-                    "id": id, "ttl_ms": ttl_ms, "expires_ms": expires.as_ms(),
-                    "left_ms": now.ms_until(*expires), "claims": claims, "metadata": metadata,
-                })
+                let own =
+                    json!({ "expires_ms": expires.as_ms(), "left_ms": now.ms_until(*expires) });
+                json_with(quorate_json::Lease::from(lease.clone()), own)
             };
             print_as(output, json, || {
                 let (ttl, expires, metadata) =

@@ -7,13 +7,14 @@ use quorate::lock::limits::PAGE_LOCKS_MAX;
 use quorate::lock::{Durations, LockFilter, LockInfo, LockPage, WaiterInfo};
 use quorate::shard::Refusal;
 use quorate::{LogTime, ShardKey};
+use quorate_json::{Lock, LockStatistics};
 use serde_json::{Value, json};
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::lock_args::{FilterArgs, LockShowArgs};
 use crate::lock_client::LockClient;
-use crate::output::{escaped, print_as};
+use crate::output::{escaped, json_with, print_as};
 
 const PAGE: u32 = PAGE_LOCKS_MAX as u32;
 
@@ -146,22 +147,20 @@ async fn page(
     }
 }
 
-fn lock_json(LockInfo { lock, since, lease, waiters, .. }: &LockInfo, now: Now) -> Value {
-    let waiter = |(place, info): (u32, &WaiterInfo)| {
-        let WaiterInfo { waiter, since, expires, lease, .. } = info;
+/// `since_ms` and `expires_ms` are the released names of the log times.
+fn lock_json(info @ LockInfo { lock, since, waiters, .. }: &LockInfo, now: Now) -> Value {
+    let waiter = |WaiterInfo { since, expires, .. }: &WaiterInfo| {
         json!({
-            "place": place, "holder": waiter.holder, "priority": waiter.priority,
             "since_ms": since.map(LogTime::as_ms), "expires_ms": expires.as_ms(),
-            "waited_ms": now.ms_since(*since), "lease": lease, "metadata": waiter.metadata,
+            "waited_ms": now.ms_since(*since),
         })
     };
-    json!({
-        "name": lock.name, "holder": lock.holder, "token": lock.token,
+    let own = json!({
         "since_ms": since.map(LogTime::as_ms), "expires_ms": lock.expires.as_ms(),
         "held_ms": now.ms_since(*since), "left_ms": now.ms_until(lock.expires),
-        "lease": lease, "metadata": lock.metadata,
-        "waiters": (1..).zip(waiters).map(waiter).collect::<Vec<_>>(),
-    })
+        "waiters": waiters.iter().map(waiter).collect::<Vec<_>>(),
+    });
+    json_with(Lock::from(info.clone()), own)
 }
 
 /// Scripts rely on the first three columns.
@@ -228,6 +227,6 @@ pub(crate) async fn statistics(
         ];
         lines.join("\n")
     };
-    print_as(output, || json!(all), text)?;
+    print_as(output, || json!(LockStatistics::from(all)), text)?;
     Ok(Exit::Done)
 }

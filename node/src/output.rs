@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 use std::sync::LazyLock;
 
+use serde_json::Value;
+
 use crate::cli::Output;
 pub(crate) use crate::escape::escaped;
 use crate::escape::printable;
@@ -21,7 +23,7 @@ pub(crate) fn print(text: impl std::fmt::Display) -> Result<(), Failure> {
 /// Writes a document to standard output, as JSON or as text.
 pub(crate) fn print_as(
     output: Output,
-    json: impl FnOnce() -> serde_json::Value,
+    json: impl FnOnce() -> Value,
     text: impl FnOnce() -> String,
 ) -> Result<(), Failure> {
     match output {
@@ -30,11 +32,33 @@ pub(crate) fn print_as(
     }
 }
 
+/// Returns an object of the HTTP API with the `own` fields that only the command has.
+pub(crate) fn json_with(shared: impl serde::Serialize, own: Value) -> Value {
+    let mut json = serde_json::json!(shared);
+    merge(&mut json, own);
+    json
+}
+
+/// Adds the fields of `more` to `json`, also within objects and lists that both have.
+fn merge(json: &mut Value, more: Value) {
+    match (json, more) {
+        (Value::Object(fields), Value::Object(more)) => {
+            for (name, more) in more {
+                merge(fields.entry(name).or_insert(Value::Null), more);
+            }
+        }
+        (Value::Array(items), Value::Array(more)) => {
+            items.iter_mut().zip(more).for_each(|(item, more)| merge(item, more));
+        }
+        (json, more) => *json = more,
+    }
+}
+
 /// Prints the result of a completed change. An output error is only a warning, so that the exit
 /// code reflects the change.
 pub(crate) fn print_done(
     output: Output,
-    json: impl FnOnce() -> serde_json::Value,
+    json: impl FnOnce() -> Value,
     text: impl FnOnce() -> String,
 ) {
     if let Err(failure) = print_as(output, json, text)

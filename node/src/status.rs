@@ -219,48 +219,7 @@ fn lagging(view: &GroupStatus) -> String {
 }
 
 fn as_json(status: &Status) -> Value {
-    let numbers = |nodes: &[NodeId]| nodes.iter().map(|node| node.number()).collect::<Vec<_>>();
-    let groups = status.groups.iter().map(|group| {
-        json!({
-            "group": group.group.number(),
-            "role": group.role.to_string(),
-            "term": group.term,
-            "leader": group.leader.map(|leader| leader.number()),
-            "committed": group.committed,
-            "applied": group.applied,
-            "log_first": group.log_first,
-            "checkpoint": group.checkpoint,
-            "log_time_ms": group.log_time.as_ms(),
-            "history": hex(&group.history),
-            "members": numbers(&group.members),
-            "learners": numbers(&group.learners),
-            "reason": group.reason,
-            "accepted": group.accepted,
-            "rejected": group.rejected,
-            "timeouts": group.timeouts,
-            "in_flight": group.in_flight,
-            "sessions": group.sessions,
-            "protocol": group.protocol,
-            "peers": group.peers.iter().map(|peer| json!({
-                "node": peer.node.number(),
-                "matched": peer.matched,
-                "lag": peer.lag,
-                "last_contact_ms": peer.last_contact.map(|ago| ago.as_millis()),
-                "note": peer.note,
-            })).collect::<Vec<_>>(),
-        })
-    });
-    json!({
-        "node": status.node.number(),
-        "version": status.version,
-        "driver": status.driver,
-        "durability": status.durability,
-        "state": state(&status.health),
-        "health": status.health.to_string(),
-        "timeline": status.timeline().map(|timeline| timeline.id.to_string()),
-        "problems": status.problems,
-        "groups": groups.collect::<Vec<_>>(),
-    })
+    json!(quorate_json::Status::from(status.clone()))
 }
 
 fn as_text(status: &Status, data_dir: &str) -> String {
@@ -312,17 +271,6 @@ fn as_text(status: &Status, data_dir: &str) -> String {
 }
 
 /// Returns the JSON field `state`. Scripts match these values, so they must not change.
-fn state(health: &Health) -> &'static str {
-    match health {
-        Health::Ready => "ready",
-        Health::Waiting { .. } => "waiting",
-        Health::StorageFull => "storage_full",
-        Health::Closed => "closed",
-        Health::Faulted { .. } => "faulted",
-        _ => "unknown",
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use quorate::{Durability, GroupId, PeerStatus, Role};

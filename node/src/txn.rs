@@ -6,12 +6,13 @@ use quorate::Kv;
 use quorate::kv::{
     Compare, Condition, Op, Transaction, TransactionOp, TransactionReply, TransactionResult,
 };
+use quorate_json::StepResult;
 use serde_json::{Value, json};
 
 use crate::cli::{Output, TxnArgs, time_to_live};
 use crate::exit::{Exit, Failure};
 use crate::kv::{MAY_BE_APPLIED, as_json, close_session, write_failure};
-use crate::output::{column, print_done, text_column};
+use crate::output::{column, json_with, print_done, text_column};
 use crate::target::TargetSpec;
 use crate::within::Within;
 
@@ -44,17 +45,17 @@ async fn execute(
     let TransactionReply { revision, succeeded, results, .. } =
         done.map_err(|error| write_failure(kv, error))?.reply;
     let steps = if succeeded { &transaction.then } else { &transaction.otherwise };
-    let steps = || steps.iter().map(key_of).zip(&results);
+    let steps = || steps.iter().zip(&results);
     print_done(
         output,
         || {
-            let results = steps().map(|(key, result)| result_json(&key, result, revision));
+            let results = steps().map(|(step, result)| result_json(step, result, revision));
             let results: Vec<_> = results.collect();
             json!({ "succeeded": succeeded, "revision": revision, "results": results })
         },
         || {
             let head = format!("{}\t{revision}", if succeeded { "succeeded" } else { "failed" });
-            let lines = steps().map(|(key, result)| result_text(&key, result));
+            let lines = steps().map(|(step, result)| result_text(&key_of(step), result));
             std::iter::once(head).chain(lines).collect::<Vec<_>>().join("\n")
         },
     );
@@ -70,20 +71,14 @@ fn key_of(step: &TransactionOp<'_>) -> String {
     }
 }
 
-fn result_json(key: &str, result: &TransactionResult, revision: u64) -> Value {
-    match result {
-        TransactionResult::Put { created } => {
-            json!({ "op": "put", "key": key, "created": created })
-        }
-        TransactionResult::Deleted { existed } => {
-            json!({ "op": "del", "key": key, "existed": existed })
-        }
+fn result_json(step: &TransactionOp<'_>, result: &TransactionResult, revision: u64) -> Value {
+    let own = match result {
         TransactionResult::Got(entry) => {
-            let entry = entry.as_ref().map(|entry| as_json(entry, revision));
-            json!({ "op": "get", "key": key, "entry": entry })
+            json!({ "entry": entry.as_ref().map(|entry| as_json(entry, revision)) })
         }
-        _ => json!({ "key": key }),
-    }
+        _ => json!({}),
+    };
+    json_with(StepResult::of(step, result), own)
 }
 
 fn result_text(key: &str, result: &TransactionResult) -> String {

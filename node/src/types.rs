@@ -1,12 +1,13 @@
 //! `quorate type`: the replicated types of a node or cluster.
 
 use quorate::state::{TypeStatus, Types};
+use quorate_json::TypeInGroup;
 use serde_json::{Value, json};
 
 use crate::cli::{Output, TypeCommand};
 use crate::exit::{Exit, Failure};
 use crate::kv::close_session;
-use crate::output::{escaped, print_as, print_done};
+use crate::output::{escaped, json_with, print_as, print_done};
 use crate::target::TargetSpec;
 use crate::within::Within;
 
@@ -39,16 +40,8 @@ async fn execute(types: &Types, command: &TypeCommand, output: Output) -> Result
 }
 
 fn as_json(status: &TypeStatus) -> Value {
-    json!({
-        "group": status.group.number(),
-        "name": status.name,
-        "active_version": status.active_version,
-        "program_version": status.program_version,
-        "current": status.is_current,
-        "waits_for": status.waits_for.iter().map(|node| node.number()).collect::<Vec<_>>(),
-        "values": status.values,
-        "stored_bytes": status.stored_bytes,
-    })
+    let own = json!({ "name": status.name, "program_version": status.program_version });
+    json_with(TypeInGroup::from(status.clone()), own)
 }
 
 fn as_text(status: &TypeStatus) -> String {

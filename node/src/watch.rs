@@ -5,13 +5,13 @@ use std::time::Duration;
 use quorate::kv::{Change, KvReadError};
 use quorate::watch::{Watch, WatchCursor, WatchError, WatchEvent, WatchOptions};
 use quorate::{Kv, ReadError};
-use serde_json::{Value, json};
+use quorate_json::WatchEventKind;
+use serde_json::json;
 
 use crate::cli::{Output, WatchArgs};
 use crate::cluster_status::status_hint;
 use crate::exit::{Exit, Failure};
-use crate::kv::{as_json, set_bytes};
-use crate::output::{escaped, print, print_as};
+use crate::output::{escaped, json_with, print, print_as};
 use crate::stderr::eprint_line;
 use crate::target::TargetSpec;
 use crate::within::Within;
@@ -63,25 +63,23 @@ async fn print_events(
     while changes_left > 0 {
         let event = watch.next().await.map_err(|error| failure(kv, error))?;
         let cursor = watch.cursor();
-        let (json, warning) = match &event {
+        let Some(kind) = WatchEventKind::of(&event) else { continue };
+        let json = quorate_json::WatchEvent { kind, cursor: cursor.to_string() };
+        let warning = match &event {
             WatchEvent::Change { change, .. } => {
                 changes_left -= 1;
-                print_as(output, || change_json(change, cursor), || change_text(change, cursor))?;
+                let json = || json_with(json, json!({ "namespace_revision": change.revision }));
+                print_as(output, json, || change_text(change, cursor))?;
                 continue;
             }
-            WatchEvent::Progress { .. } => (json!({ "type": "progress" }), None),
-            WatchEvent::Lagging { behind, .. } => (
-                json!({ "type": "lagging", "behind": behind }),
-                Some(format!("the watch is {behind} revisions behind")),
-            ),
-            WatchEvent::Stale { cause, .. } => (
-                json!({ "type": "stale", "message": cause.to_string() }),
-                Some(format!("changes may be delayed: {cause}")),
-            ),
-            _ => continue,
+            WatchEvent::Lagging { behind, .. } => {
+                Some(format!("the watch is {behind} revisions behind"))
+            }
+            WatchEvent::Stale { cause, .. } => Some(format!("changes may be delayed: {cause}")),
+            _ => None,
         };
         if output == Output::Json {
-            print(with_cursor(json, cursor))?;
+            print(json!(json))?;
         }
         if let Some(warning) = warning {
             eprint_line(&format!("warning: {warning}\n"));
@@ -93,22 +91,6 @@ async fn print_events(
         }
     }
     Ok(Exit::Done)
-}
-
-fn change_json(change: &Change, cursor: WatchCursor) -> Value {
-    let Change { revision, key, entry, .. } = change;
-    let mut json = match entry {
-        Some(entry) => as_json(entry, *revision),
-        None => json!({ "revision": revision, "namespace_revision": revision }),
-    };
-    set_bytes(&mut json, "key", "key_base64", key);
-    json["type"] = if entry.is_some() { "put" } else { "del" }.into();
-    with_cursor(json, cursor)
-}
-
-fn with_cursor(mut json: Value, cursor: WatchCursor) -> Value {
-    json["cursor"] = cursor.to_string().into();
-    json
 }
 
 fn change_text(change: &Change, cursor: WatchCursor) -> String {

@@ -62,10 +62,12 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-transport-quic",
             ]);
         }
-        "quorate-http" => allowed.push("quorate"),
+        "quorate-json" => allowed.push("quorate"),
+        "quorate-http" => allowed.extend(["quorate", "quorate-json"]),
         "quorate-backup" => allowed.extend(["quorate", "quorate-objects"]),
         "quorate-node" => {
-            allowed.extend(["quorate", "quorate-backup", "quorate-http", "quorate-objects"])
+            allowed.extend(["quorate", "quorate-backup", "quorate-http", "quorate-json"]);
+            allowed.push("quorate-objects");
         }
         // Development tools may use the crates below the facade.
         "quorate-sim" | "quorate-conformance" => {

@@ -6,12 +6,12 @@ use axum::http::header::ETAG;
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use quorate::kv::{DeleteOptions, KvError, PageToken, PutOptions, Scan};
+use quorate_json::Entry;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::body::RawBody;
 use super::conditions::{Conditions, entity_tag};
-use super::entry::Entry;
 use super::params::{After, AtLeast, Freshness, Limit, Within, page_token, read_options};
 use super::path::{KeyPath, NamespacePath, OrgPath};
 use super::query::{NUMBER_MAX, Query};

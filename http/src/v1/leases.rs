@@ -4,7 +4,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::NoContent;
 use quorate::lock::limits::{MS_MAX, PAGE_LEASES_MAX};
-use quorate::lock::{LeaseInfo, protocol};
+use quorate::lock::protocol;
+use quorate_json::Lease;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -103,18 +104,6 @@ pub(super) fn ended(id: u64) -> ApiError {
     ApiError::new(Code::NotFound, message)
 }
 
-/// A lease that is alive.
-#[derive(Debug, Serialize, ToSchema)]
-struct Lease {
-    id: u64,
-    ttl_ms: u64,
-    /// The log time at which the lease expires unless it is kept alive.
-    expires_log_time_ms: u64,
-    /// The number of its locks and queue positions.
-    claims: u32,
-    metadata: String,
-}
-
 /// Leases in the order of their ids.
 #[derive(Debug, Serialize, ToSchema)]
 pub(super) struct LeasePage {
@@ -142,9 +131,6 @@ pub(super) async fn list_leases(
     let limit = Limit::take(&mut query)?.limit.min(PAGE_LEASES_MAX);
     let leases = state.node().locks().leases(&ns, from, limit as u32, read_options(query)?).await?;
     let next = leases.last().filter(|_| leases.len() == limit).map(|lease| lease.id + 1);
-    let leases = leases.into_iter().map(|lease| {
-        let LeaseInfo { id, ttl_ms, expires, claims, metadata, .. } = lease;
-        Lease { id, ttl_ms, expires_log_time_ms: expires.as_ms(), claims, metadata }
-    });
+    let leases = leases.into_iter().map(Lease::from);
     Ok(Json(LeasePage { leases: leases.collect(), next }))
 }

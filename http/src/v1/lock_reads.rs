@@ -6,7 +6,8 @@ use axum::response::Response;
 use axum::response::sse::{Event, KeepAlive, Sse};
 use futures_util::{StreamExt as _, stream};
 use quorate::LogTime;
-use quorate::lock::{self, LockFilter, LockInfo, WaiterInfo};
+use quorate::lock::LockFilter;
+use quorate_json::{Lock, LockStatistics, Observed};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -16,63 +17,6 @@ use super::query::{NUMBER_MAX, Query};
 use super::sse::{last_event, unbuffered};
 use crate::error::{ApiError, Code};
 use crate::state::AppState;
-
-/// A lock that is held.
-#[derive(Debug, Serialize, ToSchema)]
-pub(super) struct Lock {
-    name: String,
-    holder: String,
-    /// The fencing token.
-    token: u64,
-    /// The log time of the grant, or null if it was granted before protocol version 3.
-    since_log_time_ms: Option<u64>,
-    /// The log time at which the lock expires unless it is renewed.
-    expires_log_time_ms: u64,
-    /// The lease that the lock belongs to.
-    lease: Option<u64>,
-    metadata: String,
-    /// The queue, beginning with the next holder.
-    waiters: Vec<Waiter>,
-}
-
-impl From<LockInfo> for Lock {
-    fn from(LockInfo { lock, since, lease, waiters, .. }: LockInfo) -> Self {
-        let lock::Lock { name, holder, token, expires, metadata, .. } = lock;
-        Self {
-            name,
-            holder,
-            token,
-            since_log_time_ms: since.map(LogTime::as_ms),
-            expires_log_time_ms: expires.as_ms(),
-            lease,
-            metadata,
-            waiters: (1..).zip(waiters).map(|(place, info)| Waiter::new(place, info)).collect(),
-        }
-    }
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-struct Waiter {
-    /// The position in the queue, from 1.
-    place: u32,
-    holder: String,
-    priority: i32,
-    /// The log time at which it joined the queue, or null if that was before protocol version 3.
-    since_log_time_ms: Option<u64>,
-    /// The log time at which it is dropped from the queue unless it is heard of again.
-    expires_log_time_ms: u64,
-    /// The lease that the position belongs to.
-    lease: Option<u64>,
-    metadata: String,
-}
-
-impl Waiter {
-    fn new(place: u32, WaiterInfo { waiter, since, expires, lease, .. }: WaiterInfo) -> Self {
-        let lock::Waiter { holder, priority, metadata, .. } = waiter;
-        let (since_log_time_ms, expires_log_time_ms) = (since.map(LogTime::as_ms), expires.as_ms());
-        Self { place, holder, priority, since_log_time_ms, expires_log_time_ms, lease, metadata }
-    }
-}
 
 /// Show a lock and its waiters
 #[utoipa::path(
@@ -140,43 +84,6 @@ pub(super) async fn list_locks(
     Ok(Json(LockPage { locks, next: page.next.map(page_token) }))
 }
 
-/// The statistics of all locks in a namespace.
-#[derive(Debug, Serialize, ToSchema)]
-pub(super) struct LockStatistics {
-    /// The locks that are held now.
-    held: u64,
-    /// The waiters in all queues now.
-    waiters: u64,
-    /// The leases that are alive now.
-    leases: u64,
-    /// The locks that were released, also by revoking their lease.
-    released: u64,
-    /// The locks that expired.
-    expired: u64,
-    /// The waiters that left the queue without the lock.
-    waiters_cancelled: u64,
-    /// The waiters that were dropped because they had stopped answering.
-    waiters_expired: u64,
-    leases_expired: u64,
-    /// The times from a grant to the release or expiry.
-    holding: Durations,
-    /// The times from joining a queue to the grant.
-    waiting: Durations,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-struct Durations {
-    count: u64,
-    total_ms: u64,
-    max_ms: u64,
-}
-
-impl From<lock::Durations> for Durations {
-    fn from(lock::Durations { count, total_ms, max_ms, .. }: lock::Durations) -> Self {
-        Self { count, total_ms, max_ms }
-    }
-}
-
 /// Show the statistics of locks
 #[utoipa::path(
     get,
@@ -190,34 +97,7 @@ pub(super) async fn get_lock_statistics(
     query: Query,
 ) -> Result<Json<LockStatistics>, ApiError> {
     let all = state.node().locks().statistics(&ns, read_options(query)?).await?;
-    Ok(Json(LockStatistics {
-        held: all.held,
-        waiters: all.waiters,
-        leases: all.leases,
-        released: all.released,
-        expired: all.expired,
-        waiters_cancelled: all.waiters_cancelled,
-        waiters_expired: all.waiters_expired,
-        leases_expired: all.leases_expired,
-        holding: all.holding.into(),
-        waiting: all.waiting.into(),
-    }))
-}
-
-/// The `data` of an event of an election.
-#[derive(Debug, Serialize, ToSchema)]
-struct Observed {
-    /// The holder of the lock, or null if it is free.
-    leader: Option<Leader>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-struct Leader {
-    holder: String,
-    /// The fencing token.
-    token: u64,
-    /// The lock's metadata.
-    value: String,
+    Ok(Json(all.into()))
 }
 
 /// Observe the leader of an election
@@ -240,11 +120,7 @@ pub(super) async fn observe_lock(
     let locks = state.node().locks().clone().within(Within::finish(query)?);
     let mut observer = locks.election(&ns, &name).observe();
     let first = observer.next().await?;
-    let event = |leader: Option<lock::Leader>| {
-        let leader =
-            leader.map(|lock::Leader { holder, token, value, .. }| Leader { holder, token, value });
-        Event::default().json_data(Observed { leader })
-    };
+    let event = |leader| Event::default().json_data(Observed::from(leader));
     let changes = stream::unfold(Some(observer), move |observer| async move {
         let mut observer = observer?;
         Some(match observer.next().await {

@@ -1,10 +1,9 @@
 //! Lists event streams by name, status or label.
 
-use std::collections::BTreeMap;
-
 use axum::Json;
 use axum::extract::State;
-use quorate::events::{Head, PageToken, Streams};
+use quorate::events::{PageToken, Streams};
+use quorate_json::StreamHead;
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -13,33 +12,6 @@ use super::path::{NamePath, NamespacePath, OrgPath};
 use super::query::Query;
 use crate::error::ApiError;
 use crate::state::AppState;
-
-/// The metadata of a stream.
-#[derive(Debug, Serialize, ToSchema)]
-pub(super) struct StreamHead {
-    /// The number of the last event; 0 if there is none.
-    last: u64,
-    status: Option<String>,
-    /// The log time at which the status was set.
-    status_log_time_ms: Option<u64>,
-    /// The time of the append that set the status, in milliseconds since the Unix epoch.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    status_time_ms: Option<u64>,
-    labels: BTreeMap<String, String>,
-    /// The revision at which the stream was closed for the archive.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    closed_revision: Option<u64>,
-}
-
-impl From<Head> for StreamHead {
-    fn from(head: Head) -> Self {
-        let closed_revision = head.closed_revision();
-        let status_time_ms = head.status.as_ref().and_then(|it| it.time_ms);
-        let Head { last, status, labels, .. } = head;
-        let (status, status_log_time_ms) = status.map(|it| (it.name, it.since.as_ms())).unzip();
-        Self { last, status, status_log_time_ms, status_time_ms, labels, closed_revision }
-    }
-}
 
 #[derive(Debug, Serialize, ToSchema)]
 struct Stream {

@@ -7,42 +7,19 @@ use axum::extract::State;
 use axum::response::NoContent;
 use quorate::events::limits::{APPEND_EVENTS_MAX, LABELS_MAX};
 use quorate::events::{self, Append, Appended, Place, Saved, protocol};
+use quorate_json::{EncodedValue, Event, StreamHead};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::ToSchema;
 
-use super::binary::{EncodedValue, decode_value};
+use super::binary::decode_value;
 use super::body::{JsonBody, integer};
 use super::bounded;
 use super::params::{AtLeast, Freshness, Limit, Within, read_options};
 use super::path::{NamePath, NamespacePath, OrgPath};
 use super::query::{NUMBER_MAX, Query};
-use super::stream_lists::StreamHead;
 use crate::error::{ApiError, Code};
 use crate::state::AppState;
-
-#[derive(Debug, Serialize, ToSchema)]
-pub(super) struct Event {
-    /// The number of the event in its stream, from 1.
-    number: u64,
-    /// The revision of the namespace at which the event was appended.
-    revision: u64,
-    /// The time of its append, in milliseconds since the Unix epoch.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    time_ms: Option<u64>,
-    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
-    event_type: Option<String>,
-    #[serde(flatten)]
-    data: EncodedValue,
-}
-
-impl From<&events::Event> for Event {
-    fn from(event: &events::Event) -> Self {
-        let events::Event { number, revision, time_ms, .. } = *event;
-        let (event_type, data) = (event.event_type.clone(), EncodedValue::of(&event.data));
-        Self { number, revision, time_ms, event_type, data }
-    }
-}
 
 /// An event to append. Give exactly one of `text` and `val`.
 #[derive(Debug, Deserialize, ToSchema)]

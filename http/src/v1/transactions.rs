@@ -2,15 +2,15 @@
 
 use axum::Json;
 use axum::extract::State;
-use quorate::kv::{self, Condition, Transaction, TransactionOp, TransactionResult};
+use quorate::kv::{self, Condition, Transaction, TransactionOp};
 use quorate::shard::limits::TRANSACTION_OPS_MAX;
+use quorate_json::{StepKind, StepResult};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::binary::{EncodedKey, decode_key, decode_value};
+use super::binary::{decode_key, decode_value};
 use super::body::{JsonBody, integer};
 use super::bounded;
-use super::entry::Entry;
 use super::params::Within;
 use super::path::{NamespacePath, OrgPath};
 use super::query::Query;
@@ -74,14 +74,6 @@ struct Step {
     #[serde(default, deserialize_with = "integer")]
     #[schema(minimum = 1)]
     ttl_ms: Option<u64>,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize, Serialize, ToSchema)]
-#[serde(rename_all = "lowercase")]
-enum StepKind {
-    Put,
-    Del,
-    Get,
 }
 
 /// A [`Compare`] that owns the bytes which the library's type borrows.
@@ -164,36 +156,6 @@ pub(super) struct TransactionDone {
     results: Vec<StepResult>,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
-struct StepResult {
-    op: StepKind,
-    #[serde(flatten)]
-    key: EncodedKey,
-    /// For a put, the revision that created the key.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    created: Option<u64>,
-    /// For a delete or a get, whether the key existed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    existed: Option<bool>,
-    /// For a get, the entry after the earlier steps.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    entry: Option<Entry>,
-}
-
-impl StepResult {
-    fn of(step: &DecodedStep, result: &TransactionResult) -> Self {
-        let (created, existed, entry) = match result {
-            TransactionResult::Put { created } => (Some(*created), None, None),
-            TransactionResult::Deleted { existed } => (None, Some(*existed), None),
-            TransactionResult::Got(got) => {
-                (None, Some(got.is_some()), got.as_ref().map(Entry::from))
-            }
-            _ => (None, None, None),
-        };
-        Self { op: step.op, key: EncodedKey::of(&step.key), created, existed, entry }
-    }
-}
-
 /// Execute a transaction
 #[utoipa::path(
     post,
@@ -222,8 +184,10 @@ pub(super) async fn transaction(
     };
     let reply = state.node().kv().transaction(&ns, transaction, within).await?.reply;
     let steps = if reply.succeeded { &then } else { &otherwise };
-    let results =
-        steps.iter().zip(&reply.results).map(|(step, result)| StepResult::of(step, result));
+    let results = steps
+        .iter()
+        .zip(&reply.results)
+        .map(|(step, result)| StepResult::of(&step.borrowed(), result));
     let results = results.collect();
     Ok(Json(TransactionDone { succeeded: reply.succeeded, revision: reply.revision, results }))
 }

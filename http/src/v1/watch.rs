@@ -8,12 +8,9 @@ use axum::response::Response;
 use axum::response::sse::{Event, Sse};
 use futures_util::{StreamExt as _, stream};
 use quorate::access::Right;
-use quorate::watch::{Watch, WatchCursor, WatchError, WatchEvent, WatchOptions};
-use serde::Serialize;
-use utoipa::ToSchema;
+use quorate::watch::{Watch, WatchCursor, WatchError, WatchOptions};
+use quorate_json::{WatchEvent, WatchEventKind as Kind};
 
-use super::binary::EncodedKey;
-use super::entry::Entry;
 use super::params::Within;
 use super::path::{NamespacePath, OrgPath};
 use super::query::Query;
@@ -23,78 +20,6 @@ use crate::state::AppState;
 
 /// How long a watch may take to catch up when the server closes. Connections get two seconds.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The `data` of an event. Its `type` is also the name of the event, and `cursor` its id.
-#[derive(Debug, Serialize, ToSchema)]
-#[schema(as = WatchEvent)]
-struct Data {
-    #[serde(flatten)]
-    kind: Kind,
-    /// Where to resume after this event, such as `17`, or `18.2` within a transaction.
-    cursor: String,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[serde(tag = "type", rename_all = "snake_case")]
-#[schema(as = WatchEventKind)]
-enum Kind {
-    /// A key was set.
-    Put {
-        #[serde(flatten)]
-        entry: Entry,
-    },
-    /// A key was deleted, or has expired.
-    Del {
-        #[serde(flatten)]
-        key: EncodedKey,
-        /// The revision of the change.
-        revision: u64,
-    },
-    /// The watch is up to date.
-    Progress,
-    /// The client reads too slowly. Nothing is lost yet.
-    Lagging {
-        /// The number of revisions after the cursor.
-        behind: u64,
-    },
-    /// The node cannot confirm that it is up to date. Wait for `progress`, or use another node.
-    Stale {
-        /// The cause. The wording may change.
-        message: String,
-    },
-    /// The node no longer has the next changes. This is the last event.
-    Compacted {
-        /// The oldest revision from which this node can serve a watch.
-        oldest: u64,
-    },
-}
-
-impl Kind {
-    /// Returns `None` for an event that this API does not have.
-    fn of(event: WatchEvent) -> Option<Self> {
-        Some(match event {
-            WatchEvent::Change { change, .. } => match &change.entry {
-                Some(entry) => Self::Put { entry: entry.into() },
-                None => Self::Del { key: EncodedKey::of(&change.key), revision: change.revision },
-            },
-            WatchEvent::Progress { .. } => Self::Progress,
-            WatchEvent::Lagging { behind, .. } => Self::Lagging { behind },
-            WatchEvent::Stale { cause, .. } => Self::Stale { message: cause.to_string() },
-            _ => return None,
-        })
-    }
-
-    fn name(&self) -> &'static str {
-        match self {
-            Self::Put { .. } => "put",
-            Self::Del { .. } => "del",
-            Self::Progress => "progress",
-            Self::Lagging { .. } => "lagging",
-            Self::Stale { .. } => "stale",
-            Self::Compacted { .. } => "compacted",
-        }
-    }
-}
 
 /// Watch the changes of keys
 ///
@@ -119,7 +44,7 @@ impl Kind {
             description = "With `false`, the stream ends with the first `progress` event."),
     ),
     responses(
-        (status = 200, body = Data, content_type = "text/event-stream",
+        (status = 200, body = WatchEvent, content_type = "text/event-stream",
             description = "Server-sent events. The schema is that of one event."),
         (status = 410, body = ApiError,
             description = "The history of this node begins at revision `details.oldest`."),
@@ -163,7 +88,7 @@ pub(super) async fn watch_keys(
         let cursor = watch.cursor().to_string();
         let event = Event::default().id(&cursor).event(kind.name());
         Some((
-            event.json_data(Data { kind, cursor }),
+            event.json_data(WatchEvent { kind, cursor }),
             (!is_last).then_some((watch, state, is_closing)),
         ))
     });
@@ -201,7 +126,7 @@ fn cursor(name: &str, bytes: &[u8]) -> Result<WatchCursor, ApiError> {
 
 async fn next(watch: &mut Watch) -> Result<Kind, WatchError> {
     loop {
-        match watch.next().await.map(Kind::of) {
+        match watch.next().await.map(|event| Kind::of(&event)) {
             Ok(Some(kind)) => return Ok(kind),
             Ok(None) => {}
             Err(WatchError::Compacted { oldest, .. }) => return Ok(Kind::Compacted { oldest }),

@@ -5,12 +5,12 @@ use std::time::{Duration, SystemTime};
 
 use quorate::events::limits::TIME_MS_MAX;
 use quorate::events::{Event, Place, Snapshot, Stream};
+use quorate_json::{EncodedValue, StreamHead};
 use serde_json::{Value, json};
 
 use crate::cli::Output;
 use crate::exit::Failure;
-use crate::kv::set_bytes;
-use crate::output::{Stdout, column, output_failure, text_column};
+use crate::output::{Stdout, column, json_with, output_failure, text_column};
 
 /// Buffered standard output.
 pub(super) struct Lines {
@@ -33,7 +33,8 @@ impl Lines {
         events: &[Event],
     ) -> Result<(), Failure> {
         if let Some(Snapshot { upto, data, .. }) = snapshot {
-            let json = || json!({ "stream": stream, "snapshot_upto": upto });
+            let own = json!({ "stream": stream, "snapshot_upto": upto });
+            let json = || json_with(EncodedValue::of(data), own);
             let empty_columns = if self.is_long { "\t\t" } else { "" };
             self.data(json, &format!("snapshot:{upto}{empty_columns}"), data)?;
         }
@@ -48,15 +49,14 @@ impl Lines {
     pub(super) fn stream(&mut self, Stream { name, head, .. }: &Stream) -> Result<(), Failure> {
         let status = head.status.as_ref().map(|status| status.name.as_str());
         let line = match self.output {
-            Output::Json => json!({
-                "stream": name,
-                "last": head.last,
-                "status": status,
-                "status_time": head.status.as_ref().and_then(|status| status.time_ms).map(time),
-                "labels": head.labels,
-                "closed": head.closed_revision().is_some(),
-            })
-            .to_string(),
+            Output::Json => {
+                let own = json!({
+                    "stream": name,
+                    "status_time": head.status.as_ref().and_then(|status| status.time_ms).map(time),
+                    "closed": head.closed_revision().is_some(),
+                });
+                json_with(StreamHead::from(head.clone()), own).to_string()
+            }
             Output::Text => {
                 let labels = head.labels.iter().map(|(label, value)| {
                     format!("\t{}={}", text_column(label), text_column(value))
@@ -80,19 +80,18 @@ impl Lines {
             columns += &format!("\t{time}\t{event_type}");
         }
         let json = || {
-            json!({
+            let own = json!({
                 "stream": stream,
-                "number": event.number,
-                "revision": event.revision,
                 "position": position(event.place()),
                 "time": event.time_ms.map(time),
                 "type": event.event_type,
-            })
+            });
+            json_with(quorate_json::Event::from(event), own)
         };
         self.data(json, &columns, &event.data)
     }
 
-    /// Writes one line: the JSON object or the columns, with the data added.
+    /// Writes one line: the JSON object, or the columns with the data.
     fn data(
         &mut self,
         json: impl FnOnce() -> Value,
@@ -100,11 +99,7 @@ impl Lines {
         data: &[u8],
     ) -> Result<(), Failure> {
         let written = match self.output {
-            Output::Json => {
-                let mut json = json();
-                set_bytes(&mut json, "text", "val", data);
-                writeln!(self.out, "{json}")
-            }
+            Output::Json => writeln!(self.out, "{}", json()),
             Output::Text => {
                 self.out.write_all(&[columns.as_bytes(), b"\t", &column(data), b"\n"].concat())
             }

@@ -91,7 +91,7 @@ fn stock_binary_manages_the_types_of_a_cluster_but_cannot_open_its_data() {
     let listed = stock("type list").out;
     assert!(listed.starts_with("g0\tbank\tversion 1\t1 values\t"), "{listed}");
     let listed = stock("type list -o json").json();
-    assert!(listed["active_version"] == 1 && listed["current"] == true, "{listed}");
+    assert!(listed["active_version"] == 1 && listed["is_current"] == true, "{listed}");
     assert_eq!(stock("type activate bank").out, "activated bank\n");
     refused(&stock("type activate bnak"), 2, &["bnak", "bank"]);
     assert_eq!(stock("backup saved").code, 0);

@@ -1,14 +1,14 @@
-//! A key with its value, as JSON.
+//! Keys and their values.
 
 use quorate::{LogTime, kv};
 use serde::Serialize;
-use utoipa::ToSchema;
 
-use super::binary::{EncodedKey, EncodedValue};
+use crate::{EncodedKey, EncodedValue};
 
 /// A key with its value.
-#[derive(Debug, Serialize, ToSchema)]
-pub(super) struct Entry {
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Entry {
     #[serde(flatten)]
     key: EncodedKey,
     #[serde(flatten)]
