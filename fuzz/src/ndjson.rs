@@ -1,1 +1,1 @@
-../../node/src/ndjson.rs
+../../node/src/keys/ndjson.rs

@@ -12,15 +12,16 @@ use quorate::{Config, Namespaces, Node, StateMachine};
 
 use crate::cli::{Cli, Global};
 use crate::exit::{Exit, Failure};
+use crate::help::definition;
 use crate::invocation::Invocation;
-use crate::kv::close_session;
+use crate::keys::kv::close_session;
 use crate::machine::Machine;
-use crate::open::Opened;
-use crate::runtime::in_runtime;
-use crate::target::{Target, TargetSpec};
+use crate::nodes::open::Opened;
+use crate::nodes::target::{Target, TargetSpec};
+use crate::nodes::within::Within;
+use crate::process::runtime::in_runtime;
 use crate::tasks::Task;
-use crate::within::Within;
-use crate::{definition, dispatch, program};
+use crate::{dispatch, program};
 
 /// Makes a binary the `quorate` command for the types of an application.
 ///

@@ -11,16 +11,18 @@ use quorate::certificate::{FaultModel, Scheme};
 use quorate::watch::{WatchCursor, WatchOptions};
 use quorate::{Config, ConfigError, NodeId, Origin, ShardKey};
 
-use crate::access::arguments::{ACCESS_HELP, AccessCommand};
-use crate::address::NodeAt;
-use crate::backup::arguments::{
-    BACKUP_HELP, BackupArgs, RECOVER_HELP, RESTORE_HELP, RecoverArgs, RestoreArgs,
-};
 use crate::events::arguments::EventsCommand;
 use crate::exit::{EXIT_HELP, Failure};
-use crate::lock_args::{ELECT_HELP, ElectArgs, LEASE_HELP, LOCK_HELP, LeaseCommand, LockCommand};
+use crate::locks::lock_args::{
+    ELECT_HELP, ElectArgs, LEASE_HELP, LOCK_HELP, LeaseCommand, LockCommand,
+};
 use crate::machine::Machine;
-use crate::namespace_args::{NAMESPACE_HELP, NamespaceCommand};
+use crate::nodes::address::NodeAt;
+use crate::operating::access::arguments::{ACCESS_HELP, AccessCommand};
+use crate::operating::namespace_args::{NAMESPACE_HELP, NamespaceCommand};
+use crate::stored_data::backup::arguments::{
+    BACKUP_HELP, BackupArgs, RECOVER_HELP, RESTORE_HELP, RecoverArgs, RestoreArgs,
+};
 
 /// Replicated key-value store, locks and events with pluggable consensus
 #[derive(Debug, Parser)]
@@ -618,7 +620,7 @@ pub(crate) struct InitClusterArgs {
     #[arg(long, value_delimiter = ',', value_name = "NAME,..", default_value = "client")]
     pub(crate) clients: Vec<String>,
     /// Further names under which HTTP clients reach every node, such as that of a load balancer
-    #[arg(long, value_delimiter = ',', value_name = "HOST,..", value_parser = crate::address::host_name)]
+    #[arg(long, value_delimiter = ',', value_name = "HOST,..", value_parser = crate::nodes::address::host_name)]
     pub(crate) http_hosts: Vec<String>,
 }
 

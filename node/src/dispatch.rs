@@ -11,18 +11,23 @@ use crate::cli::{
     ValidatorCommand,
 };
 use crate::exit::{Exit, Failure};
-use crate::namespace_args::NamespaceCommand;
-use crate::progress::Progress;
-use crate::runtime::{in_node_runtime, in_runtime};
-use crate::target::TargetSpec;
+use crate::help::manual;
+use crate::keys::{bench, export, import, kv, proof, txn, watch};
+use crate::locks::{elect, lease, lock, watchdog};
+use crate::nodes::target::TargetSpec;
+use crate::nodes::within::Within;
+use crate::operating::namespace_args::NamespaceCommand;
+use crate::operating::{access, member, namespace, status, types};
+use crate::process::runtime::{in_node_runtime, in_runtime};
+use crate::process::signals;
+use crate::quorum::{audit, validator};
+use crate::running::{config_command, dev, kill_leader, serve};
+use crate::setup::{certs, init_cluster};
+use crate::stored_data::{backup, driver_command, recover, rehearse, restore, verify};
 use crate::tasks::Task;
-use crate::within::Within;
-use crate::{
-    access, audit, backup, bench, certs, config_command, dev, driver_command, elect, events,
-    export, import, init_cluster, kill_leader, kv, lease, lock, manual, member, namespace, output,
-    program, proof, recover, rehearse, restore, serve, signals, status, stderr, txn, types,
-    validator, verify, watch, watchdog,
-};
+use crate::terminal::progress::Progress;
+use crate::terminal::{output, stderr};
+use crate::{events, program};
 
 /// Raises the open file limit to its maximum. Each group keeps a checkpoint open, and the default
 /// limit is often 1,024.
@@ -48,9 +53,9 @@ pub(crate) fn in_process(
     let log = stderr::log_layer(global.verbose, matches!(stock, Some(Command::Serve(_))));
     let subscriber = tracing_subscriber::registry().with(log);
     #[cfg(feature = "opentelemetry")]
-    let exporter = crate::otlp::Exporter::from_env();
+    let exporter = crate::process::otlp::Exporter::from_env();
     #[cfg(feature = "opentelemetry")]
-    let subscriber = subscriber.with(exporter.as_ref().map(crate::otlp::Exporter::layer));
+    let subscriber = subscriber.with(exporter.as_ref().map(crate::process::otlp::Exporter::layer));
     // The application may have its own subscriber.
     let _ = subscriber.try_init();
     match signals::survive_file_size_limit().map_err(Failure::service).and_then(|()| run()) {

@@ -19,10 +19,10 @@ use self::calls::{Calls, problem};
 use self::lines::Lines;
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
-use crate::kv::{close_session, standard_input};
-use crate::output::print_done;
-use crate::target::TargetSpec;
-use crate::within::Within;
+use crate::keys::kv::{close_session, standard_input};
+use crate::nodes::target::TargetSpec;
+use crate::nodes::within::Within;
+use crate::terminal::output::print_done;
 
 pub(crate) async fn run(
     spec: TargetSpec,

@@ -7,8 +7,8 @@ use quorate::state::{Replicated, State};
 use quorate::{Client, Kv, Namespaces, Node, Replicator, ShardKey};
 
 use crate::cli::Output;
-use crate::target::Target;
-use crate::within::Within;
+use crate::nodes::target::Target;
+use crate::nodes::within::Within;
 
 /// The target and the options of an [application's command](crate::App::commands).
 ///

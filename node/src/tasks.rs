@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use tokio::task::JoinSet;
 
-use crate::open::Opened;
+use crate::nodes::open::Opened;
 
 /// Starts a task on a node. The task fails with a message.
 pub(crate) type Task =

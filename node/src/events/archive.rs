@@ -13,10 +13,10 @@ use super::calls::{Calls, REPEAT, problem};
 use super::lines::Lines;
 use super::object_archive::ObjectArchive;
 use crate::cli::Output;
-use crate::escape::last_argument;
 use crate::exit::{Exit, Failure};
-use crate::output::{print_done, text_column};
-use crate::stderr::eprint_line;
+use crate::terminal::escape::last_argument;
+use crate::terminal::output::{print_done, text_column};
+use crate::terminal::stderr::eprint_line;
 
 /// How long `--follow` pauses after a failure.
 const FAILURE_PAUSE: Duration = Duration::from_secs(1);

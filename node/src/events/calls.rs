@@ -9,11 +9,11 @@ use quorate::shard::Refusal;
 use quorate::{ReadError, SessionError};
 
 use crate::cli::Output;
-use crate::cluster_status::status_hint;
 use crate::exit::{Exit, Failure};
-use crate::kv::{read_options, write_failure};
-use crate::target::Target;
-use crate::within::Within;
+use crate::keys::kv::{read_options, write_failure};
+use crate::nodes::cluster_status::status_hint;
+use crate::nodes::target::Target;
+use crate::nodes::within::Within;
 
 pub(super) struct Calls<'a> {
     pub(super) target: &'a Target,

@@ -13,8 +13,8 @@ use super::arguments::{EventsFollowArgs, EventsGroupsArgs};
 use super::calls::{Calls, REPEAT, problem};
 use super::lines::{Lines, position};
 use crate::exit::{Exit, Failure};
-use crate::output::{print_as, print_done, text_column};
-use crate::stderr::eprint_line;
+use crate::terminal::output::{print_as, print_done, text_column};
+use crate::terminal::stderr::eprint_line;
 
 /// How long a node may hold a request while it has no events.
 const WAIT: Duration = Duration::from_secs(5);

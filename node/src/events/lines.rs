@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cli::Output;
 use crate::exit::Failure;
-use crate::output::{Stdout, column, json_with, output_failure, text_column};
+use crate::terminal::output::{Stdout, column, json_with, output_failure, text_column};
 
 /// Buffered standard output.
 pub(super) struct Lines {

@@ -1,0 +1,249 @@
+//! `quorate bench`: measures throughput and latency as clients see them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use hdrhistogram::Histogram;
+use quorate::kv::{PutOptions, ReadOptions};
+use quorate::{Kv, Session, ShardKey, Status};
+use serde_json::json;
+use tokio::task::JoinSet;
+
+use crate::cli::{BenchArgs, Output};
+use crate::exit::{Exit, Failure, is_forbidden};
+use crate::nodes::target::{Target, TargetSpec};
+use crate::nodes::within::Within;
+use crate::terminal::output::print_as;
+use crate::terminal::stderr::eprint_line;
+
+/// Callers per session. While one caller is delayed, the others must not exhaust the session's
+/// limit of unsettled serials.
+const SESSION_CALLERS: usize = 32;
+
+/// How long a call may take before it counts as failed.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Upper bound of the histogram. Higher latencies are recorded as this value.
+const LATENCY_MAX_US: u64 = 60_000_000;
+
+/// Maximum number of errors to print. Further errors are only counted.
+const PROBLEMS_SHOWN_MAX: u64 = 3;
+
+pub(crate) async fn run(
+    spec: TargetSpec,
+    arguments: &BenchArgs,
+    within: Within,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let target = spec.open().await?;
+    let result = measure(&target, arguments, within.or(CALL_TIMEOUT), output).await;
+    target.close(result).await
+}
+
+async fn measure(
+    target: &Target,
+    arguments: &BenchArgs,
+    within: Duration,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let run = Arc::new(Run {
+        arguments: arguments.clone(),
+        within,
+        begun: Instant::now(),
+        stopped: AtomicBool::new(false),
+        failed: AtomicU64::new(0),
+    });
+    let mut callers = JoinSet::new();
+    let mut kv = target.kv().clone();
+    for number in 0..arguments.clients {
+        if number > 0 && number % SESSION_CALLERS == 0 {
+            let session = Session::new(target.kv_replicator()).map_err(Failure::service)?;
+            kv = Kv::with_reads(Arc::new(session), Arc::clone(kv.reads()));
+        }
+        callers.spawn(Arc::clone(&run).call(kv.clone()));
+    }
+    // A caller returns early only if it lacks a right.
+    if let Ok(Some(denied)) = tokio::time::timeout(arguments.time, callers.join_next()).await {
+        denied.map_err(Failure::service)??;
+    }
+    run.stopped.store(true, Ordering::Relaxed);
+    let mut whole = Measured::new();
+    while let Some(measured) = callers.join_next().await {
+        whole.add(&measured.map_err(Failure::service)??);
+    }
+    let elapsed = run.begun.elapsed();
+    let failed = run.failed.load(Ordering::Relaxed);
+    let status = target.replicator().status();
+    print_as(
+        output,
+        || as_json(&whole, arguments, &status, elapsed, failed),
+        || as_text(&whole, arguments, &status, elapsed, failed),
+    )?;
+    Ok(if failed == 0 { Exit::Done } else { Exit::Problems })
+}
+
+/// State shared by all callers.
+#[derive(Debug)]
+struct Run {
+    arguments: BenchArgs,
+    within: Duration,
+    begun: Instant,
+    stopped: AtomicBool,
+    failed: AtomicU64,
+}
+
+impl Run {
+    /// Sends one call at a time until the run ends.
+    async fn call(self: Arc<Self>, kv: Kv) -> Result<Measured, Failure> {
+        let BenchArgs { keys, value_bytes, reads, .. } = self.arguments;
+        let shard = ShardKey::new("quorate", "bench").expect("both names are valid");
+        let value = vec![b'x'; value_bytes];
+        let mut measured = Measured::new();
+        while !self.stopped.load(Ordering::Relaxed) {
+            let key = format!("{:012}", fastrand::u64(0..keys));
+            let began = Instant::now();
+            let problem = if fastrand::u8(0..100) < reads {
+                let options = ReadOptions::default().within(self.within);
+                let got = kv.get(&shard, key.as_bytes(), options).await;
+                got.err().map(|error| error.to_string())
+            } else {
+                let options = PutOptions::default().within(self.within);
+                let put = kv.put(&shard, key.as_bytes(), &value, options).await;
+                put.err().map(|error| error.to_string())
+            };
+            match problem {
+                None => measured.answered(self.begun, began),
+                Some(problem) if is_forbidden(&problem) => return Err(Failure::service(problem)),
+                Some(problem) => {
+                    if self.failed.fetch_add(1, Ordering::Relaxed) < PROBLEMS_SHOWN_MAX {
+                        eprint_line(&format!("{problem}\n"));
+                    }
+                    // Avoid a busy loop while the cluster is unreachable.
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            }
+        }
+        Ok(measured)
+    }
+}
+
+/// Measurements of one or more callers.
+#[derive(Debug)]
+struct Measured {
+    /// Microseconds from call to answer.
+    latency: Histogram<u64>,
+    /// Distinct arrival times of answers, in milliseconds since the start.
+    moments: Vec<u64>,
+}
+
+impl Measured {
+    fn new() -> Self {
+        let latency = Histogram::new_with_bounds(1, LATENCY_MAX_US, 3);
+        let latency = latency.expect("the bounds and precision are valid");
+        Self { latency, moments: Vec::new() }
+    }
+
+    fn answered(&mut self, begun: Instant, began: Instant) {
+        self.latency.saturating_record(micros(began.elapsed()));
+        let moment = micros(begun.elapsed()) / 1000;
+        if self.moments.last() != Some(&moment) {
+            self.moments.push(moment);
+        }
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.latency.add(&other.latency).expect("both have the same bounds");
+        self.moments.extend(&other.moments);
+    }
+
+    /// The longest time without any answer.
+    fn longest_gap(&self) -> Duration {
+        let mut moments = self.moments.clone();
+        moments.sort_unstable();
+        let gaps = moments.windows(2).map(|pair| pair[1] - pair[0]);
+        Duration::from_millis(gaps.max().unwrap_or(0))
+    }
+
+    fn at(&self, quantile: f64) -> Duration {
+        Duration::from_micros(self.latency.value_at_quantile(quantile))
+    }
+}
+
+fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
+}
+
+fn as_json(
+    measured: &Measured,
+    arguments: &BenchArgs,
+    status: &Status,
+    elapsed: Duration,
+    failed: u64,
+) -> serde_json::Value {
+    let calls = measured.latency.len();
+    json!({
+        "driver": status.driver,
+        "durability": status.durability,
+        "clients": arguments.clients,
+        "value_bytes": arguments.value_bytes,
+        "reads_percent": arguments.reads,
+        "seconds": elapsed.as_secs_f64(),
+        "answered": calls,
+        "failed": failed,
+        "per_second": calls as f64 / elapsed.as_secs_f64(),
+        "latency_us": {
+            "p50": micros(measured.at(0.5)),
+            "p99": micros(measured.at(0.99)),
+            "p999": micros(measured.at(0.999)),
+            "max": measured.latency.max(),
+        },
+        "longest_gap_ms": measured.longest_gap().as_millis(),
+    })
+}
+
+fn as_text(
+    measured: &Measured,
+    arguments: &BenchArgs,
+    status: &Status,
+    elapsed: Duration,
+    failed: u64,
+) -> String {
+    let calls = measured.latency.len();
+    let max = Duration::from_micros(measured.latency.max());
+    format!(
+        "driver       {}, durability {}\n\
+         calls        {} clients, {} % reads, values of {} bytes, {} keys\n\
+         answered     {calls} in {:.1} s, {:.0} a second; {failed} failed\n\
+         latency      p50 {:.1?}, p99 {:.1?}, p99.9 {:.1?}, max {max:.1?}\n\
+         longest gap  {:?} without an answer",
+        status.driver,
+        status.durability,
+        arguments.clients,
+        arguments.reads,
+        arguments.value_bytes,
+        arguments.keys,
+        elapsed.as_secs_f64(),
+        calls as f64 / elapsed.as_secs_f64(),
+        measured.at(0.5),
+        measured.at(0.99),
+        measured.at(0.999),
+        measured.longest_gap(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn longest_gap_considers_all_callers() {
+        let mut one = Measured::new();
+        one.moments = vec![0, 10, 100];
+        let mut two = Measured::new();
+        two.moments = vec![5, 70];
+        one.add(&two);
+        assert_eq!(one.longest_gap(), Duration::from_millis(60));
+        assert_eq!(Measured::new().longest_gap(), Duration::ZERO);
+    }
+}

@@ -1,0 +1,143 @@
+//! `quorate export`: the live keys as lines that `import` reads, in byte order.
+
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+
+use quorate::kv::{Entry, OrgPage, OrgReadOptions, ReadOptions, Scan};
+use quorate::{Kv, ShardKey};
+
+use crate::cli::ExportArgs;
+use crate::exit::{Exit, Failure};
+use crate::keys::kv::read_failure;
+use crate::keys::ndjson;
+use crate::nodes::target::TargetSpec;
+use crate::nodes::within::Within;
+use crate::operating::status;
+use crate::process::signals::{Signals, Stop};
+use crate::terminal::output::{Stdout, output_failure};
+use crate::terminal::output_file::{Access, OutputFile};
+use crate::terminal::progress;
+use crate::terminal::stderr::eprint_line;
+
+pub(crate) async fn run(
+    spec: TargetSpec,
+    arguments: &ExportArgs,
+    within: Within,
+) -> Result<Exit, Failure> {
+    let target = spec.open_existing().await?;
+    let kv = target.kv();
+    let options = &OrgReadOptions::default().within(within.time());
+    let result = match &arguments.out {
+        None => to(kv, arguments, options, &mut Stdout::new()).await.map_err(Stop::Failed),
+        Some(path) => to_file(kv, arguments, options, path).await,
+    };
+    Stop::conclude(&target, result).await
+}
+
+async fn to_file(
+    kv: &Kv,
+    arguments: &ExportArgs,
+    options: &OrgReadOptions,
+    path: &Path,
+) -> Result<Exit, Stop> {
+    let named = |error: io::Error| Failure::usage(format!("{}: {error}", path.display()));
+    let output = OutputFile::create(path, Access::Public).map_err(named)?;
+    // Signals are caught to remove the temporary file. A write to a pipe can block, and would
+    // delay them forever.
+    let mut signals = match output.is_direct() {
+        true => Signals::default(),
+        false => Signals::terminating().map_err(Failure::service)?,
+    };
+    let exported = signals.interrupt(to(kv, arguments, options, &mut output.file())).await;
+    let exit = exported.map_err(Stop::Signalled)??;
+    output.commit().map_err(named)?;
+    Ok(exit)
+}
+
+async fn to(
+    kv: &Kv,
+    arguments: &ExportArgs,
+    options: &OrgReadOptions,
+    out: &mut dyn Write,
+) -> Result<Exit, Failure> {
+    let mut export = Export { kv, options, out: BufWriter::new(out), keys: 0, exit: Exit::Done };
+    if let Some(shard) = &arguments.namespace {
+        export.namespace(shard).await?;
+    } else if let Some(org) = &arguments.org {
+        export.org(org, Scan::all()).await?;
+    } else {
+        export.all().await?;
+    }
+    export.out.flush().map_err(output_failure)?;
+    Ok(export.exit)
+}
+
+struct Export<'a> {
+    kv: &'a Kv,
+    options: &'a OrgReadOptions,
+    out: BufWriter<&'a mut dyn Write>,
+    keys: usize,
+    exit: Exit,
+}
+
+impl Export<'_> {
+    async fn all(&mut self) -> Result<(), Failure> {
+        let mut last: Option<String> = None;
+        loop {
+            let batch = self.kv.scan_orgs(last.as_deref(), self.options.within).await;
+            let batch = batch.map_err(|error| read_failure(self.kv, error))?;
+            if batch.is_empty() {
+                return Ok(());
+            }
+            for (org, page) in batch {
+                if let Some(rest) = self.write_page(page)? {
+                    self.org(&org, rest).await?;
+                }
+                last = Some(org);
+            }
+        }
+    }
+
+    async fn org(&mut self, org: &str, mut scan: Scan) -> Result<(), Failure> {
+        loop {
+            let page = self.kv.scan_org(org, &scan, self.options.clone()).await;
+            let page = page.map_err(|error| read_failure(self.kv, error))?;
+            let Some(rest) = self.write_page(page)? else { return Ok(()) };
+            scan = rest;
+        }
+    }
+
+    /// Writes a page, and returns the scan of the rest of its organisation, if there is any.
+    fn write_page(&mut self, page: OrgPage) -> Result<Option<Scan>, Failure> {
+        page.parts.iter().try_for_each(|part| self.write(&part.shard, &part.entries))?;
+        Ok(page.next.map(|next| Scan::all().after(next)))
+    }
+
+    async fn namespace(&mut self, shard: &ShardKey) -> Result<(), Failure> {
+        let mut scan = Scan::all();
+        loop {
+            let options = ReadOptions::default().within(self.options.within);
+            let page = self.kv.scan(shard, &scan, options).await;
+            let page = page.map_err(|error| read_failure(self.kv, error))?;
+            self.write(shard, &page.entries)?;
+            let Some(next) = page.next else { return Ok(()) };
+            scan = scan.after(next);
+        }
+    }
+
+    fn write(&mut self, shard: &ShardKey, entries: &[Entry]) -> Result<(), Failure> {
+        for entry in entries {
+            let Ok(key) = std::str::from_utf8(&entry.key) else {
+                let key = quorate::certificate::hex(&entry.key);
+                eprint_line(&format!("{shard}: skipped key 0x{key}, which is not UTF-8\n"));
+                self.exit = Exit::Problems;
+                continue;
+            };
+            writeln!(self.out, "{}", ndjson::canonical(shard, key, &entry.value))
+                .map_err(output_failure)?;
+        }
+        self.keys += entries.len();
+        progress::report(format_args!("{} keys, now in {shard}", self.keys));
+        Ok(())
+    }
+}

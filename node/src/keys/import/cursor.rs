@@ -1,0 +1,94 @@
+//! Reads a file byte by byte, and knows the line and column.
+
+use std::io::{self, BufRead};
+
+use crate::keys::ndjson::BadLine;
+
+/// A line and a byte column, both starting at 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Location {
+    pub(super) line: u64,
+    pub(super) column: Option<usize>,
+}
+
+impl Location {
+    pub(super) const fn of_line(line: u64) -> Self {
+        Self { line, column: None }
+    }
+
+    pub(super) fn problem(self, reason: impl Into<String>) -> BadLine {
+        BadLine { line: self.line, column: self.column, reason: reason.into() }
+    }
+}
+
+/// Why the rest of a file cannot be read.
+#[derive(Debug)]
+pub(super) enum Unreadable {
+    Io(io::Error),
+    /// The end of a record is in doubt, and so are all later records.
+    Malformed(BadLine),
+}
+
+impl From<io::Error> for Unreadable {
+    fn from(error: io::Error) -> Self {
+        Self::Io(error)
+    }
+}
+
+impl From<BadLine> for Unreadable {
+    fn from(problem: BadLine) -> Self {
+        Self::Malformed(problem)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Cursor<R> {
+    reader: R,
+    line: u64,
+    column: usize,
+    bytes: u64,
+}
+
+impl<R: BufRead> Cursor<R> {
+    pub(super) const fn new(reader: R) -> Self {
+        Self { reader, line: 1, column: 1, bytes: 0 }
+    }
+
+    /// Returns the location of the next byte.
+    pub(super) const fn location(&self) -> Location {
+        Location { line: self.line, column: Some(self.column) }
+    }
+
+    /// Returns the number of bytes read.
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn peek(&mut self) -> io::Result<Option<u8>> {
+        Ok(self.reader.fill_buf()?.first().copied())
+    }
+
+    /// Consumes a byte. A line ends with LF, CRLF or CR.
+    pub(super) fn next(&mut self) -> io::Result<Option<u8>> {
+        let Some(byte) = self.peek()? else { return Ok(None) };
+        self.reader.consume(1);
+        self.bytes += 1;
+        self.column += 1;
+        if byte == b'\n' || (byte == b'\r' && self.peek()? != Some(b'\n')) {
+            (self.line, self.column) = (self.line + 1, 1);
+        }
+        Ok(Some(byte))
+    }
+
+    /// Consumes the next byte if it is `byte`.
+    pub(super) fn skip(&mut self, byte: u8) -> io::Result<bool> {
+        Ok(self.peek()? == Some(byte) && self.next()?.is_some())
+    }
+
+    pub(super) fn skip_while(&mut self, is_skipped: impl Fn(u8) -> bool) -> io::Result<()> {
+        while self.peek()?.is_some_and(&is_skipped) {
+            self.next()?;
+        }
+        Ok(())
+    }
+}

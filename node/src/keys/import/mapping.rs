@@ -1,0 +1,217 @@
+//! Turns the objects and rows of a file into operations.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate::ShardKey;
+use quorate::ndjson::json_reason;
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
+
+use super::json_array::minified;
+use crate::cli::ImportArgs;
+use crate::keys::ndjson::{self, Line};
+
+/// The columns of a file of operations. The first three are required.
+const OPERATION_COLUMNS: [&str; 6] = ["org", "ns", "key", "op", "text", "val"];
+
+/// What the records of a file mean.
+#[derive(Clone, Debug)]
+pub(super) enum Mapping {
+    /// Each record is an operation with the fields that `export` writes.
+    Operations,
+    /// Each record is put into `shard`, under the content of its field `key`.
+    Records {
+        shard: ShardKey,
+        key: String,
+        /// The field to store. `None` stores the whole record as a JSON object.
+        value: Option<String>,
+    },
+}
+
+impl Mapping {
+    pub(super) fn of(arguments: &ImportArgs) -> Self {
+        match (arguments.into.clone(), arguments.key.clone()) {
+            (Some(shard), Some(key)) => {
+                Self::Records { shard, key, value: arguments.value.clone() }
+            }
+            _ => Self::Operations,
+        }
+    }
+
+    /// Converts a JSON text.
+    pub(super) fn object(&self, json: &[u8]) -> Result<Line, String> {
+        if !json.trim_ascii_start().starts_with(b"{") {
+            return Err("expected a JSON object".into());
+        }
+        let Self::Records { shard, key, value } = self else {
+            return ndjson::parse(json, 0).map_err(|bad| bad.reason);
+        };
+        // Raw values keep the digits of numbers that a float cannot hold.
+        let fields: BTreeMap<String, &RawValue> =
+            serde_json::from_slice(json).map_err(|error| json_reason(&error))?;
+        let field = |name: &String| {
+            fields.get(name).map(|raw| raw.get()).ok_or_else(|| format!("missing field `{name}`"))
+        };
+        let text = |raw: &str| serde_json::from_str::<String>(raw).map_err(|it| json_reason(&it));
+        let key = match field(key)? {
+            raw if raw.starts_with('"') => text(raw)?,
+            raw if raw.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => {
+                raw.to_owned()
+            }
+            _ => return Err(format!("the key `{key}` must be a string or a number")),
+        };
+        let value = match value.as_ref().map(field).transpose()? {
+            Some(raw) if raw.starts_with('"') => text(raw)?.into_bytes(),
+            Some(raw) => minified(raw.as_bytes()),
+            None => minified(json),
+        };
+        Ok(Line { shard: shard.clone(), key, value: Some(value) })
+    }
+
+    /// Checks the header of a CSV file, and returns the names of its columns.
+    pub(super) fn columns(&self, header: &[String]) -> Result<Vec<String>, String> {
+        let mut names: Vec<_> = header.iter().map(|name| name.trim().to_owned()).collect();
+        let (required, advice) = match self {
+            Self::Operations => {
+                names.iter_mut().for_each(|name| name.make_ascii_lowercase());
+                let advice =
+                    "for any other table, name its namespace and key with --into and --key";
+                (OPERATION_COLUMNS[..3].to_vec(), advice)
+            }
+            Self::Records { key, value, .. } => {
+                let required = std::iter::once(key).chain(value).map(String::as_str);
+                (
+                    required.collect(),
+                    "check --key and --value, and put a blank line between a title and the header",
+                )
+            }
+        };
+        if let Some(missing) = required.iter().find(|name| position(&names, name).is_none()) {
+            let found: String = names.join(", ").chars().take(200).collect();
+            return Err(format!("the header has no column `{missing}`, only {found:?}; {advice}"));
+        }
+        let mut seen = BTreeSet::new();
+        for name in names.iter().filter(|name| !name.is_empty()) {
+            if !seen.insert(name) {
+                return Err(format!("the header has the column {name:?} twice"));
+            }
+            if matches!(self, Self::Operations) && !OPERATION_COLUMNS.contains(&name.as_str()) {
+                let expected = OPERATION_COLUMNS.join(", ");
+                return Err(format!("unknown column {name:?}; expected {expected}; {advice}"));
+            }
+        }
+        Ok(names)
+    }
+
+    /// Converts a row of a CSV file with these `columns`.
+    pub(super) fn row(&self, columns: &[String], fields: &[String]) -> Result<Line, String> {
+        // Spreadsheets add empty columns, to some rows or to all.
+        let named = columns.iter().rposition(|name| !name.is_empty()).map_or(0, |last| last + 1);
+        let is_unnamed = |at: usize| columns.get(at).is_none_or(String::is_empty);
+        if fields.len() < named {
+            return Err(format!("has {} fields, but the header has {named}", fields.len()));
+        }
+        if let Some(at) = (0..fields.len()).find(|at| is_unnamed(*at) && !fields[*at].is_empty()) {
+            return Err(format!(
+                "field {} has no name in the header; name it, or quote a field that contains the \
+                 delimiter",
+                at + 1
+            ));
+        }
+        let field = |name: &str| position(columns, name).map(|at| fields[at].as_str());
+        let Self::Records { shard, key, value } = self else {
+            return self.object(operation(field).to_string().as_bytes());
+        };
+        let required = |name: &str| field(name).expect("the header was checked").to_owned();
+        let value = match value {
+            Some(value) => required(value),
+            None => {
+                // A `Map` would sort the columns.
+                let pairs = columns.iter().zip(fields).filter(|(name, _)| !name.is_empty());
+                let quoted = |text: &String| Value::from(text.as_str());
+                let pairs = pairs.map(|(name, text)| format!("{}:{}", quoted(name), quoted(text)));
+                format!("{{{}}}", pairs.collect::<Vec<_>>().join(","))
+            }
+        };
+        Ok(Line { shard: shard.clone(), key: required(key), value: Some(value.into_bytes()) })
+    }
+}
+
+/// Finds a column by its exact name, or else regardless of case.
+fn position(columns: &[String], name: &str) -> Option<usize> {
+    let exact = columns.iter().position(|column| column == name);
+    let found = exact.or_else(|| columns.iter().position(|it| it.eq_ignore_ascii_case(name)));
+    found.filter(|_| !name.is_empty())
+}
+
+/// Returns a row as the JSON object of its operation. CSV cannot omit a field, so an empty one
+/// counts as omitted, unless it is the value of a put.
+fn operation<'a>(field: impl Fn(&str) -> Option<&'a str>) -> Value {
+    let op = field("op").filter(|op| !op.is_empty()).unwrap_or("put");
+    let mut object = Map::from_iter([("op".to_owned(), op.into())]);
+    for name in ["org", "ns", "key", "text", "val"] {
+        let is_kept = |text: &&str| !text.is_empty() || OPERATION_COLUMNS[..3].contains(&name);
+        object.extend(field(name).filter(is_kept).map(|text| (name.to_owned(), text.into())));
+    }
+    let has_value_column = field("text").or_else(|| field("val")).is_some();
+    if op == "put" && has_value_column && !object.contains_key("val") {
+        object.entry("text").or_insert_with(|| "".into());
+    }
+    object.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn records(value: Option<&str>) -> Mapping {
+        let shard = ShardKey::new("o", "n").unwrap();
+        Mapping::Records { shard, key: "id".into(), value: value.map(String::from) }
+    }
+
+    fn shown(line: Result<Line, String>) -> String {
+        let text = |line: Line| match line.value {
+            Some(value) => format!("{}={}", line.key, String::from_utf8(value).unwrap()),
+            None => format!("del {}", line.key),
+        };
+        line.map_or_else(|reason| reason, text)
+    }
+
+    fn row(mapping: &Mapping, header: &str, row: &str) -> String {
+        let split = |text: &str| text.split(',').map(String::from).collect::<Vec<_>>();
+        shown(mapping.columns(&split(header)).and_then(|names| mapping.row(&names, &split(row))))
+    }
+
+    #[test]
+    fn objects_keep_their_numbers_and_their_order() {
+        let json = br#"{ "z": 1.50, "id": 123456789012345678901234567890, "a": "\u00fc x" }"#;
+        let id = "123456789012345678901234567890";
+        let whole = format!(r#"{id}={{"z":1.50,"id":{id},"a":"\u00fc x"}}"#);
+        assert_eq!(shown(records(None).object(json)), whole);
+        assert_eq!(shown(records(Some("a")).object(json)), format!("{id}=ü x"));
+        assert_eq!(shown(records(Some("b")).object(json)), "missing field `b`");
+        assert!(shown(records(None).object(br#"{"id":null}"#)).contains("a string or a number"));
+    }
+
+    #[test]
+    fn rows_become_records_or_operations() {
+        let (whole, operations) = (&records(None), &Mapping::Operations);
+        for (mapping, header, fields, expected) in [
+            (whole, "z, ID ,", "1,007,,", r#"007={"z":"1","ID":"007"}"#),
+            (&records(Some("z")), "z,id", "1,7", "7=1"),
+            (whole, "id,z", "7", "has 1 fields, but the header has 2"),
+            (whole, "id,z", "7,1,5", "field 3 has no name in the header"),
+            (whole, "id,z,z", "", "the header has the column \"z\" twice"),
+            (whole, "Report", "", "the header has no column `id`"),
+            (operations, "Org,NS,key,text", "o,n,k,", "k="),
+            (operations, "org,ns,op,key,text,val", "o,n,,k,,aGk=", "k=hi"),
+            (operations, "org,ns,op,key,text,val", "o,n,del,k,,", "del k"),
+            (operations, "org,ns,key", "o,n,k", "a put needs `val`"),
+            (operations, "org,ns,key,ttl", "", "unknown column \"ttl\""),
+        ] {
+            let found = row(mapping, header, fields);
+            let is_exact = found == expected;
+            assert!(is_exact || !expected.contains('=') && found.starts_with(expected), "{found}");
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Converts import lines to key-value operations, and interprets their replies.
+
+use quorate::access::DenialKind;
+use quorate::kv::Op;
+use quorate::limits::FRAME_BYTES_MAX;
+use quorate::{Bytes, Reply, kv};
+
+use crate::exit::denial;
+use crate::keys::ndjson::Line;
+
+/// Returns the frame payload for a line.
+///
+/// # Errors
+///
+/// The operation is invalid in any state, or does not fit into a frame.
+pub(crate) fn encode(line: &Line) -> Result<Bytes, String> {
+    let key = line.key.as_bytes();
+    let op = match &line.value {
+        Some(value) => Op::put(key, value),
+        None => Op::delete(key),
+    };
+    op.check().map_err(|refusal| refusal.to_string())?;
+    let payload = op.encode();
+    if payload.len() > FRAME_BYTES_MAX {
+        return Err(format!(
+            "its frame would have {} bytes, at most {FRAME_BYTES_MAX} are allowed",
+            payload.len()
+        ));
+    }
+    Ok(payload)
+}
+
+/// Why the state refused an accepted frame, if it did and the reply is known.
+pub(crate) fn refusal(reply: &Reply) -> Option<String> {
+    match kv::Reply::decode(reply.bytes()?) {
+        Ok(kv::Reply::Refused(refusal)) => Some(refusal.to_string()),
+        Ok(_) => None,
+        Err(error) => Some(error.to_string()),
+    }
+}
+
+/// Returns whether a later attempt may succeed where one was refused for `reason`.
+pub(crate) fn is_rate_limit(reason: &str) -> bool {
+    denial(reason).is_some_and(|denial| denial.kind == DenialKind::RateLimit)
+}

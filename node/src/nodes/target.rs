@@ -1,0 +1,172 @@
+//! The target of a command: a node opened in this process, or a remote cluster.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate::tls::CertificateInfo;
+use quorate::{Client, ClientConfig, ClientError, Config, Kv, Replicator};
+
+use crate::cli::Global;
+use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
+use crate::nodes::open::{self, Opened};
+
+/// The configuration of a target that is not open yet.
+#[derive(Debug)]
+pub(crate) enum TargetSpec {
+    /// A data directory, opened by a node in this process.
+    Local(Box<Config>, Machine),
+    /// A running cluster.
+    Remote(Box<ClientConfig>),
+}
+
+impl TargetSpec {
+    /// Selects the target from the global options.
+    ///
+    /// # Errors
+    ///
+    /// A configuration is invalid, or `--connect` is combined with an option for a local node.
+    pub(crate) fn of(global: &Global) -> Result<Self, Failure> {
+        let Some(file) = &global.connect else {
+            let config = global.config().map_err(Failure::usage)?;
+            return Ok(Self::Local(Box::new(config), global.machine.clone()));
+        };
+        let local_flags = [
+            ("--data-dir", global.data_dir.is_some()),
+            ("--driver", global.driver.is_some()),
+            ("--durability", global.durability.is_some()),
+            ("--no-create", global.no_create),
+        ];
+        if let Some((flag, _)) = local_flags.iter().find(|(_, is_set)| *is_set) {
+            return Err(Failure::usage(format!(
+                "{flag} cannot be used with --connect (or QUORATE_CONNECT); omit one of them"
+            )));
+        }
+        if is_address(file) && !file.exists() {
+            return Err(Failure::usage(format!(
+                "--connect takes a client's configuration file, not an address such as {}; the \
+                 file names the nodes and the client's TLS certificate. `quorate init-cluster` \
+                 creates it as DIR/client/client.toml, and `quorate dev` as \
+                 quorate-dev/client/client.toml",
+                file.display()
+            )));
+        }
+        Ok(Self::Remote(Box::new(ClientConfig::from_file(file).map_err(failure)?)))
+    }
+
+    /// Opens the node, or connects to the cluster, for a command that needs [`Target::kv`].
+    pub(crate) async fn open(self) -> Result<Target, Failure> {
+        self.with_shards()?.open_any().await
+    }
+
+    /// Like `open`, but reports a missing data directory instead of creating it.
+    pub(crate) async fn open_existing(self) -> Result<Target, Failure> {
+        self.with_shards()?.open_any_existing().await
+    }
+
+    fn with_shards(self) -> Result<Self, Failure> {
+        match self {
+            Self::Local(_, Machine::Custom(_)) => Err(Failure::usage(
+                "this command needs the key-value store, but this program has its own state \
+                 machine instead",
+            )),
+            spec => Ok(spec),
+        }
+    }
+
+    /// Like `open`, with any state machine.
+    pub(crate) async fn open_any(self) -> Result<Target, Failure> {
+        Ok(match self {
+            Self::Local(config, machine) => Target::Node(open::open(*config, &machine).await?),
+            Self::Remote(config) => Target::Client(Box::new(connect(*config).await?)),
+        })
+    }
+
+    /// Like `open_existing`, with any state machine.
+    pub(crate) async fn open_any_existing(self) -> Result<Target, Failure> {
+        match self {
+            Self::Local(config, machine) => {
+                Ok(Target::Node(open::open_existing(*config, &machine).await?))
+            }
+            remote @ Self::Remote(_) => remote.open_any().await,
+        }
+    }
+
+    /// Returns the default directory for the state of an import.
+    pub(crate) fn import_state(&self) -> Result<PathBuf, Failure> {
+        match self {
+            Self::Local(config, _) => Ok(config.node.data_dir.join("imports")),
+            Self::Remote(config) => {
+                // The same file may be imported into several clusters.
+                let certificate = CertificateInfo::read(&config.certificate_file);
+                let certificate = certificate.map_err(Failure::usage)?;
+                let subject = certificate.first().and_then(|info| info.subject.as_ref());
+                let cluster = subject.map(|subject| subject.cluster().to_string());
+                Ok(["quorate-import", &cluster.unwrap_or_default()].iter().collect())
+            }
+        }
+    }
+}
+
+/// Returns whether `file` looks like a host, HOST:PORT, a list of those, or a URL.
+fn is_address(file: &Path) -> bool {
+    let text = file.to_string_lossy();
+    let has_port = text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    has_port || text.contains("://") || text == "localhost" || text.parse::<IpAddr>().is_ok()
+}
+
+/// Connects to a cluster.
+pub(crate) async fn connect(config: ClientConfig) -> Result<Client, Failure> {
+    Client::connect(config).await.map_err(failure)
+}
+
+/// Maps a client error to its exit code.
+pub(crate) fn failure(error: ClientError) -> Failure {
+    match error {
+        ClientError::Config { .. } | ClientError::Identity(_) => Failure::usage(error),
+        error => Failure::service(error),
+    }
+}
+
+/// An open target. Both variants offer the same contract and key-value interface.
+#[derive(Debug)]
+pub(crate) enum Target {
+    /// A node in this process.
+    Node(Opened),
+    /// The nodes of a cluster.
+    Client(Box<Client>),
+}
+
+impl Target {
+    pub(crate) fn replicator(&self) -> Arc<dyn Replicator> {
+        match self {
+            Self::Node(node) => Arc::clone(node.any().replicator()),
+            Self::Client(client) => client.replicator(),
+        }
+    }
+
+    /// Returns the replicator for frames of the key-value store. A cluster with another state
+    /// machine refuses them, but would accept them as its own through `replicator`.
+    pub(crate) fn kv_replicator(&self) -> Arc<dyn Replicator> {
+        Arc::clone(self.kv().session().replicator())
+    }
+
+    pub(crate) fn kv(&self) -> &Kv {
+        match self {
+            Self::Node(node) => node.standard().kv(),
+            Self::Client(client) => client.kv(),
+        }
+    }
+
+    /// Closes the target, whatever the command's result.
+    pub(crate) async fn close(&self, result: Result<Exit, Failure>) -> Result<Exit, Failure> {
+        match self {
+            Self::Node(node) => open::close(&node.any(), result).await,
+            Self::Client(client) => {
+                client.close().await;
+                result
+            }
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! `quorate audit`: verifies the decisions of validators, using only their public keys.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
+
+use quorate::audit::{AuditOptions, StoredAuditError, stored};
+use quorate::builtin;
+use quorate::certificate::{AuditReport, Genesis, HistoryFileError, Tip, audit_history, hex};
+use quorate::{Config, GroupId};
+use serde_json::json;
+
+use crate::cli::{AuditArgs, Output};
+use crate::exit::{Exit, Failure};
+use crate::keys::proof;
+use crate::nodes::open;
+use crate::setup::founding::{GENESIS_FILE, QUORUM, read_genesis};
+use crate::terminal::output::print_as;
+use crate::terminal::stderr::eprint_line;
+
+/// Length of the prefix that identifies the type of a file.
+const MAGIC_BYTES: u64 = 16;
+
+pub(crate) fn run(
+    config: impl FnOnce() -> Result<Config, Failure>,
+    arguments: &AuditArgs,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let AuditArgs { path, genesis, tip, group, export } = arguments;
+    let given = genesis.as_deref().map(read_genesis).transpose()?;
+    let audited = match path {
+        Some(path) if !path.is_dir() => {
+            let directory_flags = [
+                ("--export", export.is_some(), "exports the history of a data directory"),
+                ("--group", group.is_some(), "selects a group of a data directory"),
+            ];
+            if let Some((flag, _, what)) = directory_flags.iter().find(|(_, is_set, _)| *is_set) {
+                return Err(Failure::usage(format!(
+                    "{} is not a data directory; omit {flag}, which {what}",
+                    path.display()
+                )));
+            }
+            let mut opened = opened(path)?;
+            if given.is_none() {
+                eprint_line(
+                    "no --genesis given, so the genesis in the file is used; compare its hash \
+                     with a trusted copy\n",
+                );
+            }
+            let mut begin = Vec::new();
+            let unread = |error| Failure::usage(format!("{}: {error}", path.display()));
+            (&mut opened).take(MAGIC_BYTES).read_to_end(&mut begin).map_err(unread)?;
+            if proof::is_proof(&begin) {
+                if tip.is_some() {
+                    return Err(Failure::usage(
+                        "--tip applies only to a history, but this file is the proof of one \
+                         frame; omit --tip",
+                    ));
+                }
+                let more = opened.take(proof::BYTES_MAX as u64 + 1).read_to_end(&mut begin);
+                more.map_err(unread)?;
+                return proof::verify(path, begin, given.as_ref(), output);
+            }
+            file(path, io::Cursor::new(begin).chain(opened), given.as_ref(), *tip)?
+        }
+        path => {
+            let (data_dir, genesis) = stored_in(config, path.as_deref(), given)?;
+            directory(&data_dir, &genesis, *tip, group.unwrap_or(0), export.as_deref())?
+        }
+    };
+    report(&audited, output)?;
+    Ok(Exit::Done)
+}
+
+/// Reports an invalid history. That is a finding of the audit, so the exit code is 1.
+fn refused(what: &Path, problem: &dyn std::fmt::Display) -> Failure {
+    Failure { exit: Exit::Problems, message: format!("{}: {problem}", what.display()) }
+}
+
+fn opened(path: &Path) -> Result<File, Failure> {
+    File::open(path).map_err(|error| {
+        Failure::usage(format!(
+            "{}: {error}; name a data directory, or a history that `quorate audit --export` wrote",
+            path.display()
+        ))
+    })
+}
+
+fn file(
+    path: &Path,
+    from: impl Read,
+    genesis: Option<&Genesis>,
+    tip: Option<Tip>,
+) -> Result<AuditReport, Failure> {
+    let tip = tip.map(|tip| (tip.height, tip.id));
+    audit_history(BufReader::new(from), genesis, tip).map_err(|error| match error {
+        HistoryFileError::Read { .. } => Failure::usage(format!("{}: {error}", path.display())),
+        error => refused(path, &error),
+    })
+}
+
+fn directory(
+    data_dir: &Path,
+    genesis: &Genesis,
+    tip: Option<Tip>,
+    group: u32,
+    export: Option<&Path>,
+) -> Result<AuditReport, Failure> {
+    let mut options = AuditOptions::default();
+    options.group = GroupId::new(group);
+    options.tip = tip.map(|tip| (tip.height, tip.id));
+    let mut writer = export.map(create).transpose()?;
+    let to = writer.as_mut().map(|writer| writer as &mut dyn Write);
+    let audited = stored(data_dir, genesis, &options, to).map_err(|error| {
+        if let Some(export) = export {
+            // A partial export would look like a truncated history.
+            let _ = fs::remove_file(export);
+        }
+        match error {
+            error if error.is_refusal() => refused(data_dir, &error),
+            StoredAuditError::Export { error } => {
+                let export = export.unwrap_or(data_dir);
+                Failure::usage(format!("{}: {error}", export.display()))
+            }
+            error => Failure::data(error),
+        }
+    })?;
+    if let (Some(writer), Some(export)) = (writer, export) {
+        let written = writer.into_inner().map_err(|error| error.into_error());
+        written
+            .and_then(|file| file.sync_all())
+            .inspect_err(|_| drop(fs::remove_file(export)))
+            .map_err(|error| Failure::usage(format!("{}: {error}", export.display())))?;
+    }
+    Ok(audited)
+}
+
+/// Creates a new file. An existing one may be an audit record, and is never overwritten.
+fn create(path: &Path) -> Result<BufWriter<File>, Failure> {
+    let file = File::create_new(path).map_err(|error| {
+        Failure::usage(format!("{}: {error}; name a new file with --export", path.display()))
+    })?;
+    Ok(BufWriter::new(file))
+}
+
+/// Returns the data directory and its genesis.
+fn stored_in(
+    config: impl FnOnce() -> Result<Config, Failure>,
+    path: Option<&Path>,
+    given: Option<Genesis>,
+) -> Result<(PathBuf, Genesis), Failure> {
+    if let (Some(path), Some(genesis)) = (path, &given) {
+        return Ok((path.to_owned(), genesis.clone()));
+    }
+    let config = config()?;
+    let data_dir = path.map_or_else(|| config.node.data_dir.clone(), Path::to_owned);
+    let genesis = match given {
+        Some(genesis) => genesis,
+        None if config.driver.kind == QUORUM => builtin::genesis(&config).map_err(open::failure)?,
+        None => {
+            return Err(Failure::usage(format!(
+                "{} must be verified against a genesis: name its file with --genesis, or the \
+                 node's configuration with --config; `quorate init-cluster` creates {GENESIS_FILE}",
+                data_dir.display()
+            )));
+        }
+    };
+    Ok((data_dir, genesis))
+}
+
+fn report(audited: &AuditReport, output: Output) -> Result<(), Failure> {
+    let AuditReport {
+        genesis, group, first, inherited, height, id, epoch, changes, evidence, ..
+    } = audited;
+    print_as(
+        output,
+        || {
+            json!({
+                "ok": true,
+                "genesis": hex(genesis),
+                "group": group,
+                "first": first,
+                "inherited": inherited.map(|state| hex(&state)),
+                "height": height,
+                "id": hex(id),
+                "epoch": epoch,
+                "changes": changes.iter().map(|change| json!({
+                    "height": change.height,
+                    "id": hex(&change.id),
+                    "change": change.words,
+                    "approved_by": change.approved_by,
+                })).collect::<Vec<_>>(),
+                "evidence": evidence.iter().map(|it| json!({
+                    "node": it.validator(),
+                    "deed": it.description(),
+                    "height": it.height(),
+                    "round": it.round(),
+                })).collect::<Vec<_>>(),
+            })
+        },
+        || {
+            let what = match (first, height, inherited) {
+                (0, ..) => "nothing has been decided yet".to_owned(),
+                (1, height, _) => format!("all {height} heights are decided by their validators"),
+                (first, height, Some(state)) => format!(
+                    "all heights, {first} to {height}, are decided by their validators; they \
+                     continue from another driver's state at index {}, with history hash {}",
+                    first - 1,
+                    hex(state)
+                ),
+                (first, height, None) => format!(
+                    "heights {first} to {height} are decided by their validators; earlier heights \
+                     are not included"
+                ),
+            };
+            let mut text = format!(
+                "{what}\ngenesis  {}\ngroup    g{group}\nepoch    {epoch}\ntip      {}",
+                hex(genesis),
+                Tip { height: *height, id: *id }
+            );
+            for change in changes {
+                let approved = change.approved_by.iter().map(|node| format!("n{node}"));
+                let approved = approved.collect::<Vec<_>>().join(", ");
+                text += &format!(
+                    "\nchange   {}: {}, approved by {approved}",
+                    Tip { height: change.height, id: change.id },
+                    change.words
+                );
+            }
+            for it in evidence {
+                text += &format!(
+                    "\nevidence n{} {} at height {}, round {}",
+                    it.validator(),
+                    it.description(),
+                    it.height(),
+                    it.round()
+                );
+            }
+            text
+        },
+    )
+}

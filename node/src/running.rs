@@ -1,0 +1,8 @@
+//! The commands that run nodes.
+
+pub(crate) mod config_command;
+pub(crate) mod dev;
+pub(crate) mod http;
+pub(crate) mod kill_leader;
+pub(crate) mod serve;
+pub(crate) mod supervisor;

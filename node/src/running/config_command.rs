@@ -1,0 +1,59 @@
+//! `quorate config`: checks or explains the configuration without starting a node.
+
+use quorate::{Config, Explained, builtin};
+use quorate_backup::Schedule;
+use serde_json::json;
+
+use crate::cli::{ConfigCommand, Output};
+use crate::exit::{Exit, Failure};
+use crate::nodes::open;
+use crate::running::http;
+use crate::setup::founding::QUORUM;
+use crate::setup::tolerance;
+use crate::terminal::output::{print, print_as};
+
+pub(crate) fn run(
+    config: &Config,
+    command: &ConfigCommand,
+    output: Output,
+) -> Result<Exit, Failure> {
+    match command {
+        ConfigCommand::Check => {
+            builtin::check_start(config).map_err(open::failure)?;
+            http::check(config).map_err(Failure::usage)?;
+            Schedule::check(&config.backup).map_err(Failure::usage)?;
+            if config.driver.kind == QUORUM {
+                let genesis = builtin::genesis(config).map_err(open::failure)?;
+                let voters = genesis.validators().validators().len();
+                tolerance::warn_if_none(voters, genesis.fault_model());
+            }
+            let (driver, durability) = (&config.driver.kind, config.node.durability);
+            print_as(
+                output,
+                || json!({ "ok": true, "driver": driver, "durability": durability }),
+                || format!("the configuration is valid: driver {driver}, durability {durability}"),
+            )?;
+        }
+        ConfigCommand::Explain => {
+            let lines = config.explain();
+            match output {
+                Output::Json => print(serde_json::Value::from_iter(lines.iter().map(as_json)))?,
+                Output::Text => {
+                    let width = |part: fn(&Explained) -> &str| {
+                        lines.iter().map(|line| part(line).chars().count()).max().unwrap_or(0)
+                    };
+                    let (key, value) = (width(|line| &line.key), width(|line| &line.value));
+                    for line in &lines {
+                        let Explained { key: k, value: v, origin, .. } = line;
+                        print(format!("{k:key$} = {v:value$}  # {origin}"))?;
+                    }
+                }
+            }
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn as_json(line: &Explained) -> serde_json::Value {
+    json!({ "key": line.key, "value": line.value, "origin": line.origin.to_string() })
+}

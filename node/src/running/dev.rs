@@ -1,0 +1,378 @@
+//! `quorate dev`: a cluster of processes on this machine, for experiments.
+//!
+//! ```text
+//! dev --+-- pipe --> quorate serve (n1)     Each node is a process, restarted when it exits.
+//!       +-- pipe --> quorate serve (n2)     A node shuts down when its pipe closes, so killing
+//!       +-- pipe --> quorate serve (n3)     `dev` leaves no process behind.
+//! ```
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+use quorate::builtin::shell_word;
+use quorate::{Backoff, NodeId};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::process::{Child, ChildStdin, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+use crate::cli::{DevArgs, Global};
+use crate::exit::{Exit, Failure};
+use crate::nodes::address::NodeAt;
+use crate::program;
+use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE};
+use crate::setup::cluster::{Cluster, creation};
+use crate::setup::founding::GenesisOptions;
+use crate::terminal::stderr::eprint_dated;
+
+/// Locked by the `quorate dev` that runs in a directory.
+const LOCK_FILE: &str = "dev.lock";
+
+/// The file in a node's directory that holds its process id while it runs.
+const PROCESS_FILE: &str = "process";
+
+/// Name of the only client.
+const CLIENT: &str = "client";
+
+/// Validity of the TLS certificates.
+const VALIDITY_DAYS: u32 = 365;
+
+/// The delays before restarting a node that keeps exiting early.
+const RESTART_DELAYS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+
+/// A node that runs for this long resets its restart delay.
+const STABLE_UPTIME: Duration = Duration::from_secs(10);
+
+/// How long a node may take to shut down gracefully.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Failure> {
+    let failed = |error: io::Error| Failure::service(error);
+    let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
+    let program = std::env::current_exe().map_err(failed)?;
+    let dir = &arguments.dir;
+    let cluster = cluster(global, arguments)?;
+    let _lock = lock(dir)?;
+    let http_ports = http_ports(&cluster).map_err(failed)?;
+    announce(&cluster, dir, &http_ports);
+
+    let mut nodes = Vec::new();
+    let mut supervisors = JoinSet::new();
+    for node in cluster.nodes.keys() {
+        let supervised = Supervised {
+            node: *node,
+            program: program.clone(),
+            directory: dir.join(node.to_string()),
+            durability: global.durability.clone(),
+            no_create: global.no_create,
+            http_port: http_ports.get(node).copied(),
+        };
+        let (end, ends) = oneshot::channel();
+        nodes.push(end);
+        supervisors.spawn(supervised.run(ends));
+    }
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
+        // A supervisor returns early only if it cannot run its node.
+        Some(ended) = supervisors.join_next() => return ended.map_err(Failure::service)?,
+    }
+    log("stops its nodes; another signal kills them immediately");
+    let end = async {
+        // Stop one node at a time, so that a leader can hand over to another node.
+        for end in nodes {
+            // An error means that the supervisor has already returned.
+            let _ = end.send(());
+            if let Some(ended) = supervisors.join_next().await {
+                ended.map_err(Failure::service)??;
+            }
+        }
+        Ok(Exit::Done)
+    };
+    tokio::select! {
+        exit = end => exit,
+        // Dropping the supervisor tasks kills their processes.
+        _ = terminate.recv() => Ok(Exit::Service),
+        _ = interrupt.recv() => Ok(Exit::Service),
+    }
+}
+
+/// Loads the cluster from its directory, or creates a new one.
+fn cluster(global: &Global, arguments: &DevArgs) -> Result<Cluster, Failure> {
+    let DevArgs { dir, nodes, base_port, .. } = arguments;
+    let driver = global.driver.as_deref();
+    if Cluster::is_in(dir) {
+        let cluster = Cluster::load(dir)?;
+        let other = |what: String| {
+            Err(Failure::usage(format!(
+                "{} already has {what}; omit the option to keep using this cluster, remove the \
+                 directory to start over, or name another one with --dir",
+                dir.display()
+            )))
+        };
+        let has_ports_from = |base: u16| {
+            cluster.nodes.values().zip(u32::from(base)..).all(|(at, it)| u32::from(at.port()) == it)
+        };
+        return match (nodes, driver) {
+            (Some(wanted), _) if usize::from(*wanted) != cluster.nodes.len() => {
+                other(count(&cluster))
+            }
+            (_, Some(wanted)) if wanted != cluster.driver => {
+                other(format!("driver {}", cluster.driver))
+            }
+            _ if !base_port.is_none_or(has_ports_from) => other("other ports".into()),
+            _ => Ok(cluster),
+        };
+    }
+    if global.no_create {
+        return Err(Failure::data(format!(
+            "{} holds no cluster, and --no-create forbids creating one; check --dir",
+            dir.display()
+        )));
+    }
+    let count = nodes.unwrap_or(1);
+    let driver = driver.unwrap_or(if count == 1 { "local" } else { "raft" });
+    let mut named = Vec::new();
+    for (port, number) in ports(count, *base_port)?.into_iter().zip(1_u64..) {
+        let at = format!("n{number}=127.0.0.1:{port}").parse::<NodeAt>();
+        named.push(at.map_err(Failure::usage)?);
+    }
+    let cluster = creation::describe(&named, driver, GenesisOptions::default())?;
+    creation::create(&cluster, dir, &[CLIENT.to_owned()], VALIDITY_DAYS)?;
+    Ok(cluster)
+}
+
+/// Returns one port per node: consecutive ports from `base`, or else currently free ones.
+fn ports(count: u8, base: Option<u16>) -> Result<Vec<u16>, Failure> {
+    if let Some(base) = base {
+        let last = base.checked_add(u16::from(count) - 1).ok_or_else(|| {
+            Failure::usage(format!(
+                "--base-port {base} is too high for {count} ports; the highest port is 65535"
+            ))
+        })?;
+        return Ok((base..=last).collect());
+    }
+    // Keep all sockets open, so that the ports are distinct.
+    let mut sockets = Vec::new();
+    for _ in 0..count {
+        sockets.push(UdpSocket::bind("127.0.0.1:0").map_err(Failure::service)?);
+    }
+    let ports = sockets.iter().map(|socket| socket.local_addr().map(|address| address.port()));
+    ports.collect::<Result<_, _>>().map_err(Failure::service)
+}
+
+/// Returns the TCP port for each node's HTTP server: the number of its UDP port, which stays the
+/// same at each start, or a free port if that one is taken.
+fn http_ports(cluster: &Cluster) -> io::Result<BTreeMap<NodeId, u16>> {
+    if !cfg!(feature = "http") {
+        return Ok(BTreeMap::new());
+    }
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    // Keep all sockets open, so that the ports are distinct.
+    let mut sockets = Vec::new();
+    for (node, address) in &cluster.nodes {
+        sockets.push((*node, bind(address.port()).or_else(|_| bind(0))?));
+    }
+    sockets.iter().map(|(node, socket)| Ok((*node, socket.local_addr()?.port()))).collect()
+}
+
+/// Locks the directory against another `quorate dev` until the returned file is closed.
+fn lock(dir: &Path) -> Result<File, Failure> {
+    let path = dir.join(LOCK_FILE);
+    let failed = |error: io::Error| Failure::data(format!("{}: {error}", path.display()));
+    let file = File::options().append(true).create(true).open(&path).map_err(failed)?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(Failure::data(format!(
+            "another `quorate dev` runs in {}; stop it first, or name another directory with --dir",
+            dir.display()
+        ))),
+        Err(TryLockError::Error(error)) => Err(failed(error)),
+    }
+}
+
+/// Returns the path of the client configuration of a running `quorate dev`.
+///
+/// # Errors
+///
+/// No `quorate dev` runs in this directory.
+pub(crate) fn running(dir: &Path) -> Result<PathBuf, Failure> {
+    let lock = File::open(dir.join(LOCK_FILE));
+    let held = lock.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)));
+    if !held {
+        return Err(Failure::usage(format!(
+            "no `quorate dev` runs in {}; start one with `quorate dev --nodes 3`, or name its \
+             directory with --dir",
+            dir.display()
+        )));
+    }
+    Ok(client_file(dir))
+}
+
+fn client_file(dir: &Path) -> PathBuf {
+    dir.join(CLIENT).join(CLIENT_FILE)
+}
+
+/// Sends SIGKILL to a node. To its peers, this looks like a power loss.
+pub(crate) fn kill(dir: &Path, node: NodeId) -> Result<(), Failure> {
+    let path = dir.join(node.to_string()).join(PROCESS_FILE);
+    let failed = |problem: &dyn std::fmt::Display| {
+        Failure::service(format!("{}: {problem}", path.display()))
+    };
+    let text = fs::read_to_string(&path).map_err(|error| failed(&error))?;
+    let id = text.trim().parse().ok().and_then(Pid::from_raw);
+    let id = id.ok_or_else(|| failed(&"invalid process id"))?;
+    kill_process(id, Signal::KILL).map_err(|error| failed(&error))
+}
+
+fn announce(cluster: &Cluster, dir: &Path, http_ports: &BTreeMap<NodeId, u16>) {
+    let (nodes, program) = (count(cluster), program::name());
+    let client = shell_word(client_file(dir));
+    log(&format!(
+        "{nodes}, driver {}; data and certificates in {}; ^C stops it, and the same command \
+         restarts it with its data",
+        cluster.driver,
+        dir.display()
+    ));
+    log("talk to it from another terminal:");
+    log(&format!("  {program} --connect {client} kv put app/greeting hello world"));
+    log(&format!("  {program} --connect {client} status --watch"));
+    if cluster.nodes.len() > 1 {
+        log(&format!("  {program} dev kill-leader --dir {}", shell_word(dir)));
+    }
+    if let Some(port) = http_ports.values().next() {
+        let url = format!("http://127.0.0.1:{port}/v1/ns/app/greeting/kv/hello");
+        log(&format!("  curl -X PUT -d world {url}"));
+        log(&format!("  curl {url}"));
+        log("HTTP, open to every user of this machine:");
+    }
+    for (node, port) in http_ports {
+        log(&format!("  {node} http://127.0.0.1:{port}/"));
+    }
+}
+
+fn count(cluster: &Cluster) -> String {
+    match cluster.nodes.len() {
+        1 => "1 node".into(),
+        count => format!("{count} nodes"),
+    }
+}
+
+fn log(line: &str) {
+    eprint_dated(&format!("dev {line}\n"));
+}
+
+/// A node whose process is restarted when it exits.
+#[derive(Debug)]
+struct Supervised {
+    node: NodeId,
+    /// Resolved once: after a rebuild, the system reports the old file as deleted.
+    program: PathBuf,
+    directory: PathBuf,
+    durability: Option<String>,
+    no_create: bool,
+    http_port: Option<u16>,
+}
+
+impl Supervised {
+    /// Runs the node until `ends` requests a shutdown.
+    async fn run(self, mut ends: oneshot::Receiver<()>) -> Result<Exit, Failure> {
+        let mut delays = RESTART_DELAYS;
+        loop {
+            let begun = Instant::now();
+            let (mut child, pipe) = self.start().map_err(|error| {
+                Failure::service(format!("{} cannot be started: {error}", self.node))
+            })?;
+            let ended = tokio::select! {
+                ended = child.wait() => ended,
+                _ = &mut ends => {
+                    drop(pipe);
+                    let ended = self.end(&mut child).await;
+                    let _ = fs::remove_file(self.directory.join(PROCESS_FILE));
+                    return ended;
+                }
+            };
+            let _ = fs::remove_file(self.directory.join(PROCESS_FILE));
+            let ended = ended.map_err(Failure::service)?;
+            if begun.elapsed() >= STABLE_UPTIME {
+                delays.reset();
+            }
+            let pause = delays.pause();
+            log(&format!(
+                "{} ended {}; restarting it in {pause:?}",
+                self.node,
+                describe_exit(ended)
+            ));
+            tokio::select! {
+                () = tokio::time::sleep(pause) => {}
+                _ = &mut ends => return Ok(Exit::Done),
+            }
+        }
+    }
+
+    /// Starts the process, and returns it with the pipe whose closing shuts it down.
+    fn start(&self) -> io::Result<(Child, Option<ChildStdin>)> {
+        let mut command = Command::new(&self.program);
+        command.arg("serve").arg("--until-stdin-ends");
+        command.arg("--config").arg(self.directory.join(NODE_FILE));
+        if let Some(durability) = &self.durability {
+            command.arg("--durability").arg(durability);
+        }
+        command.args(self.no_create.then_some("--no-create"));
+        if let Some(port) = self.http_port {
+            command.arg("--dev-http-port").arg(port.to_string());
+        }
+        // A variable meant for one node would apply to all of them.
+        for (name, _) in std::env::vars_os() {
+            let name = name.to_string_lossy();
+            if ["QUORATE_NODE_", "QUORATE_DRIVER_", "QUORATE_TRANSPORT_", "QUORATE_CON"]
+                .iter()
+                .any(|prefix| name.starts_with(prefix))
+            {
+                command.env_remove(&*name);
+            }
+        }
+        command.stdin(Stdio::piped()).stdout(Stdio::null());
+        // Only this process gets ^C; it then shuts the nodes down gracefully.
+        command.process_group(0).kill_on_drop(true);
+        let mut child = command.spawn()?;
+        if let Some(id) = child.id() {
+            fs::write(self.directory.join(PROCESS_FILE), format!("{id}\n"))?;
+        }
+        // `Child::wait` would close the pipe.
+        let pipe = child.stdin.take();
+        Ok((child, pipe))
+    }
+
+    async fn end(&self, child: &mut Child) -> Result<Exit, Failure> {
+        match tokio::time::timeout(SHUTDOWN_TIMEOUT, child.wait()).await {
+            Ok(ended) => {
+                let ended = ended.map_err(Failure::service)?;
+                if !ended.success() {
+                    log(&format!("{} ended {}", self.node, describe_exit(ended)));
+                }
+            }
+            Err(_) => {
+                log(&format!("{} did not stop within {SHUTDOWN_TIMEOUT:?}; killing it", self.node));
+                child.kill().await.map_err(Failure::service)?;
+            }
+        }
+        Ok(Exit::Done)
+    }
+}
+
+fn describe_exit(ended: ExitStatus) -> String {
+    match (ended.code(), ended.signal()) {
+        (Some(code), _) => format!("with code {code}"),
+        (_, Some(signal)) => format!("by signal {signal}"),
+        _ => "for no known reason".into(),
+    }
+}

@@ -1,0 +1,402 @@
+//! `quorate serve`: runs a node until it receives a shutdown signal.
+//!
+//! ```text
+//! open --> serve --+-- on an event, and every second: log changes
+//!                  +-- SIGHUP: reload the TLS certificates and the tokens
+//!                  +-- SIGTERM, SIGINT: hand over the leadership --> close --> exit
+//!                                       +-- a second signal: exit immediately
+//! ```
+//!
+//! The node logs one line to standard error for each change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::io::Read as _;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use quorate::tls::CertificateInfo;
+use quorate::{
+    Config, EventStream, Health, NodeId, PeerState, Problem, QuicConfig, Status, builtin,
+};
+use quorate_backup::Schedule;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::oneshot;
+
+use crate::cli::ServeArgs;
+use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
+use crate::nodes::open::{self, AnyNode, Opened};
+use crate::running::{http, supervisor};
+use crate::setup::certs;
+use crate::setup::founding::QUORUM;
+use crate::stored_data::backup;
+use crate::tasks::{Task, Tasks};
+use crate::terminal::stderr::eprint_dated;
+
+/// How often to poll for changes that have no event, such as the reason why the node waits.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often to check the expiry of the TLS certificates.
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
+
+pub(crate) async fn run(
+    mut config: Config,
+    machine: &Machine,
+    tasks: Vec<Task>,
+    arguments: &ServeArgs,
+) -> Result<Exit, Failure> {
+    let mut shutdown = ShutdownTrigger::new(arguments.until_stdin_ends)?;
+    let mut reload = signal(SignalKind::hangup()).map_err(Failure::service)?;
+    let quic = match config.transport.kind.as_str() {
+        "quic" => builtin::quic(&config).map_err(Failure::usage)?,
+        other => {
+            return Err(Failure::usage(format!(
+                "transport.kind is {other}, so no client could reach the node; `quorate \
+                 init-cluster` writes a configuration for `quorate serve`, or set transport.kind \
+                 to \"quic\""
+            )));
+        }
+    };
+    let founds_alone = config.node.founders.iter().all(|founder| *founder == config.node.id);
+    // A validator needs a one-time permission to found a cluster alone.
+    let may_found_alone = founds_alone && config.driver.kind != QUORUM;
+    // Accept connections during replay. A log line reports when the node is ready.
+    config.node.open_within = Duration::ZERO;
+    let about = format!(
+        "driver {}, durability {}, data in {}",
+        config.driver.kind,
+        config.node.durability,
+        config.node.data_dir.display()
+    );
+    let backups = config.backup.clone();
+    Schedule::check(&backups).map_err(backup::failure)?;
+    let listener = http::bind(&config, arguments.dev_http_port)?;
+    let opened = tokio::select! {
+        opened = Opened::new(config, machine) => opened.map_err(open::failure)?,
+        _ = shutdown.next() => return Ok(Exit::Done),
+    };
+    let node = opened.any();
+    let network = node.serve_clients().and_then(|()| node.quic_status());
+    let network = match network {
+        Ok(network) => network,
+        Err(error) => return open::close(&node, Err(open::failure(error))).await,
+    };
+    let server = listener.map(|listener| match &opened {
+        Opened::Standard(node) => listener.serve(Arc::clone(node)),
+        Opened::Custom(node) => listener.serve(Arc::clone(node)),
+    });
+    let server = match server.transpose() {
+        Ok(server) => server,
+        Err(error) => return open::close(&node, Err(Failure::usage(error))).await,
+    };
+    let schedule = match &opened {
+        Opened::Standard(node) => Schedule::start(Arc::clone(node), &backups),
+        Opened::Custom(node) => Schedule::start(Arc::clone(node), &backups),
+    };
+    let schedule = match schedule {
+        Ok(schedule) => schedule,
+        Err(error) => return open::close(&node, Err(backup::failure(error))).await,
+    };
+    let mut status_log = StatusLog::new(node.status().node, may_found_alone);
+    status_log.log(&format!("listens on {}, {about}", network.listens_on));
+    if let Some(server) = &server {
+        status_log.log(&format!("serves {}", server.url()));
+    }
+    if schedule.is_some() {
+        let interval = humantime::format_duration(backups.interval);
+        status_log.log(&format!("backs up to {} every {interval}", backups.url));
+    }
+    status_log.changed(&node);
+    check_certificates(&status_log, &quic);
+    supervisor::started();
+
+    let mut events = Some(node.events());
+    let mut tick = tokio::time::interval(POLL_INTERVAL);
+    let mut certificates_at = Instant::now();
+    let mut tasks = Tasks::new(tasks);
+    let (why, result) = loop {
+        tokio::select! {
+            why = shutdown.next() => break (why, Ok(Exit::Done)),
+            cause = tasks.failure() => {
+                break ("a failed task", Err(Failure::service(format!("a task failed: {cause}"))));
+            }
+            _ = reload.recv() => {
+                reload_certificates(&node, &status_log, &quic);
+                if let Some(server) = &server {
+                    reload_http(server, &status_log);
+                }
+            }
+            () = next_event(&mut events) => {}
+            _ = tick.tick() => {}
+        }
+        match status_log.changed(&node).health {
+            Health::Faulted { cause } => {
+                tasks.stop().await;
+                stop_backups(schedule).await;
+                close_http(server).await;
+                return open::close(&node, Err(Failure::service(cause))).await;
+            }
+            Health::Waiting { .. } => {}
+            _ => tasks.start(&opened),
+        }
+        if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
+            certificates_at = Instant::now();
+            check_certificates(&status_log, &quic);
+        }
+    };
+    supervisor::stopping();
+    status_log.log(&format!("shuts down because of {why}; another signal stops it immediately"));
+    tokio::select! {
+        ended = end(&node, tasks, server, schedule, &status_log) => result.and(ended),
+        why = shutdown.next() => Err(Failure::service(format!(
+            "stopped immediately because of {why}; no accepted frame is lost"
+        ))),
+    }
+}
+
+fn reload_certificates(node: &AnyNode, status_log: &StatusLog, quic: &QuicConfig) {
+    match node.reload_certificates() {
+        Ok(()) => {
+            status_log.log("reloaded its certificates; new connections use them");
+            check_certificates(status_log, quic);
+        }
+        Err(problem) => status_log
+            .log(&format!("failed to reload its certificates, and keeps the old ones: {problem}")),
+    }
+}
+
+fn reload_http(server: &http::Server, status_log: &StatusLog) {
+    match server.reload() {
+        Ok(()) => status_log.log("reloaded the credentials of its HTTP server"),
+        Err(problem) => status_log.log(&format!(
+            "failed to reload a file of its HTTP server, and keeps the old contents: {problem}"
+        )),
+    }
+}
+
+async fn close_http(server: Option<http::Server>) {
+    if let Some(server) = server {
+        server.close().await;
+    }
+}
+
+async fn stop_backups(schedule: Option<Schedule>) {
+    if let Some(schedule) = schedule {
+        schedule.stop().await;
+    }
+}
+
+/// Closes the node, and logs which nodes took over its leadership.
+async fn end(
+    node: &AnyNode,
+    tasks: Tasks,
+    server: Option<http::Server>,
+    schedule: Option<Schedule>,
+    status_log: &StatusLog,
+) -> Result<Exit, Failure> {
+    tasks.stop().await;
+    stop_backups(schedule).await;
+    // Requests in flight need the node.
+    close_http(server).await;
+    let report = node.close_with_report().await.map_err(Failure::service)?;
+    let successors: Result<Vec<_>, _> = report.transfers.into_values().collect();
+    match successors.as_deref() {
+        Ok([]) => {}
+        Ok([to]) => status_log.log(&format!("handed over to {to}")),
+        Ok(all) => status_log.log(&format!("handed over {} groups", all.len())),
+        Err(error) => status_log
+            .log(&format!("could not hand over, so the other nodes elect a leader: {error}")),
+    }
+    status_log.log("is closed");
+    Ok(Exit::Done)
+}
+
+/// Logs each change of the node's status once.
+#[derive(Debug)]
+struct StatusLog {
+    node: NodeId,
+    health: Option<String>,
+    leaders: Option<String>,
+    /// Whether the node would found its own cluster after losing its data. Cleared after warning.
+    may_found_alone: bool,
+    /// The last logged reason for each unreachable peer.
+    unreached: BTreeMap<NodeId, String>,
+    /// The kinds of the problems that were logged, and have not ended.
+    problems: BTreeSet<String>,
+}
+
+impl StatusLog {
+    fn new(node: NodeId, may_found_alone: bool) -> Self {
+        let (unreached, problems) = Default::default();
+        Self { node, health: None, leaders: None, may_found_alone, unreached, problems }
+    }
+
+    fn log(&self, what: &str) {
+        eprint_dated(&format!("{} {what}\n", self.node));
+    }
+
+    fn changed(&mut self, node: &AnyNode) -> Status {
+        let status = node.status();
+        let (health, leaders) = (format!("is {}", status.health), leaders(&status));
+        if self.health.as_ref() != Some(&health) {
+            self.log(&health);
+            supervisor::status(&format!("{} {health}", self.node));
+        }
+        if let Some(leaders) = &leaders
+            && self.leaders.as_ref() != Some(leaders)
+        {
+            self.log(leaders);
+        }
+        if self.may_found_alone && status.groups.iter().any(|group| group.members.len() > 1) {
+            self.log(
+                "warns: other nodes have joined, but node.founders lists only this node; list all \
+                 of them, or this node founds a second cluster if it loses its data",
+            );
+            self.may_found_alone = false;
+        }
+        self.log_problems(&status.problems);
+        self.health = Some(health);
+        // Remember the last leader during an election, so that its re-election is not logged.
+        self.leaders = leaders.or_else(|| self.leaders.take());
+        match &status.health {
+            Health::Waiting { .. } => self.log_unreachable_peers(node),
+            // Unreachable peers matter only while the node waits.
+            _ => self.unreached.clear(),
+        }
+        status
+    }
+
+    /// Logs when a problem begins and ends. Its message may change every second.
+    fn log_problems(&mut self, problems: &[Problem]) {
+        for Problem { kind, message, advice, .. } in problems {
+            if !self.problems.contains(kind) {
+                self.log(&format!("has the problem {kind}: {message}. {advice}"));
+            }
+        }
+        let kinds = problems.iter().map(|problem| problem.kind.clone()).collect();
+        for kind in self.problems.difference(&kinds) {
+            self.log(&format!("no longer has the problem {kind}"));
+        }
+        self.problems = kinds;
+    }
+
+    /// Logs why peers are unreachable, because the node may be waiting for them.
+    fn log_unreachable_peers(&mut self, node: &AnyNode) {
+        for (peer, state) in node.transport().map(|network| network.peers()).unwrap_or_default() {
+            match state {
+                PeerState::Connecting { reason: Some(reason) }
+                    if self.unreached.get(&peer) != Some(&reason) =>
+                {
+                    self.log(&format!("cannot reach {peer}: {reason}"));
+                    self.unreached.insert(peer, reason);
+                }
+                PeerState::Connected => drop(self.unreached.remove(&peer)),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Describes the leaders that this node knows, if any.
+fn leaders(status: &Status) -> Option<String> {
+    let mut led = BTreeMap::new();
+    for leader in status.groups.iter().filter_map(|group| group.leader) {
+        *led.entry(leader).or_insert(0_usize) += 1;
+    }
+    match (led.first_key_value(), led.len(), status.groups.len()) {
+        (None, ..) => None,
+        (Some((leader, groups)), 1, all) if *groups == all => Some(match *leader == status.node {
+            true => "leads".into(),
+            false => format!("follows {leader}"),
+        }),
+        (Some(_), _, all) => {
+            let counts = led.iter().map(|(leader, groups)| format!("{groups} by {leader}"));
+            let counts = counts.collect::<Vec<_>>().join(", ");
+            Some(format!("has {all} groups, led: {counts}"))
+        }
+    }
+}
+
+/// Warns when a certificate should be renewed.
+fn check_certificates(status_log: &StatusLog, quic: &QuicConfig) {
+    let now = SystemTime::now();
+    for file in [&quic.certificate_file, &quic.authority_file] {
+        // The next reload reports unreadable files.
+        for info in CertificateInfo::read(file).into_iter().flatten() {
+            if info.needs_renewal(now) {
+                status_log.log(&format!(
+                    "warns: {} in {} has {}, then kill -HUP this process",
+                    info.common_name,
+                    file.display(),
+                    certs::left(&info, now)
+                ));
+            }
+        }
+    }
+}
+
+/// The events that shut the node down.
+#[derive(Debug)]
+struct ShutdownTrigger {
+    terminate: Signal,
+    interrupt: Signal,
+    stdin: Option<oneshot::Receiver<()>>,
+}
+
+impl ShutdownTrigger {
+    fn new(until_stdin_ends: bool) -> Result<Self, Failure> {
+        let listen = |kind| signal(kind).map_err(Failure::service);
+        Ok(Self {
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+            stdin: until_stdin_ends.then(stdin_end),
+        })
+    }
+
+    /// Waits for the next trigger, and returns its description.
+    async fn next(&mut self) -> &'static str {
+        tokio::select! {
+            _ = self.terminate.recv() => "SIGTERM",
+            _ = self.interrupt.recv() => "SIGINT",
+            () = ended(&mut self.stdin) => "the end of its standard input",
+        }
+    }
+}
+
+/// Waits for the end of standard input, once.
+async fn ended(stdin: &mut Option<oneshot::Receiver<()>>) {
+    match stdin {
+        None => std::future::pending().await,
+        Some(end) => {
+            // A dropped sender also means that the reader thread has ended.
+            let _ = end.await;
+            *stdin = None;
+        }
+    }
+}
+
+/// Reads standard input to its end on a detached thread.
+fn stdin_end() -> oneshot::Receiver<()> {
+    let (sender, receiver) = oneshot::channel();
+    std::thread::spawn(move || {
+        let mut input = std::io::stdin().lock();
+        let mut bytes = [0; 512];
+        while input.read(&mut bytes).is_ok_and(|read| read > 0) {}
+        // The receiver is gone if the node has shut down for another reason.
+        let _ = sender.send(());
+    });
+    receiver
+}
+
+/// Waits for the node's next event. Later calls never return once the stream has ended.
+async fn next_event(events: &mut Option<EventStream>) {
+    match events {
+        None => std::future::pending().await,
+        Some(stream) => {
+            if poll_fn(|context| stream.as_mut().poll_next(context)).await.is_none() {
+                *events = None;
+            }
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! The commands that create the files of a cluster.
+
+pub(crate) mod certs;
+pub(crate) mod cluster;
+pub(crate) mod founding;
+pub(crate) mod init_cluster;
+pub(crate) mod tolerance;

@@ -1,0 +1,190 @@
+//! `quorate certs`: shows and renews TLS certificates.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
+
+use quorate::builtin;
+use quorate::tls::{CertificateInfo, Subject};
+use serde_json::json;
+
+use crate::cli::{Global, Output, RenewArgs};
+use crate::exit::{Exit, Failure};
+use crate::nodes::target::TargetSpec;
+use crate::setup::cluster::Cluster;
+use crate::setup::cluster::issuer::Issuer;
+use crate::setup::init_cluster::check_clients;
+use crate::terminal::output::{print_as, print_done};
+
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Prints the TLS certificates in `files`, or else those of the configured client or node.
+pub(crate) fn show(global: &Global, files: &[PathBuf]) -> Result<Exit, Failure> {
+    let files = match files {
+        [] => configured(global)?,
+        files => files.to_vec(),
+    };
+    let now = SystemTime::now();
+    let mut exit = Exit::Done;
+    let mut shown = Vec::new();
+    for file in files {
+        for info in CertificateInfo::read(&file).map_err(Failure::usage)? {
+            if info.left(now).is_zero() || info.not_before > now {
+                exit = Exit::Problems;
+            }
+            shown.push((file.display().to_string(), info));
+        }
+    }
+    print_as(
+        global.output,
+        || serde_json::Value::from_iter(shown.iter().map(|(file, info)| as_json(file, info, now))),
+        || {
+            let texts = shown.iter().map(|(file, info)| as_text(file, info, now));
+            texts.collect::<Vec<_>>().join("\n\n")
+        },
+    )?;
+    Ok(exit)
+}
+
+/// Replaces the TLS certificate and key of a node or client.
+pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failure> {
+    let RenewArgs { authority, node, client, out, validity_days } = arguments;
+    let mut cluster = Cluster::load(authority)?;
+    let subject = match (node, client) {
+        (Some(node), _) => {
+            if !cluster.nodes.contains_key(node) {
+                return Err(Failure::usage(format!(
+                    "{} has no {node}; `quorate init-node` creates a new node",
+                    authority.display()
+                )));
+            }
+            Subject::node(cluster.id, *node)
+        }
+        (None, client) => {
+            let client = client.as_deref().unwrap_or_default();
+            Subject::client(cluster.id, client).map_err(Failure::usage)?
+        }
+    };
+    let name = subject.short_name();
+    let directory = out.clone().unwrap_or_else(|| authority.join(&name));
+    if client.is_some() && out.is_none() && !directory.join("client.pem").exists() {
+        check_clients(client.as_slice())?;
+    }
+    if node.is_some() && out.is_none() && !directory.exists() {
+        // The operator moved the original directory to the node's machine.
+        fs::create_dir(&directory)
+            .map_err(|error| Failure::usage(format!("{}: {error}", directory.display())))?;
+    }
+    if directory.exists() {
+        let file = if node.is_some() { "node.pem" } else { "client.pem" };
+        let old = directory.join(file);
+        if old.exists() {
+            let found = CertificateInfo::read(&old).map_err(Failure::usage)?;
+            if found[0].subject.as_ref() != Some(&subject) {
+                return Err(Failure::usage(format!(
+                    "{} belongs to {}, not to {name} in this cluster; name {name}'s directory \
+                     with --out",
+                    old.display(),
+                    found[0].common_name
+                )));
+            }
+        } else if out.is_some() {
+            // A directory's name identifies its owner only inside the authority's directory.
+            return Err(Failure::usage(format!(
+                "{} has no {file}, so its owner is unknown; renew without --out, and copy the new \
+                 files from {}",
+                directory.display(),
+                authority.join(&name).display()
+            )));
+        }
+        Issuer::load(&cluster, authority)?.renew(&directory, &subject, *validity_days)?;
+    } else if node.is_some() {
+        return Err(Failure::usage(format!(
+            "{} does not exist; name {name}'s directory with --out",
+            directory.display()
+        )));
+    } else {
+        cluster.founding = cluster.read_founding(authority)?;
+        Issuer::load(&cluster, authority)?.client(&directory, &name, *validity_days)?;
+    }
+    let directory = directory.display();
+    let done = match node {
+        Some(_) => format!(
+            "{directory} has a new certificate and a new key. If the node runs from a copy, copy \
+             node.pem and node.key there.\n\
+             To load them without a restart, kill -HUP the node's process"
+        ),
+        None => format!("{directory} has a new certificate and a new key for client {name}"),
+    };
+    print_done(
+        output,
+        || json!({ "directory": directory.to_string(), "subject": subject.to_string() }),
+        || done,
+    );
+    Ok(Exit::Done)
+}
+
+/// Returns the TLS certificate files that a command with these options would use.
+fn configured(global: &Global) -> Result<Vec<PathBuf>, Failure> {
+    Ok(match TargetSpec::of(global)? {
+        TargetSpec::Local(config, _) => {
+            let quic = builtin::quic(&config).map_err(Failure::usage)?;
+            vec![quic.certificate_file, quic.authority_file]
+        }
+        TargetSpec::Remote(client) => vec![client.certificate_file, client.authority_file],
+    })
+}
+
+fn as_json(file: &str, info: &CertificateInfo, now: SystemTime) -> serde_json::Value {
+    json!({
+        "file": file,
+        "name": info.common_name,
+        "subject": info.subject.as_ref().map(ToString::to_string),
+        "issuer": info.issuer,
+        "not_before": moment(info.not_before),
+        "not_after": moment(info.not_after),
+        "left_s": info.left(now).as_secs(),
+        "renew": info.needs_renewal(now),
+    })
+}
+
+fn as_text(file: &str, info: &CertificateInfo, now: SystemTime) -> String {
+    let subject = match &info.subject {
+        Some(subject) => subject.to_string(),
+        None => info.common_name.clone(),
+    };
+    format!(
+        "{file}\nsubject      {subject}\nissuer       {}\nholds from   {}\nholds until  {}, {}",
+        info.issuer,
+        moment(info.not_before),
+        moment(info.not_after),
+        left(info, now),
+    )
+}
+
+/// Describes the remaining validity of a TLS certificate.
+pub(crate) fn left(info: &CertificateInfo, now: SystemTime) -> String {
+    let renew = if info.needs_renewal(now) { "; renew it with `quorate certs renew`" } else { "" };
+    let left = info.left(now);
+    if info.not_before > now {
+        let wait = info.not_before.duration_since(now).unwrap_or_default();
+        format!("not valid for another {}; compare the clocks", format_span(wait))
+    } else if left.is_zero() {
+        let ago = now.duration_since(info.not_after).unwrap_or_default();
+        format!("expired {} ago{renew}", format_span(ago))
+    } else {
+        format!("{} left{renew}", format_span(left))
+    }
+}
+
+fn format_span(span: Duration) -> String {
+    match span.as_secs() / DAY.as_secs() {
+        0 => humantime::format_duration(Duration::from_secs(span.as_secs())).to_string(),
+        1 => "1 day".into(),
+        days => format!("{days} days"),
+    }
+}
+
+pub(crate) fn moment(at: SystemTime) -> String {
+    humantime::format_rfc3339_seconds(at).to_string()
+}

@@ -1,0 +1,208 @@
+//! The certificate authority of a cluster, and the directories that it issues.
+
+use std::fs;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use quorate::tls::{Authority, CertificateInfo, Issued, Subject, Validity};
+
+use super::configs::{client_toml, node_toml};
+use super::{AUTHORITY_FILE, Cluster, replace};
+use crate::exit::Failure;
+use crate::nodes::address::NodeAt;
+use crate::setup::founding;
+use crate::terminal::output_file::{self, Access, OutputDirectory, OutputFile};
+use crate::terminal::stderr::eprint_line;
+
+/// Validity of a new certificate authority.
+const AUTHORITY_DAYS: u32 = 3650;
+
+/// The key of the authority. Existing clusters rely on this name.
+const AUTHORITY_KEY_FILE: &str = "authority.key";
+
+/// Keeps the private keys in a directory out of git, also the `.old` and `.next` ones.
+const GIT_IGNORE: &str = "# Private keys.\n*.key\n*.key.*\n";
+
+/// Issues TLS certificates, and creates the directories of nodes and clients.
+#[derive(Debug)]
+pub(crate) struct Issuer<'a> {
+    authority: Authority,
+    cluster: &'a Cluster,
+    /// When the authority expires; `None` for a new authority.
+    until: Option<SystemTime>,
+}
+
+impl<'a> Issuer<'a> {
+    /// Creates a certificate authority, and stores it in the cluster directory.
+    pub(super) fn create(cluster: &'a Cluster, directory: &Path) -> Result<Self, Failure> {
+        let authority = Authority::create(&cluster.id.to_string(), Validity::days(AUTHORITY_DAYS))
+            .map_err(Failure::service)?;
+        let [certificate, key] = authority_files(directory);
+        authority.save(&certificate, &key).map_err(Failure::usage)?;
+        Ok(Self { authority, cluster, until: None })
+    }
+
+    /// Loads the certificate authority from the cluster directory.
+    ///
+    /// # Errors
+    ///
+    /// The authority's files are missing or invalid.
+    pub(crate) fn load(cluster: &'a Cluster, directory: &Path) -> Result<Self, Failure> {
+        let [certificate, key] = authority_files(directory);
+        let authority = Authority::load(&certificate, &key).map_err(Failure::usage)?;
+        let info = CertificateInfo::read(&certificate).map_err(Failure::usage)?;
+        let until = info.iter().map(|info| info.not_after).max();
+        Ok(Self { authority, cluster, until })
+    }
+
+    /// Makes the directory of a node.
+    pub(crate) fn node(&self, directory: &Path, at: &NodeAt, days: u32) -> Result<(), Failure> {
+        let subject = Subject::node(self.cluster.id, at.node);
+        let issued = self.issue(&subject, days)?;
+        let founding = self.cluster.founding.as_ref();
+        self.directory(directory, "node", &issued, &node_toml(self.cluster, at), |directory| {
+            let Some(founding) = founding else { return Ok(()) };
+            founding.write_node(directory, at)?;
+            match self.cluster.begins_alone() && self.cluster.founders == [at.node] {
+                true => founding::permit(directory),
+                false => Ok(()),
+            }
+        })
+    }
+
+    /// Makes the directory of a client.
+    pub(crate) fn client(&self, directory: &Path, name: &str, days: u32) -> Result<(), Failure> {
+        let subject = Subject::client(self.cluster.id, name).map_err(Failure::usage)?;
+        let issued = self.issue(&subject, days)?;
+        let founding = self.cluster.founding.as_ref();
+        let config = client_toml(self.cluster, name);
+        self.directory(directory, "client", &issued, &config, |directory| {
+            founding.map_or(Ok(()), |founding| founding.write_genesis(directory))
+        })
+    }
+
+    /// Replaces the TLS certificate and key in a directory. The old files get the suffix `.old`.
+    pub(crate) fn renew(
+        &self,
+        directory: &Path,
+        subject: &Subject,
+        days: u32,
+    ) -> Result<(), Failure> {
+        let issued = self.issue(subject, days)?;
+        let kind = match subject {
+            Subject::Node { .. } => "node",
+            Subject::Client { .. } => "client",
+        };
+        let at = |ending: &str| directory.join(format!("{kind}.{ending}"));
+        let stage = |ending: &str, text: &str, access| {
+            let path = at(ending);
+            output_file::back_up(&path, &at(&format!("{ending}.old")), access)
+                .and_then(|()| OutputFile::create(&path, access))
+                .and_then(|output| output.file().write_all(text.as_bytes()).map(|()| output))
+                .map_err(|error| Failure::file(&path, &error))
+        };
+        hide_keys_from_git(directory)?;
+        // Both are written before either is replaced, so that a full disk leaves a matching pair.
+        let key = stage("key", issued.key_pem().expose(), Access::Secret)?;
+        let certificate = stage("pem", issued.certificate_pem(), Access::Public)?;
+        self.add_trust(&directory.join(AUTHORITY_FILE))?;
+        key.commit().map_err(|error| Failure::file(&at("key"), &error))?;
+        certificate.commit().map_err(|error| Failure::file(&at("pem"), &error))
+    }
+
+    /// Adds the authority to those that `file` trusts. The others stay: while an authority is being
+    /// replaced, peers still have TLS certificates of the old one.
+    fn add_trust(&self, file: &Path) -> Result<(), Failure> {
+        let trusted = match fs::read_to_string(file) {
+            Ok(trusted) => trusted,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(error) => return Err(Failure::file(file, &error)),
+        };
+        let own = self.authority.certificate_pem();
+        if certificates(&trusted).next().is_none() {
+            return replace(file, own);
+        }
+        let is_missing = |own: &&str| {
+            let base64 = |pem: &str| pem.split_whitespace().collect::<String>();
+            certificates(&trusted).all(|pem| base64(pem) != base64(own))
+        };
+        let missing: Vec<_> = certificates(own).filter(is_missing).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        replace(file, format!("{}\n{}\n", trusted.trim_end(), missing.join("\n")))?;
+        eprint_line(&format!(
+            "{} now trusts the new authority, too; remove the old one from it once all nodes and \
+             clients are renewed\n",
+            file.display()
+        ));
+        Ok(())
+    }
+
+    fn issue(&self, subject: &Subject, days: u32) -> Result<Issued, Failure> {
+        let mut validity = Validity::days(days);
+        // Peers refuse a TLS certificate once its authority has expired.
+        validity.not_after = self.until.map_or(validity.not_after, |at| validity.not_after.min(at));
+        let hosts = self.hosts_of(subject);
+        self.authority.issue_for_hosts(subject, &hosts, validity).map_err(Failure::service)
+    }
+
+    /// Returns the hosts under which HTTP clients reach a node, directly, through a tunnel or
+    /// through a load balancer.
+    fn hosts_of(&self, subject: &Subject) -> Vec<&str> {
+        let Subject::Node { node, .. } = subject else { return Vec::new() };
+        let mut hosts = vec!["localhost", "127.0.0.1"];
+        let own = self.cluster.nodes.get(node).map(|at| at.host().trim_matches(['[', ']']));
+        hosts.extend(own.filter(|own| !hosts.contains(own)));
+        hosts.extend(self.cluster.http_hosts.iter().map(String::as_str));
+        hosts
+    }
+
+    fn directory(
+        &self,
+        directory: &Path,
+        kind: &str,
+        issued: &Issued,
+        config: &str,
+        more: impl FnOnce(&Path) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        create_atomically(directory, |directory| {
+            more(directory)?;
+            let at = |ending: &str| directory.join(format!("{kind}.{ending}"));
+            issued.save(&at("pem"), &at("key")).map_err(Failure::usage)?;
+            replace(&directory.join(AUTHORITY_FILE), self.authority.certificate_pem())?;
+            replace(&at("toml"), config)
+        })
+    }
+}
+
+/// Returns the TLS certificates of a PEM text, each with its first and last line.
+fn certificates(pem: &str) -> impl Iterator<Item = &str> {
+    let blocks = pem.split_inclusive("-----END CERTIFICATE-----");
+    blocks.filter_map(|block| Some(&block[block.find("-----BEGIN CERTIFICATE-----")?..]))
+}
+
+/// Returns the paths of the authority's TLS certificate and key.
+fn authority_files(directory: &Path) -> [PathBuf; 2] {
+    [AUTHORITY_FILE, AUTHORITY_KEY_FILE].map(|file| directory.join(file))
+}
+
+/// Writes `.gitignore`, unless the operator has one in the directory.
+fn hide_keys_from_git(directory: &Path) -> Result<(), Failure> {
+    let path = directory.join(".gitignore");
+    if path.exists() { Ok(()) } else { replace(&path, GIT_IGNORE) }
+}
+
+/// Creates a directory that gets its final name once `fill` succeeds. An existing directory that is
+/// not empty stays unchanged.
+pub(super) fn create_atomically(
+    directory: &Path,
+    fill: impl FnOnce(&Path) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let failed = |error| Failure::usage(format!("cannot create {}: {error}", directory.display()));
+    let output = OutputDirectory::create(directory).map_err(failed)?;
+    hide_keys_from_git(output.path())?;
+    fill(output.path())?;
+    output.commit().map_err(failed)
+}

@@ -1,0 +1,243 @@
+//! `quorate init-cluster` and `quorate init-node`: create configurations, keys and TLS certificates
+//! for nodes and clients.
+
+use std::path::Path;
+
+use quorate::NodeId;
+use quorate::builtin::shell_word;
+use quorate::certificate::{FaultModel, hex};
+use serde_json::json;
+
+use crate::cli::{InitClusterArgs, InitNodeArgs, Output};
+use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
+use crate::nodes::address::NodeAt;
+use crate::program;
+use crate::quorum::change_file::JOIN_FILE;
+use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE};
+use crate::setup::cluster::issuer::Issuer;
+use crate::setup::cluster::{Cluster, creation};
+use crate::setup::founding::{Founding, GENESIS_FILE, GenesisOptions, QUORUM};
+use crate::setup::tolerance;
+use crate::terminal::output::print_done;
+
+/// The default driver, because a cluster usually has several nodes.
+const DRIVER: &str = "raft";
+
+pub(crate) fn cluster(
+    arguments: &InitClusterArgs,
+    driver: Option<&str>,
+    machine: &Machine,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let InitClusterArgs { nodes, out, from, validity_days, clients, .. } = arguments;
+    let driver = driver.unwrap_or(DRIVER);
+    let choice = choice(arguments, driver)?;
+    let mut cluster = match from {
+        Some(directory) => creation::describe_grown(nodes, driver, directory, choice, machine)?,
+        None => creation::describe(nodes, driver, choice)?,
+    };
+    cluster.http_hosts.clone_from(&arguments.http_hosts);
+    check_clients(clients)?;
+    creation::create(&cluster, out, clients, *validity_days)?;
+    match driver {
+        QUORUM => tolerance::warn_if_none(nodes.len(), choice.fault_model),
+        DRIVER => tolerance::warn_if_none(nodes.len(), FaultModel::Crash),
+        _ => {}
+    }
+    print_done(
+        output,
+        || {
+            json!({
+                "cluster": cluster.id.to_string(),
+                "directory": out.display().to_string(),
+                "nodes": cluster.nodes.keys().map(|node| {
+                    out.join(node.to_string()).join(NODE_FILE).display().to_string()
+                }).collect::<Vec<_>>(),
+                "clients": clients.iter().map(|client| {
+                    out.join(client).join(CLIENT_FILE).display().to_string()
+                }).collect::<Vec<_>>(),
+            })
+        },
+        || next_steps(&cluster, out, clients),
+    );
+    Ok(Exit::Done)
+}
+
+/// Returns the genesis options, and refuses them for any driver but quorum.
+fn choice(arguments: &InitClusterArgs, driver: &str) -> Result<GenesisOptions, Failure> {
+    let InitClusterArgs { fault_model, scheme, signed_frames, rotate_every, .. } = arguments;
+    let is_chosen =
+        fault_model.is_some() || scheme.is_some() || *signed_frames || rotate_every.is_some();
+    if driver != QUORUM && is_chosen {
+        return Err(Failure::usage(format!(
+            "--fault-model, --scheme, --rotate-every and --signed-frames do not apply to driver \
+             {driver}; omit them, or use --driver {QUORUM}"
+        )));
+    }
+    let default = GenesisOptions::default();
+    Ok(GenesisOptions {
+        fault_model: fault_model.unwrap_or(default.fault_model),
+        scheme: scheme.unwrap_or(default.scheme),
+        signed_frames: *signed_frames,
+        rotate_every: *rotate_every,
+    })
+}
+
+/// Creates the directory of a node that will join a cluster.
+pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Failure> {
+    let InitNodeArgs { node, authority, validity_days } = arguments;
+    let mut cluster = Cluster::load(authority)?;
+    cluster.add(node)?;
+    if let Some(Founding { genesis, .. }) = cluster.read_founding(authority)? {
+        cluster.founding = Some(Founding::joining(genesis, node.node)?);
+    }
+    let directory = authority.join(node.node.to_string());
+    if directory.exists() {
+        return Err(Failure::usage(format!(
+            "{} already exists, but the cluster in {} has no {}; choose another id, or move the \
+             directory away",
+            directory.display(),
+            authority.display(),
+            node.node
+        )));
+    }
+    Issuer::load(&cluster, authority)?.node(&directory, node, *validity_days)?;
+    cluster.write(authority)?;
+    let program = program::name();
+    let config = directory.join(NODE_FILE).display().to_string();
+    print_done(
+        output,
+        || json!({ "node": node.node.number(), "config": config }),
+        || {
+            if cluster.founding.is_some() {
+                return format!(
+                    "made {dir}\n\n\
+                     1. copy {dir} to {host} and start it there; it follows the validators that \
+                     approve it:\n   \
+                     {program} serve --config {name}/{NODE_FILE}\n\
+                     2. have each operator approve it at their own validators:\n   \
+                     {program} --connect CLIENT.toml member approve {name}/{JOIN_FILE}\n\
+                     3. write `{number} = \"{address}\"` into [client.nodes] of the clients",
+                    dir = directory.display(),
+                    host = node.address.host(),
+                    name = node.node,
+                    number = node.node.number(),
+                    address = node.address,
+                );
+            }
+            format!(
+                "made {dir}\n\n\
+                 1. copy {dir} to {host} and start it there; it waits to be added:\n   \
+                 {program} serve --config {name}/{NODE_FILE}\n\
+                 2. add it to the cluster, or replace another node with it:\n   \
+                 {program} --connect CLIENT.toml member add {at}\n   \
+                 {program} --connect CLIENT.toml member replace OLD {at}\n\
+                 3. write `{number} = \"{address}\"` into [client.nodes] of the clients",
+                dir = directory.display(),
+                host = node.address.host(),
+                name = node.node,
+                at = node.argument(),
+                number = node.node.number(),
+                address = node.address,
+            )
+        },
+    );
+    Ok(Exit::Done)
+}
+
+/// Refuses client names that collide with other entries of the cluster directory.
+pub(crate) fn check_clients(clients: &[String]) -> Result<(), Failure> {
+    for (at, client) in clients.iter().enumerate() {
+        let taken = client.parse::<NodeId>().is_ok()
+            || ["authority.pem", "authority.key", "cluster.toml", ".", ".."].contains(&&client[..]);
+        if taken || clients[..at].contains(client) {
+            return Err(Failure::usage(format!(
+                "client {client:?} collides with another name in the cluster directory; give it \
+                 another name"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn next_steps(cluster: &Cluster, out: &Path, clients: &[String]) -> String {
+    let program = program::name();
+    let mut text =
+        format!("made {} for cluster {}, driver {}\n", out.display(), cluster.id, cluster.driver);
+    if let Some((node, _)) = &cluster.from
+        && cluster.needs_switch
+    {
+        text += &format!(
+            "\n0. stop {node}, and switch its data to the new driver:\n   \
+             {program} driver switch --to {} --config {}",
+            cluster.driver,
+            shell_word(out.join(node.to_string()).join(NODE_FILE))
+        );
+    }
+    if let Some(founding) = &cluster.founding {
+        let genesis = &founding.genesis;
+        text += &format!(
+            "\ngenesis {}, fault model {}, scheme {}\n",
+            hex(&genesis.hash()),
+            genesis.fault_model(),
+            genesis.validators().scheme()
+        );
+    }
+    text += "\n1. copy each node's directory to its machine, and start it there, always with the \
+             same command";
+    if cluster.begins_alone() {
+        text += " (the first time within a day)";
+    }
+    text += ":";
+    for (node, address) in &cluster.nodes {
+        let config = out.join(node.to_string()).join(NODE_FILE);
+        text += &format!(
+            "\n   {program} serve --config {:<32} # {}",
+            shell_word(config),
+            address.host()
+        );
+    }
+    if let Some(client) = clients.first() {
+        let client = out.join(client).join(CLIENT_FILE);
+        let client = shell_word(client);
+        text += &format!(
+            "\n2. use the cluster from any machine that has {client} and the files beside it:\n   \
+             {program} --connect {client} status\n   \
+             {program} --connect {client} kv put app/greeting hello world"
+        );
+    }
+    let added = cluster.nodes.iter().filter(|(node, _)| !cluster.founders.contains(node));
+    for (number, (node, address)) in added.enumerate() {
+        if number == 0 {
+            text += "\n   add the other nodes, one at a time:";
+        }
+        let client = clients.first().map_or("CLIENT", |client| client);
+        let client = out.join(client).join(CLIENT_FILE);
+        let client = shell_word(client);
+        text += &match cluster.founding {
+            Some(_) => format!(
+                "\n   {program} --connect {client} member approve {}",
+                shell_word(out.join(node.to_string()).join(JOIN_FILE))
+            ),
+            None => {
+                let at = NodeAt { node: *node, address: address.clone() };
+                format!("\n   {program} --connect {client} member add {}", at.argument())
+            }
+        };
+    }
+    text += &format!(
+        "\n3. keep {} off the nodes: this key issues and renews the certificates of nodes and \
+         clients",
+        out.join("authority.key").display()
+    );
+    if cluster.founding.is_some() {
+        text += &format!(
+            "\n4. keep {} for auditors, who pass it to `quorate audit --genesis`.\n   \
+             A validator's key belongs only on its node: delete the node directories here after \
+             copying them",
+            out.join(GENESIS_FILE).display()
+        );
+    }
+    text
+}

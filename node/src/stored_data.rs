@@ -1,0 +1,8 @@
+//! The commands that protect and check stored data.
+
+pub(crate) mod backup;
+pub(crate) mod driver_command;
+pub(crate) mod recover;
+pub(crate) mod rehearse;
+pub(crate) mod restore;
+pub(crate) mod verify;

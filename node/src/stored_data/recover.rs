@@ -1,0 +1,60 @@
+//! `quorate recover`: continues from one node after the loss of a quorum.
+
+use quorate::Config;
+use quorate::builtin::{self, SwitchOptions};
+
+use crate::cli::Output;
+use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
+use crate::nodes::stored;
+use crate::setup::founding::QUORUM;
+use crate::stored_data::backup::arguments::RecoverArgs;
+use crate::stored_data::driver_command;
+use crate::terminal::stderr::eprint_line;
+
+pub(crate) fn run(
+    config: &Config,
+    machine: &Machine,
+    arguments: &RecoverArgs,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let (survivor, directory) = (arguments.survivor, config.node.data_dir.display());
+    let info = builtin::data_dir_info(&config.node.data_dir).map_err(Failure::data)?;
+    let info = info.ok_or_else(|| {
+        Failure::data(format!("{directory} has no data; pass the survivor's --config"))
+    })?;
+    if info.node != survivor {
+        return Err(Failure::usage(format!(
+            "{directory} belongs to {}, and not to {survivor}; run this command on {survivor}, \
+             with its --config",
+            info.node
+        )));
+    }
+    let to = match info.driver.as_str() {
+        "local" => {
+            return Err(Failure::usage(format!(
+                "{directory} has driver local, which needs no quorum; start the node"
+            )));
+        }
+        // The old genesis names the lost validators, so their cluster cannot continue.
+        QUORUM => "local",
+        driver => driver,
+    };
+    eprint_line(&format!(
+        "WARNING: recovery makes {survivor} the only member of cluster {}.\n\
+         - Accepted writes that {survivor} lacks are LOST.\n\
+         - Writes that {survivor} stored without a decision take effect.\n\
+         - A new timeline begins: revisions and fencing tokens jump above all earlier ones.\n\
+         - Backups of the new timeline need a new location.\n\
+         - The other nodes must never start with their old data: the cluster could split.\n\
+         - Never recover a second node.\n",
+        info.cluster
+    ));
+    if !arguments.accept_data_loss {
+        return Err(Failure::usage("nothing was changed; to recover, add --accept-data-loss"));
+    }
+    let mut options = SwitchOptions::default();
+    (options.from_this_replica, options.allow_same_driver) = (true, true);
+    options.backup.clone_from(&arguments.backup);
+    driver_command::switch_to(&stored::complete(config)?, machine, to, &options, output)
+}

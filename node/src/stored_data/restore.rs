@@ -1,0 +1,79 @@
+//! `quorate restore`: creates a data directory from a backup.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use quorate::Config;
+use quorate::builtin::shell_word;
+use quorate_backup::{Repository, RestoreOptions, RestorePoint, Restored};
+use serde_json::{Value, json};
+
+use crate::cli::Output;
+use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
+use crate::program;
+use crate::stored_data::backup::arguments::RestoreArgs;
+use crate::stored_data::backup::{failure, group_json, groups_text, time};
+use crate::terminal::output::print_done;
+
+pub(crate) async fn run(
+    config: Config,
+    machine: &Machine,
+    arguments: &RestoreArgs,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let RestoreArgs { url, id, at, keep_identity } = arguments;
+    let mut options = RestoreOptions::default();
+    options.point =
+        id.map(RestorePoint::Backup).or_else(|| at.map(RestorePoint::Moment)).unwrap_or_default();
+    options.keep_identity = *keep_identity;
+    options.machine = Some(Arc::new(machine.offline(&config)));
+    let repository = Repository::open(url).map_err(failure)?;
+    let restored = repository.restore(&config, &options).await.map_err(failure)?;
+    print_done(output, || as_json(&restored), || as_text(&config, &restored, *at));
+    Ok(Exit::Done)
+}
+
+fn as_json(Restored { backup, directory, .. }: &Restored) -> Value {
+    let groups = directory.groups.iter().map(|group| group_json(group.position, &group.history));
+    json!({
+        "backup": backup.id.to_string(),
+        "cluster": directory.cluster.to_string(),
+        "node": directory.node.number(),
+        "driver": directory.driver,
+        "groups": groups.collect::<Vec<_>>(),
+    })
+}
+
+fn as_text(config: &Config, restored: &Restored, at: Option<SystemTime>) -> String {
+    let Restored { backup, directory, .. } = restored;
+    let log = at.map(|at| format!(", and the log up to {}", time(at))).unwrap_or_default();
+    let (groups, added) = (backup.head.home_groups(), backup.head.added_groups);
+    let settings = match (groups, added) {
+        (1, 0) => String::new(),
+        _ => format!(" with shard.groups = {groups} and shard.added_groups = {added}"),
+    };
+    let next = match config.transport.kind.as_str() {
+        "none" => format!(
+            "use it as a single node{settings}, or grow a cluster: {} init-cluster --from {} \
+             --nodes {}=HOST:PORT,..",
+            program::name(),
+            shell_word(&config.node.data_dir),
+            directory.node
+        ),
+        _ => "start the node, and add the others, each with an empty directory".into(),
+    };
+    format!(
+        "restored     backup {} of {}{log}\n\
+         to           {}: {} of cluster {}, driver {}\n\
+         {}\n\
+         next         {next}",
+        backup.id,
+        time(backup.time),
+        config.node.data_dir.display(),
+        directory.node,
+        directory.cluster,
+        directory.driver,
+        groups_text(directory.groups.iter().map(|group| (group.position, &group.history))),
+    )
+}
