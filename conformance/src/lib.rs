@@ -37,11 +37,14 @@ pub mod transport;
 mod budget;
 mod cases;
 mod eventually;
+mod skip;
 mod sources;
 
 pub use budget::budget;
 pub use engine::EngineFactory;
 pub use eventually::{until, until_async};
 pub use replicator::{Cluster, MachineMaker, ReplicatorFactory};
+#[doc(hidden)]
+pub use skip::skip;
 pub use sources::each_source;
 pub use transport::{Network, TransportFactory};

@@ -45,7 +45,7 @@ fn of_groups(cluster: &RaftCluster) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_groups_are_silent() {
     if !cfg!(target_os = "linux") {
-        println!("SKIP: memory is measured on Linux only");
+        quorate_conformance::skip("memory is measured on Linux only");
         return;
     }
     let (groups, idle) = quorate_conformance::budget((200, 2), (200, 2), (1000, 30));

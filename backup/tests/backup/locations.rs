@@ -88,7 +88,7 @@ async fn backup_by_root_belongs_to_the_owner_of_the_location() {
     let harness = Harness::new();
     fs::create_dir(harness.path("store")).unwrap();
     if chown(harness.path("store"), Some(SERVICE), None).is_err() {
-        println!("SKIP: only root can give a directory to another user");
+        quorate_conformance::skip("only root can give a directory to another user");
         return;
     }
     let node = Node::open(harness.config("n1")).await.unwrap();

@@ -228,7 +228,7 @@ fn differing_founders_are_reported_with_the_name_of_the_setting() {
 fn suggested_command_gives_a_service_its_directory() {
     const SERVICE: u32 = 65_534;
     if !geteuid().is_root() {
-        println!("SKIP: only root can run a command as another user");
+        quorate_conformance::skip("only root can run a command as another user");
         return;
     }
     let place = TestDir::new();

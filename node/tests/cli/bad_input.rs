@@ -227,7 +227,7 @@ fn file_of_another_user_is_reported_with_advice() {
     // Simulate a command that root ran on the directory of a service.
     let chown = |path: &Path| std::os::unix::fs::chown(path, Some(SERVICE), None);
     if chown(&place.data()).is_err() {
-        println!("SKIP: only root can change a file's owner");
+        quorate_conformance::skip("only root can change a file's owner");
         return;
     }
     fs::set_permissions(place.path(""), fs::Permissions::from_mode(0o755)).unwrap();
@@ -308,7 +308,7 @@ fn middle_segment(log: &Path) -> PathBuf {
 fn read_only_disk_is_reported() {
     let place = TestDir::new();
     let Some(disk) = Mount::new(place.data(), "size=400m") else {
-        println!("SKIP: this process may not mount a file system");
+        quorate_conformance::skip("this process may not mount a file system");
         return;
     };
     let put = place.run(&["kv", "put", "acme/cfg", "kept", "value"]);

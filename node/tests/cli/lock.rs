@@ -50,7 +50,7 @@ fn signals_reach_all_children_and_none_outlives_the_lock() {
 #[test]
 fn hangup_ends_the_command_except_under_nohup() {
     if !cfg!(target_os = "linux") {
-        println!("SKIP: whether a signal is ignored is read on Linux only");
+        quorate_conformance::skip("whether a signal is ignored is read on Linux only");
         return;
     }
     let script = "trap 'exit 3' HUP; echo runs >&2; while :; do sleep 0.1; done";

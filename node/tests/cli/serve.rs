@@ -75,7 +75,7 @@ fn node_shuts_down_when_stdin_closes() {
 #[test]
 fn node_raises_its_open_file_limit() {
     if !cfg!(target_os = "linux") {
-        println!("SKIP: what a process may do is read on Linux only");
+        quorate_conformance::skip("what a process may do is read on Linux only");
         return;
     }
     let cluster = Cluster::new(1, "local");

@@ -123,7 +123,7 @@ fn injected(trace: &Path) -> (Option<Duration>, usize) {
 #[test]
 fn a_disk_that_fails_leads_to_no_false_accept() {
     if !can_trace() {
-        println!("SKIP: strace is not there, or this process may not trace others");
+        quorate_conformance::skip("strace is not there, or this process may not trace others");
         return;
     }
     let cluster = Cluster::new(1, "local");

@@ -23,7 +23,7 @@ impl FullDisk {
     fn fill(trim_on_low_space: bool) -> Option<Self> {
         let place = TestDir::new();
         let Some(disk) = Mount::new(place.data(), "size=40m") else {
-            println!("SKIP: this process may not mount a file system");
+            quorate_conformance::skip("this process may not mount a file system");
             return None;
         };
         let config = format!(

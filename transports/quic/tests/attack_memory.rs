@@ -48,7 +48,7 @@ fn alone(attack: impl Future<Output = ()>) {
 fn sockets(count: u32) -> Option<Vec<UdpSocket>> {
     let sockets: Option<Vec<_>> = (0..count).map(socket).collect();
     if sockets.is_none() {
-        println!("SKIP: the loopback has one address here");
+        quorate_conformance::skip("the loopback has one address here");
     }
     sockets
 }

@@ -22,7 +22,9 @@ impl Growth {
     /// Returns the growth in bytes. Prints a notice and returns 0 if memory cannot be measured.
     pub(crate) fn bytes(&self, what: &str) -> u64 {
         let Some((before, now)) = self.since.zip(resident_bytes()) else {
-            println!("SKIP {what}: memory cannot be measured without /proc/self/status");
+            quorate_conformance::skip(&format!(
+                "{what}: memory cannot be measured without /proc/self/status"
+            ));
             return 0;
         };
         let growth = now.saturating_sub(before);
