@@ -59,7 +59,8 @@ pub(crate) fn open(
         });
     }
     let segment = config.log.segment_bytes;
-    if segment < SEGMENT_BYTES_MIN {
+    // A simulation keeps its batches small, so that it can rotate small segments.
+    if segment < SEGMENT_BYTES_MIN && !config.is_disk_simulated {
         return Err(OpenError::Config {
             problem: format!(
                 "log segments of {segment} bytes cannot hold the largest batch; use at least \

@@ -61,6 +61,7 @@ mod coverage;
 mod flag;
 mod follower;
 mod load;
+#[cfg(feature = "cli")]
 mod moves;
 mod node;
 mod oracle;
@@ -89,9 +90,12 @@ pub use {
         Changed, ClusterReport, Control, Group, QuorumSubject, RaftSubject, Scenario, Subject,
         run_cluster, run_cluster_with,
     },
-    moves::{MovesReport, run_moves},
     scenario::{Report, run, run_with},
     sweep::{Sweep, sweep, sweep_validators},
     violation::Violation,
     workload::Workload,
 };
+// Whole nodes with several groups, which need tokio's paused time.
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use moves::{MovesReport, run_groups, run_moves};

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use quorate_sim::{
     Changed, ClusterReport, Control, Coverage, MovesReport, QuorumSubject, RaftSubject, Scenario,
-    Subject, Violation, Workload, run, run_cluster, run_cluster_with, run_moves, run_with, sweep,
+    Subject, Violation, Workload, run, run_cluster, run_cluster_with, run_groups, run_with, sweep,
     sweep_validators,
 };
 
@@ -87,20 +87,47 @@ fn replicated_type_matches_its_model_on_each_driver() {
     search_service(Workload::Types, &cases);
 }
 
+/// Runs a seed with several groups, and also returns its trace.
+fn run_sharded(seed: u64) -> (MovesReport, Coverage, Vec<String>) {
+    let mut trace = Vec::new();
+    let outcome = run_groups(seed, &mut |line| trace.push(line.to_owned()));
+    let (report, cases) = outcome.unwrap_or_else(|violation| {
+        panic!(
+            "seed {seed}: {violation}\nreplay it: cargo run --profile sim -p quorate-sim -- \
+             --driver moves --seed {seed} --trace"
+        )
+    });
+    (report, cases, trace)
+}
+
 #[test]
 fn no_seed_shows_a_violation_with_moves() {
-    let run = |seed| {
-        run_moves(seed, &mut |_| {}).unwrap_or_else(|violation| {
-            panic!(
-                "seed {seed}: {violation}\nreplay it: cargo run --profile sim -p quorate-sim -- \
-                 --driver moves --seed {seed} --trace"
-            )
-        })
-    };
-    let mut total = MovesReport::default();
-    (0..budget(20)).for_each(|seed| total.add(&run(seed)));
+    let (mut total, mut reached) = (MovesReport::default(), Coverage::default());
+    for (report, cases, _) in (0..budget(20)).map(run_sharded) {
+        total.add(&report);
+        reached.add(&cases);
+    }
     assert!(total.moves > 20 && total.cancelled > 10, "{total}");
-    assert_eq!(run(0), run(0), "runs are deterministic");
+    for name in [
+        "runs with Raft",
+        "runs with validators",
+        "checkpoints restored",
+        "snapshots installed",
+        "power cuts during disk operations",
+        "blackouts",
+        "partitions",
+        "stalled groups",
+    ] {
+        assert!(reached.cases().any(|(case, _)| case == name), "no {name} in {reached}");
+    }
+}
+
+#[test]
+fn runs_with_moves_repeat_their_whole_trace() {
+    // Seed 7 has validators.
+    for seed in 6..6 + budget(2) {
+        assert!(run_sharded(seed) == run_sharded(seed), "seed {seed}");
+    }
 }
 
 #[test]

@@ -1,186 +1,204 @@
-//! The state that all tasks of a run share, and its random events.
+//! The nodes of a run, their network, and the faults of both.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
 
-use quorate_replicator::{Frame, GroupId, LogTime, Route, ShardKey};
+use quorate_replicator::{GroupId, GroupStatus, Health, NodeId};
+use quorate_storage::{Keep, SimDisk};
+use quorate_transport_memory::{LinkFaults, MemoryHub};
 
-use super::group::Group;
-use super::node::Node;
-use super::oracle::Oracle;
-use super::report::MovesReport;
-use crate::violation::{Checked, violation};
+use super::node::{Node, Settings};
+use super::world::{Shared, lock};
+use crate::violation::Checked;
 
-/// The nodes that clients use.
-pub(super) const NODES: usize = 3;
+const MS: Duration = Duration::from_millis(1);
 
-const NAMESPACES: usize = 2;
-
-/// Futures of replicators must be `Send`, although a run has one thread.
-pub(super) type Shared = Arc<Mutex<Cluster>>;
-
-pub(super) fn lock(cluster: &Shared) -> MutexGuard<'_, Cluster> {
-    cluster.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[derive(Debug)]
 pub(super) struct Cluster {
-    pub(super) rng: fastrand::Rng,
-    pub(super) home_groups: u32,
-    pub(super) groups: Vec<Group>,
-    /// Applies each batch when it is decided, and never crashes.
-    reference: Node,
-    pub(super) nodes: Vec<Node>,
-    /// A group that a node does not apply for a while.
-    stalled: Option<(usize, usize)>,
-    /// Copies of frames that arrive much later.
-    late: Vec<(GroupId, Frame)>,
-    pub(super) oracles: Vec<Oracle>,
-    /// The chance of each network fault, in percent.
-    fault_percent: u32,
-    pub(super) is_healed: bool,
-    /// The writers that have not finished.
-    pub(super) writers: usize,
-    pub(super) report: MovesReport,
-    /// Lines for the trace.
-    pub(super) log: Vec<String>,
+    world: Shared,
+    rng: fastrand::Rng,
+    settings: Settings,
+    hub: MemoryHub,
+    running: BTreeMap<NodeId, Node>,
+    /// The disks of the nodes that do not run.
+    stopped: BTreeMap<NodeId, SimDisk>,
 }
 
 impl Cluster {
-    pub(super) fn new(seed: u64) -> Self {
-        let mut rng = fastrand::Rng::with_seed(seed);
-        let groups = rng.u32(2..=4);
-        let home_groups = rng.u32(1..=groups);
-        let mut node = || {
-            let mut node = Node::new(home_groups, groups, if rng.bool() { 0 } else { 8 << 10 });
-            node.replicas.iter_mut().for_each(|replica| replica.make_checkpoint());
-            node
-        };
-        let (reference, nodes) = (node(), (0..NODES).map(|_| node()).collect());
-        let oracle = |number: usize| {
-            let shard = ShardKey::new("sim", &number.to_string()).expect("the names are valid");
-            Oracle::new(shard.clone(), GroupId::of(&shard, home_groups))
-        };
-        // The clocks of groups have nothing in common.
-        let group = |id| Group::new(GroupId::new(id), LogTime::from_ms(rng.u64(..100_000)));
-        Self {
-            groups: (0..groups).map(group).collect(),
-            fault_percent: rng.u32(1..=8),
-            rng,
-            home_groups,
-            reference,
-            nodes,
-            stalled: None,
-            late: Vec::new(),
-            oracles: (0..NAMESPACES).map(oracle).collect(),
-            is_healed: false,
-            writers: 0,
-            report: MovesReport::default(),
-            log: Vec::new(),
-        }
+    pub(super) fn new(shared: &Shared) -> Self {
+        let mut world = lock(shared);
+        let (mut rng, settings) = (world.rng.fork(), Settings::draw(&mut world));
+        let (nodes, layout) = (settings.ids.len(), world.layout);
+        let runs = if world.has_validators { "runs with validators" } else { "runs with Raft" };
+        world.cases.count(runs);
+        world.log(format_args!("{runs}: {nodes} nodes, {layout:?}"));
+        let stopped = settings.ids.iter().map(|id| (*id, SimDisk::new(rng.u64(..)))).collect();
+        let (world, hub) = (Arc::clone(shared), MemoryHub::new(rng.u64(..)));
+        let cluster = Self { world, rng, settings, hub, running: BTreeMap::new(), stopped };
+        cluster.set_link_faults(0.0);
+        cluster
     }
 
-    pub(super) fn report(&self) -> MovesReport {
-        self.report.clone()
+    /// Sets the share of the messages that are lost, and of those that are repeated or overtaken.
+    fn set_link_faults(&self, share: f64) {
+        let faults = LinkFaults::none().delay(MS..=2 * MS).loss(share);
+        let faults = faults.duplication(share, 50 * MS).reordering(share, 50 * MS);
+        self.hub.set_faults(&faults).expect("the share is below 1");
     }
 
-    /// Draws whether a network fault happens.
-    pub(super) fn network_fault(&mut self) -> bool {
-        let is_fault = !self.is_healed && self.rng.u32(..100) < self.fault_percent;
-        self.report.network_faults += u64::from(is_fault);
-        is_fault
-    }
-
-    /// Sends a frame to a group. It may be lost, delayed or repeated.
-    pub(super) fn send(&mut self, group: GroupId, frame: Frame) {
-        if self.network_fault() {
-            self.late.push((group, frame.clone()));
-        }
-        if !self.network_fault() {
-            self.groups[group.number() as usize].in_flight.push(frame);
-        }
-    }
-
-    /// Returns which of `movers` crashes.
-    pub(super) fn crash_mover(&mut self, movers: usize) -> usize {
-        self.report.mover_crashes += 1;
-        self.log.push("a mover crashes".into());
-        self.rng.usize(..movers)
-    }
-
-    /// Runs one event of a group or a node.
-    pub(super) fn advance(&mut self) -> Checked {
-        let (node, group) = (self.rng.usize(..NODES), self.rng.usize(..self.groups.len()));
-        match self.rng.u32(..1000) {
-            0..300 => return self.commit(group),
-            300..320 => self.nodes[node].replicas[group].make_checkpoint(),
-            320..330 => self.nodes[node].shards.cool(0).expect("the file is in memory"),
-            330..340 if !self.late.is_empty() => {
-                let (group, frame) = self.late.swap_remove(self.rng.usize(..self.late.len()));
-                self.groups[group.number() as usize].in_flight.push(frame);
-            }
-            340..350 if !self.is_healed => self.stalled = self.rng.bool().then_some((node, group)),
-            350..354 if !self.is_healed => {
-                self.report.node_crashes += 1;
-                self.log.push(format!("node {node} crashes"));
-                return self.nodes[node].crash();
-            }
-            354..380 => return self.check_backup(node),
-            _ if self.stalled == Some((node, group)) => {}
-            _ => {
-                let batches = if self.rng.bool() { 1 } else { usize::MAX };
-                return self.nodes[node].replicas[group].catch_up(&self.groups[group], batches);
-            }
+    async fn start(&mut self, id: NodeId) -> Checked {
+        if let Some(stopped) = self.stopped.remove_entry(&id) {
+            let node = Node::start(&self.world, &self.settings, stopped, &self.hub).await?;
+            self.running.insert(id, node);
         }
         Ok(())
     }
 
-    /// Checks that a backup of a node would have each namespace once, unless the node refuses it.
-    fn check_backup(&self, node: usize) -> Checked {
-        let node = &self.nodes[node];
-        if node.router.torn_move().is_some() {
-            return Ok(());
+    pub(super) async fn start_all(&mut self) -> Checked {
+        for id in self.settings.ids.clone() {
+            self.start(id).await?;
         }
-        for Oracle { shard, .. } in &self.oracles {
-            match (node.route(shard), &node.serving(shard)[..]) {
-                (Route::Settled(group), [serving]) if group == *serving => {}
-                (Route::Moving { .. }, []) => {}
-                found => return violation(format!("a backup would have {shard} as {found:?}")),
+        Ok(())
+    }
+
+    /// Stops a node, if it runs. See [`Node::stop`].
+    async fn stop(&mut self, id: NodeId, keep: Option<Keep>) -> Checked {
+        if let Some(node) = self.running.remove(&id) {
+            {
+                let mut world = lock(&self.world);
+                world.report.node_crashes += u64::from(keep.is_some());
+                match keep {
+                    Some(keep) => world.log(format_args!("{id} crashes, keeping {keep:?}")),
+                    None => world.log(format_args!("{id} closes")),
+                }
             }
+            self.stopped.insert(id, node.stop(keep).await?);
         }
         Ok(())
     }
 
-    /// Ends the faults, and decides all frames that are still on their way.
-    pub(super) fn heal(&mut self) -> Checked {
-        (self.is_healed, self.stalled) = (true, None);
-        for (group, frame) in self.late.drain(..) {
-            self.groups[group.number() as usize].in_flight.push(frame);
+    /// Closes all nodes, also if one of them fails.
+    pub(super) async fn stop_all(&mut self) -> Checked {
+        let mut stopped = Ok(());
+        for id in self.settings.ids.clone() {
+            stopped = stopped.and(self.stop(id, None).await);
         }
-        (0..self.groups.len()).try_for_each(|group| self.commit(group))
+        stopped
     }
 
-    /// Decides the frames in flight of a group, in any order.
-    fn commit(&mut self, number: usize) -> Checked {
-        let group = &mut self.groups[number];
-        let (id, mut frames) = (group.id, std::mem::take(&mut group.in_flight));
-        if frames.is_empty() && self.rng.u32(..8) > 0 {
-            return Ok(());
+    /// Checks the running nodes, and stops those whose power has failed.
+    pub(super) async fn check(&mut self) -> Checked {
+        self.running.values_mut().try_for_each(Node::check)?;
+        while let Some((&id, _)) = self.running.iter().find(|(_, node)| !node.has_power()) {
+            self.note("power cuts during disk operations", format_args!("{id} lost its power"));
+            self.stop(id, Some(Keep::Random)).await?;
         }
-        if let Some(frame) = frames.iter().find(|frame| !self.reference.admits(id, frame)) {
-            return violation(format!("the leader of {id} refuses a frame for {}", frame.shard));
-        }
-        self.rng.shuffle(&mut frames);
-        group.time = group.time.plus_ms(self.rng.u64(..20));
-        let entry = group.commit(frames, &mut *self.reference.replicas[number].machine);
-        for oracle in &mut self.oracles {
-            oracle.check(id, entry, &self.reference, &mut self.report)?;
-        }
-        if let Some(shard) = self.reference.router.torn_move() {
-            return violation(format!("the move of {shard} is torn on a node that does not lag"));
-        }
-        let routes: Vec<_> =
-            self.oracles.iter().map(|it| self.reference.route(&it.shard)).collect();
-        self.log.push(format!("{id} decides {} frames; routes {routes:?}", entry.frames.len()));
         Ok(())
+    }
+
+    /// Begins or ends a fault, or mostly does nothing.
+    pub(super) async fn draw_fault(&mut self) -> Checked {
+        let ids = &self.settings.ids;
+        let [id, other] = [(); 2].map(|()| ids[self.rng.usize(..ids.len())]);
+        let group = lock(&self.world).any_group();
+        match (self.rng.u32(..1000), self.running.get(&id)) {
+            (0..200, None) => self.start(id).await?,
+            (0..3, _) => self.stop(id, Some(Keep::All)).await?,
+            (3..6, _) => self.stop(id, None).await?,
+            (6..12, Some(node)) => node.disk.cut_at(node.disk.ops() + self.rng.u64(..30)),
+            (12..14, _) => {
+                self.note("blackouts", format_args!("all nodes lose their power"));
+                for id in self.settings.ids.clone() {
+                    self.stop(id, Some(Keep::Random)).await?;
+                }
+            }
+            (14..30, Some(node)) => {
+                let replicator = Arc::clone(&node.replicator);
+                tokio::spawn(async move { replicator.transfer(group, other, 200 * MS).await });
+            }
+            (30..80, Some(node)) => node.machines.shards.cool(0).expect("the file is in memory"),
+            (200..206, _) => {
+                self.note_partition(format_args!("{id} is cut off"));
+                self.hub.split(&[&[id]]);
+            }
+            (206..210, _) if id != other => {
+                self.note_partition(format_args!("{id} cannot send to {other}"));
+                self.hub.cut_one_way(id, other);
+            }
+            (210..260, _) => self.hub.heal(),
+            (260..275, _) => self.stall(id),
+            (275..280, _) => lock(&self.world).stalled = None,
+            (280..330, _) => {
+                let stalled = lock(&self.world).stalled.as_ref().map(|(id, _)| *id);
+                self.stall(stalled.unwrap_or(id));
+            }
+            (330..350, _) => {
+                let share = [0.0, 0.0, 0.01, 0.05][self.rng.usize(..4)];
+                self.set_link_faults(share);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Withholds random groups from a node. It catches up with the others, which can reveal a move
+    /// into a group that it lags in.
+    fn stall(&mut self, id: NodeId) {
+        let all = (0..lock(&self.world).layout.groups).map(GroupId::new);
+        let groups: Vec<_> = all.filter(|_| self.rng.bool()).collect();
+        self.note("stalled groups", format_args!("{id} gets no packets of {groups:?}"));
+        lock(&self.world).stalled = Some((id, groups));
+    }
+
+    fn note(&self, case: &'static str, line: fmt::Arguments<'_>) {
+        let mut world = lock(&self.world);
+        world.cases.count(case);
+        world.log(line);
+    }
+
+    fn note_partition(&self, line: fmt::Arguments<'_>) {
+        self.note("partitions", line);
+        lock(&self.world).report.network_faults += 1;
+    }
+
+    /// Ends all faults, and starts the nodes that do not run.
+    pub(super) async fn heal(&mut self) -> Checked {
+        self.hub.heal();
+        self.set_link_faults(0.0);
+        // The last call of `draw_fault` may not have been checked.
+        self.check().await?;
+        self.running.values().for_each(|node| node.disk.cut_at(u64::MAX));
+        {
+            let mut world = lock(&self.world);
+            (world.is_healed, world.stalled) = (true, None);
+            world.log(format_args!("the faults end"));
+        }
+        self.start_all().await
+    }
+
+    /// Returns whether every group has been founded, and has a leader.
+    pub(super) fn is_ready(&self) -> bool {
+        self.running.values().map(|node| node.replicator.status()).all(|status| {
+            status.health == Health::Ready && status.groups.iter().all(GroupStatus::has_joined)
+        })
+    }
+
+    /// Returns whether every node has applied each group up to its index.
+    pub(super) fn has_applied(&self, indexes: &[u64]) -> bool {
+        self.running.values().all(|node| {
+            let groups = node.replicator.status().groups;
+            groups.iter().zip(indexes).all(|(group, index)| group.applied >= *index)
+        })
+    }
+}
+
+impl fmt::Display for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.running.iter().try_for_each(|(id, node)| {
+            let status = node.replicator.status();
+            let applied: Vec<_> = status.groups.iter().map(|group| group.applied).collect();
+            write!(f, "\n{id} has applied {applied:?}, and is {}", status.health)
+        })
     }
 }

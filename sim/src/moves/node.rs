@@ -1,129 +1,194 @@
-//! A node: one machine for each group, each with its own progress and checkpoint.
+//! One process of a node: the real host in lockstep, on a simulated disk.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
-use quorate_events::Events;
-use quorate_lock::LockExtension;
+use quorate_certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
+use quorate_driver_quorum::simulation::Signatures;
+use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
+use quorate_driver_raft::{RaftConfig, RaftDriver};
+use quorate_host::{HostConfig, Hosted, LogConfig, Retain};
 use quorate_replicator::{
-    CheckpointReader, Frame, FrameId, GroupId, Pair, RestoreError, Route, Router, SessionId,
-    ShardKey, StateMachine,
+    Clock, ClusterId, Driver, Durability, Env, Event, EventStream, GroupId, NodeId, Replicator,
+    Transport,
 };
-use quorate_shard::kv::Op;
-use quorate_shard::{ColdLimits, Shards, ShardsBuilder};
+use quorate_storage::{Disk, Keep, SimDisk};
+use quorate_transport_memory::{MemoryHub, MemoryTransport};
+use tokio::time::Instant;
 
-use super::group::{self, Group};
+use super::machines::Machines;
+use super::network::StallingTransport;
+use super::recorded::Recorded;
+use super::world::{Endpoint, Shared, World, lock};
+use crate::node::CLUSTER;
 use crate::violation::{Checked, violation};
 
-/// Short enough that the change lists lose entries between two moves.
-const CHANGES_MAX: u32 = 12;
+/// How far the timestamp of a batch may run ahead of a validator's clock.
+const DRIFT_MS: u64 = 500;
 
-/// Returns the configuration that all machines of a run share.
-pub(super) fn builder() -> ShardsBuilder {
-    let builder = Shards::builder().extension(LockExtension).extension(Events);
-    builder.limit(|limits| limits.changes_max = CHANGES_MAX)
+/// The time of the runtime, since the start of a process.
+#[derive(Debug)]
+struct ProcessClock {
+    began: Instant,
+    calendar: SystemTime,
 }
 
-#[derive(Debug)]
+impl Clock for ProcessClock {
+    fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    fn calendar(&self) -> SystemTime {
+        self.calendar + self.now()
+    }
+
+    fn follows_runtime(&self) -> bool {
+        true
+    }
+}
+
+/// The configuration that all nodes of a run share.
+pub(super) struct Settings {
+    pub(super) ids: Vec<NodeId>,
+    host: HostConfig,
+    raft: RaftConfig,
+    /// Takes the place of Raft if the run has validators.
+    quorum: Option<QuorumDriver>,
+}
+
+impl Settings {
+    /// Draws limits that are so small that a run rotates its log and needs snapshots.
+    pub(super) fn draw(world: &mut World) -> Self {
+        let World { rng, layout, has_validators, .. } = world;
+        let size = if rng.u32(..4) == 0 { 4 + u64::from(!*has_validators) } else { 3 };
+        let ids: Vec<_> = (1..=size).map(NodeId::new).collect();
+        let mut host = HostConfig::default();
+        (host.cluster, host.is_disk_simulated) = (Some(ClusterId::new(CLUSTER)), true);
+        (host.groups, host.added_groups) = (layout.home_groups, layout.groups - layout.home_groups);
+        (host.log, host.checkpoint_cache_bytes) = (LogConfig::small(), 64 << 10);
+        host.log.segment_bytes = 512 << 10;
+        host.checkpoint.log_bytes = 8192 << rng.u32(..4);
+        host.retain = Retain { bytes: 0, age: Duration::ZERO };
+        let mut raft = RaftConfig::default();
+        raft.election_timeout = Duration::from_millis(100);
+        raft.heartbeat_interval = Duration::from_millis(25);
+        raft.catch_up_bytes = if rng.bool() { 0 } else { 8 << 10 };
+        let quorum = has_validators.then(|| validators(&ids));
+        Self { ids, host, raft, quorum }
+    }
+}
+
+/// Returns the driver of all validators. Fewer than four can tolerate only crashes.
+fn validators(ids: &[NodeId]) -> QuorumDriver {
+    const ED25519: u8 = 1;
+    let key = |id: &NodeId| {
+        let bytes = [vec![ED25519], id.number().to_le_bytes().repeat(4)].concat();
+        SigningKey::from_bytes(&bytes).expect("any 32 bytes are a secret key")
+    };
+    let validator =
+        |id: &NodeId| Validator { key: key(id).public().clone(), node: id.number(), power: 1 };
+    let model = if ids.len() < 4 { FaultModel::Crash } else { FaultModel::Byzantine };
+    let validators = ids.iter().map(validator).collect();
+    let genesis = Genesis::new(CLUSTER, model, Scheme::Ed25519, DRIFT_MS, validators);
+    let (genesis, signatures) = (genesis.expect("the genesis is valid"), Signatures::default());
+    let setup = |id| signatures.of(Setup::new(genesis.clone(), Arc::new(key(id))));
+    QuorumDriver::with_setups(ids.iter().map(|id| (*id, setup(id))))
+}
+
 pub(super) struct Node {
-    pub(super) shards: Shards,
-    pub(super) router: Arc<dyn Router>,
-    pub(super) replicas: Vec<Replica>,
-    /// A crash ends the calls that are in progress.
-    pub(super) crashes: u64,
-    home_groups: u32,
-}
-
-#[derive(Debug)]
-pub(super) struct Replica {
-    pub(super) machine: Box<dyn StateMachine>,
-    pub(super) applied: u64,
-    checkpoint: BTreeMap<Bytes, Bytes>,
-    checkpoint_index: u64,
+    id: NodeId,
+    world: Shared,
+    pub(super) replicator: Arc<dyn Replicator>,
+    pub(super) machines: Arc<Machines>,
+    pub(super) disk: SimDisk,
+    transport: Arc<MemoryTransport>,
+    events: EventStream,
 }
 
 impl Node {
-    pub(super) fn new(home_groups: u32, groups: u32, history_bytes: u64) -> Self {
-        let builder = builder().history_bytes(history_bytes);
-        let (first, shards) = builder.cold(Mutex::new(Vec::new()), ColdLimits::default()).build();
-        let router = first.router().expect("the shard machine has a router");
-        router.set_home_groups(home_groups);
-        let mut machines: Vec<Box<dyn StateMachine>> = vec![Box::new(first)];
-        for number in 1..groups {
-            let sibling = machines[0].sibling(GroupId::new(number));
-            machines.push(sibling.expect("the shard machine has siblings"));
-        }
-        let replica = |machine| Replica {
-            machine,
-            applied: 0,
-            checkpoint: BTreeMap::new(),
-            checkpoint_index: 0,
+    pub(super) async fn start(
+        world: &Shared,
+        settings: &Settings,
+        (id, disk): (NodeId, SimDisk),
+        hub: &MemoryHub,
+    ) -> Checked<Self> {
+        let (machines, calendar) = {
+            let mut world = lock(world);
+            world.log(format_args!("{id} starts"));
+            let history_bytes = if world.rng.bool() { 0 } else { 8 << 10 };
+            (Arc::new(Machines::new(world.layout, history_bytes)), UNIX_EPOCH + world.elapsed())
         };
-        let replicas = machines.into_iter().map(replica).collect();
-        Self { shards, router, replicas, crashes: 0, home_groups }
-    }
-
-    pub(super) fn route(&self, shard: &ShardKey) -> Route {
-        let home = GroupId::of(shard, self.home_groups);
-        self.router.route(shard).unwrap_or(Route::Settled(home))
-    }
-
-    pub(super) fn admits(&self, group: GroupId, frame: &Frame) -> bool {
-        GroupId::of(&frame.shard, self.home_groups) == group || self.router.admits(group, frame)
-    }
-
-    /// Returns the groups that would apply an operation on `shard`.
-    pub(super) fn serving(&self, shard: &ShardKey) -> Vec<GroupId> {
-        let id = FrameId { session: SessionId::new([0; 16]), serial: 1 };
-        let probe = Frame::new(id, shard.clone(), Op::delete(b"probe").encode());
-        let groups = (0..).map(GroupId::new).zip(&self.replicas);
-        let serving = groups.filter(|(group, replica)| {
-            self.admits(*group, &probe) && replica.machine.validate(&probe).is_ok()
+        let transport = hub.connect(id);
+        let clock = Arc::new(ProcessClock { began: Instant::now(), calendar });
+        let mut env = Env::new(id, "sim", clock, 0);
+        (env.members, env.durability) = (settings.ids.clone(), Durability::Disk);
+        let stalling =
+            StallingTransport { world: Arc::clone(world), inner: Arc::clone(&transport) };
+        env.transport = Some(Arc::new(stalling));
+        let mut host = settings.host.clone();
+        host.disk = Some(Arc::new(disk.clone()));
+        let machine = Box::new(Recorded {
+            world: Arc::clone(world),
+            machines: Arc::clone(&machines),
+            node: id,
+            group: GroupId::new(0),
         });
-        serving.map(|(group, _)| group).collect()
+        let opened = match settings.quorum.clone() {
+            Some(it) => Hosted::new(it, host).open(QuorumConfig::default(), env, machine).await,
+            None => Hosted::new(RaftDriver, host).open(settings.raft.clone(), env, machine).await,
+        };
+        let replicator =
+            opened.or_else(|error| violation(format!("{id} cannot start: {error}")))?;
+        let endpoint =
+            Endpoint { replicator: Arc::clone(&replicator), shards: machines.shards.clone() };
+        lock(world).running.insert(id, endpoint);
+        let events = replicator.events();
+        Ok(Self { id, world: Arc::clone(world), replicator, machines, disk, transport, events })
     }
 
-    /// Loses everything after the checkpoints.
-    pub(super) fn crash(&mut self) -> Checked {
-        self.crashes += 1;
-        for replica in &mut self.replicas {
-            let mut reader = Reader(replica.checkpoint.clone().into_iter());
-            replica.machine.restore(&mut reader).or_else(|error| violation(error.to_string()))?;
-            replica.applied = replica.checkpoint_index;
-        }
-        Ok(())
+    /// Returns whether a planned power cut has not happened yet.
+    pub(super) fn has_power(&self) -> bool {
+        self.disk.list("").is_ok()
     }
-}
 
-impl Replica {
-    /// Applies up to `batches` more of the log, and compares the results with the recorded ones.
-    pub(super) fn catch_up(&mut self, group: &Group, batches: usize) -> Checked {
-        for entry in group.log.iter().skip(self.applied as usize).take(batches) {
-            self.applied += 1;
-            let at = (group.id, self.applied);
-            if group::apply(&mut *self.machine, at, entry.time, &entry.frames) != entry.applied {
-                return violation(format!("the history of a node differs at {at:?}"));
+    /// Checks that no group has stopped on a working disk, and that a backup would be whole.
+    pub(super) fn check(&mut self) -> Checked {
+        let (id, mut context) = (self.id, Context::from_waker(Waker::noop()));
+        let has_power = self.has_power();
+        let mut world = lock(&self.world);
+        while let Poll::Ready(Some(event)) = self.events.as_mut().poll_next(&mut context) {
+            match event {
+                Event::Faulted { group, cause } if has_power => {
+                    return violation(format!("{group} stopped on {id}: {cause}"));
+                }
+                Event::Leader { group, leader: Some(leader) } if leader == id => {
+                    world.cases.count("leaders");
+                    world.log(format_args!("{id} leads {group}"));
+                }
+                Event::Checkpoint { .. } => world.cases.count("checkpoints"),
+                _ => {}
             }
         }
-        Ok(())
+        world.history.oracles.iter().try_for_each(|it| self.machines.check_backup(&it.shard))
     }
 
-    pub(super) fn make_checkpoint(&mut self) {
-        for Pair { key, value } in self.machine.begin_checkpoint() {
-            match value {
-                Some(value) => self.checkpoint.insert(key, value),
-                None => self.checkpoint.remove(&key),
-            };
+    /// Ends the process, and returns its disk. With `keep`, it crashes, and that part of its
+    /// unflushed data survives.
+    pub(super) async fn stop(self, keep: Option<Keep>) -> Checked<SimDisk> {
+        let Self { id, world, replicator, disk, transport, .. } = &self;
+        let is_orderly = keep.is_none();
+        lock(world).running.remove(id);
+        let kept = keep.map(|keep| disk.fork(keep));
+        if !is_orderly {
+            // The node winds down on a dead disk and network, so it cannot accept anything more.
+            disk.cut_at(disk.ops());
+            transport.close().await;
         }
-        self.checkpoint_index = self.applied;
-    }
-}
-
-struct Reader(std::collections::btree_map::IntoIter<Bytes, Bytes>);
-
-impl CheckpointReader for Reader {
-    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError> {
-        Ok(self.0.next())
+        match replicator.close().await {
+            Err(error) if self.has_power() && is_orderly => violation(format!("{id}: {error}")),
+            // A planned power cut must not reach the next process.
+            _ => Ok(kept.unwrap_or_else(|| disk.fork(Keep::Random))),
+        }
     }
 }

@@ -1,14 +1,14 @@
 //! Checks one namespace against a copy that never moves.
 
 use std::collections::HashSet;
+use std::ops::Range;
 
 use bytes::Bytes;
-use quorate_replicator::{GroupId, LogTime, Moved, Route, ShardKey};
+use quorate_replicator::{Batch, GroupId, LogTime, Outcomes, Route, ShardKey, StateMachine};
 use quorate_shard::kv::{Change, Changes, Scan};
 use quorate_shard::{ShardMachine, Shards, envelope};
 
-use super::group::{self, Entry};
-use super::node::{self, Node};
+use super::machines::{self, Machines};
 use super::report::MovesReport;
 use crate::violation::{Checked, violation};
 
@@ -31,13 +31,15 @@ pub(super) struct Oracle {
     time: LogTime,
     /// The payloads that were applied. Clients never use one twice.
     pub(super) applied: HashSet<Bytes>,
+    /// All changes of keys, in order.
+    changes: Vec<Change>,
 }
 
 impl Oracle {
     pub(super) fn new(shard: ShardKey, home: GroupId) -> Self {
-        let (machine, copy) = node::builder().history_bytes(HISTORY_BYTES).build();
-        let (time, applied) = (LogTime::ZERO, HashSet::new());
-        Self { shard, machine, copy, owner: home, owner_time: Some(time), time, applied }
+        let (machine, copy) = machines::builder().history_bytes(HISTORY_BYTES).build();
+        let (time, applied, changes) = (LogTime::ZERO, HashSet::new(), Vec::new());
+        Self { shard, machine, copy, owner: home, owner_time: Some(time), time, applied, changes }
     }
 
     pub(super) fn revision(&self) -> u64 {
@@ -50,26 +52,32 @@ impl Oracle {
         oldest.expect("it is in memory").unwrap_or(1)
     }
 
-    /// Returns the changes of the keys with `prefix`. A run has less than a page of them.
-    pub(super) fn changes(&self, from: u64, prefix: &[u8]) -> Vec<Change> {
-        match self.copy.kv().changes(&self.shard, from, prefix, usize::MAX) {
-            Ok(Changes::Changes { changes, .. }) => changes,
+    /// Returns the changes of keys in a range of revisions.
+    pub(super) fn changes(&self, revisions: Range<u64>) -> &[Change] {
+        let index = |revision| self.changes.partition_point(|it| it.revision < revision);
+        &self.changes[index(revisions.start)..index(revisions.end.max(revisions.start))]
+    }
+
+    /// Records the changes from revision `from` on. A batch has less than a page of them.
+    fn record_changes(&mut self, from: u64) {
+        match self.copy.kv().changes(&self.shard, from, b"", usize::MAX) {
+            Ok(Changes::Changes { changes, .. }) => self.changes.extend(changes),
             // The history begins with the first change of a watched table.
-            Ok(Changes::Compacted { oldest }) => self.changes(oldest, prefix),
+            Ok(Changes::Compacted { oldest }) => self.record_changes(oldest),
             other => unreachable!("it is in memory, but returns {other:?}"),
         }
     }
 
-    /// Checks a batch of `group`. `node` has applied all batches of all groups.
+    /// Checks a new batch. `node` has applied all batches of all groups, and this one last.
     pub(super) fn check(
         &mut self,
-        group: GroupId,
-        entry: &Entry,
-        node: &Node,
+        batch: &Batch<'_>,
+        outcomes: &Outcomes,
+        node: &Machines,
         report: &mut MovesReport,
     ) -> Checked {
-        self.check_operations(group, entry, report)?;
-        self.check_owner(entry.time, node, report)?;
+        self.check_operations(batch, outcomes, report)?;
+        self.check_owner(batch.log_time, node, report)?;
         let (real, copy) = (node.shards.kv(), self.copy.kv());
         let (found, expected) =
             (real.scan(&self.shard, &Scan::all()), copy.scan(&self.shard, &Scan::all()));
@@ -85,33 +93,34 @@ impl Oracle {
 
     fn check_operations(
         &mut self,
-        group: GroupId,
-        entry: &Entry,
+        batch: &Batch<'_>,
+        outcomes: &Outcomes,
         report: &mut MovesReport,
     ) -> Checked {
-        let (mut frames, mut replies) = (Vec::new(), Vec::new());
-        for (frame, outcome) in entry.frames.iter().zip(&entry.applied.outcomes) {
-            let is_step = envelope::open_op(&frame.payload).is_ok_and(|it| it.0 == STEP_KIND);
-            if frame.shard != self.shard || is_step {
+        let (group, mut frames, mut replies) = (batch.group, Vec::new(), Vec::new());
+        for (item, reply) in batch.frames.iter().zip(outcomes.replies()) {
+            let is_step = envelope::open_op(&item.frame.payload).is_ok_and(|it| it.0 == STEP_KIND);
+            if item.frame.shard != self.shard || is_step {
                 continue;
             }
-            if outcome.as_ref().is_err_and(|reason| Moved::from_reason(reason).is_some()) {
-                report.redirected += 1;
-                continue;
-            }
-            if !self.applied.insert(frame.payload.clone()) {
+            if !self.applied.insert(item.frame.payload.clone()) {
                 return violation(format!("an operation on {} was applied twice", self.shard));
             }
             report.writes += 1;
-            frames.push(frame.clone());
-            replies.push(outcome.clone());
+            frames.push(item.clone());
+            replies.push(reply.clone());
         }
-        let mut expected = Vec::new();
+        let mut expected = Outcomes::default();
         if let Some(before) = self.owner_time.filter(|_| self.owner == group) {
-            self.time = self.time.plus_ms(entry.time.as_ms() - before.as_ms());
-            self.owner_time = Some(entry.time);
-            expected = group::apply(&mut self.machine, (group, 0), self.time, &frames).outcomes;
+            self.time = self.time.plus_ms(batch.log_time.as_ms() - before.as_ms());
+            self.owner_time = Some(batch.log_time);
+            let from = self.revision() + 1;
+            expected.set_protocol(outcomes.protocol());
+            let batch = Batch { log_time: self.time, frames: &frames, ..*batch };
+            self.machine.apply(&batch, &mut expected);
+            self.record_changes(from);
         }
+        let expected = expected.replies();
         if replies != expected {
             let shard = &self.shard;
             return violation(format!("{group} replied {replies:?} in {shard}, not {expected:?}"));
@@ -120,7 +129,7 @@ impl Oracle {
     }
 
     /// Checks that exactly one group serves the namespace, or holds it for a move.
-    fn check_owner(&mut self, now: LogTime, node: &Node, report: &mut MovesReport) -> Checked {
+    fn check_owner(&mut self, now: LogTime, node: &Machines, report: &mut MovesReport) -> Checked {
         let serving = node.serving(&self.shard);
         match (&serving[..], node.route(&self.shard), self.owner_time) {
             ([], Route::Moving { from, .. }, _) if from == self.owner => self.owner_time = None,

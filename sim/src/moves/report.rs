@@ -17,7 +17,7 @@ pub struct MovesReport {
     pub cancelled: u64,
     /// Frames that were rejected, because their namespace was elsewhere.
     pub redirected: u64,
-    /// Frames and answers that were lost, and frames that were repeated.
+    /// Partitions, and frames and answers that were lost or repeated on their way to a node.
     pub network_faults: u64,
     /// Crashes of nodes.
     pub node_crashes: u64,

@@ -41,6 +41,7 @@ fn replicated_type_matches_its_model_across_an_upgrade() {
 }
 
 #[test]
+#[cfg(feature = "cli")]
 fn namespaces_move_without_a_violation() {
     let report = quorate_sim::run_moves(SEED, &mut |_| {}).unwrap();
     assert!(report.writes > 0 && report.moves > 0 && report.redirected > 0, "{report}");

@@ -10,6 +10,6 @@ pub(crate) enum DriverName {
     Raft,
     /// One to seven validators, some of which may be Byzantine.
     Quorum,
-    /// Several groups without a consensus protocol, between which namespaces move.
+    /// Whole nodes with several groups of Raft or validators, between which namespaces move.
     Moves,
 }

@@ -2,7 +2,7 @@
 
 use quorate_sim::{
     Changed, ClusterReport, Coverage, MovesReport, QuorumSubject, RaftSubject, Report, Scenario,
-    Subject, Violation, Workload, run_cluster_with, run_moves, run_with,
+    Subject, Violation, Workload, run_cluster_with, run_groups, run_with,
 };
 
 use crate::driver_name::DriverName;
@@ -12,7 +12,7 @@ use crate::driver_name::DriverName;
 pub(crate) enum Total {
     Local(Report),
     Cluster(ClusterReport),
-    Moves(MovesReport),
+    Moves(MovesReport, Coverage),
 }
 
 impl Total {
@@ -21,7 +21,7 @@ impl Total {
         match driver {
             DriverName::Local => Self::Local(Report::default()),
             DriverName::Raft | DriverName::Quorum => Self::Cluster(ClusterReport::default()),
-            DriverName::Moves => Self::Moves(MovesReport::default()),
+            DriverName::Moves => Self::Moves(MovesReport::default(), Coverage::default()),
         }
     }
 
@@ -40,7 +40,10 @@ impl Total {
         };
         Ok(match driver {
             DriverName::Local => Self::Local(run_with(workload, seed, &mut print_line)?),
-            DriverName::Moves => Self::Moves(run_moves(seed, &mut print_line)?),
+            DriverName::Moves => {
+                let (report, cases) = run_groups(seed, &mut print_line)?;
+                Self::Moves(report, cases)
+            }
             DriverName::Raft | DriverName::Quorum => {
                 let print_line: Option<&mut dyn FnMut(&str)> =
                     if trace { Some(&mut print_line) } else { None };
@@ -61,7 +64,10 @@ impl Total {
         match (self, other) {
             (Self::Local(total), Self::Local(other)) => total.add(other),
             (Self::Cluster(total), Self::Cluster(other)) => total.add(other),
-            (Self::Moves(total), Self::Moves(other)) => total.add(other),
+            (Self::Moves(total, cases), Self::Moves(other, other_cases)) => {
+                total.add(other);
+                cases.add(other_cases);
+            }
             _ => unreachable!("all seeds use the same driver"),
         }
     }
@@ -86,7 +92,9 @@ impl Total {
                 );
                 (total.frames, faults, summary)
             }
-            Self::Moves(total) => (total.writes, total.faults(), total.to_string()),
+            Self::Moves(total, cases) => {
+                (total.writes, total.faults(), format!("{total}; {cases}"))
+            }
             Self::Cluster(total) => {
                 let kinds = kinds(&total.changed);
                 let summary = format!(
