@@ -122,8 +122,8 @@ impl From<lock::Durations> for Durations {
     }
 }
 
-impl From<lock::Statistics> for LockStatistics {
-    fn from(all: lock::Statistics) -> Self {
+impl From<lock::LockStatistics> for LockStatistics {
+    fn from(all: lock::LockStatistics) -> Self {
         Self {
             held: all.held,
             waiters: all.waiters,

@@ -12,7 +12,6 @@ use crate::keys::kv::read_failure;
 use crate::keys::ndjson;
 use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
-use crate::operating::status;
 use crate::process::signals::{Signals, Stop};
 use crate::terminal::output::{Stdout, output_failure};
 use crate::terminal::output_file::{Access, OutputFile};

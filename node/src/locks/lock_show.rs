@@ -227,6 +227,6 @@ pub(crate) async fn statistics(
         ];
         lines.join("\n")
     };
-    print_as(output, || json!(LockStatistics::from(all)), text)?;
+    print_as(output, || json!(LockStatistics::from(all.clone())), text)?;
     Ok(Exit::Done)
 }

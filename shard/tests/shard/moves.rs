@@ -52,7 +52,7 @@ fn page_and_placement_keep_their_formats() {
         6a00000000000000000100000000000000010000000000000075c393c409ff0000000000000001c40c02\
         000000000000000101006ac393c409ff0000000000000002c42503000000000000000101006b0e000000\
         000000000300000000000000030000000000000076c3c3";
-    assert_eq!(format!("{copy:x}"), page);
+    assert_eq!(format!("{:x}", Bytes::copy_from_slice(&copy)), page);
     let mut target = target();
     target.op(&shard("a/b"), copy.into());
     target.checkpoint();

@@ -189,11 +189,11 @@ async fn subscribers_get_replies_only_with_the_read_right() {
 
     let cluster = raft("").await;
     let [node] = nodes(&cluster);
-    grant(&node, "alice", "acme/*", &[Right::Watch, Right::Read]).await;
-    grant(&node, "bob", "acme/*", &[Right::Watch]).await;
+    grant(node, "alice", "acme/*", &[Right::Watch, Right::Read]).await;
+    grant(node, "bob", "acme/*", &[Right::Watch]).await;
     for (principal, gets_replies) in [("alice", true), ("bob", false)] {
         let (sender, mut batches) = unbounded_channel();
-        let (caller, handler) = (caller(&node, principal), Arc::new(Replies(sender)));
+        let (caller, handler) = (caller(node, principal), Arc::new(Replies(sender)));
         let _subscription = caller.subscribe(Scope::All, Cursor::now(), handler).await.unwrap();
         put(node.kv(), &shard()).await.unwrap();
         assert_eq!(batches.recv().await, Some(gets_replies));
@@ -210,7 +210,7 @@ async fn read_right_suffices_for_the_log_time_of_a_moved_namespace() {
     let [node, other] = nodes(&cluster);
     put(node.kv(), &shard()).await.unwrap();
     node.moves().move_to(&shard(), GroupId::new(1), MINUTE).await.unwrap();
-    grant(&node, "alice", "acme/*", &[Right::Read]).await;
+    grant(node, "alice", "acme/*", &[Right::Read]).await;
     tokio::time::sleep(MINUTE).await;
     let written = node.locks().log_time(&shard()).await.unwrap();
     let read = async |principal| {

@@ -59,7 +59,7 @@ async fn subscriber_gets_the_plain_operation_and_a_repeat_as_refused() {
     let _subscription =
         node.replicator().subscribe(Scope::All, Cursor::now(), handler).await.unwrap();
     for is_refused in [false, true] {
-        attempt(&node).await;
+        attempt(node).await;
         let (payload, reply) = frames.recv().await.unwrap();
         assert_eq!(payload, Op::put(b"key", b"value").encode());
         assert_eq!(matches!(Reply::decode(&reply).unwrap(), Reply::Refused(_)), is_refused);
