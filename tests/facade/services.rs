@@ -9,13 +9,11 @@ use quorate::events::{
 use quorate::kv::{Op, PutOptions, ReadOptions};
 use quorate::lock::{LockError, LockOptions, Locks};
 use quorate::shard::Refusal;
-use quorate::{Accepted, Config, Cursor, Handler, HandlerError, Kv, Node, Scope, ShardKey};
+use quorate::{Accepted, Config, Cursor, Handler, HandlerError, Node, Scope, ShardKey};
 use tokio::sync::mpsc;
 
-/// Exercises both services, which need only a `Kv`.
-async fn check_services(kv: &Kv) {
+async fn check_services(locks: &Locks, store: &EventStore) {
     let shard = ShardKey::new("acme", "bank").unwrap();
-    let locks = Locks::new(kv.clone()).unwrap();
     let options = || LockOptions::default().wait(Duration::from_secs(60));
     let first = locks.acquire(&shard, "interest", options()).await.unwrap();
     let refused = locks.try_acquire(&shard, "interest", options()).await.unwrap_err();
@@ -25,9 +23,8 @@ async fn check_services(kv: &Kv) {
     assert!(released.unwrap());
     assert!(next.unwrap().release().await.unwrap());
 
-    check_leases_and_elections(&locks, &shard).await;
+    check_leases_and_elections(locks, &shard).await;
 
-    let store = EventStore::new(kv.clone());
     let open = Append::default().event("100").status("open");
     let opened = store.append(&shard, "17", Some(0), &open).await.unwrap();
     assert!(matches!(opened, Appended::Done { last: 1, .. }), "{opened:?}");
@@ -41,7 +38,7 @@ async fn check_services(kv: &Kv) {
     let feed = store.feed(&shard, Place::default(), 100, ReadOptions::default()).await.unwrap();
     assert_eq!(feed.events.len(), 2);
 
-    let store = store.within(Duration::from_secs(60));
+    let store = store.clone().within(Duration::from_secs(60));
     let filter = Filter::default().event_type("paid");
     let mut subscription = store.subscribe(&shard, filter.clone(), Start::Now).await.unwrap();
     subscription.poll(Duration::ZERO).await.unwrap();
@@ -73,7 +70,7 @@ async fn check_leases_and_elections(locks: &Locks, shard: &ShardKey) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_has_locks_and_an_event_store() {
     let node = Node::open(Config::in_memory()).await.unwrap();
-    check_services(node.kv()).await;
+    check_services(node.locks(), node.event_store()).await;
     let shard = ShardKey::new("acme", "bank").unwrap();
     let guard = node.locks().acquire(&shard, "interest", LockOptions::default()).await.unwrap();
     assert!(node.locks().check(&shard, "interest", guard.token()).await.unwrap());
@@ -107,9 +104,14 @@ async fn clients_have_locks_and_an_event_store() {
     config.nodes.insert(NodeId::new(1), node.quic_status().unwrap().listens_on.to_string());
     let identity = issue(&Subject::client(cluster, "test").unwrap()).identity().unwrap();
     let client = Client::connect_as(identity, config).await.unwrap();
-    check_services(client.kv()).await;
+    check_services(client.locks(), client.event_store()).await;
     quorate_conformance::services::services(&[client.kv().clone(), node.kv().clone()]).await;
+    let shard = ShardKey::new("acme", "bank").unwrap();
+    let options = LockOptions::default().ttl(Duration::from_secs(3600));
+    drop(client.locks().acquire(&shard, "last", options).await.unwrap());
     client.close().await;
+    let left = node.locks().inspect(&shard, "last", ReadOptions::default()).await.unwrap();
+    assert_eq!(left, None, "closing waits for the release");
     node.close().await.unwrap();
 }
 

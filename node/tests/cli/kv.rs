@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use crate::common::process::PATIENCE;
-use crate::common::{Ended, TestDir};
+use crate::common::{Ended, TestDir, refused};
 
 #[test]
 fn keys_are_put_read_listed_and_deleted() {
@@ -39,6 +39,21 @@ fn keys_are_put_read_listed_and_deleted() {
         assert_eq!((gone.code, gone.out.as_str()), (1, ""), "{arguments:?}");
         assert_eq!(gone.err, "quorate: no key \"colour\" in acme/cfg\n");
     }
+}
+
+#[test]
+fn prefix_delete_removes_more_keys_than_one_write_can() {
+    let place = TestDir::new();
+    let rows: String = (0..10_001).map(|number| format!("old{number}\n")).collect();
+    let rows = place.write("rows.csv", format!("id\nolive\n{rows}"));
+    assert_eq!(place.import(&rows, &["--into", "acme/cfg", "--key", "id"]).code, 0);
+    let deleted = place.run(&["kv", "delete", "acme/cfg", "--prefix", "old", "-o", "json"]);
+    assert_eq!(deleted.json()["removed"], 10_001);
+    let left = place.ok("kv list acme/cfg");
+    assert!(left.starts_with("olive\t") && left.lines().count() == 1, "{left}");
+
+    refused(&place.run(&["kv", "del", "acme/cfg"]), 2, &["<KEY>"]);
+    refused(&place.run(&["kv", "del", "acme/cfg", "olive", "--prefix", "o"]), 2, &["--prefix"]);
 }
 
 #[test]

@@ -21,6 +21,9 @@ fn lock_outlives_its_process_and_is_resumed_renewed_and_released() {
     let token = token.trim();
     let listed = run("lock show acme/jobs --expires-before 2h").out;
     assert!(listed.starts_with(&format!("a\t{token}\ttwo\\nlines\tann\theld for ")), "{listed}");
+    let shown = run("lock show acme/jobs a -o json").json();
+    assert!(shown["expires_ms"].is_u64() && shown["left_ms"].is_u64(), "{shown}");
+    assert_eq!(shown["expires_log_time_ms"], shown["expires_ms"], "the name in the HTTP API");
 
     refused(&run("lock renew acme/jobs a --token 99"), 1, &["not held with token 99"]);
     assert_eq!(run(&format!("lock renew acme/jobs a --token {token} --ttl 9h")).code, 0);

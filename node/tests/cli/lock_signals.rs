@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::ShardKey;
 use quorate::kv::ReadOptions;
-use quorate::lock::{LockOptions, Locks};
+use quorate::lock::LockOptions;
 use rustix::process::Signal;
 
 use crate::common::process::{Cluster, PATIENCE, Process, through, wait_until};
