@@ -106,9 +106,11 @@ impl Waiters {
     pub(crate) fn close(&self) {
         let mut table = self.table();
         table.is_closed = true;
-        let woken: Vec<_> = table.slots.values_mut().filter_map(|slot| slot.waker.take()).collect();
+        let woken = table.slots.iter_mut().filter_map(|(id, slot)| Some((*id, slot.waker.take()?)));
+        // In a fixed order, so that a seed repeats a test with a crash.
+        let woken: BTreeMap<_, _> = woken.collect();
         drop(table);
-        woken.into_iter().for_each(Waker::wake);
+        woken.into_values().for_each(Waker::wake);
     }
 
     pub(crate) fn is_closed(&self) -> bool {
