@@ -36,7 +36,10 @@ pub(super) struct Announcer {
 
 impl Default for Announcer {
     fn default() -> Self {
-        Self { intervals: Backoff::new(ANNOUNCE_AFTER, ANNOUNCE_INTERVAL_MAX) }
+        let mut intervals = Backoff::new(ANNOUNCE_AFTER, ANNOUNCE_INTERVAL_MAX);
+        // Only `restart` uses the first interval.
+        intervals.pause();
+        Self { intervals }
     }
 }
 
