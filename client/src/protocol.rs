@@ -150,8 +150,8 @@ pub(crate) enum Request {
         question: Bytes,
         options: ReadOptions,
     },
-    /// Requests the agreed protocol version of each group. A node of release a58d63e ends the lane at
-    /// this request, and at those below.
+    /// Requests the agreed protocol version of each group. A node of release a58d63e ends the lane
+    /// at this request, and at those below.
     ProtocolVersions,
     /// Requests the data of the members of each group.
     MemberData,

@@ -49,7 +49,7 @@ fn prefix_delete_removes_more_keys_than_one_write_can() {
     assert_eq!(place.import(&rows, &["--into", "acme/cfg", "--key", "id"]).code, 0);
     let deleted = place.run(&["kv", "delete", "acme/cfg", "--prefix", "old", "-o", "json"]);
     assert_eq!(deleted.json()["removed"], 10_001);
-    let left = place.ok("kv list acme/cfg");
+    let left = place.run(&["kv", "list", "acme/cfg"]).out;
     assert!(left.starts_with("olive\t") && left.lines().count() == 1, "{left}");
 
     refused(&place.run(&["kv", "del", "acme/cfg"]), 2, &["<KEY>"]);
