@@ -113,6 +113,7 @@ impl From<quorate::Status> for Status {
     }
 }
 
+/// Returns the field `state`. Scripts match these values, so they must not change.
 fn state(health: &Health) -> &'static str {
     match health {
         Health::Ready => "ready",

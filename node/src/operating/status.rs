@@ -271,7 +271,6 @@ fn as_text(status: &Status, data_dir: &str) -> String {
     text
 }
 
-/// Returns the JSON field `state`. Scripts match these values, so they must not change.
 #[cfg(test)]
 mod tests {
     use quorate::{Durability, GroupId, PeerStatus, Role};
