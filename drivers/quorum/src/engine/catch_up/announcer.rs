@@ -15,8 +15,8 @@ use crate::message;
 /// their votes show that.
 const ANNOUNCE_AFTER: Duration = Duration::from_millis(200);
 
-/// Maximum interval between announcements of the last height.
-const ANNOUNCE_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The intervals between announcements of the last height.
+const INTERVALS: Backoff = Backoff::new(ANNOUNCE_AFTER, Duration::from_secs(5));
 
 /// How often a non-validator polls the validators for their height.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,27 +29,18 @@ const LATE_AFTER: Duration = Duration::from_millis(100);
 pub(super) const STATUS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Repeats the last height, with backoff, while a peer may lack it.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Announcer {
-    intervals: Backoff,
-}
-
-impl Default for Announcer {
-    fn default() -> Self {
-        let mut intervals = Backoff::new(ANNOUNCE_AFTER, ANNOUNCE_INTERVAL_MAX);
-        // Only `restart` uses the first interval.
-        intervals.pause();
-        Self { intervals }
-    }
+    /// How often the last height has been announced.
+    announcements: u32,
 }
 
 impl Announcer {
     /// Resets the backoff for a new last height.
     pub(super) fn restart(&mut self, view: &View, out: &mut Output) {
-        self.intervals.reset();
-        let interval = self.intervals.pause();
+        self.announcements = 0;
         if !view.others().is_empty() {
-            out.timers.push((ANNOUNCE, Some(interval)));
+            out.timers.push((ANNOUNCE, Some(ANNOUNCE_AFTER)));
         }
     }
 
@@ -69,7 +60,8 @@ impl Announcer {
         if to.is_empty() {
             return;
         }
-        out.timers.push((ANNOUNCE, Some(self.intervals.pause())));
+        self.announcements = self.announcements.saturating_add(1);
+        out.timers.push((ANNOUNCE, Some(INTERVALS.after(self.announcements))));
         send_status(to, true, view, out);
     }
 }
