@@ -37,17 +37,16 @@ fn decides_alone(harness: &mut Harness, node: u64) -> bool {
 
 /// Stops all nodes once `node` has precommitted at the next height, and returns that height.
 fn stop_when_voted(harness: &mut Harness, node: u64) -> u64 {
+    stop_at_vote(harness, node, |vote| vote.is_precommit)
+}
+
+/// Like [`stop_when_voted`], at the first vote of `node` that `counts`.
+fn stop_at_vote(harness: &mut Harness, node: u64, counts: fn(&Ballot) -> bool) -> u64 {
     let height = harness.status(node).decided + 1;
     harness.offer();
-    let has_voted =
-        |vote: &Ballot| (vote.node, vote.height, vote.is_precommit) == (node, height, true);
-    assert!(
-        harness.run(Duration::from_secs(60), |harness| harness
-            .observer
-            .votes
-            .iter()
-            .any(has_voted))
-    );
+    let is_it = |vote: &Ballot| (vote.node, vote.height) == (node, height) && counts(vote);
+    let has_voted = |harness: &Harness| harness.observer.votes.iter().any(is_it);
+    assert!(harness.run(Duration::from_secs(60), has_voted));
     assert_eq!(harness.status(node).decided + 1, height);
     harness.stop_all();
     harness.observer.votes.clear();
@@ -167,19 +166,7 @@ fn wiped_node_does_not_vote_twice_at_first_height_of_epoch() {
     let is_removed = |harness: &Harness| harness.status(4).members.len() == 6;
     assert!(harness.run(Duration::from_secs(60), is_removed));
     // Four of six validators cannot decide this height.
-    let height = harness.status(4).decided + 1;
-    harness.offer();
-    let has_voted = |vote: &Ballot| (vote.node, vote.height) == (4, height);
-    assert!(
-        harness.run(Duration::from_secs(60), |harness| harness
-            .observer
-            .votes
-            .iter()
-            .any(has_voted))
-    );
-    assert_eq!(harness.status(4).decided + 1, height);
-    harness.stop_all();
-    harness.observer.votes.clear();
+    let height = stop_at_vote(&mut harness, 4, |_| true);
 
     (6..=7).for_each(|node| harness.start(node));
     harness.lose_disk(4);
