@@ -289,7 +289,7 @@ fn missing(shard: &ShardKey, key: &str) -> Result<Exit, Failure> {
     Err(Failure { exit: Exit::Problems, message: format!("no key {key:?} in {shard}") })
 }
 
-pub(crate) fn as_json(entry: &Entry, namespace_revision: u64) -> serde_json::Value {
+fn as_json(entry: &Entry, namespace_revision: u64) -> serde_json::Value {
     let own = json!({ "namespace_revision": namespace_revision });
     json_with(quorate_json::Entry::from(entry), own)
 }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::cli::{Output, TxnArgs, time_to_live};
 use crate::exit::{Exit, Failure};
-use crate::keys::kv::{MAY_BE_APPLIED, as_json, close_session, write_failure};
+use crate::keys::kv::{MAY_BE_APPLIED, close_session, write_failure};
 use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
 use crate::terminal::output::{column, json_with, print_done, text_column};
@@ -74,7 +74,7 @@ fn key_of(step: &TransactionOp<'_>) -> String {
 fn result_json(step: &TransactionOp<'_>, result: &TransactionResult, revision: u64) -> Value {
     let own = match result {
         TransactionResult::Got(entry) => {
-            json!({ "entry": entry.as_ref().map(|entry| as_json(entry, revision)) })
+            json!({ "entry": entry.as_ref().map(|_| json!({ "namespace_revision": revision })) })
         }
         _ => json!({}),
     };

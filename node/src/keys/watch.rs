@@ -63,12 +63,14 @@ async fn print_events(
     while changes_left > 0 {
         let event = watch.next().await.map_err(|error| failure(kv, error))?;
         let cursor = watch.cursor();
-        let Some(kind) = WatchEventKind::of(&event) else { continue };
-        let json = quorate_json::WatchEvent { kind, cursor: cursor.to_string() };
+        let json = || {
+            let kind = WatchEventKind::of(&event);
+            kind.map(|kind| quorate_json::WatchEvent { kind, cursor: cursor.to_string() })
+        };
         let warning = match &event {
             WatchEvent::Change { change, .. } => {
                 changes_left -= 1;
-                let json = || json_with(json, json!({ "namespace_revision": change.revision }));
+                let json = || json_with(json(), json!({ "namespace_revision": change.revision }));
                 print_as(output, json, || change_text(change, cursor))?;
                 continue;
             }
@@ -76,10 +78,11 @@ async fn print_events(
                 Some(format!("the watch is {behind} revisions behind"))
             }
             WatchEvent::Stale { cause, .. } => Some(format!("changes may be delayed: {cause}")),
-            _ => None,
+            WatchEvent::Progress { .. } => None,
+            _ => continue,
         };
         if output == Output::Json {
-            print(json!(json))?;
+            print(json!(json()))?;
         }
         if let Some(warning) = warning {
             eprint_line(&format!("warning: {warning}\n"));

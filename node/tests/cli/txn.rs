@@ -24,4 +24,7 @@ fn transaction_runs_one_branch_at_one_revision() {
     let reply = txn("-o json if revision ann 2 exists ann then del bob get ann").json();
     assert_eq!(reply["results"][0], json!({ "op": "del", "key": "bob", "existed": false }));
     assert_eq!(reply["results"][1]["entry"]["text"], "70");
+    assert_eq!(reply["results"][1]["entry"]["namespace_revision"], 2);
+    let missing = json!({ "op": "get", "key": "bob", "existed": false, "entry": null });
+    assert_eq!(txn("-o json get bob").json()["results"][0], missing);
 }
