@@ -121,6 +121,8 @@ impl Run<'_> {
 
         movers.iter().for_each(tokio::task::AbortHandle::abort);
         self.cluster.heal().await?;
+        // A late frame of a mover could begin a move after the operator has cancelled all.
+        tokio::time::sleep(link::FRAME_LIFETIME).await;
         self.tasks.spawn(tasks::operator(Arc::clone(&world)));
         self.until("some clients never finished", |run| run.tasks.is_empty()).await?;
         let decided = lock(&world).history.last_indexes();

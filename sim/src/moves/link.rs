@@ -16,6 +16,16 @@ use super::world::{Shared, lock, pause};
 /// Sessions measure this in real time, so it must never pass. The link draws the timeouts.
 pub(super) const WITHIN: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// The longest delay of a late frame.
+const DELAY_MS_MAX: u64 = 500;
+
+/// The longest timeout of a call to a node.
+const TIMEOUT_MS_MAX: u64 = 200;
+
+/// How long a frame can be on its way after its sender has stopped, with time to decide it.
+pub(super) const FRAME_LIFETIME: Duration =
+    Duration::from_millis(DELAY_MS_MAX + 2 * TIMEOUT_MS_MAX);
+
 /// Reads from one node until that stops, and proposes through any.
 #[derive(Debug)]
 pub(super) struct Link {
@@ -31,7 +41,7 @@ impl Link {
 
 /// Draws a timeout, from less than a round trip to more than an election.
 fn timeout(world: &Shared) -> Duration {
-    Duration::from_millis(lock(world).rng.u64(2..200))
+    Duration::from_millis(lock(world).rng.u64(2..TIMEOUT_MS_MAX))
 }
 
 /// Passes a frame to a random node. The node's answer is unknown if it stops.
@@ -67,7 +77,7 @@ impl Script for Link {
         if is_repeated || is_lost && lock(&self.world).rng.bool() {
             let (world, copy) = (Arc::clone(&self.world), frame.clone());
             tokio::spawn(async move {
-                pause(&world, 1..500).await;
+                pause(&world, 1..DELAY_MS_MAX).await;
                 deliver(&world, copy).await
             });
         }
