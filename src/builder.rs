@@ -163,8 +163,12 @@ impl NodeBuilder {
     /// # Cancel safety
     ///
     /// See [`Node::open`].
-    pub async fn open_boxed(self, machine: Box<dyn StateMachine>) -> Result<Node<()>, NodeError> {
-        self.open_replicator(machine).await.map(Node::without_services)
+    pub async fn open_boxed(
+        self,
+        mut machine: Box<dyn StateMachine>,
+    ) -> Result<Node<()>, NodeError> {
+        let readers = machine.own_disk().and_then(|database| database.readers());
+        Node::without_services(self.open_replicator(machine).await?, readers)
     }
 
     async fn open_replicator(self, machine: Box<dyn StateMachine>) -> Result<Opened, NodeError> {

@@ -15,7 +15,7 @@
 //! Open a [`Node`], and use it at the level that fits:
 //!
 //! - [`Node::kv`], [`Node::locks`] and [`Node::event_store`] are complete services.
-//! - [`state`] replicates a Rust type of your own.
+//! - [`state`] replicates a Rust type of your own, and [`database`] a database of your own.
 //! - [`Node::replicator`] is the trait [`Replicator`], on which all of these are built.
 //!
 //! ```
@@ -54,7 +54,7 @@
 //! |---|---|
 //! | run a node | [`Node`], [`NodeBuilder`], [`Namespaces`], [`CloseReport`], [`builtin`] |
 //! | connect to a cluster | [`Client`], [`ClientConfig`], [`read_signing_key`], [`tls`] |
-//! | use the services | [`state`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`], [`access`], [`moves`], [`ndjson`] |
+//! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`], [`access`], [`moves`], [`ndjson`] |
 //! | propose | [`Replicator`], [`ReplicatorExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`], [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
 //! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`], [`Position`], [`LogTime`] |
 //! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`], [`AcceptedStream`], [`Subscription`], [`SubscriptionEnd`], [`Scope`], [`Cursor`] |
@@ -186,6 +186,8 @@ pub use quorate_lock as lock;
 pub use quorate_replicator::*;
 #[doc(inline)]
 pub use quorate_shard::{self as shard, Kv, Shards, access, kv, moves};
+#[doc(inline)]
+pub use quorate_state::database;
 #[cfg(feature = "quic")]
 pub use quorate_transport_quic::QuicConfig;
 #[cfg(feature = "watch")]
@@ -203,6 +205,8 @@ mod readme {}
 mod manual {
     #[doc = include_str!("../docs/access.md")]
     mod access {}
+    #[doc = include_str!("../docs/database.md")]
+    mod database {}
     #[doc = include_str!("../docs/embedding.md")]
     mod embedding {}
     #[doc = include_str!("../docs/events.md")]

@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_client::{Authorizer, Service};
 use quorate_events::EventStore;
 use quorate_lock::Locks;
+use quorate_replicator::own_disk::Readers;
 use quorate_replicator::{
     AdminError, BackupMetrics, Clock, CloseError, Consistency, Durability, ErrorKind, EventStream,
     GroupId, Metrics, ReadError, Replicator, ReplicatorExt as _, Session, Status, Transport,
@@ -16,6 +17,7 @@ use quorate_shard::access::{Access, Caller};
 use quorate_shard::moves::Moves;
 use quorate_shard::state::Replicated;
 use quorate_shard::{Kv, Shards};
+use quorate_state::database::{self, Database, LocalQueries};
 use quorate_state::{Activator, State, Types};
 #[cfg(feature = "watch")]
 use quorate_watch::{Watch, WatchError, WatchOptions};
@@ -58,6 +60,8 @@ pub struct Node<S: ?Sized = Namespaces> {
     cooler: Option<Cooler>,
     /// `None` without replicated types.
     activator: Option<Activator>,
+    /// `None` unless the state machine has a database.
+    database: Option<Arc<database::Link>>,
     problems: Arc<Problems>,
     #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]
     access_staleness_max: Duration,
@@ -81,24 +85,41 @@ pub(crate) struct Opened {
 }
 
 impl Node<()> {
-    pub(crate) fn without_services(Opened { replicator, transport, clock }: Opened) -> Self {
+    /// `readers` are those of the state machine's databases.
+    pub(crate) fn without_services(
+        Opened { replicator, transport, clock }: Opened,
+        readers: Option<Arc<dyn Readers>>,
+    ) -> Result<Self, NodeError> {
+        let mut database = None;
+        if let Some(readers) = readers {
+            let session = Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?;
+            let queries = Arc::new(LocalQueries::new(Arc::clone(&replicator), readers));
+            database = Some(Arc::new(database::Link { session, queries }));
+        }
         let problems = Arc::new(Problems {
             replicator: Arc::clone(&replicator),
             transport: transport.clone(),
             shards: None,
             reports: Arc::default(),
         });
-        Self {
+        Ok(Self {
             replicator,
             transport,
             clock,
+            database,
             locks: None,
             cooler: None,
             activator: None,
             problems,
             access_staleness_max: Duration::ZERO,
             state: (),
-        }
+        })
+    }
+
+    /// Returns the database of the group of `namespace`, on a node that was opened with a
+    /// [`database::Machine`]. All handles of a node share one session.
+    pub fn database<D: Database>(&self, namespace: &crate::ShardKey) -> database::Handle<D> {
+        database::Handle::new(self.database.clone(), namespace)
     }
 }
 
@@ -139,6 +160,7 @@ impl Node<Namespaces> {
             locks: Some(locks),
             cooler,
             activator,
+            database: None,
             problems,
             access_staleness_max,
             state,
@@ -234,7 +256,8 @@ impl<S: ?Sized> Node<S> {
             Some(shards) => {
                 Service::new(replicator, shards).access_staleness_max(self.access_staleness_max)
             }
-            None => Service::for_custom_machine(replicator),
+            None => Service::for_custom_machine(replicator)
+                .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries))),
         };
         self.quic()?.serve_clients(Arc::new(service.problems(Arc::clone(&self.problems) as _)));
         Ok(())

@@ -33,4 +33,6 @@
 
 pub use quorate_shard::IdempotencyKey;
 pub use quorate_shard::state::*;
-pub use quorate_state::*;
+#[doc(hidden)]
+pub use quorate_state::{Activator, Untyped};
+pub use quorate_state::{State, Types};

@@ -10,6 +10,7 @@ use quorate_shard::Kv;
 use quorate_shard::access::Access;
 use quorate_shard::moves::Moves;
 use quorate_shard::state::Replicated;
+use quorate_state::database::{self, Database};
 use quorate_state::{State, Types};
 use quorate_transport_quic::{Identity, QuicClient};
 use quorate_watch::{Watch, WatchError, WatchOptions};
@@ -29,8 +30,8 @@ use crate::trust::Trust;
 /// The driver whose decisions have certificates. Compared with a node's status; must not change.
 const PROVING_DRIVER: &str = "quorum";
 
-/// How long `close` waits for the release of locks, which expire otherwise.
-const LOCKS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long `close` waits for the end of locks or of a session, which expire otherwise.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A client of a remote cluster.
 ///
@@ -59,6 +60,8 @@ pub struct Client {
     kv: Kv,
     locks: Locks,
     event_store: EventStore,
+    /// `None` unless the nodes have a custom state machine.
+    database: Option<Arc<database::Link>>,
 }
 
 impl Client {
@@ -147,7 +150,13 @@ impl Client {
         let kv = Kv::with_reads(Arc::new(session), of_kv);
         let locks = Locks::new(kv.clone()).map_err(ClientError::Random)?;
         let event_store = EventStore::new(kv.clone());
-        Ok(Self { config, quic, remote, kv, locks, event_store })
+        let mut database = None;
+        if link.has_custom_machine {
+            let session = Session::new(Arc::clone(&remote) as _).map_err(ClientError::Random)?;
+            database =
+                Some(Arc::new(database::Link { session, queries: Arc::clone(&remote) as _ }));
+        }
+        Ok(Self { config, quic, remote, kv, locks, event_store, database })
     }
 
     /// Returns a replicator with the same contract as that of an embedded node.
@@ -181,6 +190,13 @@ impl Client {
     /// Keep the client: dropping it closes all its handles.
     pub fn state<T: Replicated>(&self, namespace: &ShardKey) -> State<T> {
         State::new(self.kv.clone(), namespace)
+    }
+
+    /// Returns the database of the group of `namespace`, in a cluster that replicates one.
+    ///
+    /// Keep the client: dropping it closes all its handles.
+    pub fn database<D: Database>(&self, namespace: &ShardKey) -> database::Handle<D> {
+        database::Handle::new(self.database.clone(), namespace)
     }
 
     /// Returns the versions of the cluster's replicated types.
@@ -251,14 +267,18 @@ impl Client {
         statuses
     }
 
-    /// [Closes its locks](Locks::close), and then the connection. Unanswered proposals may still be
-    /// decided.
+    /// [Closes its locks](Locks::close) and the session of its [database](Self::database), and then
+    /// the connection. Unanswered proposals may still be decided.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: call it again to wait until the connection is closed.
     pub async fn close(&self) {
-        self.locks.close(LOCKS_TIMEOUT).await;
+        self.locks.close(CLOSE_TIMEOUT).await;
+        if let Some(database) = &self.database {
+            // Otherwise the session ends when it has been idle for long enough.
+            let _ = database.session.close(CLOSE_TIMEOUT).await;
+        }
         self.remote.links().close();
         self.quic.close().await;
     }

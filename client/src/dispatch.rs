@@ -12,8 +12,10 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use quorate_replicator::own_disk::Answer;
 use quorate_replicator::{Consistency, Decision, GroupId, ProposeError, Replicator, ShardKey};
 use quorate_shard::kv::{ReadOptions, Reads as _, answer_query};
+use quorate_state::database::Queries;
 use quorate_transport_quic::{LaneReceiver, LaneSender};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -41,6 +43,8 @@ pub(crate) struct Dispatcher {
     /// The remaining byte budget for the requests in flight of all clients.
     capacity: Arc<Semaphore>,
     problems: Option<Arc<dyn ProblemSource>>,
+    /// `None` unless the state machine has a database.
+    queries: Option<Arc<dyn Queries>>,
 }
 
 /// The reason why a lane ended.
@@ -110,8 +114,9 @@ impl Dispatcher {
         proofs: Arc<Proofs>,
         capacity: Arc<Semaphore>,
         problems: Option<Arc<dyn ProblemSource>>,
+        queries: Option<Arc<dyn Queries>>,
     ) -> Self {
-        Self { replicator, client, proofs, capacity, problems }
+        Self { replicator, client, proofs, capacity, problems, queries }
     }
 
     /// Runs calls concurrently, and answers them in completion order.
@@ -335,6 +340,13 @@ impl Dispatcher {
                 let options = options.within(within);
                 let answer = async { answer_query(reads()?, &shard, question, options).await };
                 protocol::answer(number, &answer.await)
+            }
+            Request::DatabaseQuery { shard, query, options } => {
+                let answer = match &self.queries {
+                    Some(queries) => queries.ask(&shard, query, options.within(within)).await,
+                    None => Ok(Answer::Invalid("this node has no database".into())),
+                };
+                protocol::answer(number, &answer)
             }
             Request::Orgs { after, max, options } => {
                 let options = options.within(within);

@@ -179,6 +179,13 @@ pub(crate) enum Request {
     /// A proposal whose frames are meant for a [custom state machine](crate::custom_machine). Only
     /// a node that sends [`Notice::CustomMachine`] accepts it.
     ForCustomMachine(Box<Self>),
+    /// A query for the database of a custom state machine. Only a node that sends
+    /// [`Notice::CustomMachine`] knows this request.
+    DatabaseQuery {
+        shard: ShardKey,
+        query: Bytes,
+        options: ReadOptions,
+    },
 }
 
 /// The header and certificate of a decided batch.

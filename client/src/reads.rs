@@ -1,12 +1,14 @@
-//! Key-value reads from a remote node.
+//! Reads of keys and of databases from a remote node.
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_replicator::ShardKey;
+use quorate_replicator::own_disk::Answer;
+use quorate_replicator::{ReadError, ShardKey};
 use quorate_shard::kv::{
     Changes, Got, KvReadError, LongPoll, NamespacePage, OrgPage, OrgReadOptions, Page, ReadOptions,
     Reads, Scan, WaitingQuery,
 };
+use quorate_state::database::Queries;
 
 use crate::protocol::Request;
 use crate::remote::Remote;
@@ -109,5 +111,18 @@ impl Reads for Remote {
     ) -> Result<OrgPage, KvReadError> {
         let (org, scan, within) = (org.to_owned(), scan.clone(), options.within);
         self.read(Request::ScanOrg { org, scan, options }, within).await
+    }
+}
+
+#[async_trait]
+impl Queries for Remote {
+    async fn ask(
+        &self,
+        shard: &ShardKey,
+        query: Bytes,
+        options: ReadOptions,
+    ) -> Result<Answer, ReadError> {
+        let shard = shard.clone();
+        self.read(Request::DatabaseQuery { shard, query, options }, options.within).await
     }
 }

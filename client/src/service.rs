@@ -9,6 +9,7 @@ use futures_util::StreamExt as _;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{Accepted, Cursor, Handler, HandlerError, Replicator, Scope, Status};
 use quorate_shard::Shards;
+use quorate_state::database::Queries;
 use quorate_transport_quic::{ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender};
 use tokio::sync::{Mutex, Semaphore};
 
@@ -44,6 +45,7 @@ pub struct Service {
     access_staleness_max: Duration,
     proofs: Arc<Proofs>,
     problems: Option<Arc<dyn ProblemSource>>,
+    queries: Option<Arc<dyn Queries>>,
     /// The remaining byte budget for requests in flight.
     capacity: Arc<Semaphore>,
 }
@@ -62,6 +64,7 @@ impl Service {
         Self {
             proofs: Arc::new(Proofs::new(Arc::clone(&replicator))),
             problems: None,
+            queries: None,
             replicator,
             shards: None,
             access_staleness_max: Authorizer::STALENESS_MAX,
@@ -73,6 +76,14 @@ impl Service {
     #[must_use]
     pub fn problems(mut self, source: Arc<dyn ProblemSource>) -> Self {
         self.problems = Some(source);
+        self
+    }
+
+    /// Answers the queries of a database.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn queries(mut self, queries: Option<Arc<dyn Queries>>) -> Self {
+        self.queries = queries;
         self
     }
 
@@ -140,6 +151,7 @@ impl Clients for Service {
                     proofs,
                     capacity,
                     self.problems.clone(),
+                    self.queries.clone(),
                 );
                 dispatcher.serve(call, &mut sender, &mut receiver).await
             }

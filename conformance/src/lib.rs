@@ -1,4 +1,4 @@
-//! Public suites that every driver, transport and log must pass.
+//! Public suites that every driver, transport and database must pass.
 //!
 //! Each suite is one function that takes a factory and panics at the first contract violation. The
 //! panic message starts with the name of the case and states the violated clause. Each case is also
@@ -9,6 +9,7 @@
 //! | [`transport()`](transport::transport) | [`Transport`] | [`TransportFactory`] |
 //! | [`replicator()`](replicator::replicator) | [`Replicator`] | [`ReplicatorFactory`] |
 //! | [`engine()`](engine::engine) | [`Engine`] | [`EngineFactory`] |
+//! | [`database()`](database::database) | [`Database`] | [`DatabaseFactory`] |
 //! | [`services()`](services::services) | locks and events | none: it takes clients |
 //!
 //! The crate also provides shared test helpers:
@@ -18,13 +19,15 @@
 //! - [`until`] and [`until_async`] wait for a condition.
 //! - [`each_source`] visits a crate's source files, for tests that restrict the names they use.
 //!
-//! The engine suite is synchronous and runs in virtual time. The other suites need a tokio runtime
-//! of either flavour with time enabled.
+//! The engine suite runs in virtual time. It and the database suite are synchronous. The others
+//! need a tokio runtime of either flavour with time enabled.
 //!
 //! [`Transport`]: quorate_replicator::Transport
 //! [`Replicator`]: quorate_replicator::Replicator
 //! [`Engine`]: quorate_engine::engine::Engine
+//! [`Database`]: quorate_state::database::Database
 
+pub mod database;
 pub mod engine;
 pub mod fake;
 #[doc(hidden)]
@@ -41,6 +44,7 @@ mod skip;
 mod sources;
 
 pub use budget::budget;
+pub use database::DatabaseFactory;
 pub use engine::EngineFactory;
 pub use eventually::{until, until_async};
 pub use replicator::{Cluster, MachineMaker, ReplicatorFactory};

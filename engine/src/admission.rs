@@ -41,7 +41,18 @@ impl Admission {
         state: &GroupState,
     ) -> Result<(), ProposeError> {
         self.check_limits(frames, load, self.config.bytes_in_flight_max)?;
-        match frames.iter().find_map(|hashed| state.refusal(&hashed.frame)) {
+        self.check_against(frames.iter().map(|hashed| &hashed.frame), state)
+    }
+
+    /// The part of [`check_local`](Self::check_local) that needs the state machine and the
+    /// sessions.
+    #[inline]
+    pub(crate) fn check_against<'a>(
+        &self,
+        frames: impl ExactSizeIterator<Item = &'a Frame> + Clone,
+        state: &GroupState,
+    ) -> Result<(), ProposeError> {
+        match frames.clone().find_map(|frame| state.refusal(frame)) {
             Some(reason) => Err(ProposeError::Invalid { reason }),
             None => self.check_session_capacity(frames, state),
         }
@@ -140,13 +151,12 @@ impl Admission {
     /// The oldest open serial of a session always fits, even within a list. The check runs on
     /// admission, because a frame can no longer be refused once it is forwarded.
     #[inline]
-    fn check_session_capacity(
+    fn check_session_capacity<'a>(
         &self,
-        frames: &[HashedFrame],
+        mut frames: impl ExactSizeIterator<Item = &'a Frame>,
         state: &GroupState,
     ) -> Result<(), ProposeError> {
-        let takes = |hashed: &HashedFrame| state.session_has_capacity(&hashed.frame);
-        match frames.is_empty() || frames.iter().any(takes) {
+        match frames.len() == 0 || frames.any(|frame| state.session_has_capacity(frame)) {
             true => Ok(()),
             false => Err(ProposeError::Overloaded {
                 resource: Resource::Unsettled,

@@ -1,11 +1,14 @@
 //! Applies a decided batch to the group state, and answers the callers that wait for its frames.
 
 use bytes::Bytes;
-use quorate_driver_api::{BatchDecoder, DecodedBatch, HISTORY_ADVICE, Placed, batch_protocol};
-use quorate_replicator::{BatchFrame, LogTime};
+use quorate_driver_api::{
+    BatchDecoder, DecodedBatch, HISTORY_ADVICE, Placed, StateHash, batch_protocol,
+};
+use quorate_replicator::{BatchFrame, Decision, LogTime, Position, ProposeError};
 use quorate_storage::{Body, Entry, Index};
 use tracing::{Level, enabled, trace, trace_span};
 
+use crate::compaction::Extent;
 use crate::completion::Completion;
 use crate::hashed_frame::HashedFrame;
 use crate::pool::{Pending, Pool};
@@ -17,8 +20,6 @@ use crate::state::{AppliedBatch, GroupState};
 pub(crate) struct Applied {
     /// The number of frames in the batch.
     pub(crate) frames: usize,
-    /// The encoded size of the batch.
-    pub(crate) bytes: usize,
     /// The accepted mutations.
     pub(crate) accepted: Vec<BatchFrame>,
     /// Their replies, if the caller asked for them.
@@ -27,14 +28,87 @@ pub(crate) struct Applied {
     pub(crate) rejected: u64,
     /// Whether the batch has a timestamp and was not placed by this node.
     pub(crate) is_remote: bool,
+    /// The extent of the group before the batch.
+    pub(crate) before: Extent,
+    /// The extent, position and history hash after it.
+    pub(crate) after: Extent,
+    pub(crate) position: Position,
+    pub(crate) history: StateHash,
+}
+
+impl Applied {
+    /// Summarizes the batch that has just advanced `state` from the extent `before`.
+    fn new(batch: AppliedBatch, before: Extent, state: &GroupState, replies: Vec<Bytes>) -> Self {
+        if enabled!(target: "quorate::frame", Level::TRACE) {
+            trace_frames(&batch);
+        }
+        let (AppliedBatch { accepted, skipped, rejected }, after) = (batch, state.extent());
+        Self {
+            frames: accepted.len() + skipped.len(),
+            accepted,
+            replies,
+            rejected,
+            is_remote: false,
+            before,
+            after,
+            position: state.position(),
+            history: state.history_hash().history,
+        }
+    }
+}
+
+/// A batch that a job has applied, and whose callers have no answer yet.
+#[derive(Debug)]
+pub(crate) struct Unanswered {
+    pub(crate) batch: Applied,
+    /// The frame in each slot, and its decision.
+    decisions: Vec<(HashedFrame, Result<Decision, ProposeError>)>,
+}
+
+impl Unanswered {
+    /// Like [`apply`], on a thread that has no pool. Does not commit.
+    pub(crate) fn apply(
+        entry: &Entry,
+        decoder: &mut BatchDecoder,
+        state: &mut GroupState,
+    ) -> Result<Self, String> {
+        let _span = trace_span!(target: "quorate::frame", "apply", index = entry.index).entered();
+        let before = state.extent();
+        let applied = apply_encoded(entry, decoder, state)?;
+        let (replies, mut decisions) = (state.replies().to_vec(), Vec::new());
+        state.decisions(&applied, |content, decision| decisions.push((content.into(), decision)));
+        Ok(Self { batch: Applied::new(applied, before, state, replies), decisions })
+    }
+
+    /// Answers the callers that wait for the frames of `entry`, which is this batch.
+    pub(crate) fn answer(
+        self,
+        entry: &Entry,
+        pool: &mut Pool,
+        completed: &mut Vec<Completion>,
+    ) -> Applied {
+        let placed_here = pool.deliver(Placed { index: entry.index, tag: entry.tag });
+        let is_remote = placed_here.is_none() && matches!(entry.body, Body::Frames(_));
+        let had_released = pool.has_released();
+        let mut placed = placed_here.into_iter().flat_map(|(_, frames)| frames);
+        for (frame, decision) in self.decisions {
+            match placed.next() {
+                Some(pending) => pool.answer(pending.waiter, frame.content(), decision, completed),
+                None => pool.answer_released(frame.content(), &decision, completed),
+            }
+        }
+        if had_released {
+            pool.drop_unwanted();
+        }
+        Applied { is_remote, ..self.batch }
+    }
 }
 
 /// Applies the entry at the next index.
 ///
 /// # Errors
 ///
-/// This node cannot apply the batch as the others do. The state is unchanged, and the caller must
-/// stop the group.
+/// This node cannot apply the batch as the others do. The caller must stop the group.
 pub(crate) fn apply(
     entry: &Entry,
     decoder: &mut BatchDecoder,
@@ -47,27 +121,20 @@ pub(crate) fn apply(
     let _span = trace_span!(target: "quorate::frame", "apply", index).entered();
     let placed_here = pool.deliver(Placed { index, tag: entry.tag });
     let is_remote = placed_here.is_none() && matches!(entry.body, Body::Frames(_));
-    let (applied, waiters, size) = match (placed_here, &entry.body) {
+    let before = state.extent();
+    let (applied, waiters) = match (placed_here, &entry.body) {
         // This node placed the batch, so it already has the frames and their waiters.
         (Some((stamped, frames)), Body::Frames(bytes)) => {
             let waiters: Vec<_> = frames.iter().map(|pending| pending.waiter).collect();
             state.prefetch(frames.iter().map(Pending::frame));
             let frames = frames.into_iter().map(|pending| pending.hashed);
             state.raise_protocol(batch_protocol(bytes).expect("this node encoded the batch"));
-            (state.apply(index, stamped, frames), waiters, bytes.len())
+            state.grow(bytes.len());
+            (state.apply(index, stamped, frames), waiters)
         }
-        (None, Body::Frames(bytes)) => {
-            let DecodedBatch { head, frames } = decode(index, bytes, decoder, state)?;
-            state.prefetch(frames.iter());
-            let frames = frames.into_iter().map(HashedFrame::lazy);
-            state.raise_protocol(batch_protocol(bytes).expect("the batch was decoded"));
-            (state.apply(index, head.log_time, frames), Vec::new(), bytes.len())
-        }
-        (_, Body::Empty | Body::Members(_)) => {
-            (state.apply(index, LogTime::ZERO, std::iter::empty()), Vec::new(), 0)
-        }
+        _ => (apply_encoded(entry, decoder, state)?, Vec::new()),
     };
-    state.grow(size);
+    state.commit_copy()?;
     let replies = if wants_replies { state.replies().to_vec() } else { Vec::new() };
     let had_released = pool.has_released();
     if !waiters.is_empty() {
@@ -84,12 +151,23 @@ pub(crate) fn apply(
     if had_released {
         pool.drop_unwanted();
     }
-    if enabled!(target: "quorate::frame", Level::TRACE) {
-        trace_frames(&applied);
-    }
-    let AppliedBatch { accepted, skipped, rejected } = applied;
-    let frames = accepted.len() + skipped.len();
-    Ok(Applied { frames, bytes: size, accepted, replies, rejected, is_remote })
+    Ok(Applied { is_remote, ..Applied::new(applied, before, state, replies) })
+}
+
+/// Decodes and applies an entry. After an error, the state is unchanged.
+fn apply_encoded(
+    entry: &Entry,
+    decoder: &mut BatchDecoder,
+    state: &mut GroupState,
+) -> Result<AppliedBatch, String> {
+    let Body::Frames(bytes) = &entry.body else {
+        return Ok(state.apply(entry.index, LogTime::ZERO, std::iter::empty()));
+    };
+    let DecodedBatch { head, frames } = decode(entry.index, bytes, decoder, state)?;
+    state.prefetch(frames.iter());
+    state.raise_protocol(batch_protocol(bytes).expect("the batch was decoded"));
+    state.grow(bytes.len());
+    Ok(state.apply(entry.index, head.log_time, frames.into_iter().map(HashedFrame::lazy)))
 }
 
 #[cold]

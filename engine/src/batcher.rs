@@ -17,6 +17,7 @@ use crate::config::CoreConfig;
 use crate::deadline::sooner;
 use crate::engine_loop::EngineLoop;
 use crate::group_clock::GroupClock;
+use crate::history::RECENT_MAX;
 use crate::pool::{Pending, Pool, local_calls};
 use crate::preview::Preview;
 use crate::reads::Markers;
@@ -39,6 +40,10 @@ const LARGE_BATCH_BYTES: usize = 64 << 10;
 /// How long a small batch waits for the flush of the previous one, during which the log could not
 /// begin it anyway. The limit lets other nodes decide batches while this node's disk stalls.
 const FLUSH_WAIT_MAX: Duration = Duration::from_millis(10);
+
+/// A node proposes nothing while this many batches wait to be applied. A batch names the proposer's
+/// last history hash, which other nodes can check only while they retain their own at that index.
+const UNAPPLIED_MAX: usize = RECENT_MAX / 2;
 
 #[derive(Debug)]
 pub(crate) struct Batcher {
@@ -93,7 +98,8 @@ impl Batcher {
         let Demand::Here { batches, .. } = engine.get().demand() else { return false };
         pool.adopt_copies();
         let mut offered = false;
-        for _ in 0..batches {
+        let unapplied = pool.placed().max(engine.deliveries());
+        for _ in 0..UNAPPLIED_MAX.saturating_sub(unapplied).min(batches as usize) {
             if !needs_batch {
                 self.held_until = self.hold(now, pool);
                 if self.held_until.is_some() {

@@ -5,11 +5,12 @@ use quorate_driver_api::{Input, Now};
 use quorate_replicator::AdminError;
 use quorate_storage::Index;
 
-use crate::compaction::{Compaction, Running};
+use crate::compaction::{Compaction, Extent, Running};
 use crate::completion::{Completion, ResponderId};
+use crate::deadline::sooner;
 use crate::effects::CheckpointJob;
-use crate::local_metadata::LocalMetadata;
-use crate::state::{Extent, GroupState, StateCheckpoint};
+use crate::exports::Exports;
+use crate::state::{GroupState, StateCheckpoint};
 
 #[derive(Debug)]
 pub(crate) struct Checkpoints {
@@ -17,6 +18,8 @@ pub(crate) struct Checkpoints {
     /// The mark that was delivered with the last applied index.
     mark: Bytes,
     requests: Vec<Request>,
+    /// Present if the state is in a database, and jobs make the checkpoints.
+    pub(crate) exports: Option<Box<Exports>>,
 }
 
 /// A call that waits until a stored checkpoint covers `index`.
@@ -29,7 +32,7 @@ struct Request {
 
 impl Checkpoints {
     pub(crate) const fn new(schedule: Compaction, mark: Bytes) -> Self {
-        Self { schedule, mark, requests: Vec::new() }
+        Self { schedule, mark, requests: Vec::new(), exports: None }
     }
 
     /// Returns the index of the newest checkpoint on disk, or 0 if there is none.
@@ -70,50 +73,77 @@ impl Checkpoints {
     pub(crate) fn end(&mut self, error: &AdminError, completed: &mut Vec<Completion>) {
         let failed = |request: Request| Completion::Admin(request.responder, Err(error.clone()));
         completed.extend(self.requests.drain(..).map(failed));
+        self.exports.iter_mut().for_each(|exports| exports.end(error, completed));
     }
 
-    /// Records the batch that advanced `state` from the extent `before`.
-    pub(crate) fn applied(&mut self, now: Now, mark: Bytes, before: Extent, state: &GroupState) {
+    /// Records the batch at `index`, which advanced the group's extent.
+    pub(crate) fn applied(&mut self, now: Now, index: Index, mark: Bytes, extents: [Extent; 2]) {
         self.mark = mark;
-        self.schedule.applied(state.applied(), before, state.extent(), now);
+        self.schedule.applied(index, extents[0], extents[1], now);
     }
 
     /// Records that a snapshot replaced all entries up to `index`.
     pub(crate) fn installed(&mut self, now: Now, index: Index, mark: Bytes) {
         self.mark = mark;
         self.schedule.installed(index, now);
+        self.exports.iter_mut().for_each(|exports| exports.installed(now, index));
     }
 
-    /// Begins a checkpoint if one is due, and puts the work for the shell into `job`.
-    ///
-    /// A checkpoint that is not stored finishes at once. This returns its input for the engine.
+    /// Records that the engine wants the seal at `index`.
+    pub(crate) fn want_seal(&mut self, index: Index) {
+        self.schedule.want(index);
+        self.exports.iter_mut().for_each(|exports| exports.want());
+    }
+
+    /// Takes the latest seal request, unless a checkpoint is being stored. Returns its index, and
+    /// whether the whole state is stored there.
     #[inline]
-    pub(crate) fn begin_if_due(
-        &mut self,
-        now: Now,
-        state: &mut GroupState,
-        job: &mut Option<CheckpointJob>,
-    ) -> Option<Input> {
-        if self.schedule.is_due(state.applied(), now) { self.begin(now, state, job) } else { None }
+    pub(crate) fn take_seal(&mut self) -> Option<(Index, bool)> {
+        let (index, exists) = self.schedule.take_wanted()?;
+        let is_whole = self.exports.as_ref().is_none_or(|exports| exports.stored() == Some(index));
+        Some((index, exists && is_whole))
     }
 
-    #[cold]
-    fn begin(
-        &mut self,
-        now: Now,
-        state: &mut GroupState,
-        job: &mut Option<CheckpointJob>,
-    ) -> Option<Input> {
-        let (index, history) = (state.applied(), state.history_hash().history);
-        let StateCheckpoint { words, own, machine, host } = state.begin_checkpoint();
-        let mark = self.mark.clone();
-        self.schedule.begin(Running { index, mark: mark.clone(), state: history }, now);
-        if !self.schedule.stores() {
-            return Some(self.finish(now, index));
+    /// Returns whether a checkpoint is due at the index `applied`.
+    #[inline]
+    pub(crate) fn is_due(&self, now: Now, applied: Index) -> bool {
+        self.schedule.is_due(applied, now) || self.export_at(applied).is_some_and(|at| at <= now)
+    }
+
+    /// Returns when a checkpoint is due if no batch follows `applied`.
+    #[inline]
+    pub(crate) fn wake_at(&self, applied: Index) -> Option<Now> {
+        sooner(self.schedule.wake_at(applied), self.export_at(applied))
+    }
+
+    /// Returns when an export must be made or removed. The index may be that of the last
+    /// checkpoint.
+    #[inline]
+    fn export_at(&self, applied: Index) -> Option<Now> {
+        let exports = self.exports.as_ref()?;
+        if applied == 0 || self.schedule.running().is_some() {
+            return None;
         }
-        let own = LocalMetadata { state: own, log: self.schedule.pieces() }.encode();
-        *job = Some(CheckpointJob { index, mark, state: history, words, own, machine, host });
-        None
+        let lacks_seal = self.schedule.is_wanted(applied) && exports.stored() != Some(applied);
+        if lacks_seal { Some(exports.paused_until()) } else { exports.wake_at() }
+    }
+
+    /// Begins a checkpoint of `state`. Returns whether it is an export.
+    pub(crate) fn begin(&mut self, now: Now, state: &GroupState) -> bool {
+        let (index, history) = (state.applied(), state.history_hash().history);
+        self.schedule.begin(Running { index, mark: self.mark.clone(), state: history }, now);
+        let is_sealed = self.schedule.is_wanted(index);
+        self.exports.as_mut().is_some_and(|exports| exports.begin(now, is_sealed))
+    }
+
+    /// Returns the work for the shell, or `None` if the running checkpoint is not stored. `state`
+    /// must not have changed since it began.
+    pub(crate) fn job(&self, taken: StateCheckpoint, state: &GroupState) -> Option<CheckpointJob> {
+        let running = self.schedule.running().filter(|_| self.schedule.stores())?;
+        let (Running { index, mark, state: history }, StateCheckpoint { words, machine, host }) =
+            (running.clone(), taken);
+        let own = state.local_metadata(self.schedule.pieces());
+        Some(CheckpointJob { index, mark, state: history, words, own, machine, host })
     }
 
     /// Records that the running checkpoint is stored, and returns the input for the engine.
@@ -131,13 +161,14 @@ mod tests {
 
     #[test]
     fn request_is_answered_only_by_a_stored_checkpoint_or_at_its_deadline() {
-        let (now, later, mut state) = (Now::ZERO, Now::from_secs(1), state_at(1));
+        let (now, later, state) = (Now::ZERO, Now::from_secs(1), state_at(1));
         let policy = CheckpointPolicy::default();
         let schedule = Compaction::new(policy, Retain::default(), 0, Vec::new(), now);
         let (mut checkpoints, mut completed) = (Checkpoints::new(schedule, "".into()), Vec::new());
         checkpoints.request(ResponderId(0), 1, Now::MAX);
         checkpoints.request(ResponderId(1), 1, later);
-        checkpoints.begin_if_due(now, &mut state, &mut None);
+        assert!(checkpoints.is_due(now, 1));
+        checkpoints.begin(now, &state);
         checkpoints.answer(now, &mut completed);
         assert_eq!((completed.len(), checkpoints.deadline()), (0, Some(later)));
 
@@ -157,13 +188,14 @@ mod tests {
     fn checkpoint_carries_the_last_mark_whether_it_is_stored_or_not() {
         for stored in [true, false] {
             let policy = CheckpointPolicy { stored, log_bytes: 1, ..CheckpointPolicy::default() };
-            let (now, mut state, mut job) = (Now::ZERO, state_at(1), None);
+            let (now, mut state) = (Now::ZERO, state_at(1));
             let schedule = Compaction::new(policy, Retain::default(), 0, Vec::new(), now);
             let mut checkpoints = Checkpoints::new(schedule, "old".into());
-            checkpoints.applied(now, "new".into(), state_at(0).extent(), &state);
-            let input = checkpoints.begin_if_due(now, &mut state, &mut job);
+            checkpoints.applied(now, 1, "new".into(), [state_at(0).extent(), state.extent()]);
+            checkpoints.begin(now, &state);
+            let job = checkpoints.job(state.begin_checkpoint(), &state);
             assert_eq!(job.map(|job| job.mark), stored.then(|| "new".into()));
-            let input = input.unwrap_or_else(|| checkpoints.finish(now, 1));
+            let input = checkpoints.finish(now, 1);
             assert!(matches!(input, Input::Checkpointed { index: 1, mark, .. } if mark == "new"));
             assert_eq!(checkpoints.on_disk(), u64::from(stored));
         }

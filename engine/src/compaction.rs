@@ -24,7 +24,6 @@ use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
 use crate::config::{CheckpointPolicy, Retain};
-use crate::state::Extent;
 
 /// The log is tracked in pieces of at least this weight, and trimmed in whole pieces.
 const PIECE_BYTES: u64 = 256 << 10;
@@ -78,6 +77,40 @@ pub(crate) struct Running {
     pub(crate) state: StateHash,
 }
 
+/// How much a group has decided. All nodes have the same extent at a given index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Extent {
+    /// Total size of all batches.
+    pub(crate) bytes: u64,
+    pub(crate) log_time: LogTime,
+}
+
+impl Extent {
+    /// Returns the weight of all entries up to `index`, whose extent this is.
+    const fn weight(self, index: Index) -> u64 {
+        self.bytes + index * ENTRY_BYTES
+    }
+}
+
+/// The batches after which a checkpoint may be due. A job must stop at them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Boundaries {
+    step: u64,
+    time_step: u64,
+}
+
+impl Boundaries {
+    /// Returns whether the batch at `index`, which advanced the extent, is such a batch.
+    pub(crate) const fn is_crossed(self, index: Index, from: Extent, to: Extent) -> bool {
+        passes(from.weight(index - 1), to.weight(index), self.step)
+            || passes(from.log_time.as_ms(), to.log_time.as_ms(), self.time_step)
+    }
+}
+
+const fn passes(from: u64, to: u64, step: u64) -> bool {
+    from / step != to / step
+}
+
 /// A range of log entries.
 ///
 /// Checkpoints store all pieces. Otherwise the log written before a restart would stay until a
@@ -88,7 +121,7 @@ pub(crate) struct Piece {
     /// The total weight of the entries.
     bytes: u64,
     /// The log time of its last batch.
-    last_at: LogTime,
+    pub(crate) last_at: LogTime,
 }
 
 impl Piece {
@@ -143,12 +176,10 @@ impl Compaction {
 
     /// Records an applied batch, which advanced the group's extent from `from` to `to`.
     pub(crate) fn applied(&mut self, index: Index, from: Extent, to: Extent, now: Now) {
-        let passes = |from: u64, to: u64, step: u64| from / step != to / step;
         // Skip a time-based checkpoint shortly after a size-based one.
         let is_time = passes(from.log_time.as_ms(), to.log_time.as_ms(), self.time_step)
             && now.saturating_sub(self.begun_at) >= self.policy.interval / 2;
-        let weight = |extent: Extent, index: Index| extent.bytes + index * ENTRY_BYTES;
-        let (from_weight, to_weight) = (weight(from, index - 1), weight(to, index));
+        let (from_weight, to_weight) = (from.weight(index - 1), to.weight(index));
         self.is_at_step = is_time || passes(from_weight, to_weight, self.step);
         self.applied_at = now;
         let bytes = to_weight - from_weight;
@@ -167,6 +198,20 @@ impl Compaction {
             _ => self.pieces.push_back(Piece { first: index, bytes, last_at }),
         }
         self.begins_piece = false;
+    }
+
+    /// Returns the boundaries of the smallest step, which include those of every later one.
+    pub(crate) fn boundaries(&self) -> Boundaries {
+        Boundaries { step: power_of_two(self.policy.log_bytes), time_step: self.time_step }
+    }
+
+    pub(crate) const fn running(&self) -> Option<&Running> {
+        self.running.as_ref()
+    }
+
+    /// Returns whether the engine waits for the seal at `index`.
+    pub(crate) fn is_wanted(&self, index: Index) -> bool {
+        self.wanted == Some(index)
     }
 
     /// Returns the index ranges that track log retention, up to the last applied batch.

@@ -77,7 +77,7 @@ impl Fingerprint<&[u8]> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Content<'a> {
     pub(crate) frame: &'a Frame,
-    hash: PayloadHash,
+    pub(crate) hash: PayloadHash,
 }
 
 impl<'a> Content<'a> {

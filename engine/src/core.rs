@@ -16,11 +16,15 @@
 //! 3. After a fault, the core writes, sends, applies and accepts nothing, and fails all pending
 //!    calls.
 //!
+//! A state machine that may block works in [jobs](crate::job), if the shell runs them. While a job
+//! has the machine, frames wait in the pool, and consensus, timeouts and subscribers go on.
+//!
 //! This file runs a turn and passes data between the parts, which hold the state and the rules. The
 //! input methods are in the child modules.
 
 mod backup;
 mod inheritance;
+mod jobs;
 mod open;
 mod queries;
 mod reports;
@@ -28,13 +32,13 @@ mod requests;
 
 use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, Deliver, Demand, Input, Now, Placed};
-use quorate_replicator::{CalendarTime, Event};
+use quorate_replicator::{CalendarTime, Event, LogTime};
 use quorate_storage::{Entry, Seq};
 use tracing::trace_span;
 
 use crate::admin::{Administration, Command};
 use crate::admission::Admission;
-use crate::apply::apply;
+use crate::apply::{Applied, apply};
 use crate::batcher::Batcher;
 use crate::candidate;
 use crate::checkpoints::Checkpoints;
@@ -43,6 +47,7 @@ use crate::effects::{Effects, Fetch, FetchFor};
 use crate::engine_loop::EngineLoop;
 use crate::forwarding::Forwarder;
 use crate::group_clock::GroupClock;
+use crate::job::{Jobs, Work};
 use crate::log_progress::LogProgress;
 use crate::meter::Meter;
 use crate::panics::{catch_panic, panic_at};
@@ -50,7 +55,7 @@ use crate::peer_set::MemberList;
 use crate::pool::Pool;
 use crate::reads::Reads;
 use crate::responders::{ResponderTable, Responders};
-use crate::state::GroupState;
+use crate::state::{GroupState, StateCheckpoint};
 use crate::status::Status;
 use crate::stopped::{FaultKind, Stopped};
 use crate::subscription_output::SubscriptionEndReason;
@@ -58,6 +63,9 @@ use crate::subscriptions::Subscriptions;
 
 /// Maximum number of frames applied in one turn, before the shell handles messages again.
 const APPLY_FRAMES_PER_TURN: usize = 8192;
+
+/// Why a replica [awaits a snapshot](HostCore::awaits_snapshot).
+const STATE_LOST: &str = "the database is behind the start of the log, and waits for a snapshot";
 
 /// The replica of one group on one node.
 #[derive(Debug)]
@@ -80,6 +88,10 @@ pub struct HostCore<C: Responders> {
     decoder: BatchDecoder,
     /// The state machine and the sessions.
     state: GroupState,
+    /// Passes the state machine to the shell, for work that may block.
+    jobs: Jobs,
+    /// Whether the state is lost, so that only a snapshot can be applied.
+    awaits_snapshot: bool,
     /// Estimates log time.
     clock: GroupClock,
     /// Delays reads until the state is fresh enough.
@@ -104,7 +116,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Performs the pending work. Returns `true` if another turn should follow immediately.
     pub fn turn(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
-        self.meter.begin_turn();
+        self.meter.begin_turn(self.jobs.has_applied);
         if self.status.is_stopped() {
             return false;
         }
@@ -155,6 +167,9 @@ impl<C: Responders> HostCore<C> {
         effects.discard = self.log.take_discarded().or(effects.discard);
         self.checkpoint(now, effects);
         self.seal(effects);
+        if self.jobs.applies {
+            self.lend_for_batches();
+        }
         self.report(now, effects);
         self.meter.end_turn(now, &mut self.pool);
         frames_left == 0 || self.engine.has_inputs()
@@ -191,7 +206,9 @@ impl<C: Responders> HostCore<C> {
             self.engine.trim_log(below);
         }
         let Self { batcher, engine, pool, state, clock, .. } = self;
-        batcher.notify_if_stalled(now, engine, pool, state, clock);
+        if !state.is_lent() {
+            batcher.notify_if_stalled(now, engine, pool, state, clock);
+        }
         if let Some(read) = self.reads.next_request(now) {
             self.engine.step(now, Input::Read(read));
         }
@@ -233,9 +250,12 @@ impl<C: Responders> HostCore<C> {
         for (ticket, range, bytes_max) in out.fetches.drain(..) {
             effects.fetches.push(Fetch { reader: FetchFor::Engine(ticket), range, bytes_max });
         }
-        effects.snapshots.append(&mut out.snapshots);
+        match self.checkpoints.exports.as_mut().filter(|exports| exports.stored().is_none()) {
+            Some(exports) => out.snapshots.drain(..).for_each(|(to, ..)| exports.add_receiver(to)),
+            None => effects.snapshots.append(&mut out.snapshots),
+        }
         if let Some(index) = out.seal.take() {
-            self.checkpoints.schedule.want(index);
+            self.checkpoints.want_seal(index);
         }
         // Iterate backwards, because each batch is pushed to the front of the queue.
         for placed in out.released.drain(..).rev() {
@@ -269,7 +289,7 @@ impl<C: Responders> HostCore<C> {
     }
 
     fn forward(&mut self, now: Now, effects: &mut Effects<C>) {
-        if self.status.is_stopped() || !Forwarder::has_work(&self.pool) {
+        if !Forwarder::has_work(&self.pool) || self.status.is_stopped() || self.state.is_lent() {
             return;
         }
         let (demand, completed) = (self.engine.get().demand(), &mut self.responders.completed);
@@ -302,9 +322,11 @@ impl<C: Responders> HostCore<C> {
         let mut applied = false;
         while *frames_left > 0
             && self.can_advance()
+            && !self.is_next_for_job()
             && let Some(next) = self.engine.next_delivery(self.log.durable())
         {
             match next {
+                Deliver::Batch { .. } if self.awaits_snapshot => {}
                 Deliver::Batch { entry, mark, proof } => match self.apply(now, &entry, mark) {
                     Ok(frames) => {
                         self.checkpoint(now, effects);
@@ -322,43 +344,52 @@ impl<C: Responders> HostCore<C> {
         }
         if !self.status.is_stopped() {
             let (upgrade, current) = (&mut self.batcher.upgrade, self.state.protocol());
-            effects.sends.extend(upgrade.due(now, applied, current, self.engine.get()));
+            let has_news = applied | std::mem::take(&mut self.jobs.has_applied);
+            effects.sends.extend(upgrade.due(now, has_news, current, self.engine.get()));
         }
         applied
     }
 
-    /// Applies a batch, notifies the parts that follow the state, and returns its number of frames.
+    /// Applies a batch, and returns its number of frames.
     fn apply(&mut self, now: Now, entry: &Entry, mark: Bytes) -> Result<usize, String> {
-        let (index, before) = (entry.index, self.state.extent());
         let has_subscribers = !self.subscriptions.is_empty();
         let Self { decoder, state, pool, responders, .. } = self;
         let completed = &mut responders.completed;
         let mut batch = apply(entry, decoder, state, pool, completed, has_subscribers)?;
-        self.status.count_decided(batch.accepted.len() as u64, batch.rejected);
-        self.meter.applied(batch.frames, batch.bytes);
-        self.subscriptions.applied(self.state.position(), &mut batch.accepted, batch.replies);
+        let input = self.follow(now, entry, mark, &mut batch);
         self.state.recycle(batch.accepted);
-        self.observe_log_time(now, batch.is_remote);
-        self.checkpoints.applied(now, mark, before, &self.state);
-        self.reads.applied(Placed { index, tag: entry.tag });
-        self.engine.step(now, Input::Applied { index, state: self.state.history_hash().history });
+        self.engine.step(now, input);
         Ok(batch.frames)
     }
 
-    fn observe_log_time(&mut self, now: Now, is_remote: bool) {
-        if let Some(reading) = self.clock.observe(self.state.log_time(), is_remote, now) {
+    /// Notifies the parts that follow the state of a batch. Returns the input for the engine.
+    #[inline]
+    fn follow(&mut self, now: Now, entry: &Entry, mark: Bytes, batch: &mut Applied) -> Input {
+        let (index, replies) = (entry.index, std::mem::take(&mut batch.replies));
+        self.status.count_decided(batch.accepted.len() as u64, batch.rejected);
+        self.meter.applied(batch.frames, batch.after.bytes - batch.before.bytes);
+        self.subscriptions.applied(batch.position, &mut batch.accepted, replies);
+        self.observe_log_time(now, batch.after.log_time, batch.is_remote);
+        self.checkpoints.applied(now, index, mark, [batch.before, batch.after]);
+        self.reads.applied(Placed { index, tag: entry.tag });
+        Input::Applied { index, state: batch.history }
+    }
+
+    fn observe_log_time(&mut self, now: Now, log_time: LogTime, is_remote: bool) {
+        if let Some(reading) = self.clock.observe(log_time, is_remote, now) {
             self.engine.queue(reading);
         }
     }
 
     /// Returns whether batches may be offered and applied.
     const fn can_advance(&self) -> bool {
-        !self.status.is_stopped() && !self.log.is_installing()
+        !self.status.is_stopped() && !self.log.is_installing() && !self.state.is_lent()
     }
 
     /// Checks the candidates that are ready for it. Returns whether there were any.
     fn check_candidates(&mut self, now: Now) -> bool {
         self.engine.has_checks()
+            && !self.state.is_lent()
             && self.engine.run_checks(now, self.state.applied(), |entry, engine| {
                 let accepted = || self.batcher.upgrade.accepted(engine);
                 let (state, clock) = (&self.state, &mut self.clock);
@@ -367,17 +398,31 @@ impl<C: Responders> HostCore<C> {
     }
 
     fn checkpoint(&mut self, now: Now, effects: &mut Effects<C>) {
-        if !self.log.is_installing()
-            && let Some(finished) =
-                self.checkpoints.begin_if_due(now, &mut self.state, &mut effects.checkpoint)
-        {
-            self.engine.queue(finished);
+        if self.checkpoints.is_due(now, self.state.applied()) && self.can_advance() {
+            self.begin_checkpoint(now, effects);
+        }
+    }
+
+    #[cold]
+    fn begin_checkpoint(&mut self, now: Now, effects: &mut Effects<C>) {
+        let exports = self.checkpoints.begin(now, &self.state);
+        if self.jobs.applies || self.jobs.are_run && self.state.checkpoint_may_block() {
+            return self.jobs.lend(&mut self.state, Work::Checkpoint { exports });
+        }
+        let taken = self.state.begin_checkpoint();
+        self.store_checkpoint(now, taken, effects);
+    }
+
+    fn store_checkpoint(&mut self, now: Now, taken: StateCheckpoint, effects: &mut Effects<C>) {
+        effects.checkpoint = self.checkpoints.job(taken, &self.state);
+        if effects.checkpoint.is_none() {
+            self.engine.queue(self.checkpoints.finish(now, self.state.applied()));
         }
     }
 
     /// Requests the seal that the engine wants to compare with those of other nodes.
     fn seal(&mut self, effects: &mut Effects<C>) {
-        match self.checkpoints.schedule.take_wanted() {
+        match self.checkpoints.take_seal() {
             Some((index, true)) => effects.seal = Some(index),
             Some((index, false)) => self.engine.queue(Input::Sealed { index, seal: None }),
             None => {}
@@ -394,7 +439,7 @@ impl<C: Responders> HostCore<C> {
         {
             self.engine.queue(step_down);
         }
-        if !self.engine.has_deliveries() && !self.log.is_installing() {
+        if !self.engine.has_deliveries() && !self.log.is_installing() && !self.awaits_snapshot {
             self.status.check_ready(self.state.applied(), &mut effects.events);
         }
     }
@@ -409,12 +454,16 @@ impl<C: Responders> HostCore<C> {
         let demand = if needs_demand { self.engine.get().demand() } else { Demand::Nowhere };
         let mut at = sooner(self.engine.wake_at(), self.status.wake_at());
         at = sooner(at, self.pool.wake_at());
-        at = sooner(at, self.forwarder.wake_at(now, &demand, &self.pool));
-        at = sooner(at, self.batcher.wake_at(now, &demand, &self.pool, &self.state, &self.clock));
         at = sooner(at, self.reads.wake_at());
         at = sooner(at, self.checkpoints.deadline());
-        if !self.log.is_installing() {
-            at = sooner(at, self.checkpoints.schedule.wake_at(self.state.applied()));
+        // Frames and checkpoints wait for the end of a job, which causes a turn.
+        if !self.state.is_lent() {
+            let Self { forwarder, batcher, pool, state, clock, .. } = self;
+            at = sooner(at, forwarder.wake_at(now, &demand, pool));
+            at = sooner(at, batcher.wake_at(now, &demand, pool, state, clock));
+        }
+        if self.can_advance() {
+            at = sooner(at, self.checkpoints.wake_at(self.state.applied()));
         }
         if self.admin.has_requests() {
             at = sooner(at, self.admin.wake_at());

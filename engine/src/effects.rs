@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_driver_api::{LogWrite, StateHash};
-use quorate_replicator::{CheckpointPairs, Event, NodeId};
-use quorate_storage::Index;
+use quorate_replicator::{CheckpointPairs, Event, NodeId, Pair};
+use quorate_storage::{CheckpointMeta, CheckpointWrite, Index};
 
 use crate::peer_set::MemberList;
 use crate::responders::{Answer, Responders};
@@ -133,6 +133,29 @@ pub struct CheckpointJob {
     pub machine: CheckpointPairs,
     /// The session table's changes since the last checkpoint.
     pub host: CheckpointPairs,
+}
+
+impl CheckpointJob {
+    /// Converts the job into a write for a checkpoint store. `log_watermark` is the number of a
+    /// log block that is known to be durable.
+    ///
+    /// This reads all pairs, so do not call it on the thread that applies batches.
+    pub fn into_write(self, log_watermark: u64) -> CheckpointWrite {
+        let changes =
+            |pairs: CheckpointPairs| pairs.map(|Pair { key, value }| (key, value)).collect();
+        CheckpointWrite {
+            meta: CheckpointMeta {
+                index: self.index,
+                position: self.words.into(),
+                own: self.own.into(),
+                mark: self.mark,
+                state: self.state,
+                log_watermark,
+            },
+            machine_pairs: changes(self.machine),
+            host_pairs: changes(self.host),
+        }
+    }
 }
 
 impl std::fmt::Debug for CheckpointJob {

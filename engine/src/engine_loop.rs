@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use bytes::Bytes;
 use quorate_driver_api::{
     Deliver, Delivery, Engine, Input, Message, Now, Outgoing, Output, Placed, Verdict,
 };
@@ -163,6 +164,20 @@ impl EngineLoop {
     pub(crate) fn next_delivery(&mut self, durable: Seq) -> Option<Deliver> {
         planted!(DeliveredEarly, durable = self.out.last_seq());
         self.deliveries.pop_front_if(|next| next.after <= durable).map(|next| next.what)
+    }
+
+    /// Returns the next deliveries as far as they are batches whose write is `durable`, each with
+    /// its mark. They stay in the queue.
+    pub(crate) fn next_batches(&self, durable: Seq) -> impl Iterator<Item = (&Entry, &Bytes)> {
+        self.deliveries.iter().map_while(move |next| match &next.what {
+            Deliver::Batch { entry, mark, .. } if next.after <= durable => Some((entry, mark)),
+            _ => None,
+        })
+    }
+
+    /// Returns the number of deliveries that wait.
+    pub(crate) fn deliveries(&self) -> usize {
+        self.deliveries.len()
     }
 
     pub(crate) fn has_deliveries(&self) -> bool {

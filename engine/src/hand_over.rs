@@ -11,15 +11,17 @@
 //!    more under the old driver.
 //! 3. A hand-over that may lose batches is preceded by a fork of the timeline.
 
+use std::fmt;
+
 use bytes::Bytes;
 use quorate_driver_api::{EngineDriver, Inherited, StateHash};
+use quorate_replicator::own_disk::Export;
 use quorate_replicator::planted;
 use quorate_replicator::{LogTime, NodeId, OpenError, Position, Timeline};
 use quorate_storage::Record;
 use thiserror::Error;
 
 use crate::effects::CheckpointJob;
-use crate::local_metadata::LocalMetadata;
 use crate::panics::catch_panic;
 use crate::state::{GroupState, StateCheckpoint};
 
@@ -28,12 +30,22 @@ use crate::state::{GroupState, StateCheckpoint};
 pub struct HandOver {
     node: NodeId,
     job: CheckpointJob,
+    export: PendingExport,
     /// A summary of the state that the new group starts with.
     pub state: Inheritance,
     /// Describes the decisions of other nodes that may be missing, or `None` if none are.
     pub missing: Option<String>,
     /// The voters and learners of the old group that are not in the new one.
     pub left_behind: Vec<NodeId>,
+}
+
+/// The content of the state's database, if it has one.
+struct PendingExport(Option<Export>);
+
+impl fmt::Debug for PendingExport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("PendingExport").field(&self.0.is_some()).finish()
+    }
 }
 
 /// A summary that identifies the replicated state of a group.
@@ -90,27 +102,44 @@ fn panicked(panic: &str) -> HandOverError {
 impl HandOver {
     /// Begins the next epoch of `state`, for a group of `node` alone.
     pub(crate) fn new(
-        state: &mut GroupState,
+        mut state: GroupState,
         node: NodeId,
         missing: Option<String>,
         left_behind: Vec<NodeId>,
     ) -> Result<Self, HandOverError> {
         let is_sure = missing.is_none();
         catch_panic(|| state.begin_epoch(is_sure)).map_err(|panic| panicked(&panic))?;
-        let inheritance = Inheritance::of(state);
-        let StateCheckpoint { words, own, machine, host } = state.begin_checkpoint();
+        let inheritance = Inheritance::of(&state);
+        // The log starts over.
+        let own = state.local_metadata(Vec::new());
+        let (StateCheckpoint { words, machine, host }, export) = if state.has_database() {
+            let exported = state.commit_copy().and_then(|()| state.export());
+            let (checkpoint, export) =
+                exported.map_err(|cause| HandOverError::Faulted { cause })?;
+            // The database stays open until its content is written.
+            let export: Export = Box::new(move |writer| (export(writer), state).0);
+            (checkpoint, Some(export))
+        } else {
+            (state.begin_checkpoint(), None)
+        };
         planted!(ChangesLeftBehind, machine = Box::new(std::iter::empty()));
         let job = CheckpointJob {
             index: inheritance.position.index,
             mark: Bytes::new(),
             state: inheritance.history,
             words,
-            // The log starts over.
-            own: LocalMetadata { state: own, log: Vec::new() }.encode(),
+            own,
             machine,
             host,
         };
-        Ok(Self { node, job, state: inheritance, missing, left_behind })
+        let export = PendingExport(export);
+        Ok(Self { node, job, export, state: inheritance, missing, left_behind })
+    }
+
+    /// Takes the export that completes the checkpoint, if the state is in a database.
+    #[doc(hidden)]
+    pub fn take_export(&mut self) -> Option<Export> {
+        self.export.0.take()
     }
 
     /// Returns the checkpoint and log records that start the group under `driver`, in a directory

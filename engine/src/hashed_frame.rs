@@ -33,6 +33,12 @@ impl From<Frame> for HashedFrame {
     }
 }
 
+impl From<Content<'_>> for HashedFrame {
+    fn from(content: Content<'_>) -> Self {
+        Self { frame: content.frame.clone(), hash: content.hash }
+    }
+}
+
 /// Returns how much a frame counts against the byte limits.
 #[inline]
 pub(crate) fn cost(frame: &Frame) -> usize {

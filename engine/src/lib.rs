@@ -32,16 +32,19 @@ mod completion;
 mod config;
 mod content;
 mod core;
+mod database;
 mod deadline;
 mod deprecated;
 mod effects;
 mod engine_loop;
+mod exports;
 mod forwarding;
 mod frame_outcome;
 mod group_clock;
 mod hand_over;
 mod hashed_frame;
 mod history;
+mod job;
 mod liveness;
 mod local_metadata;
 mod log_clock;
@@ -53,6 +56,7 @@ mod pool;
 mod preview;
 mod proved;
 mod reads;
+mod recovered_checkpoint;
 mod replay;
 mod responders;
 mod sessions;
@@ -75,10 +79,16 @@ pub use backup::{BackupReader, Cut, MomentFilter, chunk_entries, chunk_pairs, en
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
 pub use content::PayloadHash;
 pub use core::HostCore;
+#[doc(hidden)]
+pub use database::{
+    OpenDatabase, Stamp, holds_export, install_export, store_export, store_position,
+};
 pub use deprecated::*;
 pub use effects::{CheckpointJob, Effects, Fetch, FetchFor, Fetched, Sent};
 pub use hand_over::{HandOver, HandOverError, Inheritance};
 pub use hashed_frame::HashedFrame;
+#[doc(hidden)]
+pub use job::{FinishedJob, MachineJob};
 pub use liveness::Liveness;
 pub use meter::TurnTimes;
 pub use panics::{catch_panic, panic_message};
@@ -88,6 +98,7 @@ pub use quorate_driver_api::{
     BatchEncoder, BatchError, BatchHead, DecodedBatch, HISTORY_ADVICE, HistoryHash,
     ProtocolVersion, batch_date,
 };
+pub use recovered_checkpoint::RecoveredCheckpoint;
 pub use replay::{
     Difference, DifferenceKind, RecordedHashes, Replay, ReplayReplica, ReplayedFrame,
     ReplayedOutcome,
@@ -102,6 +113,6 @@ pub use snapshot::{
 pub use start::{Start, StoredCheckpoint};
 pub use state::checkpoint_position;
 pub use stopped::FaultKind;
-pub use stores::{GroupStores, RecoveredCheckpoint, Stores, StoresConfig};
+pub use stores::{GroupStores, Stores, StoresConfig};
 pub use subscription_output::{Chunk, SubscriptionEndReason, SubscriptionId};
 pub use wire::{Forward, Packet, PacketError, Refusal, Refused};

@@ -1,7 +1,10 @@
 //! Node-local checkpoint metadata.
 
+use std::collections::BTreeMap;
+
 use quorate_driver_api::msgpack;
 use quorate_replicator::RestoreError;
+use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
 use crate::compaction::Piece;
@@ -32,10 +35,17 @@ impl LocalMetadata {
     }
 }
 
+/// Decodes [`LocalMetadata::state`]: the slots of each batch whose frames were not accepted.
+pub(crate) fn decode_skips(state: &[u8]) -> Result<BTreeMap<Index, Vec<u32>>, RestoreError> {
+    match state {
+        // The checkpoint came from another node, so it has no data about the local log.
+        [] => Ok(BTreeMap::new()),
+        state => msgpack::decode_all(state).map_err(RestoreError::new),
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
 
     #[test]

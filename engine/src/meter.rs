@@ -38,13 +38,15 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    pub(crate) fn begin_turn(&mut self) {
-        self.times = TurnTimes::default();
+    /// `has_applied` is whether a job has applied batches since the last turn.
+    pub(crate) fn begin_turn(&mut self, has_applied: bool) {
+        let has_applied = has_applied && self.times.has_applied;
+        self.times = TurnTimes { has_applied, ..TurnTimes::default() };
     }
 
     /// Counts an applied batch.
-    pub(crate) const fn applied(&mut self, frames: usize, bytes: usize) {
-        self.bytes += bytes as u64;
+    pub(crate) const fn applied(&mut self, frames: usize, bytes: u64) {
+        self.bytes += bytes;
         if frames > 0 {
             self.batches += 1;
             self.frames += frames as u64;
@@ -96,7 +98,7 @@ mod tests {
 
     /// Ends a turn that applied `frames` frames, and returns its times.
     fn turn(meter: &mut Meter, now: Now, pool: &mut Pool, frames: usize) -> TurnTimes {
-        meter.begin_turn();
+        meter.begin_turn(false);
         meter.applied(frames, 0);
         meter.end_turn(now, pool);
         meter.times

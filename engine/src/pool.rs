@@ -22,7 +22,7 @@ mod load;
 mod pending;
 mod waiters;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_driver_api::{Now, Placed};
 use quorate_replicator::limits::{BATCH_BYTES_MAX, BATCH_FRAMES_MAX, BATCH_RUNS_MAX};
@@ -53,6 +53,8 @@ pub(crate) struct Pool {
     copies: Copies,
     /// The newest batch or forward, until the meter takes it.
     dispatch: Option<Dispatch>,
+    /// Calls that arrived while a job had the state machine. Their frames must stay idle.
+    unchecked: BTreeSet<CallId>,
 }
 
 /// Frames that have left the idle queue together.
@@ -119,6 +121,33 @@ impl Pool {
         for (slot, frame) in (0..).zip(frames) {
             self.idle.push_back(self.waiters.track(frame, None, call, slot));
         }
+    }
+
+    /// Notes that the state machine has not seen the frames of the call that was just added.
+    pub(crate) fn defer_check(&mut self) {
+        self.unchecked.extend(self.idle.back().map(|pending| pending.waiter.call));
+    }
+
+    /// Passes the frames of each such call to `check`, and fails the calls that it refuses.
+    pub(crate) fn check_deferred(
+        &mut self,
+        check: impl Fn(&[Pending]) -> Result<(), ProposeError>,
+        completed: &mut Vec<Completion>,
+    ) {
+        if self.unchecked.is_empty() {
+            return;
+        }
+        let is_same_call = |one: &Pending, next: &Pending| one.waiter.call == next.waiter.call;
+        for frames in self.idle.make_contiguous().chunk_by(is_same_call) {
+            let call = frames[0].waiter.call;
+            if self.unchecked.contains(&call)
+                && let Err(error) = check(frames)
+            {
+                self.waiters.calls.refuse(call, &error, completed);
+            }
+        }
+        self.unchecked.clear();
+        self.drop_unwanted();
     }
 
     /// Holds copies of frames forwarded by `from` until `until`. They join the call `previous` if
@@ -438,6 +467,7 @@ impl Pool {
     fn time_out(&mut self, now: Now, completed: &mut Vec<Completion>) -> usize {
         let before = completed.len();
         if self.waiters.calls.expire(now, completed) > 0 {
+            self.unchecked.retain(|call| self.waiters.calls.waits(*call));
             self.copies.note_expired(&self.waiters);
             self.waiters.drop_abandoned();
             self.forwards.recount(&mut self.waiters);

@@ -155,7 +155,12 @@ impl Reads {
     fn serve_confirmed(&mut self, state: &GroupState, completed: &mut Vec<Completion>) {
         let applied = state.applied();
         planted!(ReadAtApplied, applied = Index::MAX);
-        for (_, reads) in self.confirmed.extract_if(.., |(index, _)| *index <= applied) {
+        let lacks_sessions = state.is_lent();
+        planted!(LookupDuringJob, lacks_sessions = false);
+        let is_ready = |(index, reads): &mut (Index, ReadGroup)| {
+            *index <= applied && !(lacks_sessions && reads.needs_sessions())
+        };
+        for (_, reads) in self.confirmed.extract_if(.., is_ready) {
             self.fresh_at = self.fresh_at.max(Some(reads.asked_at));
             self.count -= reads.waiting.len();
             completed.extend(reads.waiting.into_iter().map(|read| read.serve(state)));

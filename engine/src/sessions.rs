@@ -282,6 +282,14 @@ impl Sessions {
         SessionChanges(changed.into_iter().map(|id| (id, self.written(id))).collect())
     }
 
+    /// Like [`begin_checkpoint`](Self::begin_checkpoint), for a checkpoint that builds on no other.
+    pub(crate) fn all(&mut self) -> SessionChanges {
+        self.changed = self.table.keys().chain(self.ended.keys()).copied().collect();
+        // The order of a hash table would change the layout of the file from run to run.
+        self.changed.sort_unstable();
+        self.begin_checkpoint()
+    }
+
     /// Returns a session's record for the next checkpoint, and marks it as unchanged.
     fn written(&mut self, id: SessionId) -> Written {
         if let Some(kept) = self.table.get_mut(&id) {

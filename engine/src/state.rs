@@ -1,27 +1,32 @@
 //! Replicated state of one group: the state machine and all other data that must be equal on all
 //! nodes.
 
+mod commit;
+mod loan;
+
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quorate_driver_api::msgpack;
-use quorate_driver_api::{HistoryHash, ProtocolVersion, StateHash};
+use quorate_driver_api::{HistoryHash, ProtocolVersion};
 use quorate_replicator::planted;
 use quorate_replicator::{
-    Batch, BatchFrame, CheckpointPairs, CheckpointReader, Commit, Decision, Frame, FrameId,
-    FrameRole, GroupId, LogTime, Moved, Outcomes, Position, ProposeError, Reply, RestoreError,
-    StateMachine, Timeline,
+    Batch, BatchFrame, CheckpointPairs, Commit, Decision, Frame, FrameId, FrameRole, GroupId,
+    LogTime, Moved, Outcomes, Position, ProposeError, Reply, RestoreError, StateMachine, Timeline,
 };
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
+use crate::compaction::{Extent, Piece};
 use crate::content::{Content, PayloadHash};
 use crate::frame_outcome::FrameOutcome;
 use crate::hashed_frame::HashedFrame;
 use crate::history::History;
+use crate::local_metadata::{LocalMetadata, decode_skips};
 use crate::panics::catch_panic;
 use crate::sessions::{Lookup, SessionLimits, Sessions};
+use crate::start::StoredCheckpoint;
 
 /// The epoch of a group that was never switched or restored.
 pub(crate) const FIRST_EPOCH: u32 = 1;
@@ -62,6 +67,10 @@ pub(crate) struct GroupState {
     frame_outcomes: Vec<(FrameId, PayloadHash, FrameOutcome)>,
     /// The empty buffer for the accepted frames of the next batch.
     spare: Vec<BatchFrame>,
+    /// If the machine has a database: the trimmed batches whose skips are still recorded there.
+    stale_skips: Option<Vec<Index>>,
+    /// While a job has the machine and the sessions: the number of sessions that it took.
+    lent_sessions: Option<usize>,
 }
 
 /// The result of applying a batch.
@@ -91,14 +100,6 @@ pub(crate) struct StateMetadata {
 
 fn is_first(timeline: &Timeline) -> bool {
     *timeline == Timeline::FIRST
-}
-
-/// How much a group has decided. All nodes have the same extent at a given index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Extent {
-    /// Total size of all batches.
-    pub(crate) bytes: u64,
-    pub(crate) log_time: LogTime,
 }
 
 /// The transition from the previous epoch to the current one.
@@ -157,8 +158,6 @@ const fn metadata_version(protocol: ProtocolVersion) -> u8 {
 pub(crate) struct StateCheckpoint {
     /// Group metadata, in the form that [`GroupState::restore`] expects.
     pub(crate) words: Vec<u8>,
-    /// Node-local metadata.
-    pub(crate) own: Vec<u8>,
     /// The state machine's pairs.
     pub(crate) machine: CheckpointPairs,
     /// The session table's pairs.
@@ -176,10 +175,12 @@ impl GroupState {
     pub(crate) fn new(
         group: GroupId,
         epoch: u32,
-        machine: Box<dyn StateMachine>,
+        mut machine: Box<dyn StateMachine>,
         limits: SessionLimits,
     ) -> Self {
         Self {
+            stale_skips: machine.own_disk().map(|_| Vec::new()),
+            lent_sessions: None,
             group,
             protocol: ProtocolVersion::V1,
             epoch,
@@ -198,21 +199,16 @@ impl GroupState {
         }
     }
 
-    /// Replaces the entire state with the contents of a checkpoint.
+    /// Replaces the entire state with the contents of a checkpoint. Returns what the checkpoint
+    /// records about the size of the log.
     pub(crate) fn restore(
         &mut self,
-        index: Index,
-        history: StateHash,
-        (metadata, own): (&[u8], &[u8]),
-        machine: &mut dyn CheckpointReader,
-        host: &mut dyn CheckpointReader,
-    ) -> Result<(), RestoreError> {
-        let (protocol, metadata) = decode_metadata(metadata)?;
-        let skips = match own {
-            // The checkpoint came from another node, so it has no data about the local log.
-            [] => BTreeMap::new(),
-            own => msgpack::decode_all(own).map_err(RestoreError::new)?,
-        };
+        stored: StoredCheckpoint<'_>,
+    ) -> Result<Vec<Piece>, RestoreError> {
+        let StoredCheckpoint { index, state: history, words, own, machine, host, .. } = stored;
+        let own = LocalMetadata::decode(&own)?;
+        let (protocol, metadata) = decode_metadata(&words)?;
+        let skips = decode_skips(&own.state)?;
         self.machine.restore(machine)?;
         let mut sessions = Sessions::new(self.sessions.limits());
         while let Some((key, value)) = host.next()? {
@@ -229,7 +225,7 @@ impl GroupState {
         self.history = History::new(index, history);
         self.sessions = sessions;
         self.skips = skips;
-        Ok(())
+        Ok(own.log)
     }
 
     /// Returns the agreed protocol version.
@@ -451,10 +447,14 @@ impl GroupState {
 
     /// Forgets the skipped slots of entries below `below`, which were trimmed from the log.
     pub(crate) fn trim(&mut self, below: Index) {
-        self.skips = self.skips.split_off(&below);
+        let retained = self.skips.split_off(&below);
+        let trimmed = std::mem::replace(&mut self.skips, retained);
+        if let Some(stale) = &mut self.stale_skips {
+            stale.extend(trimmed.into_keys());
+        }
     }
 
-    /// Adds the size of the last applied batch to the total.
+    /// Adds the size of a batch to the total.
     pub(crate) const fn grow(&mut self, bytes: usize) {
         self.bytes = self.bytes.saturating_add(bytes as u64);
     }
@@ -465,8 +465,24 @@ impl GroupState {
     }
 
     /// Starts a checkpoint of the current state. Takes constant time, plus one step per changed
-    /// session and per retained batch with skipped slots.
+    /// session.
     pub(crate) fn begin_checkpoint(&mut self) -> StateCheckpoint {
+        let sessions = self.sessions.begin_checkpoint();
+        planted!(SessionsNotStored, sessions = self.sessions.begin_checkpoint());
+        StateCheckpoint {
+            words: self.metadata(),
+            machine: self.machine.begin_checkpoint(),
+            host: Box::new(sessions.pairs(SESSION_KEY)),
+        }
+    }
+
+    /// Encodes the node-local metadata of a checkpoint, with the pieces of the `log`.
+    pub(crate) fn local_metadata(&self, log: Vec<Piece>) -> Vec<u8> {
+        LocalMetadata { state: msgpack::encode(&self.skips), log }.encode()
+    }
+
+    /// Encodes the replicated metadata of a checkpoint.
+    fn metadata(&self) -> Vec<u8> {
         let metadata = StateMetadata {
             version: metadata_version(self.protocol),
             epoch: self.epoch,
@@ -476,14 +492,7 @@ impl GroupState {
             bytes: self.bytes,
             timeline: self.timeline,
         };
-        let sessions = self.sessions.begin_checkpoint();
-        planted!(SessionsNotStored, sessions = self.sessions.begin_checkpoint());
-        StateCheckpoint {
-            words: msgpack::encode(&metadata),
-            own: msgpack::encode(&self.skips),
-            machine: self.machine.begin_checkpoint(),
-            host: Box::new(sessions.pairs(SESSION_KEY)),
-        }
+        msgpack::encode(&metadata)
     }
 
     /// Returns why a frame would be refused if it were decided next. Returns `None` for an already
@@ -572,7 +581,7 @@ impl GroupState {
     }
 
     /// Returns whether another node's history hash matches the local one. Returns `true` if the
-    /// local hash at that index is not retained.
+    /// local hash at that index is not retained, which happens only just after a restore.
     pub(crate) fn agrees(&self, witness: &HistoryHash) -> bool {
         self.history.at(witness.index).is_none_or(|hash| hash == witness.history)
     }
@@ -584,7 +593,7 @@ impl GroupState {
 
     /// Returns the number of live sessions.
     pub(crate) fn sessions(&self) -> usize {
-        self.sessions.len()
+        self.lent_sessions.unwrap_or_else(|| self.sessions.len())
     }
 
     /// Returns the state machine's next deadline.

@@ -70,6 +70,11 @@ impl Status {
         self.proposer
     }
 
+    /// Returns the last index that the engine has reported as decided.
+    pub(crate) const fn decided(&self) -> Index {
+        self.engine.decided
+    }
+
     /// Returns whether this node is the proposer, and another voter could take over.
     pub(crate) fn leads_others(&self) -> bool {
         self.proposer == Some(self.node) && self.engine.members.len() > 1

@@ -1,21 +1,20 @@
-//! Opens a node's stores in the required order: directory, checkpoints, log.
+//! Opens a node's stores in the required order: directory, databases, checkpoints, log.
 //!
 //! The shell then writes and syncs the log and stores checkpoints, on threads or in simulated
 //! steps.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use quorate_replicator::{CheckpointPairs, CheckpointReader, OpenError, Pair, RestoreError};
+use quorate_replicator::{GroupId, OpenError, StateMachine};
 use quorate_storage::{
-    CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, DataDir,
-    DataDirError, DataMode, Disk, Group, Identity, Log, LogConfig, LogError, PairReader, Pin,
-    Recovered, Summary, shell_word,
+    CheckpointError, CheckpointMode, CheckpointStore, DataDir, DataDirError, DataMode, Disk, Group,
+    Identity, Log, LogConfig, LogError, Recovered, Summary, shell_word,
 };
 
-use crate::effects::CheckpointJob;
-use crate::start::StoredCheckpoint;
+use crate::database::OpenDatabase;
+use crate::recovered_checkpoint::RecoveredCheckpoint;
 
 /// Minimum size of each group's checkpoint page cache.
 const CACHE_BYTES_MIN: usize = 64 << 10;
@@ -73,15 +72,52 @@ impl Stores {
         Self::open_in(opened, directory, config)
     }
 
+    /// Like [`open`](Self::open), and opens the databases of `machines`, one for each group.
+    /// `path` is where `disk` is in the file system.
+    ///
+    /// # Errors
+    ///
+    /// As `open`, or a database is unreadable, belongs elsewhere, or is ahead of the log. No
+    /// database has been written to.
+    #[doc(hidden)]
+    pub fn open_with_databases(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        identity: &Identity,
+        config: StoresConfig,
+        machines: &mut [Box<dyn StateMachine>],
+    ) -> Result<(Self, Vec<OpenDatabase>), OpenError> {
+        let directory = &path.display().to_string();
+        let refused = |error| data_dir_error(directory, error);
+        let opened = DataDir::open(disk, identity, config.mode, config.store).map_err(refused)?;
+        let mut databases = Vec::with_capacity(machines.len());
+        for (number, machine) in (0..).zip(machines) {
+            let found = opened.database_dir(Group::new(number)).map_err(refused)?;
+            let found = found.map(|relative| path.join(relative));
+            let (group, machine) = (GroupId::new(number), &mut **machine);
+            databases.push(OpenDatabase::new(group, machine, found, &opened, directory)?);
+        }
+        Ok((Self::recover(opened, directory, config, &databases)?, databases))
+    }
+
     /// Like [`open`](Self::open), for a directory that is already open.
     ///
     /// # Errors
     ///
     /// The log or a checkpoint is unreadable or corrupt.
     pub fn open_in(
+        opened: DataDir,
+        directory: &str,
+        config: StoresConfig,
+    ) -> Result<Self, OpenError> {
+        Self::recover(opened, directory, config, &[])
+    }
+
+    fn recover(
         mut opened: DataDir,
         directory: &str,
         config: StoresConfig,
+        databases: &[OpenDatabase],
     ) -> Result<Self, OpenError> {
         let StoresConfig { store: _, mode, log, checkpoint_cache_bytes } = config;
         let refused = |error| data_dir_error(directory, error);
@@ -101,18 +137,28 @@ impl Stores {
         // The log must reach the watermark that the checkpoints recorded as durable. A shorter log
         // was truncated, not torn by a crash.
         let newest = |store: &CheckpointStore| store.latest();
-        let watermark =
-            checkpoints.values().filter_map(newest).map(|meta| meta.log_watermark).max();
+        let watermarks = checkpoints.values().filter_map(newest).map(|meta| meta.log_watermark);
+        let watermark = watermarks.max().unwrap_or(0);
+        // The same holds for the databases, which are usually further ahead.
+        let furthest = databases.iter().max_by_key(|database| database.log_watermark());
+        let furthest = furthest.filter(|database| database.log_watermark() > watermark);
+        let watermark = furthest.map_or(watermark, OpenDatabase::log_watermark);
         // Skip the entries that a checkpoint covers. Read-only mode loads all entries.
+        let floor = |(group, store): (&Group, &CheckpointStore)| {
+            let (index, database) = (store.latest()?.index, databases.get(group.number() as usize));
+            Some((*group, database.map_or(index, |database| database.floor(store))))
+        };
         let floors = match mode {
             DataMode::ReadOnly => BTreeMap::new(),
-            DataMode::Create | DataMode::Existing => checkpoints
-                .iter()
-                .filter_map(|(group, store)| Some((*group, store.latest()?.index)))
-                .collect(),
+            DataMode::Create | DataMode::Existing => checkpoints.iter().filter_map(floor).collect(),
         };
         let (log, mut recovered) =
-            opened.open_log(log, watermark.unwrap_or(0), floors).map_err(refused)?;
+            opened.open_log(log, watermark, floors).map_err(|error| match (furthest, error) {
+                (Some(database), DataDirError::Log(error @ LogError::Corrupt { .. })) => {
+                    database.is_ahead_of_log(&error)
+                }
+                (_, error) => refused(error),
+            })?;
         let mut groups = Vec::with_capacity(checkpoints.len());
         for (group, mut checkpoints) in checkpoints {
             let recovered = recovered.remove(&group).unwrap_or_default();
@@ -188,101 +234,4 @@ fn data_dir_error(directory: &str, error: DataDirError) -> OpenError {
 
 fn directory_error(directory: &str, error: &dyn std::fmt::Display) -> OpenError {
     OpenError::Directory { directory: directory.into(), problem: error.to_string() }
-}
-
-impl CheckpointJob {
-    /// Converts the job into a write for a checkpoint store. `log_watermark` is the number of a
-    /// log block that is known to be durable.
-    ///
-    /// This reads all pairs, so do not call it on the thread that applies batches.
-    pub fn into_write(self, log_watermark: u64) -> CheckpointWrite {
-        let changes =
-            |pairs: CheckpointPairs| pairs.map(|Pair { key, value }| (key, value)).collect();
-        CheckpointWrite {
-            meta: CheckpointMeta {
-                index: self.index,
-                position: self.words.into(),
-                own: self.own.into(),
-                mark: self.mark,
-                state: self.state,
-                log_watermark,
-            },
-            machine_pairs: changes(self.machine),
-            host_pairs: changes(self.host),
-        }
-    }
-}
-
-/// A checkpoint that is being read.
-#[derive(Debug)]
-pub struct RecoveredCheckpoint {
-    meta: CheckpointMeta,
-    machine: CheckedPairs,
-    host: CheckedPairs,
-}
-
-impl RecoveredCheckpoint {
-    /// Starts reading a pinned checkpoint at its first pair.
-    pub fn new(pin: Pin) -> Self {
-        Self {
-            meta: pin.meta().clone(),
-            machine: CheckedPairs(PairReader::machine(&pin)),
-            host: CheckedPairs(PairReader::host(&pin)),
-        }
-    }
-
-    /// Returns the checkpoint in the form that a core restores. Its pairs can be read only once.
-    pub fn stored(&mut self) -> StoredCheckpoint<'_> {
-        StoredCheckpoint {
-            index: self.meta.index,
-            mark: self.meta.mark.clone(),
-            state: self.meta.state,
-            words: self.meta.position.clone(),
-            own: self.meta.own.clone(),
-            machine: &mut self.machine,
-            host: &mut self.host,
-        }
-    }
-}
-
-/// The pairs of one table, which end with an error unless they match the checkpoint's digest.
-#[derive(Debug)]
-struct CheckedPairs(PairReader);
-
-impl CheckedPairs {
-    fn check_digest(&mut self) -> Result<(), RestoreError> {
-        if self.0.is_intact() {
-            return Ok(());
-        }
-        Err(RestoreError::new(
-            "the checkpoint is damaged: its pairs do not match its digests; restore this node from \
-             another one or from a backup",
-        ))
-    }
-}
-
-impl CheckpointReader for CheckedPairs {
-    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError> {
-        match self.0.next_pair().map_err(unreadable)? {
-            // A machine may keep a pair, which must not keep a whole chunk alive.
-            Some((key, value)) => {
-                Ok(Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))))
-            }
-            None => self.check_digest().map(|()| None),
-        }
-    }
-
-    fn visit_pairs(
-        &mut self,
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), RestoreError>,
-    ) -> Result<(), RestoreError> {
-        while let Some((key, value)) = self.0.next_pair().map_err(unreadable)? {
-            visit(key, value)?;
-        }
-        self.check_digest()
-    }
-}
-
-fn unreadable(error: CheckpointError) -> RestoreError {
-    RestoreError::new(error.to_string())
 }

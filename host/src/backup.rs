@@ -8,16 +8,16 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use quorate_engine::{BackupReader, Cut};
+use quorate_engine::{BackupReader, Cut, holds_export};
 use quorate_replicator::{
     BackupChunk, BackupHead, BackupOrigin, BackupRequest, BackupSource, BackupSourceError, Clock,
-    ClusterId, Consistency, NodeId, ReadError, Router, ShardKey,
+    ClusterId, Consistency, NodeId, ReadError, Router,
 };
 use quorate_storage::{CheckpointStore, Identity, LogReader, Pin};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::spawn_blocking;
 
-use crate::command::Command;
+use crate::command::{Command, ForGroup};
 use crate::inbox::Refused;
 use crate::shared::Shared;
 
@@ -36,6 +36,7 @@ pub(crate) struct Backups {
     log: LogReader,
     /// Empty if the node keeps no checkpoints.
     checkpoints: Arc<[Weak<CheckpointStore>]>,
+    has_databases: bool,
     permits: Arc<Semaphore>,
     router: Option<Arc<dyn Router>>,
     clock: Arc<dyn Clock>,
@@ -47,11 +48,13 @@ impl Backups {
         shared: Arc<Shared>,
         log: LogReader,
         checkpoints: &[Weak<CheckpointStore>],
+        has_databases: bool,
         router: Option<Arc<dyn Router>>,
         clock: Arc<dyn Clock>,
     ) -> Self {
         let permits = Arc::new(Semaphore::new(BACKUPS_MAX));
-        Self { identity, shared, log, checkpoints: checkpoints.into(), permits, router, clock }
+        let checkpoints = checkpoints.into();
+        Self { identity, shared, log, checkpoints, has_databases, permits, router, clock }
     }
 
     /// Fixes the applied state of all groups.
@@ -63,9 +66,7 @@ impl Backups {
             BackupSourceError::new(format!("{BACKUPS_MAX} backups are running; wait for them"))
         })?;
         let hold = LogHold::new(&self.shared);
-        let stores = Arc::clone(&self.checkpoints);
-        let pins = spawn_blocking(move || stores.iter().map(pin).collect::<Result<Vec<_>, _>>());
-        let mut pins = pins.await.map_err(BackupSourceError::new)??.into_iter();
+        let mut pins = self.pins().await?.into_iter();
         let mut reader = BackupReader::new(self.log.clone());
         let cuts = self.cut_between_moves(*consistency).await?;
         // Rounded up, so that the time follows every batch of the cut.
@@ -89,12 +90,36 @@ impl Backups {
         }))
     }
 
+    /// Pins the whole state of each group that has a checkpoint.
+    async fn pins(&self) -> Result<Vec<Option<Pin>>, BackupSourceError> {
+        if !self.has_databases {
+            let stores = Arc::clone(&self.checkpoints);
+            let pins = spawn_blocking(move || stores.iter().map(pin).collect());
+            return pins.await.map_err(BackupSourceError::new)?;
+        }
+        let mut pins = Vec::new();
+        for (group, store) in self.checkpoints.iter().cloned().enumerate() {
+            let export = |responder| Command::Group(group, ForGroup::Export(responder));
+            self.request(export).await?.map_err(BackupSourceError::new)?;
+            let pin =
+                spawn_blocking(move || pin(&store)).await.map_err(BackupSourceError::new)??;
+            if pin.as_ref().is_some_and(|pin| !holds_export(&pin.summary())) {
+                let problem =
+                    format!("a checkpoint has replaced the export of g{group}; try again");
+                return Err(BackupSourceError::new(problem));
+            }
+            pins.push(pin);
+        }
+        Ok(pins)
+    }
+
     /// Cuts when the groups agree on where each namespace is. They apply the steps of a move
     /// independently, so a namespace can briefly be in two groups of a node, or in none.
     async fn cut_between_moves(&self, level: Consistency) -> Result<Vec<Cut>, BackupSourceError> {
         let mut attempts = 0;
         loop {
-            let (cuts, torn) = self.cut().await?;
+            let (cuts, torn) =
+                self.request(|responder| Command::Cut(self.router.clone(), responder)).await??;
             let Some(shard) = torn else { return Ok(cuts) };
             if level == Consistency::Local {
                 // The node may be the last of its cluster, and will then never catch up.
@@ -112,15 +137,17 @@ impl Backups {
         }
     }
 
-    async fn cut(&self) -> Result<(Vec<Cut>, Option<ShardKey>), BackupSourceError> {
+    /// Queues a request for the next round, and waits for its answer.
+    async fn request<T>(
+        &self,
+        make_command: impl FnOnce(oneshot::Sender<T>) -> Command,
+    ) -> Result<T, BackupSourceError> {
         let (responder, answer) = oneshot::channel();
-        self.shared.inbox.request(Command::Cut(self.router.clone(), responder)).map_err(
-            |refused| match refused {
-                Refused::Full => BackupSourceError::new("too many requests are pending; try again"),
-                Refused::Closed => closed(),
-            },
-        )?;
-        answer.await.map_err(|_| closed())?
+        self.shared.inbox.request(make_command(responder)).map_err(|refused| match refused {
+            Refused::Full => BackupSourceError::new("too many requests are pending; try again"),
+            Refused::Closed => closed(),
+        })?;
+        answer.await.map_err(|_| closed())
     }
 }
 

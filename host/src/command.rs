@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use quorate_engine::engine::Admin;
 use quorate_engine::{
-    Cut, FetchFor, Fetched, HashedFrame, Packet, ProvedBatch, RecoveredCheckpoint, SubscriptionId,
+    Cut, FetchFor, Fetched, FinishedJob, HashedFrame, Packet, ProvedBatch, RecoveredCheckpoint,
+    SubscriptionId,
 };
 use quorate_replicator::{
     AdminError, BackupSourceError, Consistency, Cursor, DecidedBatch, FrameId, NodeId,
@@ -49,7 +50,9 @@ impl Command {
             }
             Self::Group(
                 _,
-                ForGroup::Admin(_, _, responder) | ForGroup::Checkpoint(_, responder),
+                ForGroup::Admin(_, _, responder)
+                | ForGroup::Checkpoint(_, responder)
+                | ForGroup::Export(responder),
             ) => {
                 drop(responder.send(Err(AdminError::Closed)));
             }
@@ -71,11 +74,15 @@ pub(crate) enum ForGroup {
     Subscribe(Scope, Cursor, Subscriber),
     Admin(Admin, Duration, oneshot::Sender<AdminAnswer>),
     Checkpoint(Duration, oneshot::Sender<AdminAnswer>),
+    /// Requests a checkpoint with the content of the group's database, for a backup.
+    Export(oneshot::Sender<AdminAnswer>),
     Decided(Index, oneshot::Sender<Result<ProvedBatch, ReadError>>),
     MemberBatches(Index, oneshot::Sender<Result<Vec<DecidedBatch>, ReadError>>),
     Handled(SubscriptionId),
     Unsubscribe(SubscriptionId),
     Durable(Seq),
+    JobFinished(Box<FinishedJob>),
+    ExportFailed(String),
     Checkpointed(u64, Result<(), String>),
     Sealed(Index, Result<Option<Seal>, String>),
     Fetched(FetchFor, Result<Fetched, String>),

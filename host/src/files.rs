@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_engine::{Stores, StoresConfig};
+use quorate_engine::{OpenDatabase, Stores, StoresConfig};
 use quorate_replicator::{Durability, Env, OpenError, SessionId, StateMachine, limits};
 use quorate_storage::{
     DataDir, DataMode, Disk, Group, Health, Identity, Log, LogError, LogThread, MemoryDisk,
@@ -41,14 +41,8 @@ pub(crate) enum LogSide {
     Stepped(Box<SteppedLog>),
 }
 
-/// Opens the stores of the node that `env` describes.
-pub(crate) fn open(
-    driver: &str,
-    config: &HostConfig,
-    env: &Env,
-    machine: &dyn StateMachine,
-    mode: DataMode,
-) -> Result<Stores, OpenError> {
+/// Checks the settings that shape the files.
+pub(crate) fn check(config: &HostConfig) -> Result<(), OpenError> {
     if config.groups == 0 || config.all_groups() > limits::GROUPS_MAX {
         return Err(OpenError::Config {
             problem: format!(
@@ -68,6 +62,19 @@ pub(crate) fn open(
             ),
         });
     }
+    Ok(())
+}
+
+/// Opens the stores of the node that `env` describes, for the state machine with the name
+/// `machine`. `owners` has the machine of each group if they own databases, and is empty otherwise.
+pub(crate) fn open(
+    driver: &str,
+    config: &HostConfig,
+    env: &Env,
+    machine: String,
+    owners: &mut [Box<dyn StateMachine>],
+    mode: DataMode,
+) -> Result<(Stores, Vec<OpenDatabase>), OpenError> {
     let disk: Arc<dyn Disk> = match (env.durability, &config.disk) {
         (Durability::Memory, _) => Arc::new(MemoryDisk::new()),
         (Durability::Disk, Some(disk)) => Arc::clone(disk),
@@ -93,13 +100,8 @@ pub(crate) fn open(
         (None, None) => random()?,
     };
     let groups = config.groups;
-    let identity = Identity {
-        cluster,
-        node: env.node.number(),
-        driver: driver.into(),
-        groups,
-        machine: machine.name(),
-    };
+    let identity =
+        Identity { cluster, node: env.node.number(), driver: driver.into(), groups, machine };
     let identity = identity.with_added_groups(config.added_groups);
     let mut log = config.log.clone();
     if env.durability == Durability::Memory {
@@ -112,7 +114,7 @@ pub(crate) fn open(
         log,
         checkpoint_cache_bytes: config.checkpoint_cache_bytes,
     };
-    let stores = Stores::open(disk, &directory, &identity, stores)?;
+    let stores = Stores::open_with_databases(disk, &env.data_dir, &identity, stores, owners)?;
     if is_new {
         // An unmounted disk looks like a first start, and only the operator knows which it is.
         tracing::warn!("created a new, empty data directory at {directory}");

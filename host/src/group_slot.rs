@@ -59,6 +59,7 @@ impl GroupSlot {
             ForGroup::Checkpoint(deadline, responder) => {
                 core.request_checkpoint(deadline, responder, effects);
             }
+            ForGroup::Export(responder) => core.request_export(responder, effects),
             // A send fails only if the caller has stopped waiting.
             ForGroup::Decided(index, responder) => drop(responder.send(Ok(core.decided(index)))),
             ForGroup::MemberBatches(after, responder) => {
@@ -70,6 +71,8 @@ impl GroupSlot {
                 core.unsubscribe(id);
             }
             ForGroup::Durable(seq) => core.durable(seq),
+            ForGroup::JobFinished(job) => core.job_finished(now, *job, effects),
+            ForGroup::ExportFailed(cause) => core.export_failed(now, cause),
             ForGroup::Checkpointed(index, Ok(())) => core.checkpointed(now, index, effects),
             ForGroup::Checkpointed(index, Err(cause)) => {
                 core.fail(
@@ -92,11 +95,7 @@ impl GroupSlot {
                     core.input(input);
                 }
             }
-            ForGroup::Installed(Ok(mut stored)) => {
-                if let Err(error) = core.installed(now, stored.stored()) {
-                    core.fail(error.to_string(), effects);
-                }
-            }
+            ForGroup::Installed(Ok(snapshot)) => core.restore(now, snapshot, effects),
             ForGroup::Installed(Err(cause)) => {
                 core.fail(format!("a snapshot could not be installed: {cause}"), effects);
             }

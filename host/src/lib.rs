@@ -14,9 +14,11 @@
 //! 2. The core's writes reach the log in order, or the group stops.
 //! 3. Closing stops the threads in the order of the arrows and releases the data directory last.
 
+mod appliers;
 mod backup;
 mod command;
 mod config;
+mod databases;
 mod deprecated;
 mod driver;
 mod evidence;
@@ -41,8 +43,10 @@ mod rounds;
 mod routing;
 mod runtime_time;
 mod schedule;
+mod scratch;
 mod shared;
 mod snapshots;
+mod spreads;
 mod start;
 mod subscriber;
 mod subscription_control;
@@ -54,9 +58,9 @@ mod watchdog;
 mod workers;
 
 pub use config::HostConfig;
+pub use databases::MakeMachine;
 pub use deprecated::*;
 pub use hosted::Hosted;
-pub use offline::MakeMachine;
 pub use quorate_engine::{
     CheckpointPolicy, Difference, DifferenceKind, MomentFilter, ProtocolVersion, ReplayedFrame,
     ReplayedOutcome, Retain, SessionLimits,

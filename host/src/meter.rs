@@ -25,11 +25,23 @@ pub(crate) struct Meter {
     first_proposal: Option<Duration>,
     /// When each running checkpoint began, by group.
     checkpoints: BTreeMap<usize, Duration>,
+    /// When the last job of a group began, until the turn after its end.
+    jobs: BTreeMap<usize, Duration>,
 }
 
 impl Meter {
     pub(crate) const fn new(shared: Arc<Shared>, clock: Arc<dyn Clock>) -> Self {
-        Self { shared, clock, first_proposal: None, checkpoints: BTreeMap::new() }
+        Self {
+            shared,
+            clock,
+            first_proposal: None,
+            checkpoints: BTreeMap::new(),
+            jobs: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn job_started(&mut self, now: Duration, group: usize) {
+        self.jobs.insert(group, now);
     }
 
     /// Observes a command of the round that began at `now`.
@@ -38,7 +50,10 @@ impl Meter {
         let began = match command {
             ForGroup::Propose(_, _, responder) => responder.began,
             ForGroup::ProposeMany(_, _, responder) => responder.began,
-            ForGroup::Checkpointed(..) | ForGroup::Snapshot(_) | ForGroup::Installed(_) => {
+            ForGroup::Checkpointed(..)
+            | ForGroup::ExportFailed(_)
+            | ForGroup::Snapshot(_)
+            | ForGroup::Installed(_) => {
                 return self.background_work(now, group, command);
             }
             _ => return,
@@ -57,6 +72,7 @@ impl Meter {
                 Ok(()) => metrics.snapshots_sent += 1,
                 Err(_) => metrics.snapshots_failed += 1,
             },
+            ForGroup::ExportFailed(_) => metrics.snapshots_failed += 1,
             ForGroup::Installed(Ok(_)) => metrics.snapshots_installed += 1,
             _ => {}
         }
@@ -89,7 +105,8 @@ impl Meter {
         record(&mut stages.forward, times.forward);
         if times.has_applied || !slot.effects.answers.is_empty() {
             let ended = self.clock.now();
-            record_between(&mut stages.apply, times.has_applied.then_some(now), ended);
+            let began = times.has_applied.then(|| self.jobs.remove(&group).unwrap_or(now));
+            record_between(&mut stages.apply, began, ended);
             record_answers(&slot.effects.answers, ended, metrics);
         }
     }

@@ -28,7 +28,7 @@ use crate::command::{Command, ForGroup, SpreadPart};
 use crate::inbox::Refused;
 use crate::pinned::HostPinned;
 use crate::routing::Routing;
-use crate::shared::Shared;
+use crate::shared::{BLOCKED_AFTER, Shared};
 use crate::snapshots::Snapshots;
 use crate::subscription_control::Control;
 use crate::waiters::{AdminAnswer, ProposeManyAnswer, Recipient, Subscriber, Timed};
@@ -39,9 +39,6 @@ use crate::{peer_notes, proved, subscriber};
 /// up to the maximum, since most moves are short, and many proposals may wait for a long one.
 const MOVE_PAUSE_FIRST: Duration = Duration::from_millis(2);
 const MOVE_PAUSE_MAX: Duration = Duration::from_millis(40);
-
-/// The duration from which a round makes the node unhealthy.
-const BLOCKED_ROUND: Duration = Duration::from_secs(1);
 
 const BLOCKED: &str = "a call of the state machine blocks all groups";
 
@@ -60,8 +57,8 @@ pub(crate) struct HostNode {
     pub(crate) groups: u32,
     pub(crate) routing: Routing,
     pub(crate) shared: Arc<Shared>,
-    /// Weak, because the threads own the stores and close them on exit. Empty if the node keeps no
-    /// checkpoints.
+    /// Weak, because the threads own the stores and close them on exit. Empty if the node has no
+    /// checkpoints for readers.
     pub(crate) checkpoints: Vec<Weak<CheckpointStore>>,
     pub(crate) backups: Backups,
     pub(crate) transport: Option<Arc<dyn Transport>>,
@@ -693,8 +690,8 @@ impl HostNode {
         match health {
             Health::Faulted { .. } => health,
             _ if self.shared.closed.borrow().is_some() => Health::Closed,
-            _ if self.shared.inbox.is_blocked_for(BLOCKED_ROUND) => {
-                let reason = format!("{BLOCKED}, and has taken more than {BLOCKED_ROUND:?}");
+            _ if self.shared.inbox.is_blocked_for(BLOCKED_AFTER) => {
+                let reason = format!("{BLOCKED}, and has taken more than {BLOCKED_AFTER:?}");
                 Health::Waiting { reason }
             }
             _ => health,

@@ -1,15 +1,15 @@
 //! The inputs of work on the data directory of a stopped node.
 
-use quorate_replicator::{Env, GroupId, OpenError, StateMachine};
+use quorate_engine::Stores;
+use quorate_replicator::{Env, OpenError};
+use quorate_storage::DataMode;
 
 use crate::HostConfig;
+use crate::databases::{MakeMachine, open_stopped};
 use crate::driver::ConfiguredDriver;
 
 /// How many bytes of the log are read at a time.
 pub(crate) const READ_BYTES: usize = 4 << 20;
-
-/// Creates an empty state machine for a group.
-pub type MakeMachine<'a> = &'a dyn Fn(GroupId) -> Box<dyn StateMachine>;
 
 /// A driver, with everything needed to open it on the directory.
 pub(crate) struct Offline<'a> {
@@ -17,6 +17,13 @@ pub(crate) struct Offline<'a> {
     pub(crate) config: &'a HostConfig,
     pub(crate) env: &'a Env,
     pub(crate) machine: MakeMachine<'a>,
+}
+
+impl Offline<'_> {
+    /// See [`open_stopped`].
+    pub(crate) fn open(&self, mode: DataMode) -> Result<Stores, OpenError> {
+        open_stopped(self.driver.name(), self.config, self.env, self.machine, mode)
+    }
 }
 
 pub(crate) fn corrupt(problem: impl std::fmt::Display) -> OpenError {

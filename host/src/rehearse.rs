@@ -11,9 +11,10 @@ use quorate_engine::{
 use quorate_replicator::{Env, GroupId, MonotonicClock, OpenError};
 use quorate_storage::{Body, DataMode, Entry, Group, LogReader};
 
-use crate::offline::{MakeMachine, READ_BYTES, corrupt};
+use crate::HostConfig;
+use crate::databases::{MakeMachine, open_copy, open_stopped};
+use crate::offline::{READ_BYTES, corrupt};
 use crate::switch::data_dir_info;
-use crate::{HostConfig, files};
 
 /// A replay of a node's history, which finds the first frame that now has another outcome.
 ///
@@ -101,8 +102,7 @@ impl<'a> Rehearsal<'a> {
         let (groups, added_groups) = (info.groups, info.added_groups);
         let config = HostConfig { groups, added_groups, ..HostConfig::default() };
         let env = Env::new(info.node, directory, Arc::new(MonotonicClock::new()), 0);
-        let empty = (self.machine)(GroupId::new(0));
-        files::open(&info.driver, &config, &env, &*empty, DataMode::ReadOnly)
+        open_stopped(&info.driver, &config, &env, self.machine, DataMode::ReadOnly)
     }
 
     fn open_copy(&self, directory: &Path, own: &Stores) -> Result<Stores, OpenError> {
@@ -226,9 +226,12 @@ impl<'a> GroupLog<'a> {
         previous: Option<MakeMachine<'_>>,
     ) -> Result<RehearsalReport, OpenError> {
         let restore = |machine: MakeMachine<'_>| -> Result<ReplayReplica, OpenError> {
-            let mut checkpoint = start.map(GroupStores::checkpoint).transpose()?.flatten();
+            let (checkpoint, mut machine) =
+                (start.map(GroupStores::checkpoint), machine(self.group));
+            let mut checkpoint =
+                open_copy(self.group, &mut *machine, checkpoint.transpose()?.flatten())?;
             let stored = checkpoint.as_mut().map(RecoveredCheckpoint::stored);
-            Ok(ReplayReplica::new(self.group, machine(self.group), stored)?)
+            Ok(ReplayReplica::new(self.group, machine, stored)?)
         };
         let previous = previous.map(restore).transpose()?;
         let mut replay = Replay::new(restore(machine)?, previous, &self.recorded);

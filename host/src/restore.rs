@@ -24,6 +24,7 @@ use quorate_storage::{
     Identity, RealDisk,
 };
 
+use crate::databases::open_copy;
 use crate::offline::{Offline, corrupt, unreplayable};
 use crate::start::machines;
 use crate::switch::SwitchError;
@@ -175,11 +176,12 @@ impl Offline<'_> {
         &self,
         directory: &DataDir,
         group: GroupId,
-        machine: Box<dyn StateMachine>,
+        mut machine: Box<dyn StateMachine>,
         backup: &BackupGroup,
         chunks: &mut Chunks<'_>,
     ) -> Result<ReplayReplica, OpenError> {
         let Some(BackupCheckpoint { index, history, metadata }) = backup.checkpoint.clone() else {
+            open_copy(group, &mut *machine, None)?;
             return Ok(ReplayReplica::new(group, machine, None)?);
         };
         let failed = |error| self.unusable(&error);
@@ -205,7 +207,8 @@ impl Offline<'_> {
         // The node checked the pairs against its digests, and the backup has its own checksums.
         let summary = stage.summary();
         stage.finish(meta, summary).and_then(|staged| store.install(staged)).map_err(failed)?;
-        let mut checkpoint = store.pin().map_err(failed)?.map(RecoveredCheckpoint::new);
+        let checkpoint = store.pin().map_err(failed)?.map(RecoveredCheckpoint::new);
+        let mut checkpoint = open_copy(group, &mut *machine, checkpoint)?;
         let stored = checkpoint.as_mut().map(RecoveredCheckpoint::stored);
         Ok(ReplayReplica::new(group, machine, stored)?)
     }

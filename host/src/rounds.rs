@@ -14,6 +14,7 @@ use quorate_engine::engine::Input;
 use quorate_engine::{Backlog, catch_panic};
 use quorate_replicator::{Clock, NodeId};
 
+use crate::appliers::Appliers;
 use crate::command::{Command, ForGroup};
 use crate::evidence::EvidenceLog;
 use crate::files::{Files, LogSide};
@@ -25,6 +26,7 @@ use crate::reclaim::Reclaimer;
 use crate::runtime_time::RuntimeTime;
 use crate::schedule::Schedule;
 use crate::shared::Shared;
+use crate::spreads::{Groups, Spreads};
 use crate::watchdog::Watchdog;
 use crate::workers::{CheckpointWork, CloseDeadline, FetchJob, Worker};
 
@@ -45,6 +47,9 @@ pub(crate) struct Rounds {
     pub(crate) checkpoints: Option<Worker<CheckpointWork>>,
     pub(crate) close_deadline: CloseDeadline,
     pub(crate) fetches: Worker<FetchJob>,
+    pub(crate) appliers: Appliers,
+    /// Calls for several groups that wait for the end of a job.
+    pub(crate) spreads: Spreads,
     pub(crate) watchdog: Arc<Watchdog>,
     /// None on a node without peers.
     pub(crate) network: Option<Network>,
@@ -85,6 +90,8 @@ impl Rounds {
         for command in commands.drain(..) {
             self.handle(now, command);
         }
+        let Self { groups, schedule, shared, .. } = self;
+        self.spreads.advance(now, Groups { slots: groups, schedule, shared });
         self.flush_stepped_log(now);
         self.check_disk_space();
         self.check_peers(now);
@@ -114,7 +121,10 @@ impl Rounds {
             LogSide::Stepped(log) => log.schedule(now),
             _ => None,
         };
-        let wake = [self.schedule.wake_at(), network, flush].into_iter().flatten().min();
+        let wake = [self.schedule.wake_at(), network, flush, self.spreads.deadline()]
+            .into_iter()
+            .flatten()
+            .min();
         let wake = match &self.runtime_time {
             Some(time) => {
                 time.wake_at(wake, self.full);

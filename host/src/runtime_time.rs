@@ -69,6 +69,10 @@ impl RuntimeTime {
         pending.install |= effects.install.is_some();
     }
 
+    pub(crate) fn job_started(&mut self, group: usize) {
+        self.groups[group].job = true;
+    }
+
     /// Records the work whose end `command` reports.
     pub(crate) fn finished(&mut self, command: &Command) {
         match command {
@@ -95,6 +99,7 @@ impl RuntimeTime {
 struct PendingIo {
     flush: Option<Seq>,
     fetches: usize,
+    job: bool,
     checkpoint: bool,
     seal: bool,
     install: bool,
@@ -105,6 +110,7 @@ impl PendingIo {
         match report {
             ForGroup::Durable(durable) => self.flush = self.flush.filter(|seq| seq > durable),
             ForGroup::Fetched(..) => self.fetches -= 1,
+            ForGroup::JobFinished(_) => self.job = false,
             ForGroup::Checkpointed(..) => self.checkpoint = false,
             ForGroup::Sealed(..) => self.seal = false,
             // A snapshot replaces a checkpoint that still waits for disk space.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use quorate_engine::HostCore;
 use quorate_replicator::{GroupMetrics, GroupStatus, Health, Metrics, Role};
@@ -15,6 +16,9 @@ use crate::command::Command;
 use crate::inbox::Inbox;
 use crate::listeners::Listeners;
 use crate::waiters::Waiters;
+
+/// The duration from which a round or a job makes the node unhealthy.
+pub(crate) const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 
 /// State shared between the rounds and the node's handle.
 #[derive(Debug)]
@@ -36,6 +40,8 @@ pub(crate) struct StatusCache {
     home_groups: u32,
     /// Groups that cannot decide yet.
     waiting: Vec<bool>,
+    /// When each running job began, by group.
+    pub(crate) jobs: BTreeMap<usize, Instant>,
     /// Groups that have stopped, and why.
     stopped: BTreeMap<usize, String>,
     /// The first fault of the host, which stops all groups.
@@ -61,6 +67,7 @@ impl Shared {
             groups,
             home_groups,
             waiting,
+            jobs: BTreeMap::new(),
             stopped: BTreeMap::new(),
             fault: None,
             closing: false,
@@ -143,6 +150,13 @@ impl StatusCache {
             let reason = format!(
                 "g{group} has stopped on this node while other groups continue; restart the node: \
                  {cause}"
+            );
+            return Health::Waiting { reason };
+        }
+        if let Some((group, _)) = self.jobs.iter().find(|(_, at)| at.elapsed() > BLOCKED_AFTER) {
+            let reason = format!(
+                "a call of the state machine blocks g{group}, and has taken more than \
+                 {BLOCKED_AFTER:?}"
             );
             return Health::Waiting { reason };
         }

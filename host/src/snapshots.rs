@@ -36,6 +36,7 @@ mod writer;
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -74,6 +75,13 @@ impl Snapshots {
     /// group. The caller keeps ownership of `store`.
     pub fn serve(&self, group: GroupId, store: &Arc<CheckpointStore>, log: LogReader) {
         self.shared.state().groups.insert(group, Arc::new(GroupSide::new(group, store, log)));
+    }
+
+    /// Lets a registered group receive a snapshot at the index of its newest checkpoint, too.
+    pub(crate) fn lose_state(&self, group: GroupId) {
+        if let Ok(side) = self.shared.group(group) {
+            side.is_state_lost.store(true, Ordering::Relaxed);
+        }
     }
 
     /// Sends the checkpoint at `index` to a node, with `head` as a note for the receiver's engine.

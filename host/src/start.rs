@@ -3,15 +3,17 @@
 use std::io;
 use std::sync::Arc;
 
-use quorate_engine::{Backlog, RecoveredCheckpoint, Start};
+use quorate_engine::{Backlog, RecoveredCheckpoint, Stamp, Start};
 use quorate_replicator::{
     Durability, Env, GroupId, OpenError, Replicator, StateMachine, Transport,
 };
 use quorate_storage::DataMode;
 use tokio::runtime::Handle;
 
+use crate::appliers::Appliers;
 use crate::backup::Backups;
 use crate::command::{Command, ForGroup};
+use crate::databases::open_copy;
 use crate::driver::ConfiguredDriver;
 use crate::evidence::EvidenceLog;
 use crate::files::{self, Files};
@@ -28,6 +30,7 @@ use crate::runtime_time::RuntimeTime;
 use crate::schedule::Schedule;
 use crate::shared::Shared;
 use crate::snapshots::{OnSnapshot, Snapshots, SnapshotsConfig};
+use crate::spreads::Spreads;
 use crate::watchdog::Watchdog;
 use crate::workers::CloseDeadline;
 use crate::{HostConfig, lockstep, workers};
@@ -44,9 +47,17 @@ pub(crate) fn start(
     // A node in memory also needs checkpoints if it may have to send a snapshot.
     let keeps_checkpoints = env.durability == Durability::Disk || env.transport.is_some();
     let routing = Routing::new(machine.router(), config)?;
-    let opened = files::open(driver.name(), config, &env, &*machine, DataMode::Create)?;
-    let now = env.clock.now();
-    let machines = machines(machine, config.all_groups())?;
+    files::check(config)?;
+    let name = machine.name();
+    let mut machines = machines(machine, config.all_groups())?;
+    let has_databases = machines[0].own_disk().is_some();
+    // The databases of a node in memory are temporary.
+    let are_durable = has_databases && env.durability == Durability::Disk;
+    let owners = if are_durable { &mut machines[..] } else { &mut [] };
+    let (opened, databases) =
+        files::open(driver.name(), config, &env, name, owners, DataMode::Create)?;
+    let (mut databases, reader) = (databases.into_iter(), opened.log.reader());
+    let stamp = Stamp::new(&opened.directory, reader.durable_lsn());
     let may_inline = config.inline_rounds && !machines.iter().any(|machine| machine.may_block());
     let lockstep_seed = lockstep::seed(config, &env, &runtime).filter(|_| may_inline);
     // A paused runtime must see the node as busy or idle, which only the engine thread tracks.
@@ -56,8 +67,17 @@ pub(crate) fn start(
         None => Inbox::new(config.requests_max, Placement::new(inline)),
     });
     let (mut slots, mut stores) = (Vec::new(), Vec::new());
-    for ((number, stored), machine) in (0..).zip(opened.groups).zip(machines) {
-        let mut checkpoint = stored.checkpoint()?;
+    for ((number, stored), mut machine) in (0..).zip(opened.groups).zip(machines) {
+        let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
+        let mut checkpoint = match databases.next() {
+            Some(database) => database.resume(
+                &mut *machine,
+                &stored.checkpoints,
+                stored.recovered.first,
+                stamp,
+            )?,
+            None => open_copy(group, &mut *machine, stored.checkpoint()?)?,
+        };
         let start = Start {
             members: env.members.clone(),
             incarnation: opened.directory.store(),
@@ -66,23 +86,29 @@ pub(crate) fn start(
             checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
             log: stored.recovered,
         };
-        let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
         let mut core = config.core(group, env.node, env.durability == Durability::Memory);
         core.checkpoint.stored = keeps_checkpoints;
-        slots.push(GroupSlot::new(driver.open(core, start, now)?));
+        let mut core = driver.open(core, start, env.clock.now())?;
+        if !inbox.is_lockstep() {
+            core.enable_jobs();
+        }
+        slots.push(GroupSlot::new(core));
         stores.push(Arc::new(stored.checkpoints));
     }
+    let now = env.clock.now();
     let statuses = slots.iter().map(|slot| slot.core.status()).collect();
     let shared = Arc::new(Shared::new(Arc::clone(&inbox), statuses, config.groups));
     let thread_failed = |error: io::Error| OpenError::Driver {
         driver: driver.name().into(),
         problem: format!("a thread could not be started: {error}"),
     };
-    let reader = opened.log.reader();
     let snapshots = env.transport.as_ref().map(|transport| {
         let snapshots = snapshots(transport, &runtime, config, &inbox);
-        for (number, store) in (0..).zip(&stores) {
-            snapshots.serve(GroupId::new(number), store, reader.clone());
+        for ((group, store), slot) in (0..).map(GroupId::new).zip(&stores).zip(&slots) {
+            snapshots.serve(group, store, reader.clone());
+            if slot.core.awaits_snapshot() {
+                snapshots.lose_state(group);
+            }
         }
         Arc::new(snapshots)
     });
@@ -100,7 +126,9 @@ pub(crate) fn start(
     if keeps_checkpoints {
         checkpoints.extend(stores.iter().map(Arc::downgrade));
         let (inbox, deadline) = (Arc::clone(&inbox), close_deadline.clone());
-        let started = workers::checkpoints(stores, snapshots.clone(), reader, inbox, deadline);
+        let snapshots = snapshots.clone();
+        let started =
+            workers::checkpoints(stores, has_databases, snapshots, reader, inbox, deadline);
         writer = Some(started.map_err(thread_failed)?);
     }
     let inspectors: Vec<_> = slots.iter().map(|slot| slot.core.inspector()).collect();
@@ -128,6 +156,8 @@ pub(crate) fn start(
         checkpoints: writer,
         close_deadline,
         fetches,
+        appliers: Appliers::new(Arc::clone(&inbox), proofs.clone(), stamp),
+        spreads: Spreads::new(config.requests_max),
         watchdog: Arc::clone(&watchdog),
         network,
         full: false,
@@ -160,13 +190,15 @@ pub(crate) fn start(
             Arc::clone(&shared),
             proofs.clone(),
             &checkpoints,
+            has_databases,
             routing.router.clone(),
             env.clock,
         ),
         groups: config.all_groups(),
         routing,
         shared,
-        checkpoints,
+        // The pairs of an export mean nothing to a reader.
+        checkpoints: if has_databases { Vec::new() } else { checkpoints },
         transport: env.transport,
         snapshots,
         reader: proofs,

@@ -22,7 +22,7 @@ use std::{fmt, io};
 
 use quorate_engine::{
     Effects, GroupStores, HandOver, HandOverError, HostCore, Inheritance, RecoveredCheckpoint,
-    Start, Stores, StoresConfig,
+    Start, Stores, StoresConfig, store_export,
 };
 use quorate_replicator::{
     ClusterId, Durability, ErrorKind, GroupId, NodeId, OpenError, Position, SessionId, into_error,
@@ -32,7 +32,7 @@ use quorate_storage::{
 };
 use thiserror::Error;
 
-use crate::files;
+use crate::databases::open_copy;
 use crate::offline::{Offline, unreplayable};
 use crate::waiters::NoResponders;
 
@@ -252,10 +252,7 @@ impl Offline<'_> {
         if self.env.durability == Durability::Memory {
             return Err(SwitchError::InMemory);
         }
-        let machine = (self.machine)(GroupId::new(0));
-        let stores =
-            files::open(self.driver.name(), self.config, self.env, &*machine, DataMode::Existing)?;
-        let Stores { directory, log, groups: stored } = stores;
+        let Stores { directory, log, groups: stored } = self.open(DataMode::Existing)?;
         let mut groups = Vec::with_capacity(stored.len());
         let (fork, mut timeline) = (self.timeline_fork()?, None);
         for (group, mut stored) in (0..).map(GroupId::new).zip(stored) {
@@ -360,8 +357,9 @@ impl Offline<'_> {
         for (group, mut left) in (0..).map(Group::new).zip(left) {
             let missing = left.missing.take();
             expected.push((left.state, missing, std::mem::take(&mut left.left_behind)));
+            let export = left.take_export();
             let (job, records) = self.driver.found(left, store)?;
-            jobs.push((group, job));
+            jobs.push((group, job, export));
             let records = (1..).zip(records).map(|(seq, record)| (seq, true, record));
             log.submit(group, records.collect())
                 .map_err(|error| failed("write the new log", &error))?;
@@ -369,11 +367,18 @@ impl Offline<'_> {
         log.close().map_err(|error| failed("write the new log", &error))?;
         let durable = log.durable_lsn();
         drop(log);
-        for (group, job) in jobs {
-            let cache = self.config.checkpoint_cache_bytes;
-            CheckpointStore::open(begun.disk(), group, CheckpointMode::Create, cache)
-                .and_then(|store| store.write(job.into_write(durable)))
-                .map_err(|error| failed("write the new checkpoint", &error))?;
+        for (group, job, export) in jobs {
+            let (cache, write) = (self.config.checkpoint_cache_bytes, job.into_write(durable));
+            let failed = |error: &dyn fmt::Display| failed("write the new checkpoint", error);
+            let store = CheckpointStore::open(begun.disk(), group, CheckpointMode::Create, cache)
+                .map_err(|error| failed(&error))?;
+            match export {
+                // The node's database installs it at the next start.
+                Some(export) => {
+                    store_export(&store, &write, export, &|| false).map_err(|it| failed(&it))?;
+                }
+                None => store.write(write).map_err(|error| failed(&error))?,
+            }
         }
         self.check_new_data(begun, expected, store)
     }
@@ -436,12 +441,13 @@ impl Offline<'_> {
         directory: &DataDir,
         members: Vec<NodeId>,
     ) -> Result<HostCore<NoResponders>, OpenError> {
-        let mut checkpoint = stored.checkpoint()?;
+        let mut machine = (self.machine)(group);
+        let mut checkpoint = open_copy(group, &mut *machine, stored.checkpoint()?)?;
         let start = Start {
             members,
             incarnation: directory.store(),
             seed: self.env.seed,
-            machine: (self.machine)(group),
+            machine,
             checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
             log: stored.recovered,
         };

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use quorate_engine::{
-    DecodedBatch, Effects, GroupStores, HISTORY_ADVICE, RecoveredCheckpoint, Start,
-    StoredCheckpoint, Stores,
+    DecodedBatch, Effects, GroupStores, HISTORY_ADVICE, RecoveredCheckpoint, Start, Stores,
 };
 use quorate_replicator::{GroupId, GroupStatus, NodeId, OpenError};
 use quorate_storage::{Body, DataMode, Entry, Group, LogReader, Recovered};
 
-use crate::files;
+use crate::databases::open_copy;
 use crate::offline::{Offline, READ_BYTES, corrupt, unreplayable};
 
 /// The result of successfully verifying one group.
@@ -71,9 +70,7 @@ fn read_all(reader: &LogReader, group: Group, first: u64) -> Result<(Vec<Entry>,
 impl Offline<'_> {
     /// See [`Hosted::verify`](crate::Hosted::verify).
     pub(crate) fn verify(&self) -> Result<Vec<VerifyReport>, OpenError> {
-        let (driver, empty) = (self.driver.name(), (self.machine)(GroupId::new(0)));
-        let stores = files::open(driver, self.config, self.env, &*empty, DataMode::ReadOnly)?;
-        let Stores { directory, log, groups } = stores;
+        let Stores { directory, log, groups } = self.open(DataMode::ReadOnly)?;
         let (incarnation, reader) = (directory.store(), log.reader());
         let reports = (0..).zip(groups).map(|(number, stored)| {
             self.verify_group(GroupId::new(number), stored, &reader, incarnation)
@@ -104,15 +101,7 @@ impl Offline<'_> {
             entries,
             ..recovered.clone()
         });
-        let from_checkpoint = |log| {
-            let mut checkpoint = stored.checkpoint()?;
-            self.replay(
-                group,
-                incarnation,
-                checkpoint.as_mut().map(RecoveredCheckpoint::stored),
-                log,
-            )
-        };
+        let from_checkpoint = |log| self.replay(group, incarnation, stored.checkpoint()?, log);
         let status = from_checkpoint(recovered.clone())?;
         if let Some(whole) = whole {
             let mut from = status.clone();
@@ -159,15 +148,17 @@ impl Offline<'_> {
         &self,
         group: GroupId,
         incarnation: [u8; 16],
-        checkpoint: Option<StoredCheckpoint<'_>>,
+        checkpoint: Option<RecoveredCheckpoint>,
         log: Recovered,
     ) -> Result<GroupStatus, OpenError> {
+        let mut machine = (self.machine)(group);
+        let mut checkpoint = open_copy(group, &mut *machine, checkpoint)?;
         let start = Start {
             members: self.env.members.clone(),
             incarnation,
             seed: self.env.seed,
-            machine: (self.machine)(group),
-            checkpoint,
+            machine,
+            checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
             log,
         };
         let config = self.config.core(group, self.env.node, false);

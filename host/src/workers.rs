@@ -8,7 +8,8 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_engine::{CheckpointJob, Fetch, Fetched, catch_panic};
+use quorate_engine::{CheckpointJob, Fetch, Fetched, catch_panic, store_export, store_position};
+use quorate_replicator::own_disk::Export;
 use quorate_replicator::{Backoff, GroupId};
 use quorate_storage::{
     CheckpointError, CheckpointStore, CheckpointWrite, Group, Index, LogError, LogReader,
@@ -89,10 +90,9 @@ impl<J: Send + 'static> Worker<J> {
 }
 
 /// A job for the checkpoint thread, with the index of its group.
-#[derive(Debug)]
 pub(crate) enum CheckpointWork {
-    /// Store a checkpoint.
-    Store(usize, CheckpointJob),
+    /// Store a checkpoint, with the content of a database if it is an export.
+    Store(usize, CheckpointJob, Option<Export>),
     /// Read the whole newest checkpoint, expected at this index, and report its seal.
     Seal(usize, Index),
     /// Replace the newest checkpoint with a staged snapshot.
@@ -102,6 +102,7 @@ pub(crate) enum CheckpointWork {
 /// Starts the thread that stores checkpoints and installs snapshots.
 pub(crate) fn checkpoints(
     stores: Vec<Arc<CheckpointStore>>,
+    has_databases: bool,
     snapshots: Option<Arc<Snapshots>>,
     reader: LogReader,
     inbox: Arc<Inbox<Command>>,
@@ -109,8 +110,16 @@ pub(crate) fn checkpoints(
 ) -> std::io::Result<Worker<CheckpointWork>> {
     let peak_pairs = stores.iter().map(|store| pairs_of(store)).collect();
     let waiting = BTreeMap::new();
-    let mut checkpoints =
-        Checkpoints { stores, snapshots, reader, inbox, deadline, waiting, peak_pairs };
+    let mut checkpoints = Checkpoints {
+        stores,
+        has_databases,
+        snapshots,
+        reader,
+        inbox,
+        deadline,
+        waiting,
+        peak_pairs,
+    };
     if checkpoints.inbox.is_lockstep() {
         return Ok(Worker::Inline(Box::new(move |job| checkpoints.take(job))));
     }
@@ -120,6 +129,7 @@ pub(crate) fn checkpoints(
 /// The state of the checkpoint thread.
 struct Checkpoints {
     stores: Vec<Arc<CheckpointStore>>,
+    has_databases: bool,
     snapshots: Option<Arc<Snapshots>>,
     reader: LogReader,
     inbox: Arc<Inbox<Command>>,
@@ -202,7 +212,7 @@ impl Checkpoints {
         match job {
             // The log still has all that this checkpoint would hold, and no engine awaits a seal.
             CheckpointWork::Store(..) | CheckpointWork::Seal(..) if self.deadline.has_passed() => {}
-            CheckpointWork::Store(group, mut job) => {
+            CheckpointWork::Store(group, mut job, export) => {
                 let (index, deadline) = (job.index, self.deadline.clone());
                 // `store` discards the pairs if this cuts them short.
                 job.machine = Box::new(job.machine.take_while(move |_| !deadline.has_passed()));
@@ -210,7 +220,10 @@ impl Checkpoints {
                 let watermark = self.reader.durable_lsn();
                 // This runs the state machine's iterator. A panic stops the group, as in `apply`.
                 match contained(|| Ok::<_, Infallible>(job.into_write(watermark))) {
-                    Ok(write) => self.store(group, write),
+                    Ok(write) => match export {
+                        Some(export) => self.export(group, write, export),
+                        None => self.store(group, write),
+                    },
                     Err(panic) => self.report(group, ForGroup::Checkpointed(index, Err(panic))),
                 }
             }
@@ -234,9 +247,25 @@ impl Checkpoints {
         }
     }
 
-    fn store(&mut self, group: usize, write: CheckpointWrite) {
+    /// Stores an export. If that fails, the group goes on with a checkpoint of its position.
+    fn export(&mut self, group: usize, write: CheckpointWrite, export: Export) {
         let is_abandoned = || self.deadline.has_passed();
-        let stored = contained(|| match self.stores[group].write_unless(&write, &is_abandoned) {
+        match contained(|| store_export(&self.stores[group], &write, export, &is_abandoned)) {
+            Ok(()) => self.report(group, ForGroup::Checkpointed(write.meta.index, Ok(()))),
+            Err(cause) => {
+                self.report(group, ForGroup::ExportFailed(cause));
+                self.store(group, write);
+            }
+        }
+    }
+
+    fn store(&mut self, group: usize, write: CheckpointWrite) {
+        let (store, is_abandoned) = (&self.stores[group], || self.deadline.has_passed());
+        let attempt = || match self.has_databases {
+            true => store_position(store, &write).map(|()| true),
+            false => store.write_unless(&write, &is_abandoned),
+        };
+        let stored = contained(|| match attempt() {
             Err(CheckpointError::NoRoom { .. }) => Ok(false),
             done => done,
         });
@@ -357,7 +386,8 @@ mod tests {
             let stores = vec![Arc::new(open.unwrap())];
             let inbox = Arc::new(Inbox::new(1, Placement::new(false)));
             let mut worker =
-                checkpoints(stores, None, log.reader(), inbox, CloseDeadline::default()).unwrap();
+                checkpoints(stores, false, None, log.reader(), inbox, CloseDeadline::default())
+                    .unwrap();
             let pair = move |number: u32| Pair {
                 key: Bytes::copy_from_slice(&number.to_be_bytes()),
                 value: (number < kept).then(|| Bytes::from(vec![7; 8 << 10])),
@@ -371,7 +401,7 @@ mod tests {
                 machine: Box::new((0..400).map(pair)),
                 host: Box::new(std::iter::empty()),
             };
-            worker.submit(CheckpointWork::Store(0, job));
+            worker.submit(CheckpointWork::Store(0, job, None));
             assert!(worker.join());
             match index {
                 1 => before = bytes(),

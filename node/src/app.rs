@@ -114,7 +114,8 @@ impl App {
 }
 
 impl App<()> {
-    /// Creates a program with a low-level state machine, and without keys, locks and events.
+    /// Creates a program with a [database](quorate::database) or a low-level state machine, and
+    /// without keys, locks and events.
     ///
     /// `create` returns an empty machine. A node calls it once. A command that reads stored data,
     /// such as `verify`, calls it at least once for each group.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::database::{self, Database};
 use quorate::state::{Replicated, State};
 use quorate::{Client, Kv, Namespaces, Node, Replicator, ShardKey};
 
@@ -32,6 +33,18 @@ impl Invocation {
     /// Returns the key-value store.
     pub fn kv(&self) -> &Kv {
         self.target.kv()
+    }
+}
+
+impl Invocation<()> {
+    /// Returns the database of the group of `namespace`. Its calls wait for
+    /// [`within`](Self::within).
+    pub fn database<D: Database>(&self, namespace: &ShardKey) -> database::Handle<D> {
+        let handle = match &self.target {
+            Target::Node(node) => node.custom().database(namespace),
+            Target::Client(client) => client.database(namespace),
+        };
+        handle.within(self.within())
     }
 }
 

@@ -32,6 +32,8 @@ pub mod key_file;
 pub mod limits;
 #[doc(hidden)]
 pub mod msgpack;
+#[doc(hidden)]
+pub mod own_disk;
 
 mod backoff;
 mod backup;
@@ -54,6 +56,7 @@ mod machine;
 mod member;
 mod metrics;
 mod moved;
+mod pair;
 mod pinned;
 mod planted;
 mod position;
@@ -97,12 +100,11 @@ pub use id::{ClusterId, GroupId, IdError, NodeId};
 pub use in_flight::InFlight;
 #[doc(hidden)]
 pub use join::join_unordered;
-pub use machine::{
-    Batch, BatchFrame, CheckpointPairs, CheckpointReader, Outcomes, Pair, StateMachine,
-};
+pub use machine::{Batch, BatchFrame, CheckpointPairs, CheckpointReader, Outcomes, StateMachine};
 pub use member::{Member, MemberChange, MemberRole};
 pub use metrics::{BackupMetrics, GroupMetrics, Metrics, PeerMetrics, Stages};
 pub use moved::Moved;
+pub use pair::Pair;
 pub use pinned::Pinned;
 pub use position::{Cursor, Position, Scope};
 pub use problem::Problem;

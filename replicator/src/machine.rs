@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{Frame, GroupId, LogTime, Position, RestoreError, Router, Timeline};
+use crate::own_disk::OwnDisk;
+use crate::{Frame, GroupId, LogTime, Pair, Position, RestoreError, Router, Timeline};
 
-/// The replicated state of one group on one node. The host owns it and calls it from one thread,
-/// unless [`may_block`](Self::may_block) returns `false`.
+/// The replicated state of one group on one node. The host owns it, and makes one call at a time.
+/// [`may_block`](Self::may_block) says on which threads.
 ///
 /// # Contract
 ///
@@ -116,14 +117,17 @@ pub trait StateMachine: std::fmt::Debug + Send + 'static {
     /// Returns the pairs put or removed since the last call or [`restore`](Self::restore). On a
     /// machine that started empty, the first call returns the whole state.
     ///
-    /// Must return in constant time, because it blocks `apply`. Another thread reads the pairs
+    /// Should return in constant time, because it blocks `apply`. Another thread reads the pairs
     /// while `apply` continues, and they must reflect the state at the time of this call. They need
     /// not be sorted. If a key occurs more than once, the last pair wins.
     fn begin_checkpoint(&mut self) -> CheckpointPairs;
 
     /// Replaces the state with the contents of a checkpoint.
     ///
-    /// Called before the first `apply`, and again when the node receives a snapshot.
+    /// Called at the start if the node has a checkpoint, and whenever it receives a snapshot.
+    /// Without a checkpoint, the node applies its whole log to the machine as it was passed in.
+    /// That machine must therefore be empty. State that outlives the process belongs in a
+    /// `quorate::database::Database`.
     ///
     /// # Errors
     ///
@@ -171,8 +175,11 @@ pub trait StateMachine: std::fmt::Debug + Send + 'static {
 
     /// Returns whether the machine needs a thread of its own. Called once, when the node opens.
     ///
-    /// The default is `true`: a running node calls the machine from one thread outside of any async
-    /// runtime, where it may do I/O or wait.
+    /// The default is `true`: a running node calls [`apply`](Self::apply),
+    /// [`begin_checkpoint`](Self::begin_checkpoint) and [`restore`](Self::restore) on one thread
+    /// outside of any async runtime, where they may do I/O or wait. Consensus and the other groups
+    /// go on meanwhile. The thread that runs consensus calls the methods that take `&self`, so
+    /// these should return quickly.
     ///
     /// Return `false` if the machine only computes, and keeps nothing in thread-local storage. The
     /// host then also calls it on the threads of callers and of the runtime, one call at a time.
@@ -180,31 +187,23 @@ pub trait StateMachine: std::fmt::Debug + Send + 'static {
     fn may_block(&self) -> bool {
         true
     }
+
+    /// Returns whether the next [`begin_checkpoint`](Self::begin_checkpoint) needs a thread of its
+    /// own, although the machine does not block otherwise.
+    #[doc(hidden)]
+    fn checkpoint_may_block(&self) -> bool {
+        false
+    }
+
+    /// Returns the database, if the machine keeps its state in one.
+    #[doc(hidden)]
+    fn own_disk(&mut self) -> Option<&mut dyn OwnDisk> {
+        None
+    }
 }
 
 /// The pairs of one checkpoint. They are read concurrently with `apply`.
 pub type CheckpointPairs = Box<dyn Iterator<Item = Pair> + Send>;
-
-/// A checkpoint entry: a key with its value, or the removal of a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Pair {
-    /// The key; keys are ordered by their bytes.
-    pub key: Bytes,
-    /// The value; `None` if the key was removed.
-    pub value: Option<Bytes>,
-}
-
-impl Pair {
-    /// Returns a pair that sets `key` to `value`.
-    pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), value: Some(value.into()) }
-    }
-
-    /// Returns a pair that removes `key`.
-    pub fn remove(key: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), value: None }
-    }
-}
 
 /// Reads a checkpoint in the order of its keys.
 pub trait CheckpointReader {

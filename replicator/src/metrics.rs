@@ -94,6 +94,8 @@ pub struct GroupMetrics {
     pub leader_changes: u64,
     /// The size of the local callers' frames that await a decision.
     pub pending_bytes: u64,
+    /// Decided batches that the state machine has not applied yet.
+    pub unapplied_batches: u64,
     /// Reads that await their barrier.
     pub pending_reads: u64,
     /// Open subscriptions.

@@ -431,6 +431,10 @@ impl StateMachine for ShardMachine {
         // Loading a cold shard is one bounded read, which is not worth a thread switch per round.
         false
     }
+
+    fn checkpoint_may_block(&self) -> bool {
+        self.core.types.has_changed_values()
+    }
 }
 
 impl Drop for ShardMachine {

@@ -228,6 +228,14 @@ impl StateMachine for CheckedMachine {
         self.machine.router()
     }
 
+    fn checkpoint_may_block(&self) -> bool {
+        self.machine.checkpoint_may_block()
+    }
+
+    fn own_disk(&mut self) -> Option<&mut dyn quorate_replicator::own_disk::OwnDisk> {
+        self.machine.own_disk()
+    }
+
     fn may_block(&self) -> bool {
         self.machine.may_block()
     }

@@ -203,9 +203,9 @@ impl<'t> Cluster<'t> {
     ) -> Self {
         let mut rng = fastrand::Rng::with_seed(seed);
         let Group { opens, swarm, votes, crash, term_of } = subject.draw(&mut rng);
-        let Load { register, checker, short, .. } = load;
+        let Load { workload, register, checker, short } = load;
         let mut swarm = if short.is_some() { swarm } else { swarm.sized(seed) };
-        swarm.settings.register = register;
+        (swarm.settings.register, swarm.settings.workload) = (register, workload);
         let ids: Vec<_> = (1..).take(swarm.nodes).map(NodeId::new).collect();
         let founders = ids[..swarm.founders].to_vec();
         let machine = |id: &NodeId| Machine::new(*id, &mut rng, swarm.clock_ppm, &founders);
@@ -352,6 +352,12 @@ impl<'t> Cluster<'t> {
                 })?;
                 self.compare_checkpoint(machine_index)
             }
+            Event::JobDone { machine_index, incarnation } => {
+                if self.is_current(machine_index, incarnation) {
+                    self.machines[machine_index].applying = false;
+                }
+                self.with(machine_index, incarnation, Node::step_machine)
+            }
             Event::Fetched { machine_index, incarnation } => {
                 if self.is_current(machine_index, incarnation) {
                     self.machines[machine_index].fetching = false;
@@ -458,6 +464,13 @@ impl<'t> Cluster<'t> {
         self.draw(Duration::from_micros(50), max)
     }
 
+    /// Returns how long a job of the state machine takes. Some outlast an election timeout.
+    fn job_time(&mut self) -> Duration {
+        let is_stalled = self.faults_on && self.rng.u8(..50) == 0;
+        let max = if is_stalled { self.swarm.timeout * 3 } else { self.swarm.sync_max };
+        self.draw(Duration::from_micros(10), max)
+    }
+
     /// Starts or continues a long read of a pinned checkpoint. Newer checkpoints and snapshots must
     /// not change its contents.
     fn check_pin(&mut self, machine_index: usize) -> Checked {
@@ -473,7 +486,7 @@ impl<'t> Cluster<'t> {
     /// checkpoint, so only some indexes are compared, the same on all nodes.
     fn compare_checkpoint(&mut self, machine_index: usize) -> Checked {
         let machine = &self.machines[machine_index];
-        let pin = machine.node.as_ref().and_then(|node| node.checkpoints.pin().ok().flatten());
+        let pin = machine.node.as_ref().and_then(Node::pin_state);
         let pin = pin.filter(|pin| pin.meta().index.is_multiple_of(COMPARE_INTERVAL));
         match pin.and_then(|pin| Some((pin.meta().index, pin.seal().ok()?))) {
             // Disk corruption is detected when the checkpoint is restored.
@@ -585,6 +598,8 @@ impl<'t> Cluster<'t> {
             || machine.corrupted
             || !is_honest
             || !self.swarm.settings.has_usual_sessions()
+            // `verify` copies a database to real files.
+            || self.swarm.settings.workload == Workload::Database
             || !is_there()
         {
             return Ok(());
@@ -632,7 +647,7 @@ impl<'t> Cluster<'t> {
         machine.delivered.clear();
         machine.wake = None;
         machine.paused_until = Duration::ZERO;
-        (machine.syncing, machine.fetching) = (false, false);
+        (machine.syncing, machine.fetching, machine.applying) = (false, false, false);
         (machine.storing, machine.installing, machine.retrying) = (false, false, false);
         self.drop_streams(machine_index);
         for call in std::mem::take(&mut self.machines[machine_index].calls) {

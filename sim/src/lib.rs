@@ -51,6 +51,7 @@
 //! builds the programs with which quorate tests itself. The items that they use are hidden from
 //! this documentation, and may change in any release.
 
+mod blocking_machine;
 mod call_keys;
 mod checker;
 mod client;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,10 +11,12 @@ use bytes::Bytes;
 use quorate_engine::engine::{Admin, EngineDriver, Input, LogWrite};
 use quorate_engine::{
     Answer, CheckpointJob, CheckpointPolicy, CoreConfig, Effects, FaultKind, Fetch, Fetched,
-    GroupStores, HashedFrame, HostCore, MemberList, Packet, ProtocolVersion, RecoveredCheckpoint,
-    Responders, Retain, Sent, SessionLimits, Start, Stores, StoresConfig, SubscriptionEndReason,
-    SubscriptionId,
+    GroupStores, HashedFrame, HostCore, MachineJob, MemberList, Packet, ProtocolVersion,
+    RecoveredCheckpoint, Responders, Retain, Sent, SessionLimits, Stamp, Start, Stores,
+    StoresConfig, SubscriptionEndReason, SubscriptionId, holds_export, store_export,
+    store_position,
 };
+use quorate_replicator::own_disk::Export;
 use quorate_replicator::{
     Accepted, AdminError, Consistency, Cursor, Decision, Frame, FrameId, GroupId, GroupStatus,
     NodeId, OpenError, Position, ProposeError, ReadError, Scope, StateMachine, SubscribeError,
@@ -24,9 +27,11 @@ use quorate_storage::{
     Index, Log, LogConfig, LogError, LogReader, Pin, Recovered, SimDisk, Staged,
 };
 
+use crate::blocking_machine::BlockingMachine;
 use crate::checker::{CheckedMachine, Checker};
 use crate::copies::Copies;
 use crate::counters::Counters;
+use crate::workload::Workload;
 
 /// The only group.
 pub(crate) const GROUP: GroupId = GroupId::new(0);
@@ -86,6 +91,7 @@ pub(crate) struct Settings {
     /// Whether followers forward proposals.
     pub(crate) forward: bool,
     pub(crate) register: Register,
+    pub(crate) workload: Workload,
 }
 
 impl Settings {
@@ -121,7 +127,6 @@ pub(crate) struct StartParams<'a> {
 /// A checkpoint's mark, and the decided log entries with their proofs.
 pub(crate) type History = (Option<Bytes>, Vec<(Entry, Bytes)>);
 
-#[derive(Debug)]
 pub(crate) struct Node {
     core: HostCore<CallNumbers>,
     effects: Effects<CallNumbers>,
@@ -130,7 +135,11 @@ pub(crate) struct Node {
     pub(crate) checkpoints: CheckpointStore,
     /// A checkpoint pinned by a long read, and the digest of its contents when it was pinned.
     pinned: Option<(Pin, u64)>,
-    job: Option<CheckpointJob>,
+    job: Option<(CheckpointJob, Option<Export>)>,
+    machine_job: Option<MachineJob>,
+    workload: Workload,
+    /// Draws how many batches a job has time for.
+    rng: fastrand::Rng,
     /// The index of the checkpoint whose seal the engine has requested.
     seal: Option<Index>,
     fetches: VecDeque<Fetch>,
@@ -158,7 +167,13 @@ pub(crate) struct Node {
     pub(crate) members: Option<MemberList>,
     pub(crate) shards: Shards,
     /// Dropped last: it holds the lock.
-    _directory: DataDir,
+    directory: DataDir,
+}
+
+impl std::fmt::Debug for Node {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Node").field("core", &self.core).finish_non_exhaustive()
+    }
 }
 
 /// Returns an empty state machine and a handle for reading its state.
@@ -210,9 +225,10 @@ impl Node {
             log: settings.log.clone(),
             checkpoint_cache_bytes: 64 << 10,
         };
-        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         let (machine, shards) =
             build_machine(builder_for(seed), settings.register, start_params.checker);
+        let mut machine = BlockingMachine::wrap(machine, settings.workload, disk, seed);
+        let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         let identity = Identity {
             cluster: CLUSTER,
             node: node.number(),
@@ -220,10 +236,26 @@ impl Node {
             groups: 1,
             machine: machine.name(),
         };
-        let stores = Stores::open(disk, "sim", &identity, stores_config)?;
+        let owners = match machine.own_disk() {
+            Some(_) => std::slice::from_mut(&mut machine),
+            None => &mut [],
+        };
+        let (stores, mut databases) =
+            Stores::open_with_databases(disk, Path::new("sim"), &identity, stores_config, owners)?;
         let Stores { directory, log, mut groups } = stores;
         let stored = groups.remove(0);
-        let mut checkpoint = stored.checkpoint()?;
+        let mut checkpoint = match databases.pop() {
+            Some(database) => {
+                let stamp = Stamp::new(&directory, log.reader().durable_lsn());
+                database.resume(
+                    &mut *machine,
+                    &stored.checkpoints,
+                    stored.recovered.first,
+                    stamp,
+                )?
+            }
+            None => stored.checkpoint()?,
+        };
         let GroupStores { checkpoints, mut recovered } = stored;
         forget(&mut recovered, start_params.forgets);
         let floor = checkpoints.latest().map_or(0, |meta| meta.index);
@@ -249,7 +281,10 @@ impl Node {
         core_config.sessions.idle_ms = settings.session_idle_ms;
         core_config.sessions.unsettled_max = settings.unsettled_max;
         core_config.sessions.reply_bytes_max = settings.reply_bytes_max;
-        let core = HostCore::open(core_config, driver, config, start, now)?;
+        let mut core = HostCore::open(core_config, driver, config, start, now)?;
+        if settings.workload.has_jobs() {
+            core.enable_jobs();
+        }
         let reader = log.reader();
         Ok(Self {
             core,
@@ -259,6 +294,9 @@ impl Node {
             checkpoints,
             pinned: None,
             job: None,
+            machine_job: None,
+            workload: settings.workload,
+            rng: fastrand::Rng::with_seed(seed),
             seal: None,
             fetches: VecDeque::new(),
             backlog: VecDeque::new(),
@@ -275,7 +313,7 @@ impl Node {
             snapshots: Vec::new(),
             members: None,
             shards,
-            _directory: directory,
+            directory,
         })
     }
 
@@ -390,7 +428,10 @@ impl Node {
         self.node_events.extend(effects.over.into_iter().map(|(_, over)| NodeEvent::Over(over)));
         self.fetches.extend(effects.fetches);
         if let Some(job) = effects.checkpoint {
-            self.job = Some(job);
+            self.job = Some((job, self.core.take_export()));
+        }
+        if let Some(job) = self.core.take_job() {
+            self.machine_job = Some(job);
         }
         self.seal = effects.seal.or(self.seal);
         if let Some(index) = effects.install {
@@ -435,6 +476,27 @@ impl Node {
 
     fn fail_checkpoint(&mut self, error: &CheckpointError) {
         self.stop(error, matches!(error, CheckpointError::Damaged { .. }));
+    }
+
+    // ----- the thread of the state machine
+
+    pub(crate) const fn has_machine_job(&self) -> bool {
+        self.machine_job.is_some()
+    }
+
+    /// Runs the pending job of the state machine, if there is one, and then a turn.
+    pub(crate) fn step_machine(&mut self, now: Duration) {
+        if let Some(job) = self.machine_job.take() {
+            let stamp = Stamp::new(&self.directory, self.watermark());
+            let finished = job.run(stamp, &mut || self.rng.u8(..8) > 0);
+            self.core.job_finished(now, finished, &mut self.effects);
+        }
+        self.turn(now);
+    }
+
+    /// Returns whether the node has lost its database, and has no snapshot yet.
+    pub(crate) const fn awaits_snapshot(&self) -> bool {
+        self.core.awaits_snapshot()
     }
 
     // ----- the log
@@ -513,9 +575,19 @@ impl Node {
             }
             self.turn(now);
         }
-        let Some(job) = self.job.take() else { return false };
-        let index = job.index;
-        let stored = self.checkpoints.write(job.into_write(self.reader.durable_lsn()));
+        let Some((job, export)) = self.job.take() else { return false };
+        let (index, write) = (job.index, job.into_write(self.reader.durable_lsn()));
+        let stored = match export.map(|it| store_export(&self.checkpoints, &write, it, &|| false)) {
+            Some(Ok(())) => Ok(()),
+            Some(Err(cause)) => {
+                self.core.export_failed(now, cause);
+                store_position(&self.checkpoints, &write)
+            }
+            None if self.workload == Workload::Database => {
+                store_position(&self.checkpoints, &write)
+            }
+            None => self.checkpoints.write(write),
+        };
         match stored {
             Ok(()) => self.core.checkpointed(now, index, &mut self.effects),
             Err(error) => self.fail_checkpoint(&error),
@@ -539,9 +611,19 @@ impl Node {
 
     /// Returns whether the node can receive a snapshot at `index`. Only one can be staged at once.
     pub(crate) fn may_receive(&self, index: Index) -> bool {
-        self.staged.is_none()
-            && self.checkpoints.latest().is_none_or(|meta| meta.index < index)
-            && self.core.faulted().is_none()
+        self.staged.is_none() && !self.covers(index) && self.core.faulted().is_none()
+    }
+
+    /// Returns whether the newest checkpoint makes a snapshot at `index` useless.
+    fn covers(&self, index: Index) -> bool {
+        let needed = index + u64::from(self.awaits_snapshot());
+        self.checkpoints.latest().is_some_and(|meta| meta.index >= needed)
+    }
+
+    /// Pins the newest checkpoint, unless it is only the position of a database.
+    pub(crate) fn pin_state(&self) -> Option<Pin> {
+        let pin = self.checkpoints.pin().ok().flatten();
+        pin.filter(|pin| self.workload != Workload::Database || holds_export(&pin.summary()))
     }
 
     /// Returns the sequence number of the last durable log block.
@@ -551,8 +633,7 @@ impl Node {
 
     /// Returns whether this snapshot is already staged, or the active checkpoint covers it.
     pub(crate) fn has_snapshot(&self, id: u128, index: Index) -> bool {
-        self.staged.as_ref().is_some_and(|(staged, _)| *staged == id)
-            || self.checkpoints.latest().is_some_and(|meta| meta.index >= index)
+        self.staged.as_ref().is_some_and(|(staged, _)| *staged == id) || self.covers(index)
     }
 
     /// Records a snapshot that is fully received and durable.
@@ -584,6 +665,10 @@ impl Node {
         assert_eq!(staged.meta().index, index, "the staged snapshot has the requested index");
         let pinned = self.checkpoints.install(staged).and_then(|_| self.checkpoints.pin());
         match pinned {
+            Ok(pin) if self.workload.has_jobs() => {
+                let snapshot = RecoveredCheckpoint::new(pin.expect("it was installed"));
+                self.core.restore(now, Box::new(snapshot), &mut self.effects);
+            }
             Ok(pin) => {
                 let mut recovered = RecoveredCheckpoint::new(pin.expect("it was installed"));
                 if let Err(error) = self.core.installed(now, recovered.stored()) {
@@ -642,7 +727,8 @@ impl Node {
 
     /// Returns whether no disk I/O is pending.
     pub(crate) fn is_quiet(&self) -> bool {
-        !self.written && !self.log.wants_commit() && self.fetches.is_empty() && self.job.is_none()
+        let has_job = self.job.is_some() || self.has_machine_job();
+        !self.written && !self.log.wants_commit() && self.fetches.is_empty() && !has_job
     }
 
     pub(crate) fn wake_at(&self, now: Duration) -> Option<Duration> {

@@ -144,6 +144,13 @@ pub(crate) fn run_plan(
     Ok(scenario.report)
 }
 
+/// Lets the state machine work until it has nothing left to do.
+fn finish_jobs(node: &mut Node, now: Duration) {
+    while node.has_machine_job() {
+        node.step_machine(now);
+    }
+}
+
 struct Scenario<'a> {
     rng: fastrand::Rng,
     plan: Plan,
@@ -204,11 +211,14 @@ impl<'a> Scenario<'a> {
             log: LogConfig::small(),
             forward: true,
             register,
+            workload,
         };
         let mut local = LocalConfig::default();
         local.batches_in_flight = 1 + rng.u32(..3);
         // One seed in 16 switches drivers. This bypasses the RNG, so other seeds are unaffected.
-        let switches = plan.faults && short.is_none() && seed % 16 == 15;
+        // A switch copies a database to real files.
+        let may_switch = plan.faults && short.is_none() && workload != Workload::Database;
+        let switches = may_switch && seed % 16 == 15;
         if switches {
             // A driver switch opens the directory with the production limits.
             (settings.session_idle_ms, settings.unsettled_max) =
@@ -299,7 +309,7 @@ impl<'a> Scenario<'a> {
                 330..700 => self.with_node(Node::step_log),
                 700..730 => self.store_checkpoint(),
                 730..800 => self.with_node(Node::step_fetch),
-                _ => self.with_node(Node::turn),
+                _ => self.with_node(Node::step_machine),
             }
             self.check_output()?;
         }
@@ -331,6 +341,7 @@ impl<'a> Scenario<'a> {
             }
             self.with_node(Node::step_log);
             self.with_node(Node::step_fetch);
+            self.with_node(finish_jobs);
             self.store_checkpoint();
             if step % 16 == 0 {
                 self.now += Duration::from_millis(5);
@@ -400,6 +411,7 @@ impl<'a> Scenario<'a> {
             node.step_fetch(self.now);
             node.step_log(self.now);
             node.step_checkpoint(self.now);
+            finish_jobs(node, self.now);
         }
         if !again.into_iter().eq(self.oracle.order()) {
             return violation(
@@ -429,12 +441,13 @@ impl<'a> Scenario<'a> {
         match self.drivers.open(self.kind, start_params, self.now) {
             Ok(mut node) => {
                 node.turn(self.now);
+                finish_jobs(&mut node, self.now);
                 if let Some(index) = self.copies.lost_in(&node.copies) {
                     return violation(format!("index {index} was durable, but lost on restart"));
                 }
                 self.oracle.check_state(&node)?;
                 // With the local driver, every durable entry is decided and applied immediately.
-                if self.kind == Kind::Local {
+                if self.kind == Kind::Local && node.faulted().is_none() {
                     self.oracle.replayed(&node.status())?;
                 }
                 node.subscribe(&self.cursor);

@@ -13,11 +13,21 @@ pub enum Workload {
     Events,
     /// A replicated type with maps, plain fields and deadlines.
     Types,
+    /// Keys and values, in a state machine that works beside consensus and takes its time.
+    Slow,
+    /// Like `Slow`, and the state machine keeps its state in a database on redb.
+    Database,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: &[Self] = &[Self::Keys, Self::Locks, Self::Events, Self::Types];
+    pub const ALL: &[Self] =
+        &[Self::Keys, Self::Locks, Self::Events, Self::Types, Self::Slow, Self::Database];
+
+    /// Returns whether the state machine works in jobs, whose durations the simulator draws.
+    pub(crate) const fn has_jobs(self) -> bool {
+        matches!(self, Self::Slow | Self::Database)
+    }
 
     /// Returns the name of the workload on the command line.
     pub const fn name(self) -> &'static str {
@@ -26,6 +36,8 @@ impl Workload {
             Self::Locks => "locks",
             Self::Events => "events",
             Self::Types => "types",
+            Self::Slow => "slow",
+            Self::Database => "database",
         }
     }
 }

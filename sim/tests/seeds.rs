@@ -87,6 +87,12 @@ fn replicated_type_matches_its_model_on_each_driver() {
     search_service(Workload::Types, &cases);
 }
 
+#[test]
+fn state_machines_that_work_in_jobs_show_no_violation_on_each_driver() {
+    search_service(Workload::Slow, &[]);
+    search_service(Workload::Database, &[]);
+}
+
 /// Runs a seed with several groups, and also returns its trace.
 fn run_sharded(seed: u64) -> (MovesReport, Coverage, Vec<String>) {
     let mut trace = Vec::new();

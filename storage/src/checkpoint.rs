@@ -34,6 +34,7 @@ use std::borrow::Borrow;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+pub use backend::FileBackend;
 pub use error::CheckpointError;
 pub use file::CheckpointMode;
 pub use meta::CheckpointMeta;
@@ -304,13 +305,57 @@ impl CheckpointStore {
         {
             return Err(CheckpointError::Older { index: meta.index, newest: newest.index });
         }
+        self.activate(&file.path, database, (meta.clone(), summary))?;
+        Ok(meta)
+    }
+
+    /// Starts a file for a whole checkpoint, for [`replace`](Self::replace).
+    ///
+    /// It does not disturb a snapshot that is being received. No checkpoint may be written
+    /// meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// As [`stage`](Self::stage).
+    #[doc(hidden)]
+    pub fn draft(&self) -> Result<Stage, CheckpointError> {
+        self.first_error.check()?;
+        let (disk, path) = (Arc::clone(&self.disk), self.paths.new.clone());
+        let file = StageFile { disk, path, last: Arc::default(), number: 0, is_kept: false };
+        Stage::new(file, self.cache_bytes)
+    }
+
+    /// Atomically replaces the newest checkpoint with a [draft](Self::draft), whatever their
+    /// indexes. Pins stay readable.
+    ///
+    /// # Errors
+    ///
+    /// As [`write`](Self::write).
+    #[doc(hidden)]
+    pub fn replace(&self, draft: Stage, meta: CheckpointMeta) -> Result<(), CheckpointError> {
+        let _writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
+        self.first_error.check()?;
+        let summary = draft.summary();
+        let Staged { database, meta, summary, file } = draft.finish(meta, summary)?;
+        self.activate(&file.path, database, (meta, summary))
+    }
+
+    /// Makes the complete file at `path` the newest checkpoint.
+    fn activate(
+        &self,
+        path: &str,
+        database: Arc<Database>,
+        latest: (CheckpointMeta, Summary),
+    ) -> Result<(), CheckpointError> {
         self.disk
-            .rename(&self.paths.stage, &self.paths.file)
+            .rename(path, &self.paths.file)
             .and_then(|()| self.disk.sync_dir(CHECKPOINT_DIR))
             .map_err(|error| self.first_error.fault("install a snapshot", error))?;
-        let latest = Some((meta.clone(), summary));
-        *self.current() = Current { database: Some(database), latest };
-        Ok(meta)
+        let current = Current { database: Some(database), latest: Some(latest) };
+        // Closing a large file is slow, so it happens outside of the lock.
+        let replaced = std::mem::replace(&mut *self.current(), current);
+        drop(replaced);
+        Ok(())
     }
 
     /// Completes a snapshot installation that a crash interrupted.

@@ -5,6 +5,7 @@
 //! MANIFEST     format, cluster, node, driver, groups, machine, store, and where the data are
 //! log/         segments
 //! checkpoint/  a file for each group
+//! database/    a directory for each group, if the state machine has databases of its own
 //! ```
 //!
 //! After a driver switch the data are in `switched-N/log/` and `switched-N/checkpoint/`.
@@ -37,6 +38,9 @@ use manifest::{
 };
 
 const LOCK: &str = "LOCK";
+
+/// The databases stay in place in a driver switch, and get the new state from its checkpoints.
+const DATABASE_DIR: &str = "database";
 
 /// How a data directory is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,6 +180,28 @@ impl DataDir {
         Arc::clone(&self.data)
     }
 
+    /// Returns the relative path of the directory for the database of `group`, and creates it
+    /// durably. Returns `None` if it is missing in read-only mode.
+    ///
+    /// # Errors
+    ///
+    /// If the disk fails.
+    #[doc(hidden)]
+    pub fn database_dir(&self, group: Group) -> Result<Option<String>, DataDirError> {
+        let (disk, path) = (&self.disk, format!("{DATABASE_DIR}/g{}", group.number()));
+        let found = if self.mode == DataMode::ReadOnly {
+            disk.list(&path).map(drop)
+        } else {
+            let created = disk.create_dir_all(&path);
+            created.and_then(|()| disk.sync_dir(DATABASE_DIR)).and_then(|()| disk.sync_dir(""))
+        };
+        match found {
+            Ok(()) => Ok(Some(path)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(disk_error("create the directory of a database")(error)),
+        }
+    }
+
     /// Returns the store id, which every log segment records.
     pub fn store(&self) -> [u8; 16] {
         self.manifest.store
@@ -256,7 +282,7 @@ fn lock(disk: &dyn Disk) -> Result<Box<dyn Debug + Send + Sync>, DataDirError> {
 /// Checks that a directory without a manifest holds no node data, so that it can be set up.
 fn check_empty(disk: &dyn Disk, names: &[String]) -> Result<(), DataDirError> {
     let mut found = Vec::new();
-    for dir in [LOG_DIR, CHECKPOINT_DIR] {
+    for dir in [LOG_DIR, CHECKPOINT_DIR, DATABASE_DIR] {
         if names.iter().any(|name| name == dir) {
             let inside = disk.list(dir).map_err(disk_error("list it"))?;
             found.extend(inside.into_iter().map(|name| format!("{dir}/{name}")).take(1));

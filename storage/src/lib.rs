@@ -23,6 +23,8 @@ mod log;
 mod record;
 mod shell;
 
+#[doc(hidden)]
+pub use checkpoint::FileBackend;
 pub use checkpoint::{
     Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite,
     PairReader, Pin, Seal, Stage, Staged, Summary, Tally,

@@ -78,6 +78,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-shard",
                 "quorate-lock",
                 "quorate-events",
+                "quorate-state",
                 "quorate-certificate",
                 "quorate-driver-local",
                 "quorate-driver-quorum",
@@ -104,6 +105,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
             ]);
         }
         // Programs as users write them.
+        "quorate-example-sqlite" => allowed.push("quorate-node"),
         "quorate-released" => {
             allowed.extend(LEAVES);
             allowed.extend(["quorate", "quorate-engine", "quorate-host"]);

@@ -1,5 +1,6 @@
 //! Calls and `close` while the state machine blocks.
 
+use std::cell::RefCell;
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
@@ -20,18 +21,31 @@ const SHORT: Duration = Duration::from_millis(10);
 struct Slow {
     count: u8,
     /// `apply` blocks until the sender is dropped.
-    gate: Option<Receiver<()>>,
+    gate: RefCell<Option<Receiver<()>>>,
+    /// `validate` blocks instead, and with it the engine thread.
+    blocks_in_validate: bool,
     has_endless_checkpoints: bool,
     begun: Option<UnboundedSender<()>>,
 }
 
+impl Slow {
+    fn block(&self) {
+        if let Some(gate) = self.gate.take() {
+            self.begun.as_ref().unwrap().send(()).unwrap();
+            gate.recv().unwrap_err();
+        }
+    }
+}
+
 impl StateMachine for Slow {
+    fn validate(&self, _: &Frame) -> Result<(), String> {
+        self.blocks_in_validate.then(|| self.block());
+        Ok(())
+    }
+
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
         for _ in batch.frames {
-            if let Some(gate) = self.gate.take() {
-                self.begun.take().unwrap().send(()).unwrap();
-                gate.recv().unwrap_err();
-            }
+            self.block();
             self.count += 1;
             outcomes.answer(vec![self.count]);
         }
@@ -54,6 +68,10 @@ impl StateMachine for Slow {
         }
         Ok(())
     }
+
+    fn sibling(&mut self, _: GroupId) -> Option<Box<dyn StateMachine>> {
+        Some(Box::new(Self::default()))
+    }
 }
 
 fn shard() -> ShardKey {
@@ -62,8 +80,18 @@ fn shard() -> ShardKey {
 
 #[tokio::test]
 async fn calls_time_out_and_health_waits_while_apply_blocks() {
+    assert_calls_time_out(false).await;
+}
+
+#[tokio::test]
+async fn calls_time_out_and_health_waits_while_the_engine_thread_blocks() {
+    assert_calls_time_out(true).await;
+}
+
+async fn assert_calls_time_out(blocks_in_validate: bool) {
     let ((opens, gate), (begun, mut begins)) = (channel(), unbounded_channel());
-    let machine = Slow { gate: Some(gate), begun: Some(begun), ..Slow::default() };
+    let gate = Some(gate).into();
+    let machine = Slow { gate, blocks_in_validate, begun: Some(begun), ..Slow::default() };
     let node = Node::open_with(Config::in_memory(), machine).await.unwrap();
     let (session, replicator, shard) = (node.session().unwrap(), node.replicator(), shard());
     let blocked = async {
@@ -75,8 +103,11 @@ async fn calls_time_out_and_health_waits_while_apply_blocks() {
         let barrier = replicator.read_barrier(&shard, Consistency::Linearizable, SHORT);
         assert_eq!(barrier.await, Err(ReadError::Timeout));
         assert_eq!(replicator.decision(&shard, id, SHORT).await, Err(ReadError::Timeout));
-        let campaign = replicator.campaign(GroupId::new(0), SHORT).await;
-        assert!(matches!(campaign, Err(AdminError::Unfinished { .. })), "{campaign:?}");
+        match replicator.campaign(GroupId::new(0), SHORT).await {
+            Err(AdminError::Unfinished { .. }) if blocks_in_validate => {}
+            Err(AdminError::Unsupported { .. }) if !blocks_in_validate => {}
+            other => panic!("{other:?}"),
+        }
         let health = || node.status().health.to_string();
         until("the node is blocked", LONG, health, |it| it.contains("state machine blocks")).await;
         drop(opens);
@@ -87,6 +118,56 @@ async fn calls_time_out_and_health_waits_while_apply_blocks() {
     first.expect("a call that has time left is not ended");
     until("the node is ready", LONG, || node.status().health, |it| *it == Health::Ready).await;
     node.close().await.unwrap();
+}
+
+#[cfg(all(feature = "raft", feature = "testing"))]
+#[tokio::test]
+async fn leader_keeps_leading_and_other_groups_go_on_while_apply_blocks() {
+    use quorate::testing::MemoryHub;
+    use quorate::{NodeBuilder, NodeId, ReplicatorExt as _};
+
+    let (hub, (begun, mut begins)) = (MemoryHub::new(1), unbounded_channel());
+    let mut opens = Vec::new();
+    let opening = [1, 2, 3].map(|id| {
+        let (mut config, (open, gate)) = (Config::in_memory(), channel());
+        (config.node.id, config.node.founders, config.shard.groups) = (id, vec![1, 2, 3], 2);
+        (config.node.open_within, config.driver.kind) = (LONG, "raft".into());
+        opens.push(open);
+        let machine =
+            Slow { gate: Some(gate).into(), begun: Some(begun.clone()), ..Slow::default() };
+        let transport = hub.connect(NodeId::new(id));
+        NodeBuilder::new(config).transport(transport).open_with(machine)
+    });
+    let nodes = futures_util::future::try_join_all(opening).await.unwrap();
+    let (session, replicator) = (nodes[0].session().unwrap(), nodes[0].replicator());
+    let [blocked, other] = &replicator.shard_of_each_group()[..] else { panic!("two groups") };
+    let meanwhile = async {
+        for _ in &nodes {
+            begins.recv().await.unwrap();
+        }
+        assert_eq!(session.propose(other, "", LONG).await.unwrap().reply.bytes().unwrap()[..], [1]);
+        // Only a leader that runs can hand over, and only followers that run can vote.
+        let leader = replicator.status().groups[0].leader;
+        let next = nodes.iter().map(|node| node.status().node).find(|id| Some(*id) != leader);
+        replicator.transfer(GroupId::new(0), next.unwrap(), LONG).await.unwrap();
+
+        // A call for both groups waits as a whole.
+        let open = |number, shard: &ShardKey| {
+            Frame::open_session(SessionId::new([number; 16]), shard.clone())
+        };
+        let (sessions, both) = (nodes[0].status().groups[1].sessions, [blocked, other]);
+        let both = replicator.propose_many(both.map(|shard| open(7, shard)).into(), SHORT);
+        assert_eq!(both.await, Ok(vec![Decision::Timeout; 2]));
+        session.propose(other, "", LONG).await.unwrap();
+        assert_eq!(nodes[0].status().groups[1].sessions, sessions);
+        let lag = || nodes[0].metrics().groups[0].unapplied_batches;
+        until("the metrics show the lag", LONG, lag, |batches| *batches > 0).await;
+        opens.clear();
+    };
+    let (first, meanwhile) =
+        tokio::join!(session.propose(blocked, "", 2 * LONG), timeout(LONG, meanwhile));
+    meanwhile.unwrap();
+    assert_eq!(first.unwrap().reply.bytes().unwrap()[..], [1]);
 }
 
 #[tokio::test]

@@ -1,5 +1,6 @@
 //! Integration tests of the suites: correct implementations pass, faulty ones fail.
 
+mod database;
 mod engine;
 mod engines;
 mod reference;

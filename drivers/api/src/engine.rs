@@ -129,6 +129,26 @@ pub trait Engine: fmt::Debug + Send {
         false
     }
 
+    /// Returns whether members compare the [seals](Input::Sealed) of their snapshots. A node then
+    /// refuses a database whose snapshots differ between nodes. The host calls this once.
+    fn compares_snapshots(&self) -> bool {
+        false
+    }
+
+    /// Gets a snapshot from a peer, because this node has lost its state, but not its log.
+    ///
+    /// The host calls this directly after opening the engine at the checkpoint that the state had
+    /// reached. It discards all batches until the engine delivers an install, and reports none of
+    /// them as applied. The snapshot may have the index of that checkpoint. Until then, the engine
+    /// must not propose, and must keep its votes and acknowledged entries.
+    ///
+    /// # Errors
+    ///
+    /// Returns why no snapshot can come. The default implementation always fails.
+    fn request_snapshot(&mut self) -> Result<(), String> {
+        Err("the driver has no other copy of the state".into())
+    }
+
     /// Checks, using only local data, that this node has delivered every batch that its group has
     /// decided. If so, another driver can take over from this node's state.
     ///

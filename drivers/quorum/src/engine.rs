@@ -124,6 +124,9 @@ impl Engine for QuorumEngine {
             Input::Sealed { index, seal } => {
                 self.catch_up.on_sealed(index, seal, view, log, keys, out);
             }
+            // An install empties the log, which has this node's votes at the next height.
+            Input::SnapshotStaged { index, .. }
+                if index == view.mark.height && self.consensus.is_running() => {}
             Input::SnapshotStaged { index, mark, seal, head, .. } => {
                 if let Some(verified) =
                     self.catch_up.on_snapshot(index, &mark, &seal, &head, view, keys)
@@ -214,6 +217,18 @@ impl Engine for QuorumEngine {
             fault: self.fault.as_deref(),
         };
         report.build()
+    }
+
+    fn compares_snapshots(&self) -> bool {
+        true
+    }
+
+    fn request_snapshot(&mut self) -> Result<(), String> {
+        if self.view.others().is_empty() {
+            return Err("this node is the only validator".into());
+        }
+        self.view.is_state_lost = true;
+        Ok(())
     }
 
     fn knows_all(&self) -> Result<(), String> {
@@ -531,7 +546,7 @@ impl QuorumEngine {
         self.log.reset(mark.clone(), encoded, &mut self.gate, out);
         let before = std::mem::replace(&mut self.view.mark, mark);
         self.inspection.follow(&self.view.mark);
-        self.history_check = HistoryCheck::default();
+        (self.history_check, self.view.is_state_lost) = (HistoryCheck::default(), false);
         self.on_members_changed(&before, out);
         self.catch_up.schedule_request(&self.view, out);
     }

@@ -39,6 +39,9 @@ const COMPARE: u8 = 11;
 const ATTESTATION: u8 = 12;
 const TIME: u8 = 13;
 
+/// The height that a node asks for to get a snapshot. Every log begins after it.
+pub(crate) const SNAPSHOT: u64 = 0;
+
 /// Maximum heights per message. A distant node gets this many per round trip, which must exceed the
 /// number decided in that time.
 pub(crate) const HEIGHTS_MAX: usize = 128;
@@ -55,7 +58,7 @@ pub(crate) enum PeerMessage {
     Status { height: u64, asks: bool },
     /// Asks the receiver to start this height, because the sender has pending work.
     Wake { height: u64 },
-    /// Requests the decided heights starting at `from`.
+    /// Requests the decided heights starting at `from`, or a [snapshot](SNAPSHOT).
     Ask { from: u64 },
     /// Decided heights, in order.
     Heights(Vec<CertifiedBlock>),

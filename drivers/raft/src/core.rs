@@ -24,6 +24,7 @@ mod fetches;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod inputs;
+mod lost_state;
 mod messages;
 mod progress;
 mod proposals;
@@ -42,7 +43,7 @@ use raft::{Config, RawNode, StateRole};
 use self::commit_notices::CommitNotices;
 use self::conf::conf_state;
 use self::election_timer::ElectionTimer;
-use self::entries::{committed_on_disk, core_entries};
+use self::entries::{committed_on_disk, core_entries, covered_entries};
 use self::fetches::Fetches;
 pub(crate) use self::messages::{Summary, is_urgent, summarize};
 #[cfg(test)]
@@ -84,7 +85,7 @@ pub(crate) struct Core {
     delivered: Index,
     /// The last index that the host has applied.
     applied: Index,
-    /// The first index on disk. `raft` does not know the entries before its initial checkpoint.
+    /// The first index on disk. `raft` knows only the entries that were loaded at the start.
     log_first: Index,
     /// Number of read index requests that this node received as leader.
     read_requests: u64,
@@ -92,6 +93,8 @@ pub(crate) struct Core {
     removed_at: Option<Index>,
     /// Whether this node stepped down because its disk stalled, and the disk has not recovered.
     stepped_down_for_disk: bool,
+    /// Whether the host has lost its state, and waits for a snapshot.
+    is_state_lost: bool,
 }
 
 /// The output of a turn that the engine must process before it can pass it to the host. The engine
@@ -118,7 +121,7 @@ pub(crate) struct CoreInit {
     pub(crate) mark: Mark,
     /// The first index of the log.
     pub(crate) first: Index,
-    /// The log entries after the checkpoint.
+    /// The log entries after the checkpoint, and any before it that the host has loaded.
     pub(crate) entries: Vec<Entry>,
     pub(crate) seed: u64,
 }
@@ -161,8 +164,10 @@ impl Core {
         timing: Timing,
         init: CoreInit,
     ) -> Result<Self, String> {
-        let CoreInit { mut record, base, mark, first, entries, seed } = init;
+        let CoreInit { mut record, base, mark, first, mut entries, seed } = init;
         let id = record.identity.as_ref().map_or(0, |identity| identity.raft_id);
+        let covered = entries.drain(..entries.partition_point(|entry| entry.index <= base));
+        let covered = covered_entries((base, mark.term), covered.collect());
         let entries = core_entries(base, mark.term, entries)?;
         let last = base + entries.len() as u64;
         if record.commit > last {
@@ -184,6 +189,7 @@ impl Core {
         (hard.term, hard.vote, hard.commit) = (record.term, record.vote, record.commit);
         let writes = Writes::new(record, &entries);
         let mut store = Store::new((base, mark.term), hard, conf_state(&mark.members));
+        store.prepend(covered);
         store.append(entries);
         let mut raw = raw_node(id, timing, config.append_bytes_max, base, store)?;
         Ok(Self {
@@ -205,6 +211,7 @@ impl Core {
             read_requests: 0,
             removed_at: None,
             stepped_down_for_disk: false,
+            is_state_lost: false,
         })
     }
 
@@ -321,6 +328,7 @@ impl Core {
             progress.is_some_and(|progress| progress.is_streaming() && progress.matched == last)
         };
         self.writes.is_idle()
+            && !self.is_state_lost
             && self.proposals.is_queue_empty()
             && self.fetches.is_empty()
             && (self.committed(), self.applied) == (last, last)

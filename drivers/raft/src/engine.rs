@@ -270,7 +270,10 @@ impl RaftEngine {
             if self.sleep.is_woken_by(core, &message) {
                 self.sleep.wake(self.now, core, &mut self.peers, out);
             }
-            core.receive(message)?;
+            match message.request_snapshot {
+                0 => core.receive(message)?,
+                index => core.on_snapshot_request((message.from, message.term), index, out),
+            }
         }
         Ok(())
     }
@@ -414,6 +417,10 @@ impl Engine for RaftEngine {
 
     fn member_data(&self) -> BTreeMap<NodeId, Bytes> {
         self.participation.core().map(|core| core.members().data()).unwrap_or_default()
+    }
+
+    fn request_snapshot(&mut self) -> Result<(), String> {
+        self.participation.core_mut().ok_or("this node is not a member")?.lose_state()
     }
 
     fn knows_all(&self) -> Result<(), String> {

@@ -18,7 +18,7 @@ impl<C: Responders> HostCore<C> {
         if let Some(stopped) = self.status.stopped() {
             return Err(BackupSourceError::new(format!("{group}: {}", stopped.read_error())));
         }
-        if self.log.is_installing() || !self.log.is_readable() {
+        if self.log.is_installing() || self.awaits_snapshot || !self.log.is_readable() {
             let problem = format!("{group} is starting or installing a snapshot; try again");
             return Err(BackupSourceError::new(problem));
         }

@@ -52,6 +52,6 @@ impl<C: Responders> HostCore<C> {
         let members = status.members.into_iter().chain(status.learners);
         let left_behind = members.filter(|member| *member != node).collect();
         fork.map(|timeline| hand_over::fork(&mut self.state, timeline)).transpose()?;
-        HandOver::new(&mut self.state, node, missing, left_behind)
+        HandOver::new(self.state, node, missing, left_behind)
     }
 }

@@ -14,16 +14,20 @@ use crate::config::CoreConfig;
 use crate::engine_loop::EngineLoop;
 use crate::forwarding::Forwarder;
 use crate::group_clock::GroupClock;
-use crate::local_metadata::LocalMetadata;
+use crate::job::Jobs;
 use crate::log_progress::LogProgress;
 use crate::meter::Meter;
 use crate::pool::Pool;
 use crate::reads::Reads;
 use crate::responders::{ResponderTable, Responders};
-use crate::start::{Start, StoredCheckpoint};
+use crate::start::Start;
 use crate::state::{FIRST_EPOCH, GroupState};
 use crate::status::Status;
 use crate::subscriptions::Subscriptions;
+
+const NOT_CANONICAL: &str = "validators compare their snapshots, but those of this database may \
+                             differ between nodes; write only the logical content, in a fixed \
+                             order, and set `Database::HAS_CANONICAL_SNAPSHOTS`";
 
 impl<C: Responders> HostCore<C> {
     /// Opens a group on stored data. The first turn delivers the batches decided after the
@@ -43,13 +47,14 @@ impl<C: Responders> HostCore<C> {
         let CoreConfig { group, node, .. } = config;
         let mut state = GroupState::new(group, FIRST_EPOCH, machine, config.sessions);
         let (mut known, mut pieces) = (None, Vec::new());
+        let awaits_snapshot =
+            state.has_database() && checkpoint.as_ref().is_some_and(|it| it.words.is_empty());
         if let Some(stored) = checkpoint {
-            let StoredCheckpoint { index, mark, state: history, words, own, machine, host } =
-                stored;
-            let own = LocalMetadata::decode(&own)?;
-            state.restore(index, history, (&words, &own.state), machine, host)?;
-            pieces = own.log;
-            known = Some(Checkpointed { index, mark, state: history });
+            let (index, mark) = (stored.index, stored.mark.clone());
+            known = Some(Checkpointed { index, mark, state: stored.state });
+            if !awaits_snapshot {
+                pieces = state.restore(stored)?;
+            }
         }
         let log_first = log.first.max(1);
         if pieces.is_empty() {
@@ -61,9 +66,22 @@ impl<C: Responders> HostCore<C> {
 
         let mut out = Output::default();
         let opening = Opening { group, node, members, incarnation, seed, checkpoint: known, log };
-        let engine = driver
-            .open(driver_config, opening, &mut out)
-            .map_err(|problem| OpenError::Driver { driver: D::NAME.into(), problem })?;
+        let refused = |problem| OpenError::Driver { driver: D::NAME.into(), problem };
+        let mut engine = driver.open(driver_config, opening, &mut out).map_err(refused)?;
+        if engine.compares_snapshots()
+            && state.has_database()
+            && !state.database().has_canonical_snapshots()
+        {
+            return Err(refused(NOT_CANONICAL.into()));
+        }
+        if awaits_snapshot {
+            engine.request_snapshot().map_err(|why| OpenError::Corrupt {
+                problem: format!(
+                    "the database of {group} has lost commits that the log, which begins at index \
+                     {log_first}, no longer has, and {why}; restore the data directory from a backup"
+                ),
+            })?;
+        }
         let log = LogProgress::new(log_first, &out.writes, config.volatile);
         let clock = GroupClock::new(&*engine, config.log_time_drift_max, state.log_time(), now);
         let status = Status::new(group, node, D::NAME, engine.status(), now);
@@ -82,6 +100,8 @@ impl<C: Responders> HostCore<C> {
             log,
             decoder: BatchDecoder::default(),
             state,
+            jobs: Jobs::default(),
+            awaits_snapshot,
             clock,
             reads: Reads::default(),
             subscriptions: Subscriptions::new(group),

@@ -6,7 +6,7 @@ use quorate_driver_api::Inspector;
 use quorate_replicator::{DecidedBatch, GroupMetrics, GroupStatus, PeerStatus, Position, Role};
 use quorate_storage::Index;
 
-use super::HostCore;
+use super::{HostCore, STATE_LOST};
 use crate::meter::TurnTimes;
 use crate::proved::ProvedBatch;
 use crate::responders::Responders;
@@ -52,6 +52,14 @@ impl<C: Responders> HostCore<C> {
         if !self.engine.stopped_peers().is_empty() {
             self.name_stopped_peers(status);
         }
+        if let Some(exports) = &self.checkpoints.exports {
+            for peer in &mut status.peers {
+                exports.note_on(peer.node).into_iter().for_each(|note| peer.note = note);
+            }
+        }
+        if self.awaits_snapshot {
+            status.reason = Some(STATE_LOST.into());
+        }
     }
 
     /// Adds why peers are silent, which the engine takes for a fault of the network.
@@ -71,6 +79,7 @@ impl<C: Responders> HostCore<C> {
         self.meter.write_counters(metrics);
         metrics.leader_changes = self.status.leader_changes;
         metrics.pending_bytes = self.pool.load(None).bytes as u64;
+        metrics.unapplied_batches = self.status.decided().saturating_sub(self.state.applied());
         metrics.pending_reads = self.reads.count() as u64;
         metrics.subscriptions = self.subscriptions.len() as u64;
         metrics.is_faulted = self.faulted().is_some();

@@ -8,7 +8,6 @@ use super::HostCore;
 use crate::admin::Command;
 use crate::announcement::Announcement;
 use crate::effects::{Effects, FetchFor, Fetched};
-use crate::local_metadata::LocalMetadata;
 use crate::panics::catch_panic;
 use crate::responders::Responders;
 use crate::start::StoredCheckpoint;
@@ -111,6 +110,10 @@ impl<C: Responders> HostCore<C> {
             return;
         }
         self.engine.queue(self.checkpoints.finish(now, index));
+        if let Some(exports) = &mut self.checkpoints.exports {
+            let inputs = exports.finish(now, index, &mut self.responders.completed);
+            inputs.into_iter().for_each(|input| self.engine.queue(input));
+        }
         if self.checkpoints.schedule.stores() {
             effects.events.push(Event::Checkpoint { group: self.status.group, index });
         }
@@ -127,23 +130,26 @@ impl<C: Responders> HostCore<C> {
         now: Now,
         stored: StoredCheckpoint<'_>,
     ) -> Result<(), RestoreError> {
-        let StoredCheckpoint { index, state, words, own, machine, host, .. } = stored;
-        let mark = self.log.take_install(index);
-        let own = LocalMetadata::decode(&own)?;
-        let words = (&words[..], &own.state[..]);
-        let restore = || self.state.restore(index, state, words, machine, host);
-        catch_panic(restore).unwrap_or_else(|panic| {
+        catch_panic(|| self.state.restore(stored)).unwrap_or_else(|panic| {
             self.status.fault_kind = FaultKind::Panic;
             Err(RestoreError::new(format!("panic during restore: {panic}")))
         })?;
-        self.observe_log_time(now, true);
+        self.restored(now);
+        Ok(())
+    }
+
+    /// Notifies the parts that follow the state of the snapshot that has replaced it.
+    pub(super) fn restored(&mut self, now: Now) {
+        let index = self.state.applied();
+        let mark = self.log.take_install(index);
+        self.awaits_snapshot = false;
+        self.observe_log_time(now, self.state.log_time(), true);
         self.log.installed(index);
         self.checkpoints.installed(now, index, mark);
         self.pool.skip_to(index);
         self.reads.markers.release(|marker| marker.index <= index);
         self.subscriptions.gap();
         self.engine.queue(Input::Applied { index, state: self.state.history_hash().history });
-        Ok(())
     }
 
     /// Reports whether the disk is too full to accept more frames.

@@ -29,6 +29,9 @@ impl<C: Responders> HostCore<C> {
         }
         let responder = self.responders.insert(Responder::Propose(responder));
         self.pool.add_one(frame, responder, deadline);
+        if self.state.is_lent() {
+            self.pool.defer_check();
+        }
     }
 
     /// Proposes several frames in their order; admits all or none, and answers by `deadline`.
@@ -47,6 +50,9 @@ impl<C: Responders> HostCore<C> {
         }
         let responder = self.responders.insert(Responder::ProposeMany(responder));
         self.pool.add_many(frames, responder, deadline);
+        if self.state.is_lent() {
+            self.pool.defer_check();
+        }
     }
 
     /// Checks whether the core would admit all of `frames` now.

@@ -64,3 +64,9 @@ pub(super) struct ReadGroup {
     pub(super) asked_at: Now,
     pub(super) waiting: Vec<Waiting>,
 }
+
+impl ReadGroup {
+    pub(super) fn needs_sessions(&self) -> bool {
+        self.waiting.iter().any(|read| matches!(read.kind, ReadKind::Decision(_)))
+    }
+}

@@ -11,7 +11,6 @@ use super::difference::{DifferenceKind, ReplayedFrame, ReplayedOutcome};
 use crate::apply::apply;
 use crate::hand_over::{self, HandOver, HandOverError};
 use crate::hashed_frame::HashedFrame;
-use crate::local_metadata::LocalMetadata;
 use crate::panics::{catch_panic, panic_at};
 use crate::pool::Pool;
 use crate::preview::Preview;
@@ -41,10 +40,7 @@ impl ReplayReplica {
     ) -> Result<Self, RestoreError> {
         let mut state = GroupState::new(group, FIRST_EPOCH, machine, SessionLimits::default());
         if let Some(stored) = checkpoint {
-            let StoredCheckpoint { index, state: history, words, own, machine, host, .. } = stored;
-            let own = LocalMetadata::decode(&own)?;
-            let restore = || state.restore(index, history, (&words, &own.state), machine, host);
-            catch_panic(restore).map_err(|message| {
+            catch_panic(|| state.restore(stored)).map_err(|message| {
                 RestoreError::new(format!("the state machine panicked: {message}"))
             })??;
         }
@@ -94,9 +90,9 @@ impl ReplayReplica {
     /// # Errors
     ///
     /// The state machine panics.
-    pub fn hand_over(mut self, node: NodeId) -> Result<HandOver, HandOverError> {
+    pub fn hand_over(self, node: NodeId) -> Result<HandOver, HandOverError> {
         let missing = format!("the batches after index {}", self.applied());
-        HandOver::new(&mut self.state, node, Some(missing), Vec::new())
+        HandOver::new(self.state, node, Some(missing), Vec::new())
     }
 
     /// Hands the state over like [`hand_over`](Self::hand_over), in the forked `timeline`.
@@ -148,6 +144,8 @@ impl ReplayReplica {
         }
         let hashed = frames.iter().map(|replayed| HashedFrame::lazy(replayed.frame.clone()));
         let applied = self.state.apply(self.applied() + 1, log_time, hashed);
+        let failed = |message| (DifferenceKind::Panic { message }, Vec::new());
+        self.state.commit_copy().map_err(failed)?;
         let mut frames = frames.iter_mut();
         self.state.decisions(&applied, |_, decision| {
             let replayed = frames.next().expect("each frame has one decision");

@@ -282,6 +282,19 @@ fn released_frame_is_not_offered_again_once_decided() {
 }
 
 #[test]
+fn proposer_stays_near_enough_to_its_state_for_others_to_check_its_hash() {
+    let (script, mut harness) = open();
+    let mut last = None;
+    for number in 1..=200 {
+        harness.propose(Frame::open_session(session(number), shard()), LONG);
+        last = Some(script.take(&mut harness));
+    }
+    assert_eq!(script.with(|script| script.proposed.len()), 128);
+    script.deliver(&mut harness, last.unwrap());
+    assert_eq!(script.with(|script| script.proposed.len()), 129);
+}
+
+#[test]
 fn concurrent_reads_share_one_request() {
     let (script, mut harness) = open();
     let read = |harness: &mut Harness, responder| {

@@ -4,12 +4,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_engine::Packet;
-use quorate_replicator::ProposeError;
 
 use super::Rounds;
-use crate::command::{Command, ForGroup, SpreadPart};
-use crate::group_slot::GroupSlot;
+use crate::command::{Command, ForGroup};
 use crate::snapshots::SnapshotReport;
+use crate::spreads::Groups;
 
 impl Rounds {
     pub(super) fn handle(&mut self, now: Duration, command: Command) {
@@ -20,6 +19,9 @@ impl Rounds {
             Command::Group(group, command) => {
                 self.schedule.wake(group);
                 match command {
+                    ForGroup::JobFinished(_) => {
+                        self.shared.status_cache().jobs.remove(&group);
+                    }
                     ForGroup::Decided(..) => self.prepare_log_read(),
                     ForGroup::Checkpointed(..) => {
                         let is_held = self.shared.log_holds.load(Ordering::SeqCst) > 0;
@@ -32,7 +34,10 @@ impl Rounds {
                     self.groups[group].handle(now, command);
                 }
             }
-            Command::ProposeSpread(parts, deadline) => self.propose_spread(parts, deadline),
+            Command::ProposeSpread(parts, deadline) => {
+                let Self { groups, schedule, shared, .. } = self;
+                self.spreads.add(now, parts, deadline, Groups { slots: groups, schedule, shared });
+            }
             Command::Packet(from, group, packet, permit) => {
                 if let Some(network) = &mut self.network
                     && network.heard(from, now)
@@ -82,23 +87,5 @@ impl Rounds {
         let ForGroup::Snapshot(report) = command else { return true };
         matches!(report, SnapshotReport::Unreadable { .. })
             || self.network.as_ref().is_some_and(|network| network.is_current(group, report))
-    }
-
-    /// Proposes frames to several groups. Either all of them are admitted or none.
-    fn propose_spread(&mut self, parts: Vec<SpreadPart>, deadline: Duration) {
-        let refused =
-            parts.iter().find_map(|part| self.groups[part.group].core.admits(&part.frames).err());
-        if refused.is_some() {
-            self.shared.status_cache().metrics.proposals_failed += 1;
-        }
-        for SpreadPart { group, frames, responder } in parts {
-            if let Some(error) = &refused {
-                let _ = responder.send(Err(ProposeError::clone(error)));
-                continue;
-            }
-            self.schedule.wake(group);
-            let GroupSlot { core, effects, .. } = &mut self.groups[group];
-            core.propose_many(frames, deadline, responder, effects);
-        }
     }
 }

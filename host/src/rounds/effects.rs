@@ -1,11 +1,12 @@
 //! The last step of a round: hands a core's effects to the network, the disk and the callers.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use quorate_engine::MemberList;
+use quorate_engine::{MachineJob, MemberList};
 use quorate_replicator::Event;
 
 use super::Rounds;
+use crate::group_slot::GroupSlot;
 use crate::workers::CheckpointWork;
 
 impl Rounds {
@@ -41,6 +42,10 @@ impl Rounds {
             }
             None => {}
         }
+        if let Some(job) = core.take_job() {
+            self.start_job(now, group, job);
+        }
+        let GroupSlot { core, effects, .. } = &mut self.groups[group];
         if let Some(time) = &mut self.runtime_time {
             time.started(group, effects);
         }
@@ -71,7 +76,7 @@ impl Rounds {
         }
         // Store before installing: a checkpoint from this turn is older than the snapshot.
         if let (Some(job), Some(worker)) = (slot.effects.checkpoint.take(), &mut self.checkpoints) {
-            worker.submit(CheckpointWork::Store(group, job));
+            worker.submit(CheckpointWork::Store(group, job, slot.core.take_export()));
         }
         if let (Some(index), Some(worker)) = (slot.effects.install.take(), &mut self.checkpoints) {
             worker.submit(CheckpointWork::Install(group, index));
@@ -81,6 +86,19 @@ impl Rounds {
         }
         slot.answer();
         written
+    }
+
+    fn start_job(&mut self, now: Duration, group: usize, job: MachineJob) {
+        if let Err(error) = self.appliers.submit(group, job) {
+            let GroupSlot { core, effects, .. } = &mut self.groups[group];
+            core.fail(format!("the thread of the state machine could not start: {error}"), effects);
+            return self.schedule.wake(group);
+        }
+        self.shared.status_cache().jobs.insert(group, Instant::now());
+        self.meter.job_started(now, group);
+        if let Some(time) = &mut self.runtime_time {
+            time.job_started(group);
+        }
     }
 
     /// Passes the members of all groups to the transport.

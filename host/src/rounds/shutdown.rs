@@ -3,7 +3,6 @@
 use quorate_engine::catch_panic;
 
 use super::Rounds;
-use crate::command::Command;
 use crate::workers::Worker;
 
 impl Rounds {
@@ -26,13 +25,18 @@ impl Rounds {
     }
 
     fn release(self) {
-        let Self { groups, shared, files, checkpoints, fetches, watchdog, ended, .. } = self;
+        let Self { groups, shared, files, checkpoints, fetches, appliers, watchdog, ended, .. } =
+            self;
         let fault = groups.iter().find_map(|slot| slot.core.faulted());
         let ended = ended.expect("the last round records why the node ends");
         let mut outcome = ended.and_then(|()| fault.map_or(Ok(()), |cause| Err(cause.to_owned())));
         // Shutdown must finish even if a state machine panics in `drop`.
         let mut joined = catch_panic(|| drop(groups)).is_ok();
-        shared.inbox.close().into_iter().for_each(Command::reply_closed);
+        // The report of a job holds its machine.
+        for command in shared.inbox.close() {
+            joined &= catch_panic(|| command.reply_closed()).is_ok();
+        }
+        joined &= appliers.join();
         joined &= watchdog.join();
         joined &= fetches.join();
         joined &= checkpoints.is_none_or(Worker::join);

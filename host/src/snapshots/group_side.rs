@@ -1,11 +1,12 @@
 //! The snapshot state of one group.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_engine::SnapshotPlan;
 use quorate_replicator::GroupId;
-use quorate_storage::{CheckpointStore, LogReader};
+use quorate_storage::{CheckpointStore, Index, LogReader};
 
 use super::incoming::Incoming;
 
@@ -14,6 +15,8 @@ pub(super) struct GroupSide {
     pub(super) group: GroupId,
     store: Weak<CheckpointStore>,
     pub(super) log: LogReader,
+    /// Whether the newest checkpoint is only the position of a state that is lost.
+    pub(super) is_state_lost: AtomicBool,
     /// The plan of the most recently sent checkpoint.
     pub(super) plan: Mutex<Option<Arc<SnapshotPlan>>>,
     incoming: Mutex<Incoming>,
@@ -29,6 +32,7 @@ impl GroupSide {
             group,
             store: Arc::downgrade(store),
             log,
+            is_state_lost: AtomicBool::new(false),
             plan: Mutex::default(),
             incoming: Mutex::default(),
             turn: Mutex::default(),
@@ -43,6 +47,12 @@ impl GroupSide {
 
     pub(super) fn turn(&self) -> MutexGuard<'_, Duration> {
         self.turn.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the index up to which this node has no use for a snapshot.
+    pub(super) fn covered(&self, store: &CheckpointStore) -> Index {
+        let newest = store.latest().map_or(0, |meta| meta.index);
+        newest.saturating_sub(self.is_state_lost.load(Ordering::Relaxed).into())
     }
 
     pub(super) fn store(&self) -> Result<Arc<CheckpointStore>, String> {

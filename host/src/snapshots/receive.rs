@@ -36,7 +36,7 @@ pub(super) fn offer(
         return Err("this node is closing".to_owned());
     }
     let store = side.store()?;
-    let newest = store.latest().map_or(0, |meta| meta.index);
+    let newest = side.covered(&store);
     if newest >= index {
         return Ok(Box::new(Done { bytes, again: None }));
     }

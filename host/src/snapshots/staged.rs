@@ -1,5 +1,6 @@
 //! Reports, installs or discards a snapshot that has arrived.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -52,6 +53,7 @@ pub(super) fn install(side: &GroupSide, index: Index) -> Result<RecoveredCheckpo
         store.pin()
     };
     let installed = install();
+    side.is_state_lost.store(false, Ordering::Relaxed);
     *side.incoming() = Incoming::Idle;
     *side.turn() = Duration::ZERO;
     match installed {

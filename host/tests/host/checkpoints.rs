@@ -96,18 +96,14 @@ async fn frames_are_applied_while_a_checkpoint_is_written() {
     // The first batch makes a checkpoint due.
     accept(&*node, Frame::open_session(SESSION, shard())).await;
     let reader = at_gate.await.unwrap();
-    assert_ne!(reader, "quorate-engine", "pairs are not read on the engine thread");
+    assert_eq!(reader, "quorate-checkpoint");
 
     // The checkpoint is blocked at its first pair, but frames are still accepted.
     for serial in 1..=1000 {
         accept(&*node, frame(SESSION, serial, serial, vec![1])).await;
     }
     assert_eq!(node.status().groups[0].checkpoint, 0);
-    assert_eq!(
-        *begun.lock().unwrap(),
-        ["quorate-engine"],
-        "one at a time, started on the engine thread"
-    );
+    assert_eq!(*begun.lock().unwrap(), ["quorate-apply"], "one at a time");
 
     pass.send(()).unwrap();
     let stored = loop {

@@ -213,6 +213,7 @@ async fn close_after_a_panic_waits_for_all_writing_threads() {
     config.checkpoint.log_bytes = 1;
     // The node's first checkpoint starts and blocks.
     let node = open_with(config, Arc::<Fatal>::clone(&clock), Box::new(machine)).await;
+    gate.send(()).unwrap();
     clock.left.store(0, Ordering::Relaxed);
     node.propose(frame(SESSION, 1, 0, vec![1]), LONG).await.unwrap_err();
     let closed = tokio::time::timeout(Duration::from_millis(50), node.close()).await;

@@ -1,6 +1,6 @@
 //! A counter whose checkpoints take as long as a test wants.
 
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
 
 use quorate_replicator::{
@@ -17,9 +17,9 @@ pub(crate) struct Gated {
 }
 
 impl Gated {
-    /// Dropping the returned sender opens the gate permanently.
-    pub(crate) fn new() -> (Self, Sender<()>) {
-        let (opens, gate) = channel();
+    /// A send waits until a checkpoint is at the gate. Dropping the sender opens it permanently.
+    pub(crate) fn new() -> (Self, SyncSender<()>) {
+        let (opens, gate) = sync_channel(0);
         (Self { counter: Counter::default(), gate: Arc::new(Mutex::new(gate)) }, opens)
     }
 }
@@ -31,10 +31,7 @@ impl StateMachine for Gated {
 
     fn begin_checkpoint(&mut self) -> CheckpointPairs {
         let (pairs, gate) = (self.counter.begin_checkpoint(), Arc::clone(&self.gate));
-        Box::new(pairs.inspect(move |_| {
-            // Blocks until the sender is dropped.
-            let _ = gate.lock().unwrap().recv();
-        }))
+        Box::new(pairs.inspect(move |_| while gate.lock().unwrap().recv().is_ok() {}))
     }
 
     fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError> {

@@ -188,6 +188,11 @@ impl Scrape {
             self.measured(|group| group.pending_bytes),
         )?;
         to.gauges(
+            "quorate_group_unapplied_batches",
+            "Decided batches that the state machine has not applied yet.",
+            self.measured(|group| group.unapplied_batches),
+        )?;
+        to.gauges(
             "quorate_group_pending_reads",
             "Reads that await their barrier.",
             self.measured(|group| group.pending_reads),

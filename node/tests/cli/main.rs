@@ -10,6 +10,7 @@ mod certificates;
 mod common;
 mod connect;
 mod custom_machine;
+mod database;
 mod deploy;
 mod dev;
 mod docs;

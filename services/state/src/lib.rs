@@ -1,7 +1,9 @@
 //! Handles for the [replicated types](quorate_shard::state) of an application.
 //!
 //! A [`State`] proposes the commands of one value and reads it, through a node or a client.
-//! [`Types`] shows which versions the groups use.
+//! [`Types`] shows which versions the groups use. [`database`] is for state on disk.
+
+pub mod database;
 
 mod activator;
 mod retries;

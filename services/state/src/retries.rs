@@ -1,11 +1,16 @@
-//! The pauses between the attempts of a request.
+//! Which requests are repeated, and the pauses between their attempts.
 
 use std::time::Duration;
 
-use quorate_replicator::Backoff;
+use quorate_replicator::{Attempt, Backoff, Error, ErrorKind, ProposeError, SessionError};
+use quorate_shard::kv::ReadOptions;
 use tokio::time::{Instant, sleep};
 
-/// They begin short, because the first commands of a new cluster wait for their type's activation.
+/// Long enough for the election of a leader.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The pauses begin short, because the first commands of a new cluster wait for the activation of
+/// their type.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(250));
 
 /// Divides a timeout among attempts and pauses.
@@ -31,5 +36,38 @@ impl Retries {
         }
         sleep(pause).await;
         Some(left)
+    }
+}
+
+/// Repeats a read while the cluster is unavailable, until the timeout.
+pub(crate) async fn retry_read<T, E: Into<Error>, F: Future<Output = Result<T, E>>>(
+    mut options: ReadOptions,
+    read: impl Fn(ReadOptions) -> F,
+) -> Result<T, Error> {
+    let mut retries = Retries::new(options.within);
+    loop {
+        match read(options).await.map_err(Into::into) {
+            Err(error) if error.kind() == ErrorKind::Unavailable => {
+                options.within = retries.pause().await.ok_or(error)?;
+            }
+            read => return read,
+        }
+    }
+}
+
+/// Returns the attempt of a write that may still be applied, if it can be resumed.
+pub(crate) fn unresolved(error: &SessionError) -> Option<Attempt> {
+    let SessionError::Unknown { attempt, error } = error else { return None };
+    (*error != Some(ProposeError::SessionEnded)).then(|| Attempt::clone(attempt))
+}
+
+/// Returns whether another attempt of a write may succeed.
+pub(crate) fn is_transient(error: &SessionError) -> bool {
+    match error {
+        SessionError::Unknown { error: Some(cause), .. } => {
+            *cause != ProposeError::SessionEnded && cause.kind() == ErrorKind::Unavailable
+        }
+        SessionError::Unknown { error: None, .. } => true,
+        _ => error.kind() == ErrorKind::Unavailable,
     }
 }

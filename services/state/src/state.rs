@@ -97,7 +97,7 @@ impl<T: Replicated> State<T> {
     pub async fn read<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, Error> {
         let Untyped { kv, namespace, .. } = &self.untyped;
         let Some(applied) = kv.reads().applied() else {
-            return Ok(read(&decode(&self.untyped.value().await?.1)?));
+            return Ok(read(&decode_answer(&self.untyped.value().await?.1)?));
         };
         let shards = self.untyped.read(|options| applied.refreshed(namespace, options)).await?;
         if !shards.is_registered::<T>() {
@@ -119,7 +119,7 @@ impl<T: Replicated> State<T> {
     /// Cancel safe: it has no effect.
     pub async fn query<Q: Query<T>>(&self, query: Q) -> Result<Q::Answer, Error> {
         let query = wire::request(&query)?;
-        decode(&self.untyped.query(Q::NAME, &query).await?)
+        decode_answer(&self.untyped.query(Q::NAME, &query).await?)
     }
 
     /// Waits until the revision of the value differs from `seen`, and returns it.
@@ -152,7 +152,7 @@ impl<T: Replicated> State<T> {
     }
 }
 
-fn decode<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Error> {
+pub(crate) fn decode_answer<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Error> {
     wire::decode(answer).map_err(|problem| {
         let advice = "does the node run another version of the program?";
         Error::new(ErrorKind::Invalid, format!("the answer cannot be decoded: {problem}; {advice}"))

@@ -13,10 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
-use crate::retries::Retries;
-
-/// Long enough for the election of a leader.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+use crate::retries::{self, DEFAULT_TIMEOUT, Retries, retry_read};
 
 /// How long a node holds one request for a change.
 const WAIT: Duration = Duration::from_secs(30);
@@ -100,15 +97,7 @@ impl Untyped {
     where
         F: Future<Output = Result<T, KvReadError>>,
     {
-        let (mut retries, mut options) = (Retries::new(self.options.within), self.options);
-        loop {
-            match read(options).await {
-                Err(error) if error.kind() == ErrorKind::Unavailable => {
-                    options.within = retries.pause().await.ok_or(error)?;
-                }
-                read => return Ok(read?),
-            }
-        }
+        retry_read(self.options, read).await
     }
 
     /// Applies an operation at most once, and repeats or resumes it until the timeout. It begins
@@ -162,17 +151,14 @@ fn reply_of(written: Result<Option<ByteBuf>, KvError>) -> Result<Vec<u8>, Error>
 
 /// Returns the attempt of a write that may still be applied, if it can be resumed.
 fn unresolved(error: &KvError) -> Option<Attempt> {
-    let KvError::Session(SessionError::Unknown { attempt, error }) = error else { return None };
-    (*error != Some(ProposeError::SessionEnded)).then(|| Attempt::clone(attempt))
+    let KvError::Session(error) = error else { return None };
+    retries::unresolved(error)
 }
 
 /// Returns whether another attempt of a write may succeed.
 fn is_transient(error: &KvError) -> bool {
     match error {
-        KvError::Session(SessionError::Unknown { error: Some(cause), .. }) => {
-            *cause != ProposeError::SessionEnded && cause.kind() == ErrorKind::Unavailable
-        }
-        KvError::Session(SessionError::Unknown { error: None, .. }) => true,
+        KvError::Session(unknown @ SessionError::Unknown { .. }) => retries::is_transient(unknown),
         // Retries above a rate limit would fill the log with refusals.
         _ if error.denial().is_some() => false,
         _ => error.kind() == ErrorKind::Unavailable || not_active(error).is_some(),

@@ -53,6 +53,11 @@ impl TypesState {
         }
     }
 
+    /// Returns whether the next checkpoint encodes a value, whose size is unknown until then.
+    pub(crate) fn has_changed_values(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
     /// Encodes the fields of the changed values. The returned pairs compare and encode their maps.
     ///
     /// # Panics

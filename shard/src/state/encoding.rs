@@ -22,8 +22,12 @@ pub fn encode(value: &(impl Serialize + ?Sized)) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Like [`encode`], but stops at [`REPLY_BYTES_MAX`]. The error continues a sentence.
-pub(super) fn encode_limited(value: &impl Serialize) -> Result<Vec<u8>, String> {
+/// Like [`encode`], but stops at the size of the largest reply.
+///
+/// # Errors
+///
+/// The value is too large, or its `Serialize` fails. The error continues a sentence.
+pub fn encode_limited(value: &impl Serialize) -> Result<Vec<u8>, String> {
     let mut limited = Limited(Vec::with_capacity(64));
     match write(&mut limited, value) {
         Ok(()) => Ok(limited.0),
@@ -52,7 +56,11 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 }
 
 /// Like [`decode`], for the bytes of a client.
-pub(super) fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+///
+/// # Errors
+///
+/// As [`decode`], or the nesting is too deep.
+pub fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     // The decoder does not limit the depth of enums, so a recursive one could overflow the stack.
     // Each level takes at least one byte.
     if bytes.len() > REQUEST_DEPTH_MAX

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
 use super::catalog::{Definition, NOT_ACTIVE, Summary};
-pub use super::encoding::{decode, encode};
+pub use super::encoding::{decode, decode_request, encode, encode_limited};
 use super::registry::Type;
 use super::replicated::Replicated;
 use super::status::TypeStatus;

@@ -39,6 +39,10 @@ pub enum Subject {
     Locks,
     /// A Raft cluster whose clients use event streams.
     Events,
+    /// A single node whose state machine has a database.
+    LocalDatabase,
+    /// A Raft cluster whose state machines have databases.
+    Databases,
     /// A cluster of validators running the named scenario.
     Validators(&'static str),
     /// Several groups between which namespaces move.
@@ -130,6 +134,19 @@ bugs! {
         "a frame is reported as rejected while another node may still have it";
     ChangesLeftBehind, "changes-left-behind", Local,
         "a driver switch copies the checkpoint without later changes";
+    // State machines that work in jobs, and their databases.
+    SessionsNotCommitted, "sessions-not-committed", LocalDatabase,
+        "a database commits commands without their sessions";
+    SkipsNotCommitted, "skips-not-committed", LocalDatabase,
+        "a database does not record which frames were repeats";
+    TrimmedUnflushed, "trimmed-unflushed", LocalDatabase,
+        "the log is trimmed beyond what the database has flushed";
+    SessionsNotInstalled, "sessions-not-installed", Databases,
+        "a database installs a snapshot without its sessions";
+    LookupDuringJob, "lookup-during-job", LocalDatabase,
+        "a node looks up a decision while a job has the sessions";
+    SnapshotNotRequested, "snapshot-not-requested", Databases,
+        "a node that has lost its database does not ask for a snapshot";
     // The Raft driver.
     VoteNotSynced, "vote-not-synced", Cluster, "a vote is sent before it is durable";
     TermNotStored, "term-not-stored", Cluster, "term and vote are not stored";

@@ -38,7 +38,8 @@ impl Cluster<'_> {
     /// Returns whether the cluster can tolerate the permanent loss of this voter's disk.
     pub(super) fn may_wipe(&self, node: NodeId) -> bool {
         if let Some(votes) = &self.votes {
-            return votes.may_lose(node) && self.machines.iter().all(|machine| !machine.corrupted);
+            return votes.may_lose(node)
+                && self.machines.iter().all(|machine| !machine.is_damaged());
         }
         let (voters, learners) = self.view();
         self.swarm.operator_interval.is_some()
@@ -48,7 +49,7 @@ impl Cluster<'_> {
             && voters.contains(&node)
             && learners.is_empty()
             && self.invariants.newest > 0
-            && self.machines.iter().all(|machine| !machine.wiped && !machine.corrupted)
+            && self.machines.iter().all(|machine| !machine.wiped && !machine.is_damaged())
     }
 
     /// Sends a random admin request and schedules the next one.
@@ -103,7 +104,7 @@ impl Cluster<'_> {
         voters: &[NodeId],
         learners: &[NodeId],
     ) -> Checked<Option<MemberChange>> {
-        let corrupted = self.machines.iter().any(|machine| machine.corrupted);
+        let corrupted = self.machines.iter().any(|machine| machine.is_damaged());
         if self.operator.change.is_some() || voters.is_empty() || corrupted {
             return Ok(None);
         }

@@ -121,7 +121,7 @@ impl Cluster<'_> {
     /// Picks a new change proposal, and prepares the nodes and keys for it.
     fn propose_change(&mut self, base: &ValidatorSet) -> Checked {
         let Some(change_proposal) = self.next_change_proposal(base)? else { return Ok(()) };
-        let corrupted = self.machines.iter().filter(|machine| machine.corrupted);
+        let corrupted = self.machines.iter().filter(|machine| machine.is_damaged());
         let corrupted = corrupted.map(|machine| machine.id).collect();
         if !self.votes.as_mut().is_some_and(|it| it.may_propose(&change_proposal, &corrupted)) {
             return Ok(());

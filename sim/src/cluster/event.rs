@@ -37,6 +37,11 @@ pub(super) enum Event {
         machine_index: usize,
         incarnation: u32,
     },
+    /// The state machine has finished a job.
+    JobDone {
+        machine_index: usize,
+        incarnation: u32,
+    },
     Fetched {
         machine_index: usize,
         incarnation: u32,
@@ -95,6 +100,7 @@ impl Event {
             | Self::Synced { machine_index, .. }
             | Self::LogRetry { machine_index, .. }
             | Self::Stored { machine_index, .. }
+            | Self::JobDone { machine_index, .. }
             | Self::Fetched { machine_index, .. }
             | Self::Installed { machine_index, .. }
             | Self::Subscribe { machine_index, .. }
@@ -128,6 +134,7 @@ impl Event {
             Self::Campaign { .. } => 18,
             Self::QuickRestart { .. } => 19,
             Self::Handled { .. } => 20,
+            Self::JobDone { .. } => 21,
         }
     }
 }

@@ -7,13 +7,15 @@
 //! Corruption hits a checkpoint or the log. It spares the last log block, where it would be
 //! indistinguishable from a torn write.
 
-use quorate_storage::{Fault, LogError};
+use quorate_storage::{Disk as _, Fault, LogError};
 
 use super::Cluster;
 use super::event::{Event, OngoingFault};
 use super::swarm::{Kind, MS};
+use crate::blocking_machine::DATABASE_FILE;
 use crate::node::Node;
 use crate::violation::{Checked, violation};
+use crate::workload::Workload;
 
 /// The sector size in bytes.
 const SECTOR: usize = quorate_storage::SECTOR_BYTES;
@@ -37,6 +39,9 @@ impl Cluster<'_> {
         let election = self.swarm.timeout;
         let lasts = self.draw(election / 4, election * 3);
         match kind {
+            Kind::Kill | Kind::Absence if self.loses_database(machine_index) => {
+                self.lose_database(machine_index)?;
+            }
             Kind::Kill => {
                 self.log_event(|_| format!("{id} is killed"));
                 self.kill(machine_index, None)?;
@@ -272,6 +277,27 @@ impl Cluster<'_> {
                 self.machines[machine_index].disk.set_capacity(None)
             }
         }
+    }
+
+    /// Draws whether a node loses its database, if the cluster can tolerate that.
+    fn loses_database(&mut self, machine_index: usize) -> bool {
+        self.swarm.settings.workload == Workload::Database
+            && !self.swarm.heals_majority_only
+            && !self.is_byzantine(machine_index)
+            && self.may_wipe(self.machines[machine_index].id)
+            && self.rng.bool()
+    }
+
+    /// Restarts a node without its database, but with its log.
+    fn lose_database(&mut self, machine_index: usize) -> Checked {
+        self.kill(machine_index, None)?;
+        let machine = &mut self.machines[machine_index];
+        // An armed disk fault may keep the file.
+        machine.lacks_database = true;
+        let _ = machine.disk.remove(DATABASE_FILE);
+        self.log_event(|it| format!("the database of {} is lost", it.machines[machine_index].id));
+        self.restart_after(machine_index, MS * 5, self.swarm.timeout);
+        Ok(())
     }
 
     /// Wipes a voter's disk, if the cluster can tolerate the loss.

@@ -41,6 +41,7 @@ pub(super) struct Machine {
     pub(super) slow_until: Duration,
     pub(super) syncing: bool,
     pub(super) fetching: bool,
+    pub(super) applying: bool,
     pub(super) storing: bool,
     pub(super) installing: bool,
     /// Whether a retry is scheduled for a log that ran out of space.
@@ -72,6 +73,8 @@ pub(super) struct Machine {
     pub(super) wiped: bool,
     /// Whether the disk has been corrupted since the node last started.
     pub(super) corrupted: bool,
+    /// Whether the node has lost its database, and has not rebuilt it yet.
+    pub(super) lacks_database: bool,
     /// Whether the machine stays broken after healing.
     pub(super) gone: bool,
     /// The number of effects that the node has had on the network or its disk.
@@ -100,6 +103,7 @@ impl Machine {
             slow_until: Duration::ZERO,
             syncing: false,
             fetching: false,
+            applying: false,
             storing: false,
             installing: false,
             retrying: false,
@@ -118,6 +122,7 @@ impl Machine {
             is_founded: false,
             wiped: false,
             corrupted: false,
+            lacks_database: false,
             gone: false,
             effects: 0,
             failed_starts: 0,
@@ -154,6 +159,11 @@ impl Machine {
     pub(super) fn when(&self, local: Duration) -> Duration {
         let passed = local.saturating_sub(self.base);
         scale(passed, 1_000_000, 1_000_000 + self.ppm) + Duration::from_micros(1)
+    }
+
+    /// Returns whether the node may be unable to serve because of its stored data.
+    pub(super) const fn is_damaged(&self) -> bool {
+        self.corrupted || self.lacks_database
     }
 
     pub(super) fn is_up(&self) -> bool {

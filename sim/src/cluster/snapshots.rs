@@ -37,7 +37,7 @@ impl Cluster<'_> {
         let Some((target, node)) = self.index_of(to).zip(self.machines[from].node.as_ref()) else {
             return self.plan(MS, not_sent);
         };
-        let pin = node.checkpoints.pin().ok().flatten().filter(|pin| pin.meta().index == index);
+        let pin = node.pin_state().filter(|pin| pin.meta().index == index);
         let forges = |votes: &&Votes| votes.forges(self.machines[from].id);
         let (is_forged, pin, head) = match (self.votes.as_ref().filter(forges), pin) {
             (Some(votes), Some(pin)) => {

@@ -6,6 +6,7 @@ use quorate_storage::LogConfig;
 use quorate_transport_memory::LinkFaults;
 
 use crate::node::Settings;
+use crate::workload::Workload;
 
 pub(super) const MS: Duration = Duration::from_millis(1);
 
@@ -184,6 +185,7 @@ impl Swarm {
             log: log_config(bulk),
             forward: rng.u8(..10) > 0,
             register: |builder| builder,
+            workload: Workload::Keys,
         };
         // A list that exceeds the session limit is refused whole, so only large sessions use lists.
         let list_max = if bulk {

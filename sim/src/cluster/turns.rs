@@ -331,7 +331,7 @@ impl Cluster<'_> {
         let Some(node) = &mut self.machines[machine_index].node else { return Ok(()) };
         let begun = node.begin_commit();
         let full = node.is_full();
-        let (job, fetch) = (node.has_job(), node.has_fetch());
+        let (job, fetch, machine_job) = (node.has_job(), node.has_fetch(), node.has_machine_job());
         let (install, wake) = (node.wants_install(), node.wake_at(local));
         if begun && !self.machines[machine_index].syncing {
             self.machines[machine_index].syncing = true;
@@ -347,6 +347,10 @@ impl Cluster<'_> {
             self.machines[machine_index].storing = true;
             let time = self.disk_time(machine_index) * 4;
             self.plan(time, Event::Stored { machine_index, incarnation });
+        }
+        if machine_job && !std::mem::replace(&mut self.machines[machine_index].applying, true) {
+            let time = self.job_time();
+            self.plan(time, Event::JobDone { machine_index, incarnation });
         }
         if fetch && !self.machines[machine_index].fetching {
             self.machines[machine_index].fetching = true;
@@ -417,6 +421,7 @@ impl Cluster<'_> {
         if lies {
             return Ok(());
         }
+        machine.lacks_database &= node.awaits_snapshot();
         let status = node.status();
         machine.is_founded |= !awaits_confirmation(&status);
         self.oracle.seen(&status)?;

@@ -282,6 +282,14 @@ impl Engine for Watched {
         self.engine.doubts_log_time()
     }
 
+    fn compares_snapshots(&self) -> bool {
+        self.engine.compares_snapshots()
+    }
+
+    fn request_snapshot(&mut self) -> Result<(), String> {
+        self.engine.request_snapshot()
+    }
+
     fn knows_all(&self) -> Result<(), String> {
         self.engine.knows_all()
     }

@@ -78,6 +78,14 @@ impl StateMachine for Recorded {
         Some(Arc::clone(&self.machines.router))
     }
 
+    fn checkpoint_may_block(&self) -> bool {
+        false
+    }
+
+    fn own_disk(&mut self) -> Option<&mut dyn quorate_replicator::own_disk::OwnDisk> {
+        None
+    }
+
     fn may_block(&self) -> bool {
         false
     }

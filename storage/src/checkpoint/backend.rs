@@ -21,7 +21,7 @@ fn beyond_the_end() -> io::Error {
 
 /// redb on a [`DiskFile`].
 #[derive(Debug)]
-pub(super) struct FileBackend {
+pub struct FileBackend {
     file: Box<dyn DiskFile>,
     /// Bytes written since the last sync.
     unsynced: AtomicU64,
@@ -31,7 +31,8 @@ pub(super) struct FileBackend {
 }
 
 impl FileBackend {
-    pub(super) fn new(file: Box<dyn DiskFile>) -> Self {
+    /// Wraps an open file.
+    pub fn new(file: Box<dyn DiskFile>) -> Self {
         Self { file, unsynced: AtomicU64::new(0), sync_failed: AtomicBool::new(false) }
     }
 

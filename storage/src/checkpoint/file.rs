@@ -27,7 +27,7 @@ pub enum CheckpointMode {
 #[derive(Clone, Debug)]
 pub(super) struct Paths {
     pub(super) file: String,
-    new: String,
+    pub(super) new: String,
     pub(super) stage: String,
 }
 

@@ -217,7 +217,7 @@ impl CatchUp {
         tickets: &mut Tickets,
         out: &mut Output,
     ) {
-        if first == 0 || first > view.mark.height {
+        if first > view.mark.height {
             notify_lagging(from, 0, &mut self.peers, view, out);
         } else if let Some(last) = log.last().filter(|(entry, _)| entry.index == first) {
             server::send_last(from, last, gate, &mut self.peers, view, out);

@@ -27,6 +27,9 @@ pub(crate) struct View {
     pub(super) decided_at: Now,
     /// The last applied index and its history hash.
     pub(super) applied: (Index, StateHash),
+    /// Whether the host has lost its state. This node then starts no height, and asks only for a
+    /// snapshot, which may be at its own height.
+    pub(super) is_state_lost: bool,
 }
 
 impl View {
@@ -48,6 +51,7 @@ impl View {
             applied: (mark.height, state),
             mark,
             decided_at: Now::ZERO,
+            is_state_lost: false,
         }
     }
 
@@ -58,7 +62,12 @@ impl View {
 
     /// Returns whether all decided heights are applied.
     pub(super) const fn has_applied_all(&self) -> bool {
-        self.applied.0 == self.mark.height
+        self.applied.0 == self.mark.height && !self.is_state_lost
+    }
+
+    /// Returns the least height that a peer or a snapshot must have to be of use.
+    pub(super) const fn first_wanted(&self) -> u64 {
+        if self.is_state_lost { self.mark.height } else { self.next() }
     }
 
     /// Returns the validators of the next height.

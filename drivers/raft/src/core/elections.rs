@@ -13,6 +13,7 @@ impl Core {
             // Other nodes may not know of the removal yet, and may need this node's vote.
             return self.tick_without_election();
         }
+        self.request_snapshot();
         self.election_timer.enforce(&mut self.raw.raft);
         if self.is_leader() && self.writes.is_stalled(now, self.timing.election_timeout) {
             // Commits now depend on the followers alone. A node with a working disk should lead.
@@ -48,7 +49,7 @@ impl Core {
     /// A candidate scans its log for unapplied membership changes. During a snapshot install, that
     /// scan would start at entries that no longer exist.
     pub(super) fn may_campaign(&self) -> bool {
-        self.is_durable() && !self.incoming.is_installing()
+        self.is_durable() && !self.incoming.is_installing() && !self.is_state_lost
     }
 
     /// Starts an election without waiting for a timeout, if no other node can lead.
@@ -75,7 +76,8 @@ impl Core {
 
     fn campaign(&mut self, skip_pre_vote: bool) {
         let is_log_durable = self.raw.raft.raft_log.persisted == self.last_index();
-        if self.is_leader() || !is_log_durable || self.incoming.is_installing() {
+        let lacks_state = self.incoming.is_installing() || self.is_state_lost;
+        if self.is_leader() || !is_log_durable || lacks_state {
             return;
         }
         if skip_pre_vote {

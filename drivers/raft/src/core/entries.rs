@@ -86,6 +86,17 @@ pub(super) fn core_entries(
     Ok(entries)
 }
 
+/// Converts the entries up to the checkpoint, or returns none unless they lead up to it.
+///
+/// A database resumes at its last batch. Without these entries, its node would have to send a
+/// snapshot to a follower that lacks only that batch.
+pub(super) fn covered_entries(checkpoint: (Index, u64), stored: Vec<Entry>) -> Vec<CoreEntry> {
+    let before = stored.first().map_or(0, |first| first.index.saturating_sub(1));
+    let leads_up =
+        |all: &Vec<CoreEntry>| all.last().is_some_and(|it| (it.index, it.term) == checkpoint);
+    core_entries(before, 0, stored).ok().filter(leads_up).unwrap_or_default()
+}
+
 /// Returns whether the entry is a membership change.
 pub(super) fn is_change(entry: &CoreEntry) -> bool {
     entry.get_entry_type() != EntryType::EntryNormal

@@ -57,6 +57,7 @@ impl Core {
                 self.store().bytes_after(self.applied) > BACKLOG_BYTES_MAX
                     && !message.entries.is_empty()
                     && message.term == self.term()
+                    || self.would_outgrow_snapshot(message)
             }
             MessageType::MsgAppendResponse => match self.raw.raft.prs().get(message.from) {
                 // A stale rejection would move the next index to or below the matched index
@@ -102,9 +103,10 @@ impl Core {
         message.set_msg_type(MessageType::MsgSnapshot);
         (message.from, message.to, message.term) = (from, self.id(), staged.leader_term);
         message.set_snapshot(snapshot);
-        let _ = self.raw.step(message);
+        self.step_snapshot(message, staged.index);
         if self.raw.snap().is_some_and(|accepted| accepted.get_metadata().index == staged.index) {
             self.incoming.accept(staged);
+            self.is_state_lost = false;
         }
         self.update_election_timer();
     }
@@ -127,7 +129,8 @@ impl Core {
 
     /// Records that all entries up to `index` are applied.
     pub(crate) fn on_applied(&mut self, index: Index) {
-        if index <= self.applied || index > self.delivered {
+        // The snapshot for a lost state can have the index that was applied before.
+        if index < self.applied || index > self.delivered {
             return;
         }
         self.applied = index;

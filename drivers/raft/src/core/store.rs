@@ -68,6 +68,16 @@ impl Store {
         }
     }
 
+    /// Lets an empty log begin with `covered`, which ends at the base. Unless the first entry has
+    /// index 1, it becomes the base, because the term before it is unknown.
+    pub(super) fn prepend(&mut self, mut covered: Vec<Entry>) {
+        let Some(first) = covered.first() else { return };
+        (self.base, self.last) =
+            if first.index == 1 { ((0, 0), 0) } else { ((first.index, first.term), first.index) };
+        covered.retain(|entry| entry.index > self.last);
+        self.append(covered);
+    }
+
     const fn first(&self) -> Index {
         self.base.0 + 1
     }

@@ -34,6 +34,8 @@ const HEARTBEAT_REPLY: u8 = 8;
 const READ: u8 = 9;
 const READ_REPLY: u8 = 10;
 const TIMEOUT_NOW: u8 = 11;
+/// Only nodes with a database send this, and no release without it can be their peer.
+const SNAPSHOT_REQUEST: u8 = 12;
 
 /// Appends a message to a head, and its bodies to `bodies`. Returns `false` for a kind that is
 /// never sent.
@@ -51,6 +53,9 @@ pub(crate) fn write_message(m: &Message, writer: &mut Writer, bodies: &mut Vec<B
                 writer.u64(entry.term).u8(kind);
                 bodies.extend(body);
             }
+        }
+        MessageType::MsgAppendResponse if m.request_snapshot > 0 => {
+            writer.u8(SNAPSHOT_REQUEST).u64(m.term).u64(m.request_snapshot);
         }
         MessageType::MsgAppendResponse => {
             writer.u8(APPEND_REPLY).u64(m.term).u64(m.index).u64(m.commit);
@@ -116,6 +121,14 @@ pub(crate) fn read_message(
             (m.reject_hint, m.log_term) = (read_number(reader)?, read_number(reader)?);
             if m.reject && m.reject_hint > m.index || m.log_term > m.term {
                 return Err(Malformed("a rejection hint is out of range"));
+            }
+        }
+        SNAPSHOT_REQUEST => {
+            m.set_msg_type(MessageType::MsgAppendResponse);
+            (m.term, m.request_snapshot, m.reject) =
+                (read_term(reader)?, read_number(reader)?, true);
+            if m.request_snapshot == 0 {
+                return Err(Malformed("a snapshot request has no index"));
             }
         }
         VOTE | PRE_VOTE => {

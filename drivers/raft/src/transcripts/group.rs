@@ -93,6 +93,7 @@ impl Group {
                 self.start(id(1));
             }
             "start" => self.start(id(1)),
+            "resume" => self.resume(id(1)),
             // The optional argument is the first index that the host still needs.
             "checkpoint" => self.checkpoint(id(1), (words.len() > 2).then(|| id(2))),
             "read" => self.read(id(1)),
@@ -166,6 +167,12 @@ impl Group {
         // Like real recovery, skip the entries that the checkpoint covers.
         let stored = node.checkpoints.keys().next_back().copied().unwrap_or(0);
         node.log.durable.entries.retain(|entry| entry.index > stored);
+        self.resume(number);
+    }
+
+    /// Starts a node with its whole log, as one with a database does.
+    fn resume(&mut self, number: u64) {
+        let node = self.nodes.get_mut(&number).unwrap();
         // Retain no extra log, so that lagging followers need a snapshot.
         let mut config = RaftConfig::default();
         (config.catch_up_bytes, config.snapshot_catch_up_bytes) = (0, self.retention);

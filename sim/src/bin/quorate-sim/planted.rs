@@ -10,6 +10,7 @@ use indicatif::ProgressBar;
 use quorate_planted::{Bug, Planted, Subject};
 use quorate_sim::{
     QuorumSubject, RaftSubject, Scenario, Violation, Workload, run, run_cluster, run_cluster_with,
+    run_with,
 };
 
 /// Each bug must be found within this many seeds.
@@ -102,6 +103,10 @@ fn find(bug: Bug, subject: Subject) -> Found {
             Subject::Cluster => run_cluster(&RaftSubject, seed, None).err(),
             Subject::Locks => run_cluster_with(&RaftSubject, Workload::Locks, seed, None).err(),
             Subject::Events => run_cluster_with(&RaftSubject, Workload::Events, seed, None).err(),
+            Subject::LocalDatabase => run_with(Workload::Database, seed, &mut |_| {}).err(),
+            Subject::Databases => {
+                run_cluster_with(&RaftSubject, Workload::Database, seed, None).err()
+            }
             Subject::Moves => quorate_sim::run_moves(seed, &mut |_| {}).err(),
             Subject::Validators(scenario) => {
                 run_cluster(&QuorumSubject::new(Some(scenario_of(scenario))), seed, None).err()
@@ -123,6 +128,7 @@ fn scenario_of(name: &str) -> Scenario {
 fn first_of(bug: Bug, subject: Subject) -> u64 {
     match subject {
         Subject::Local | Subject::Locks | Subject::Events | Subject::Moves => 0,
+        Subject::LocalDatabase | Subject::Databases => 0,
         Subject::Cluster if bug == Bug::DamageIsTornTail => 0,
         Subject::Cluster | Subject::Validators(_) => CLUSTERS_FROM,
     }
@@ -134,6 +140,8 @@ fn describe(subject: Subject) -> String {
         Subject::Cluster => "cluster".to_owned(),
         Subject::Locks => "cluster, `locks`".to_owned(),
         Subject::Events => "cluster, `events`".to_owned(),
+        Subject::LocalDatabase => "one node, `database`".to_owned(),
+        Subject::Databases => "cluster, `database`".to_owned(),
         Subject::Moves => "moves".to_owned(),
         Subject::Validators(scenario) => format!("validators, `{scenario}`"),
     }

@@ -39,7 +39,7 @@ pub(super) struct Peer {
 impl Peer {
     /// Returns whether the peer has reported a height that this node lacks.
     pub(super) fn is_ahead(&self, view: &View) -> bool {
-        self.height.is_some_and(|height| height > view.mark.height)
+        self.height.is_some_and(|height| height >= view.first_wanted())
     }
 }
 

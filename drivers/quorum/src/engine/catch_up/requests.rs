@@ -10,7 +10,7 @@ use super::peers::Peers;
 use crate::engine::send;
 use crate::engine::timers::SYNC;
 use crate::engine::view::View;
-use crate::message::{self, CertifiedBlock, HEIGHTS_BYTES, HEIGHTS_MAX, body_parts};
+use crate::message::{self, CertifiedBlock, HEIGHTS_BYTES, HEIGHTS_MAX, SNAPSHOT, body_parts};
 
 /// Delay before requesting a height, because its votes may already be in flight.
 pub(super) const ASK_AFTER: Duration = Duration::from_millis(50);
@@ -142,7 +142,8 @@ impl Requests {
         self.awaited = Some((target, view.now));
         self.last_asked = Some(target);
         peers.entry(target).asked_at = Some(view.now);
-        send::urgent(vec![target], message::ask(&view.chain, view.next()), out);
+        let first = if view.is_state_lost { SNAPSHOT } else { view.next() };
+        send::urgent(vec![target], message::ask(&view.chain, first), out);
         self.schedule(peers, view, out);
     }
 }
@@ -160,7 +161,7 @@ pub(super) fn snapshot_senders(peers: &Peers, view: &View) -> BTreeSet<NodeId> {
         // few validators have reported a height, and all of them may have been replaced.
         _ => true,
     };
-    if !senders.is_empty() && !lags() {
+    if !senders.is_empty() && !view.is_state_lost && !lags() {
         senders.clear();
     }
     senders
@@ -168,7 +169,7 @@ pub(super) fn snapshot_senders(peers: &Peers, view: &View) -> BTreeSet<NodeId> {
 
 /// Returns whether so many heights wait to be applied that this node should not request more.
 const fn is_apply_backlogged(view: &View) -> bool {
-    view.mark.height - view.applied.0 > UNAPPLIED_MAX
+    view.mark.height - view.applied.0 > UNAPPLIED_MAX && !view.is_state_lost
 }
 
 /// Returns whether a response is close to the size limit of a message.

@@ -42,7 +42,7 @@ pub(super) fn snapshot(
     view: &View,
     keys: &Keys,
 ) -> Option<Mark> {
-    if index <= view.mark.height {
+    if index < view.first_wanted() {
         return None;
     }
     verified_mark(mark, view)

@@ -1,0 +1,87 @@
+//! Gets a snapshot for a follower that has lost its state, but not its log.
+//!
+//! A snapshot empties the log, so it must cover every entry that the follower has acknowledged. The
+//! follower therefore stops its log from growing, and asks for a snapshot up to its last entry. It
+//! votes and answers heartbeats meanwhile, but does not campaign.
+
+use quorate_driver_api::Output;
+use quorate_replicator::planted;
+use quorate_storage::Index;
+use raft::ProgressState;
+use raft::eraftpb::{Message, MessageType};
+
+use super::{BACKLOG_BYTES_MAX, Core};
+use crate::membership::RaftId;
+
+impl Core {
+    /// # Errors
+    ///
+    /// Fails unless another voter can lead meanwhile.
+    pub(crate) fn lose_state(&mut self) -> Result<(), String> {
+        if self.members.is_sole_voter(self.id()) {
+            return Err("this node is the only voter".into());
+        }
+        planted!(SnapshotNotRequested, return Ok(()));
+        self.is_state_lost = true;
+        Ok(())
+    }
+
+    /// Returns whether this node waits for a snapshot, with a log that no longer grows.
+    ///
+    /// Entries of an earlier term may be missing in the leader's log, and no snapshot would then
+    /// cover them. So the follower first lets the leader replace them.
+    fn awaits_snapshot(&self) -> bool {
+        self.is_state_lost
+            && (self.raw.raft.raft_log.last_term() == self.term()
+                || self.store().bytes_after(self.applied) > BACKLOG_BYTES_MAX)
+    }
+
+    /// Returns whether an append must be dropped, because the log must not grow.
+    pub(super) fn would_outgrow_snapshot(&self, append: &Message) -> bool {
+        self.awaits_snapshot()
+            && append.term == self.term()
+            && append.entries.last().is_some_and(|entry| entry.index > self.last_index())
+    }
+
+    /// Asks the leader for the snapshot. Call this at each tick, because the request can be lost.
+    pub(super) fn request_snapshot(&mut self) {
+        let Some(leader) = self.leader().filter(|_| self.awaits_snapshot()) else { return };
+        let mut request = Message::default();
+        request.set_msg_type(MessageType::MsgAppendResponse);
+        (request.from, request.to, request.term) = (self.id(), leader, self.term());
+        (request.reject, request.request_snapshot) = (true, self.last_index());
+        self.raw.raft.msgs.push(request);
+    }
+
+    /// On the leader, sends `follower` a snapshot up to at least `index`, or first has one made.
+    pub(crate) fn on_snapshot_request(
+        &mut self,
+        (follower, term): (RaftId, u64),
+        index: Index,
+        out: &mut Output,
+    ) {
+        if !self.is_leader() || term != self.term() || index > self.applied {
+            return;
+        }
+        if self.store().checkpoint().is_none_or(|checkpoint| checkpoint < index) {
+            // The seal is of no use, but the host makes a checkpoint for it.
+            out.seal = Some(self.applied);
+        } else if let Some(progress) = self.raw.raft.mut_prs().get_mut(follower)
+            && progress.state != ProgressState::Snapshot
+        {
+            // The appends that the follower has dropped would keep the snapshot from being sent.
+            progress.become_probe();
+            progress.pending_request_snapshot = index;
+            self.raw.raft.send_append(follower);
+        }
+    }
+
+    /// Steps a snapshot at `index`. `raft` otherwise ignores one whose entries are in the log.
+    pub(super) fn step_snapshot(&mut self, snapshot: Message, index: Index) {
+        if self.is_state_lost && index >= self.last_index() {
+            self.raw.raft.pending_request_snapshot = index;
+        }
+        let _ = self.raw.step(snapshot);
+        self.raw.raft.pending_request_snapshot = 0;
+    }
+}

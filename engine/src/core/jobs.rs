@@ -1,0 +1,155 @@
+//! Lends the state machine to [jobs](crate::job), and takes their results.
+
+use quorate_driver_api::{Deliver, Now};
+use quorate_replicator::AdminError;
+use quorate_replicator::own_disk::Export;
+use quorate_storage::Index;
+
+use super::{HostCore, STATE_LOST};
+use crate::apply::Unanswered;
+use crate::effects::Effects;
+use crate::job::{Done, FinishedJob, MachineJob, Work};
+use crate::pool::Pending;
+use crate::recovered_checkpoint::RecoveredCheckpoint;
+use crate::responders::{Answer, Responder, Responders};
+
+/// The most batches that one job gets. Those for which it has no time go into the next one.
+const JOB_BATCHES_MAX: usize = 256;
+
+#[doc(hidden)]
+impl<C: Responders> HostCore<C> {
+    /// Declares, before the first turn, that the shell calls [`take_job`](Self::take_job) after
+    /// each one. Otherwise the state machine does all its work in turns.
+    pub fn enable_jobs(&mut self) {
+        self.jobs.are_run = true;
+        self.jobs.applies = self.state.may_block() || self.state.has_database();
+        self.checkpoints.exports = self.state.has_database().then(Box::default);
+    }
+
+    /// Returns the job to run. Report its result with [`job_finished`](Self::job_finished).
+    pub fn take_job(&mut self) -> Option<MachineJob> {
+        self.jobs.next.take_if(|_| !self.status.is_stopped())
+    }
+
+    /// Returns whether a job has the state machine, so that [`admits`](Self::admits) checks only
+    /// the limits.
+    pub const fn is_in_job(&self) -> bool {
+        self.state.is_lent()
+    }
+
+    /// Returns whether the state is lost, so that the group needs a snapshot even at the index of
+    /// its newest checkpoint.
+    pub const fn awaits_snapshot(&self) -> bool {
+        self.awaits_snapshot
+    }
+
+    /// Takes the state machine back. A turn must follow.
+    pub fn job_finished(&mut self, now: Now, job: FinishedJob, effects: &mut Effects<C>) {
+        let FinishedJob { state, done, fault } = job;
+        match done.filter(|_| !self.status.is_stopped()) {
+            Some(Done::Applied(batches)) => {
+                self.state.take_back(*state);
+                batches.into_iter().for_each(|batch| self.applied_in_job(now, batch));
+            }
+            Some(Done::Checkpoint(taken, export)) => {
+                self.state.take_back(*state);
+                match export.transpose() {
+                    Ok(export) => self.jobs.export = export,
+                    Err(cause) => self.export_failed(now, cause),
+                }
+                self.store_checkpoint(now, taken, effects);
+            }
+            Some(Done::Restored) => {
+                // The log starts over.
+                self.state.trim(Index::MAX);
+                self.state.take_back(*state);
+                self.restored(now);
+            }
+            None => self.jobs.stopped = Some(state),
+        }
+        if let Some((kind, cause)) = fault {
+            self.fail_as(kind, cause, effects);
+        }
+        if !self.status.is_stopped() {
+            let Self { pool, admission, state, responders, .. } = self;
+            let check = |frames: &[Pending]| {
+                admission.check_against(frames.iter().map(Pending::frame), state)
+            };
+            pool.check_deferred(check, &mut responders.completed);
+        }
+    }
+
+    fn applied_in_job(&mut self, now: Now, batch: Unanswered) {
+        let delivery = self.engine.next_delivery(self.log.durable());
+        let Some(Deliver::Batch { entry, mark, proof }) = delivery else {
+            unreachable!("the batches of a job stay in the queue")
+        };
+        let mut batch = batch.answer(&entry, &mut self.pool, &mut self.responders.completed);
+        let input = self.follow(now, &entry, mark, &mut batch);
+        self.engine.queue(input);
+        self.log.applied(entry, proof);
+        self.jobs.has_applied = true;
+    }
+
+    /// Like [`installed`](Self::installed), but in a job if the machine may block. Stops the group
+    /// if the state cannot be restored.
+    pub fn restore(
+        &mut self,
+        now: Now,
+        mut snapshot: Box<RecoveredCheckpoint>,
+        effects: &mut Effects<C>,
+    ) {
+        if self.jobs.applies {
+            self.jobs.lend(&mut self.state, Work::Restore(snapshot));
+        } else if let Err(error) = self.installed(now, snapshot.stored()) {
+            self.fail(error.to_string(), effects);
+        }
+    }
+
+    /// Returns the export that belongs to [`Effects::checkpoint`], if that has one.
+    pub fn take_export(&mut self) -> Option<Export> {
+        self.jobs.export.take()
+    }
+
+    /// Reports that the running checkpoint lacks its export. It must still be stored.
+    pub fn export_failed(&mut self, now: Now, cause: String) {
+        let group = self.status.group;
+        tracing::warn!("the database of {group} could not write a snapshot: {cause}");
+        if let Some(exports) = &mut self.checkpoints.exports {
+            exports.fail(now, cause, &mut self.responders.completed);
+        }
+    }
+
+    /// Answers once the newest checkpoint holds the whole state, or nothing has been applied.
+    pub fn request_export(&mut self, responder: C::Admin, effects: &mut Effects<C>) {
+        let exports = self.checkpoints.exports.as_mut().filter(|it| it.stored().is_none());
+        let answer = match (self.status.stopped(), exports) {
+            (Some(stopped), _) => Err(stopped.admin_error()),
+            _ if self.awaits_snapshot => Err(AdminError::Refused { reason: STATE_LOST.into() }),
+            (None, Some(exports)) if self.state.applied() > 0 => {
+                return exports.add_backup(self.responders.insert(Responder::Admin(responder)));
+            }
+            (None, _) => Ok(()),
+        };
+        effects.answers.push(Answer::Admin(responder, answer));
+    }
+
+    /// Returns whether the next delivery is left to a job.
+    #[inline]
+    pub(super) fn is_next_for_job(&self) -> bool {
+        self.jobs.applies
+            && !self.awaits_snapshot
+            && self.engine.next_batches(self.log.durable()).next().is_some()
+    }
+
+    /// Starts a job if batches wait. This comes last in a turn, so that frames, reads and
+    /// candidates get to see the state between any two jobs.
+    pub(super) fn lend_for_batches(&mut self) {
+        if self.can_advance() && self.is_next_for_job() {
+            let batches = self.engine.next_batches(self.log.durable()).take(JOB_BATCHES_MAX);
+            let batches = batches.map(|(entry, mark)| (entry.clone(), mark.clone())).collect();
+            let work = Work::Apply(batches, self.checkpoints.schedule.boundaries());
+            self.jobs.lend(&mut self.state, work);
+        }
+    }
+}

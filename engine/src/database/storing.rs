@@ -1,0 +1,89 @@
+//! Stores the checkpoints of a database, and installs exports in it.
+
+use std::io;
+
+use quorate_replicator::own_disk::{Export, OwnDisk};
+use quorate_replicator::{GroupId, Pair, planted};
+use quorate_storage::{Changes, CheckpointError, CheckpointStore, CheckpointWrite, Summary};
+
+use super::chunks::{ChunkReader, ChunkWriter};
+use super::records::{Head, Stamp, skip_record};
+use crate::local_metadata::{LocalMetadata, decode_skips};
+use crate::recovered_checkpoint::RecoveredCheckpoint;
+
+/// Returns whether the checkpoint of a database is an export, and not only a position.
+pub const fn holds_export(summary: &Summary) -> bool {
+    summary.machine.pairs > 0
+}
+
+/// Stores a checkpoint without pairs, and removes any export.
+///
+/// # Errors
+///
+/// As [`CheckpointStore::write`].
+pub fn store_position(
+    store: &CheckpointStore,
+    write: &CheckpointWrite,
+) -> Result<(), CheckpointError> {
+    let meta = write.meta.clone();
+    // A database that has lost commits replays them, and so passes old positions again.
+    let goes_back = store.latest().is_some_and(|newest| newest.index > meta.index);
+    if goes_back || holds_export(&store.summary()) {
+        return store.replace(store.draft()?, meta);
+    }
+    store.write(CheckpointWrite { meta, machine_pairs: Changes::new(), host_pairs: Changes::new() })
+}
+
+/// Stores a checkpoint with the snapshot that `export` writes. `write` must have all sessions.
+///
+/// # Errors
+///
+/// The database or the disk fails, or `is_abandoned` returns `true`. The store keeps its newest
+/// checkpoint, unless it has stopped.
+pub fn store_export(
+    store: &CheckpointStore,
+    write: &CheckpointWrite,
+    export: Export,
+    is_abandoned: &dyn Fn() -> bool,
+) -> Result<(), String> {
+    let failed = |error: CheckpointError| error.to_string();
+    let mut draft = store.draft().map_err(failed)?;
+    let mut writer = ChunkWriter::new(|key, chunk| {
+        if is_abandoned() {
+            return Err(io::Error::other("the node is closing"));
+        }
+        draft.put(vec![(key, Some(chunk))], Changes::new()).map_err(io::Error::other)
+    });
+    export(&mut writer)?;
+    writer.finish().map_err(|error| error.to_string())?;
+    draft.put(Changes::new(), write.host_pairs.clone()).map_err(failed)?;
+    store.replace(draft, write.meta.clone()).map_err(failed)
+}
+
+/// Replaces the content of a database with an export. Returns what a core restores afterwards.
+///
+/// # Errors
+///
+/// The export is unreadable, or the database fails.
+pub fn install_export(
+    group: GroupId,
+    database: &mut dyn OwnDisk,
+    mut export: RecoveredCheckpoint,
+    stamp: Stamp,
+) -> Result<RecoveredCheckpoint, String> {
+    let (meta, stored) = (export.meta().clone(), export.stored());
+    let mut sessions = Vec::new();
+    while let Some(pair) = stored.host.next().map_err(|error| error.problem)? {
+        sessions.push(pair);
+    }
+    let own = LocalMetadata::decode(&meta.own).and_then(|own| decode_skips(&own.state));
+    let skips = own.map_err(|error| error.problem)?;
+    let (index, history, mark, metadata) = (meta.index, meta.state, stored.mark, stored.words);
+    let head = Head { stamp, group: group.number(), index, history, mark, metadata };
+    let skips = skips.iter().map(|(index, slots)| skip_record(*index, Some(slots)));
+    let mut records: Vec<_> = [head.record()].into_iter().chain(skips).collect();
+    records.extend(sessions.iter().map(|(key, value)| Pair::put(key.clone(), value.clone())));
+    planted!(SessionsNotInstalled, records.truncate(1));
+    database.install(&mut ChunkReader::new(stored.machine), &records)?;
+    Ok(RecoveredCheckpoint::of_database(meta, sessions))
+}

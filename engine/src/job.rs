@@ -1,0 +1,188 @@
+//! Work with a state machine that may block. The shell runs it on a thread of its own.
+//!
+//! A job owns the machine and the sessions, and touches nothing else. The core goes on with
+//! consensus meanwhile, and gets them back with the result.
+
+use std::fmt;
+
+use bytes::Bytes;
+use quorate_driver_api::BatchDecoder;
+use quorate_replicator::own_disk::Export;
+use quorate_storage::Entry;
+
+use crate::apply::Unanswered;
+use crate::compaction::Boundaries;
+use crate::database::{Stamp, install_export};
+use crate::panics::{catch_panic, panic_at};
+use crate::recovered_checkpoint::RecoveredCheckpoint;
+use crate::state::{GroupState, StateCheckpoint};
+use crate::stopped::FaultKind;
+
+/// Whether the shell runs jobs, and what waits for it.
+#[derive(Default)]
+pub(crate) struct Jobs {
+    pub(crate) are_run: bool,
+    /// Whether jobs do all work of the machine, and not only slow checkpoints.
+    pub(crate) applies: bool,
+    /// Whether a job has applied batches since the last turn.
+    pub(crate) has_applied: bool,
+    /// The job that the shell has not taken yet.
+    pub(crate) next: Option<MachineJob>,
+    /// The export of the checkpoint that the shell has not taken yet.
+    pub(crate) export: Option<Export>,
+    /// The state of a job that ended after a fault. A machine lives as long as its core.
+    pub(crate) stopped: Option<Box<GroupState>>,
+}
+
+impl Jobs {
+    pub(crate) fn lend(&mut self, state: &mut GroupState, work: Work) {
+        self.next = Some(MachineJob { state: state.lend(), work });
+    }
+}
+
+impl fmt::Debug for Jobs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Jobs").field("next", &self.next).finish_non_exhaustive()
+    }
+}
+
+/// A state machine, and what it has to do.
+#[derive(Debug)]
+pub struct MachineJob {
+    state: Box<GroupState>,
+    work: Work,
+}
+
+#[derive(Debug)]
+pub(crate) enum Work {
+    /// Apply the first of these batches, and as many more as there is time for. Each has its mark.
+    Apply(Vec<(Entry, Bytes)>, Boundaries),
+    /// Begin a checkpoint. That of a database is only a position, unless it `exports`.
+    Checkpoint { exports: bool },
+    /// Replace the state with a snapshot.
+    Restore(Box<RecoveredCheckpoint>),
+}
+
+/// A state machine, and what it has done.
+pub struct FinishedJob {
+    pub(crate) state: Box<GroupState>,
+    /// `None` if the state is unusable.
+    pub(crate) done: Option<Done>,
+    /// Why the group must stop.
+    pub(crate) fault: Option<Fault>,
+}
+
+pub(crate) enum Done {
+    Applied(Vec<Unanswered>),
+    /// A checkpoint, with the result of its export if one was asked for.
+    Checkpoint(StateCheckpoint, Option<Result<Export, String>>),
+    Restored,
+}
+
+pub(crate) type Fault = (FaultKind, String);
+
+impl fmt::Debug for FinishedJob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FinishedJob").field("fault", &self.fault).finish_non_exhaustive()
+    }
+}
+
+impl MachineJob {
+    /// Does the work, and catches its panics. Blocks for as long as the machine does.
+    ///
+    /// A database commits `stamp`, which the caller must read after it has taken the job. Between
+    /// batches, `has_time` says whether to apply another before the first are answered.
+    pub fn run(self, stamp: Stamp, has_time: &mut dyn FnMut() -> bool) -> FinishedJob {
+        let Self { mut state, work } = self;
+        let (index, mut fault) = (state.applied(), None);
+        let done = catch_panic(|| match work {
+            Work::Apply(batches, boundaries) => {
+                let applied;
+                (applied, fault) = apply(&mut state, &batches, boundaries, has_time);
+                commit(&mut state, &batches[..applied.len()], &fault, stamp)?;
+                Ok(Done::Applied(applied))
+            }
+            Work::Checkpoint { exports } => checkpoint(&mut state, exports),
+            Work::Restore(snapshot) => restore(&mut state, *snapshot, stamp),
+        });
+        let panicked = |panic: String| (FaultKind::Panic, panic_at(index + 1, &panic));
+        match done.map_err(panicked).flatten() {
+            Ok(done) => FinishedJob { state, done: Some(done), fault },
+            Err(fault) => FinishedJob { state, done: None, fault: Some(fault) },
+        }
+    }
+}
+
+/// Returns the batches that were applied, and the fault at the next one.
+fn apply(
+    state: &mut GroupState,
+    batches: &[(Entry, Bytes)],
+    boundaries: Boundaries,
+    has_time: &mut dyn FnMut() -> bool,
+) -> (Vec<Unanswered>, Option<Fault>) {
+    let (mut applied, mut decoder) = (Vec::new(), BatchDecoder::default());
+    for (entry, _) in batches {
+        let next = match catch_panic(|| Unanswered::apply(entry, &mut decoder, state)) {
+            Ok(Ok(next)) => next,
+            Ok(Err(cause)) => return (applied, Some((FaultKind::Diverged, cause))),
+            Err(panic) => {
+                return (applied, Some((FaultKind::Panic, panic_at(entry.index, &panic))));
+            }
+        };
+        let is_boundary = boundaries.is_crossed(entry.index, next.batch.before, next.batch.after);
+        applied.push(next);
+        if is_boundary || !has_time() {
+            break;
+        }
+    }
+    (applied, None)
+}
+
+/// Commits the applied `batches` in one transaction, if the machine has a database.
+fn commit(
+    state: &mut GroupState,
+    batches: &[(Entry, Bytes)],
+    fault: &Option<Fault>,
+    stamp: Stamp,
+) -> Result<(), Fault> {
+    match (fault, batches.last()) {
+        _ if !state.has_database() => Ok(()),
+        // The transaction holds a part of a batch.
+        (Some(panic @ (FaultKind::Panic, _)), _) => Err(panic.clone()),
+        (_, Some((_, mark))) => state.commit(stamp, mark.clone()).map_err(database_failed),
+        (_, None) => Ok(()),
+    }
+}
+
+fn checkpoint(state: &mut GroupState, exports: bool) -> Result<Done, Fault> {
+    if !state.has_database() {
+        return Ok(Done::Checkpoint(state.begin_checkpoint(), None));
+    }
+    let position = state.flush().map_err(database_failed)?;
+    Ok(match exports.then(|| state.export()) {
+        Some(Ok((checkpoint, export))) => Done::Checkpoint(checkpoint, Some(Ok(export))),
+        Some(Err(cause)) => Done::Checkpoint(position, Some(Err(cause))),
+        None => Done::Checkpoint(position, None),
+    })
+}
+
+fn restore(
+    state: &mut GroupState,
+    mut snapshot: RecoveredCheckpoint,
+    stamp: Stamp,
+) -> Result<Done, Fault> {
+    let restored = catch_panic(|| {
+        if state.has_database() {
+            let installed = install_export(state.group(), state.database(), snapshot, stamp);
+            snapshot = installed.map_err(database_failed)?;
+        }
+        state.restore(snapshot.stored()).map_err(|error| (FaultKind::Other, error.to_string()))
+    });
+    restored.map_err(|panic| (FaultKind::Panic, format!("panic during restore: {panic}")))??;
+    Ok(Done::Restored)
+}
+
+fn database_failed(cause: String) -> Fault {
+    let advice = "remove the cause, and restart the node, which continues from the last commit";
+    (FaultKind::Other, format!("the database has failed: {cause}; {advice}"))
+}

@@ -1,0 +1,105 @@
+//! A stored checkpoint in the form that a core restores.
+
+use bytes::Bytes;
+use quorate_replicator::{CheckpointReader, RestoreError};
+use quorate_storage::{CheckpointError, CheckpointMeta, PairReader, Pin};
+
+use crate::start::StoredCheckpoint;
+
+/// A checkpoint that is being read.
+pub struct RecoveredCheckpoint {
+    meta: CheckpointMeta,
+    machine: Box<dyn CheckpointReader + Send + Sync>,
+    host: Box<dyn CheckpointReader + Send + Sync>,
+}
+
+impl std::fmt::Debug for RecoveredCheckpoint {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("RecoveredCheckpoint").field("meta", &self.meta).finish_non_exhaustive()
+    }
+}
+
+impl RecoveredCheckpoint {
+    /// Starts reading a pinned checkpoint at its first pair.
+    pub fn new(pin: Pin) -> Self {
+        Self {
+            meta: pin.meta().clone(),
+            machine: Box::new(CheckedPairs(PairReader::machine(&pin))),
+            host: Box::new(CheckedPairs(PairReader::host(&pin))),
+        }
+    }
+
+    /// Describes the state that is in a database. Only the host's pairs need to be restored.
+    pub(crate) fn of_database(meta: CheckpointMeta, host: Vec<(Bytes, Bytes)>) -> Self {
+        let listed = |pairs: Vec<_>| Box::new(ListedPairs(pairs.into_iter()));
+        Self { meta, machine: listed(Vec::new()), host: listed(host) }
+    }
+
+    pub(crate) const fn meta(&self) -> &CheckpointMeta {
+        &self.meta
+    }
+
+    /// Returns the checkpoint in the form that a core restores. Its pairs can be read only once.
+    pub fn stored(&mut self) -> StoredCheckpoint<'_> {
+        StoredCheckpoint {
+            index: self.meta.index,
+            mark: self.meta.mark.clone(),
+            state: self.meta.state,
+            words: self.meta.position.clone(),
+            own: self.meta.own.clone(),
+            machine: &mut *self.machine,
+            host: &mut *self.host,
+        }
+    }
+}
+
+/// The pairs of one table, which end with an error unless they match the checkpoint's digest.
+#[derive(Debug)]
+struct CheckedPairs(PairReader);
+
+impl CheckedPairs {
+    fn check_digest(&mut self) -> Result<(), RestoreError> {
+        if self.0.is_intact() {
+            return Ok(());
+        }
+        Err(RestoreError::new(
+            "the checkpoint is damaged: its pairs do not match its digests; restore this node from \
+             another one or from a backup",
+        ))
+    }
+}
+
+impl CheckpointReader for CheckedPairs {
+    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError> {
+        match self.0.next_pair().map_err(unreadable)? {
+            // A machine may keep a pair, which must not keep a whole chunk alive.
+            Some((key, value)) => {
+                Ok(Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))))
+            }
+            None => self.check_digest().map(|()| None),
+        }
+    }
+
+    fn visit_pairs(
+        &mut self,
+        visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), RestoreError>,
+    ) -> Result<(), RestoreError> {
+        while let Some((key, value)) = self.0.next_pair().map_err(unreadable)? {
+            visit(key, value)?;
+        }
+        self.check_digest()
+    }
+}
+
+fn unreadable(error: CheckpointError) -> RestoreError {
+    RestoreError::new(error.to_string())
+}
+
+/// Pairs that are in memory.
+struct ListedPairs(std::vec::IntoIter<(Bytes, Bytes)>);
+
+impl CheckpointReader for ListedPairs {
+    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError> {
+        Ok(self.0.next())
+    }
+}

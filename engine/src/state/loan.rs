@@ -1,0 +1,85 @@
+//! Lends the state machine and the sessions to a job on another thread.
+//!
+//! The lender keeps the position, the history hash and the skipped slots. With them, it goes on
+//! serving status, read barriers and subscribers as of the last batch before the job.
+
+use std::sync::Arc;
+
+use quorate_replicator::{
+    Batch, CheckpointPairs, CheckpointReader, Outcomes, RestoreError, Router, StateMachine,
+};
+
+use super::GroupState;
+use crate::history::History;
+
+impl GroupState {
+    /// Returns whether a job has the machine and the sessions.
+    ///
+    /// Checks of frames pass meanwhile, and must be repeated. Lookups of frames must wait.
+    pub(crate) const fn is_lent(&self) -> bool {
+        self.lent_sessions.is_some()
+    }
+
+    /// See [`StateMachine::may_block`].
+    pub(crate) fn may_block(&self) -> bool {
+        self.machine.may_block()
+    }
+
+    /// See [`StateMachine::checkpoint_may_block`].
+    pub(crate) fn checkpoint_may_block(&self) -> bool {
+        self.machine.checkpoint_may_block()
+    }
+
+    /// Returns the state for a job. It has only the skipped slots that the job adds.
+    pub(crate) fn lend(&mut self) -> Box<Self> {
+        assert!(!self.is_lent(), "one job at a time");
+        let absent = Box::new(Absent(self.machine.router()));
+        let lender = Self {
+            protocol: self.protocol,
+            began: self.began.clone(),
+            timeline: self.timeline,
+            log_time: self.log_time,
+            bytes: self.bytes,
+            history: History::new(self.applied(), self.history.hash()),
+            accepted: self.accepted,
+            skips: std::mem::take(&mut self.skips),
+            stale_skips: self.stale_skips.as_ref().map(|_| Vec::new()),
+            lent_sessions: Some(self.sessions.len()),
+            ..Self::new(self.group, self.epoch, absent, self.sessions.limits())
+        };
+        Box::new(std::mem::replace(self, lender))
+    }
+
+    /// Continues with the state that a job has left.
+    pub(crate) fn take_back(&mut self, lent: Self) {
+        let lender = std::mem::replace(self, lent);
+        // `append` would take time for each of the lender's entries.
+        let added = std::mem::replace(&mut self.skips, lender.skips);
+        self.skips.extend(added);
+        if let Some(stale) = &mut self.stale_skips {
+            stale.extend(lender.stale_skips.into_iter().flatten());
+        }
+    }
+}
+
+/// Stands in for a machine that is lent. It accepts every frame, and has no deadline.
+#[derive(Debug)]
+struct Absent(Option<Arc<dyn Router>>);
+
+impl StateMachine for Absent {
+    fn apply(&mut self, _: &Batch<'_>, _: &mut Outcomes) {
+        unreachable!("a job has the machine")
+    }
+
+    fn begin_checkpoint(&mut self) -> CheckpointPairs {
+        unreachable!("a job has the machine")
+    }
+
+    fn restore(&mut self, _: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
+        unreachable!("a job has the machine")
+    }
+
+    fn router(&self) -> Option<Arc<dyn Router>> {
+        self.0.clone()
+    }
+}

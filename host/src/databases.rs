@@ -1,0 +1,76 @@
+//! Temporary copies of the databases that state machines own.
+//!
+//! The commands that replay a stopped node never write to its databases. They export each one, and
+//! work on a copy that they install from the export.
+
+use std::sync::Arc;
+
+use quorate_engine::{RecoveredCheckpoint, Stamp, Stores, catch_panic, install_export};
+use quorate_replicator::{Env, GroupId, OpenError, StateMachine};
+use quorate_storage::{CheckpointMode, CheckpointStore, DataMode, Group, RealDisk};
+
+use crate::scratch::Scratch;
+use crate::{HostConfig, files};
+
+/// Creates an empty state machine for a group.
+pub type MakeMachine<'a> = &'a dyn Fn(GroupId) -> Box<dyn StateMachine>;
+
+/// Opens the stores of a stopped node. The newest checkpoint of each group has its whole state.
+pub(crate) fn open_stopped(
+    driver: &str,
+    config: &HostConfig,
+    env: &Env,
+    make: MakeMachine<'_>,
+    mode: DataMode,
+) -> Result<Stores, OpenError> {
+    files::check(config)?;
+    let (mut first, mut machines) = (make(GroupId::new(0)), Vec::new());
+    let name = first.name();
+    if first.own_disk().is_some() {
+        machines.push(first);
+        machines.extend((1..config.all_groups()).map(GroupId::new).map(make));
+    }
+    let (mut stores, databases) = files::open(driver, config, env, name, &mut machines, mode)?;
+    let groups = (0..).map(Group::new).zip(&mut stores.groups);
+    for (((group, stored), database), mut machine) in groups.zip(databases).zip(machines) {
+        let own = &stored.checkpoints;
+        if database.awaits_install(own)? {
+            continue;
+        }
+        if mode != DataMode::ReadOnly {
+            // A copy of the directory then has the state, even without the databases.
+            database.export(&mut *machine, own, own)?;
+            continue;
+        }
+        // The file stays readable when its directory is gone.
+        let scratch = Scratch::new()?;
+        let (disk, cache) =
+            (Arc::new(RealDisk::new(scratch.as_ref())), config.checkpoint_cache_bytes);
+        let target = CheckpointStore::open(disk, group, CheckpointMode::Create, cache)
+            .map_err(|error| Scratch::failed(scratch.as_ref(), &error))?;
+        database.export(&mut *machine, own, &target)?;
+        stored.checkpoints = target;
+    }
+    Ok(stores)
+}
+
+/// Gives `machine` a temporary database if it needs one, with the content of `checkpoint`. Returns
+/// what remains to be restored.
+pub(crate) fn open_copy(
+    group: GroupId,
+    machine: &mut dyn StateMachine,
+    checkpoint: Option<RecoveredCheckpoint>,
+) -> Result<Option<RecoveredCheckpoint>, OpenError> {
+    let Some(database) = machine.own_disk() else { return Ok(checkpoint) };
+    let scratch = Scratch::new()?;
+    let path = scratch.as_ref().to_owned();
+    let opened = catch_panic(|| {
+        if !database.open(Box::new(scratch))?.is_empty() {
+            return Err("it is not empty; open the database in the directory that you get".into());
+        }
+        checkpoint
+            .map(|export| install_export(group, database, export, Stamp::default()))
+            .transpose()
+    });
+    opened.flatten().map_err(|problem| Scratch::failed(&path, &problem))
+}

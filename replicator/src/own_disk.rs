@@ -1,0 +1,64 @@
+//! What the host needs from a state machine that keeps its state in a database of its own.
+//!
+//! Applications implement `quorate::database::Database`, which documents the contract.
+
+use std::fmt::Debug;
+use std::io::{Read, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::{GroupId, Pair};
+
+/// The directory of a database. Dropping it may remove the directory.
+pub type Directory = Box<dyn AsRef<Path> + Send>;
+
+/// Writes the content that a database had at one moment. It runs on another thread than `apply`.
+pub type Export = Box<dyn FnOnce(&mut dyn Write) -> Result<(), String> + Send>;
+
+/// The database of a state machine. Every error says which step has failed.
+///
+/// *Records* are pairs of the host, which the database stores beside its own content. The host
+/// ignores the machine's `begin_checkpoint`, and passes no pairs of a snapshot to its `restore`.
+pub trait OwnDisk {
+    /// Opens the database, and returns its records. Keeps `directory` until the database is closed.
+    fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, String>;
+
+    /// Commits the batches since the last commit together with `records`. Fails if any of these
+    /// batches could not be applied; the host then discards their replies.
+    fn commit(&mut self, records: &[Pair]) -> Result<(), String>;
+
+    /// Makes all commits durable.
+    fn flush(&mut self) -> Result<(), String>;
+
+    /// Fixes the committed content.
+    fn snapshot(&mut self) -> Result<Export, String>;
+
+    /// Replaces the content and all records atomically.
+    fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), String>;
+
+    /// Returns whether equal contents give equal snapshots.
+    fn has_canonical_snapshots(&self) -> bool;
+
+    /// Returns the readers of this machine and its siblings.
+    fn readers(&self) -> Option<Arc<dyn Readers>>;
+}
+
+/// Answers queries from the databases of a node.
+pub trait Readers: Debug + Send + Sync + 'static {
+    /// Answers an encoded query, or returns `None` if the database is closed. Blocks on I/O.
+    fn answer(&self, group: GroupId, query: &[u8]) -> Option<Answer>;
+}
+
+/// The result of a query. The variant names are sent to clients, and must not change.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum Answer {
+    /// The encoded answer.
+    Encoded(Bytes),
+    /// The query cannot be decoded, or its answer is too large.
+    Invalid(String),
+    /// The database has returned an error.
+    Failed(String),
+}

@@ -1,0 +1,25 @@
+//! Replicates a database of your own, such as SQLite, redb or RocksDB.
+//!
+//! Implement [`Database`], open a node with a [`Machine`] of it, and use it through a [`Handle`] on
+//! a node or a client. The state is stored once, need not fit in memory, and is not read when the
+//! node starts. `docs/database.md` is the manual.
+
+mod contract;
+mod handle;
+mod machine;
+mod queries;
+mod wire;
+
+pub use contract::{Database, Result, Snapshot};
+pub use handle::Handle;
+#[doc(hidden)]
+pub use handle::Link;
+pub use machine::Machine;
+#[doc(hidden)]
+pub use queries::{LocalQueries, Queries};
+#[doc(no_inline)]
+pub use quorate_replicator::Pair;
+#[doc(no_inline)]
+pub use quorate_shard::state::Context;
+#[doc(hidden)]
+pub use wire::request;

@@ -1,0 +1,158 @@
+//! A state machine that works in jobs, with or without a database.
+//!
+//! With a database, the namespaces in memory are only a cache for the checkers. Each commit writes
+//! their changes to redb on the simulated disk, and a start reads them from there.
+
+use std::io::Read;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_conformance::database::{Redb, RedbQuery};
+use quorate_replicator::own_disk::{Directory, Export, OwnDisk, Readers};
+use quorate_replicator::{
+    Batch, CheckpointPairs, CheckpointReader, Frame, LogTime, Outcomes, Pair, RestoreError,
+    StateMachine,
+};
+use quorate_state::database::{Database as _, Result as DatabaseResult};
+use quorate_storage::SimDisk;
+
+use crate::workload::Workload;
+
+/// The directory of the only group's database.
+const DIRECTORY: &str = "database/g0";
+
+/// The file of that database.
+pub(crate) const DATABASE_FILE: &str = "database/g0/data";
+
+/// One commit in this many is durable without a flush, so that nodes resume between checkpoints.
+const DURABLE_INTERVAL: u32 = 5;
+
+#[derive(Debug)]
+pub(crate) struct BlockingMachine {
+    machine: Box<dyn StateMachine>,
+    /// Otherwise only checkpoints block, as those of a replicated type do.
+    always_blocks: bool,
+    /// `None` without a database.
+    disk: Option<SimDisk>,
+    database: Option<Redb>,
+    commits: u32,
+}
+
+impl BlockingMachine {
+    /// Wraps `machine` if the workload asks for that. `seed` is that of the node's start.
+    pub(crate) fn wrap(
+        machine: Box<dyn StateMachine>,
+        workload: Workload,
+        disk: &SimDisk,
+        seed: u64,
+    ) -> Box<dyn StateMachine> {
+        if !workload.has_jobs() {
+            return machine;
+        }
+        let disk = (workload == Workload::Database).then(|| disk.clone());
+        let always_blocks = !seed.is_multiple_of(4);
+        Box::new(Self { machine, always_blocks, disk, database: None, commits: 0 })
+    }
+
+    fn call<T>(&mut self, call: impl FnOnce(&mut Redb) -> DatabaseResult<T>) -> Result<T, String> {
+        call(self.database.as_mut().expect("the database is open")).map_err(|it| it.to_string())
+    }
+
+    /// Fills the namespaces from the database.
+    fn load(&mut self) -> Result<(), String> {
+        let pairs = self.call(|redb| Redb::query(&redb.reader()?, RedbQuery::default()))?;
+        if pairs.is_empty() {
+            return Ok(());
+        }
+        self.machine.restore(&mut Listed(pairs.into_iter())).map_err(|error| error.to_string())
+    }
+}
+
+impl StateMachine for BlockingMachine {
+    fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+        self.machine.apply(batch, outcomes);
+    }
+
+    fn knows(&self, frame: &Frame) -> Result<(), String> {
+        self.machine.knows(frame)
+    }
+
+    fn validate(&self, frame: &Frame) -> Result<(), String> {
+        self.machine.validate(frame)
+    }
+
+    fn next_deadline(&self) -> Option<LogTime> {
+        self.machine.next_deadline()
+    }
+
+    fn begin_checkpoint(&mut self) -> CheckpointPairs {
+        self.machine.begin_checkpoint()
+    }
+
+    fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
+        if self.disk.is_some() { Ok(()) } else { self.machine.restore(reader) }
+    }
+
+    fn name(&self) -> String {
+        self.machine.name()
+    }
+
+    fn may_block(&self) -> bool {
+        self.always_blocks
+    }
+
+    fn checkpoint_may_block(&self) -> bool {
+        true
+    }
+
+    fn own_disk(&mut self) -> Option<&mut dyn OwnDisk> {
+        self.disk.is_some().then_some(self)
+    }
+}
+
+impl OwnDisk for BlockingMachine {
+    fn open(&mut self, _: Directory) -> Result<Vec<(Bytes, Bytes)>, String> {
+        let disk = self.disk.as_ref().expect("the machine has a database");
+        self.database = Some(Redb::open_on(disk, DIRECTORY).map_err(|error| error.to_string())?);
+        self.load()?;
+        let records = self.call(Redb::records)?.into_iter();
+        Ok(records.map(|(key, value)| (key.into(), value.into())).collect())
+    }
+
+    fn commit(&mut self, records: &[Pair]) -> Result<(), String> {
+        let changes = self.machine.begin_checkpoint();
+        self.call(|redb| redb.change(changes).and_then(|()| redb.commit(records)))?;
+        self.commits += 1;
+        if self.commits.is_multiple_of(DURABLE_INTERVAL) { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> Result<(), String> {
+        self.call(Redb::flush)
+    }
+
+    fn snapshot(&mut self) -> Result<Export, String> {
+        let snapshot = self.call(Redb::snapshot)?;
+        Ok(Box::new(|writer| snapshot(writer).map_err(|error| error.to_string())))
+    }
+
+    fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), String> {
+        self.call(|redb| redb.install(snapshot, records))?;
+        self.load()
+    }
+
+    fn has_canonical_snapshots(&self) -> bool {
+        true
+    }
+
+    fn readers(&self) -> Option<Arc<dyn Readers>> {
+        None
+    }
+}
+
+struct Listed(std::vec::IntoIter<(Bytes, Bytes)>);
+
+impl CheckpointReader for Listed {
+    fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError> {
+        Ok(self.0.next())
+    }
+}
