@@ -789,6 +789,8 @@ impl<'a> Scenario<'a> {
                 {
                     self.is_ahead = true;
                 }
+                // The first job can fail before the subscriber resumes.
+                NodeEvent::Subscribed(Err(SubscribeError::Faulted { .. })) => {}
                 NodeEvent::Subscribed(Err(error)) => {
                     return violation(format!("the subscriber cannot resume: {error}"));
                 }

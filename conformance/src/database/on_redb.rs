@@ -124,7 +124,10 @@ impl Database for Redb {
     }
 
     fn flush(&mut self) -> Result<()> {
-        Ok(self.database.begin_write()?.commit()?)
+        let mut transaction = self.database.begin_write()?;
+        // After a failed sync, the page cache can show a commit whose pages the disk never got.
+        transaction.set_two_phase_commit(true);
+        Ok(transaction.commit()?)
     }
 
     fn records(&mut self) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {

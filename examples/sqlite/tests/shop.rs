@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use quorate_conformance::database::{SimDisk, database};
-use quorate_conformance::{DatabaseFactory, until};
+use quorate_conformance::{DatabaseFactory, until, until_async};
 use quorate_node::quorate::database::{Handle, Result};
-use quorate_node::quorate::{Client, ClientConfig, ShardKey};
+use quorate_node::quorate::{Client, ClientConfig, ShardKey, Status};
 use tokio::task::JoinSet;
 
 use shop::{Command, Shop};
@@ -57,7 +57,7 @@ impl DatabaseFactory for Factory {
     }
 
     fn queries(&self) -> Vec<String> {
-        vec!["SELECT *, hex(description) FROM items".into(), "SELECT * FROM orders".into()]
+        ["items", "orders"].map(|table| format!("SELECT * FROM {table} ORDER BY 1")).into()
     }
 }
 
@@ -252,7 +252,7 @@ async fn new_node_joins_under_load_although_it_is_killed_halfway() {
     let mib: u64 = env::var("QUORATE_TEST_STATE_MIB").map_or(50, |mib| mib.parse().unwrap());
     let (mut place, began) = (Place::cluster(), Instant::now());
     let report = |what: &str| println!("{:.1?}: {what}", began.elapsed());
-    let (_client, shop) = place.connect().await;
+    let (client, shop) = place.connect().await;
     let fill = (0..8).map(|first| (first, shop.clone())).map(|(first, shop)| async move {
         for item in (first..mib * 16).step_by(8) {
             let description = Some(format!("{item:7} ").repeat(8 << 10));
@@ -277,6 +277,11 @@ async fn new_node_joins_under_load_although_it_is_killed_halfway() {
     }
 
     let (load, named) = (Load::start(&shop).await, format!("n4={}", free_address()));
+    let is_trimmed = |(_, status): &(_, std::result::Result<Status, _>)| {
+        status.as_ref().is_ok_and(|status| status.groups[0].log_first > 1)
+    };
+    let statuses = || client.statuses(PATIENCE);
+    until_async("the logs are trimmed", PATIENCE, statuses, |all| all.iter().all(is_trimmed)).await;
     place.run(&format!("init-node {named} --authority cluster")).unwrap();
     place.start(4);
     let add = format!("--connect cluster/client/client.toml --within 1s member add {named}");
@@ -297,6 +302,4 @@ async fn new_node_joins_under_load_although_it_is_killed_halfway() {
     report("n4 votes");
     load.assert_each_order_once(&shop).await;
     place.assert_equal_tables(&shop).await;
-    let log = fs::read_to_string(place.path("log")).unwrap();
-    assert!(log.contains("snapshot"), "n4 has needed no snapshot");
 }
