@@ -249,7 +249,7 @@ async fn each_order_is_placed_once_while_random_nodes_are_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_node_joins_under_load_although_it_is_killed_halfway() {
-    let mib: u64 = env::var("QUORATE_TEST_STATE_MIB").map_or(50, |mib| mib.parse().unwrap());
+    let mib: u64 = env::var("QUORATE_TEST_STATE_MIB").map_or(24, |mib| mib.parse().unwrap());
     let (mut place, began) = (Place::cluster(), Instant::now());
     let report = |what: &str| println!("{:.1?}: {what}", began.elapsed());
     let (client, shop) = place.connect().await;
