@@ -24,7 +24,8 @@ const DIRECTORY: &str = "database/g0";
 /// The file of that database.
 pub(crate) const DATABASE_FILE: &str = "database/g0/data";
 
-/// One commit in this many is durable without a flush, so that nodes resume between checkpoints.
+/// In half of the starts, one commit in this many is durable without a flush, so that nodes resume
+/// between checkpoints.
 const DURABLE_INTERVAL: u32 = 5;
 
 #[derive(Debug)]
@@ -35,7 +36,8 @@ pub(crate) struct BlockingMachine {
     /// `None` without a database.
     disk: Option<SimDisk>,
     database: Option<Redb>,
-    commits: u32,
+    /// `None` if only flushes are durable.
+    commits: Option<u32>,
 }
 
 impl BlockingMachine {
@@ -51,7 +53,8 @@ impl BlockingMachine {
         }
         let disk = (workload == Workload::Database).then(|| disk.clone());
         let always_blocks = !seed.is_multiple_of(4);
-        Box::new(Self { machine, always_blocks, disk, database: None, commits: 0 })
+        let commits = (seed / 4).is_multiple_of(2).then_some(0);
+        Box::new(Self { machine, always_blocks, disk, database: None, commits })
     }
 
     fn call<T>(&mut self, call: impl FnOnce(&mut Redb) -> DatabaseResult<T>) -> Result<T, String> {
@@ -65,6 +68,14 @@ impl BlockingMachine {
             return Ok(());
         }
         self.machine.restore(&mut Listed(pairs.into_iter())).map_err(|error| error.to_string())
+    }
+}
+
+impl Drop for BlockingMachine {
+    fn drop(&mut self) {
+        if let Some(database) = self.database.take() {
+            database.kill();
+        }
     }
 }
 
@@ -122,8 +133,8 @@ impl OwnDisk for BlockingMachine {
     fn commit(&mut self, records: &[Pair]) -> Result<(), String> {
         let changes = self.machine.begin_checkpoint();
         self.call(|redb| redb.change(changes).and_then(|()| redb.commit(records)))?;
-        self.commits += 1;
-        if self.commits.is_multiple_of(DURABLE_INTERVAL) { self.flush() } else { Ok(()) }
+        self.commits = self.commits.map(|commits| (commits + 1) % DURABLE_INTERVAL);
+        if self.commits == Some(0) { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<(), String> {

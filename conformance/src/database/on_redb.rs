@@ -4,10 +4,11 @@ use std::fmt;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use quorate_state::database::{Context, Database, Pair, Result, Snapshot};
-use quorate_storage::{Disk, FileBackend, OpenMode, RealDisk};
+use quorate_storage::{Disk, DiskFile, FileBackend, OpenMode, RealDisk};
 use redb::{
     Durability, ReadableDatabase as _, ReadableTable as _, TableDefinition, WriteTransaction,
 };
@@ -25,6 +26,39 @@ pub struct Redb {
     /// Before the database, whose destructor would wait for it.
     transaction: Option<WriteTransaction>,
     database: Arc<redb::Database>,
+    is_killed: Arc<AtomicBool>,
+}
+
+/// A file that takes no more writes once its process is killed.
+#[derive(Debug)]
+struct Killable(Box<dyn DiskFile>, Arc<AtomicBool>);
+
+impl Killable {
+    fn writable(&self) -> io::Result<&dyn DiskFile> {
+        if self.1.load(Ordering::Relaxed) { Err(io::Error::other("killed")) } else { Ok(&*self.0) }
+    }
+}
+
+impl DiskFile for Killable {
+    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
+        self.0.read_at(offset, bytes)
+    }
+
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.writable()?.write_at(offset, bytes)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.writable()?.sync()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+
+    fn set_len(&self, bytes: u64) -> io::Result<()> {
+        self.writable()?.set_len(bytes)
+    }
 }
 
 /// A change of one key. The reply is the new length of its value.
@@ -50,10 +84,15 @@ impl Redb {
     pub fn open_on(disk: &dyn Disk, directory: &str) -> Result<Self> {
         let (path, draft) = (format!("{directory}/data"), format!("{directory}/draft"));
         let open = |file| {
-            let mut builder = redb::Builder::new();
+            let is_killed = Arc::default();
+            let backend = FileBackend::new(Box::new(Killable(file, Arc::clone(&is_killed))));
             let database =
-                builder.set_cache_size(CACHE_BYTES).create_with_backend(FileBackend::new(file));
-            database.map(|database| Self { transaction: None, database: Arc::new(database) })
+                redb::Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(backend);
+            database.map(|database| Self {
+                transaction: None,
+                database: Arc::new(database),
+                is_killed,
+            })
         };
         if !disk.list(directory)?.iter().any(|name| name == "data") {
             // redb cannot open a file whose creation was interrupted.
@@ -68,6 +107,11 @@ impl Redb {
         }
         disk.sync_dir(directory)?;
         Ok(open(disk.open(&path, OpenMode::Write)?)?)
+    }
+
+    /// Drops the database as a crash does. An ordinary drop makes all commits durable.
+    pub fn kill(self) {
+        self.is_killed.store(true, Ordering::Relaxed);
     }
 
     fn transaction(&mut self) -> Result<&mut WriteTransaction> {

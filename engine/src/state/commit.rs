@@ -47,11 +47,7 @@ impl GroupState {
 
     /// Returns a checkpoint that holds only the position, once the database has flushed it.
     pub(crate) fn flush(&mut self) -> Result<StateCheckpoint, String> {
-        let flush = |database: &mut dyn OwnDisk| {
-            planted!(TrimmedUnflushed, return Ok(()));
-            database.flush()
-        };
-        flush(self.database())?;
+        self.database().flush()?;
         Ok(self.position_checkpoint())
     }
 
