@@ -81,7 +81,8 @@ impl Exports {
     /// engine waits for its seal.
     pub(crate) fn begin(&mut self, now: Now, is_sealed: bool) -> bool {
         let is_awaited = is_sealed || !self.receivers.is_empty() || !self.backups.is_empty();
-        // A wish is stale once the export that it followed has expired.
+        // Once the stored export has expired, this checkpoint removes it. An earlier request for a
+        // seal does not cause another export.
         let is_expired = self.stored.is_some_and(|(_, until)| until <= now);
         let is_wanted = std::mem::take(&mut self.is_wanted) && !is_expired;
         self.is_running = (is_awaited || is_wanted) && self.paused_until() <= now;
