@@ -447,7 +447,8 @@ impl<'a> Scenario<'a> {
                 }
                 self.oracle.check_state(&node)?;
                 // With the local driver, every durable entry is decided and applied immediately.
-                if self.kind == Kind::Local && node.faulted().is_none() {
+                let has_database = self.settings.workload == Workload::Database;
+                if self.kind == Kind::Local && !(has_database && node.faulted().is_some()) {
                     self.oracle.replayed(&node.status())?;
                 }
                 node.subscribe(&self.cursor);
@@ -789,8 +790,9 @@ impl<'a> Scenario<'a> {
                 {
                     self.is_ahead = true;
                 }
-                // The first job can fail before the subscriber resumes.
-                NodeEvent::Subscribed(Err(SubscribeError::Faulted { .. })) => {}
+                // The first commit of a database can fail before the subscriber resumes.
+                NodeEvent::Subscribed(Err(SubscribeError::Faulted { .. }))
+                    if self.settings.workload == Workload::Database => {}
                 NodeEvent::Subscribed(Err(error)) => {
                     return violation(format!("the subscriber cannot resume: {error}"));
                 }
