@@ -156,6 +156,7 @@ impl Reads {
         let applied = state.applied();
         planted!(ReadAtApplied, applied = Index::MAX);
         let lacks_sessions = state.is_lent();
+        planted!(LookupDuringJob, lacks_sessions = false);
         let is_ready = |(index, reads): &mut (Index, ReadGroup)| {
             *index <= applied && !(lacks_sessions && reads.needs_sessions())
         };

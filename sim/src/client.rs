@@ -282,6 +282,11 @@ impl Client {
         serials.map(|serial| &self.open[serial]).find(|open| open.unknown).map(|open| open.frame.id)
     }
 
+    /// Returns whether the client has yet to settle the frame.
+    pub(crate) fn awaits(&self, id: FrameId) -> bool {
+        id.session == self.session() && self.open.contains_key(&id.serial)
+    }
+
     /// Handles the answer to a call.
     pub(crate) fn answered(
         &mut self,

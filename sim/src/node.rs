@@ -152,6 +152,8 @@ pub(crate) struct Node {
     is_unflushed: bool,
     /// Whether the node has stopped because its stored data is corrupt.
     found_corruption: bool,
+    /// Whether the state at the start was older than the checkpoint by which the log is trimmed.
+    pub(crate) began_behind_checkpoint: bool,
     /// A received snapshot that awaits installation, with the id that its sender assigned.
     staged: Option<(u128, Staged)>,
     /// The index of the staged snapshot that the engine has asked to install.
@@ -244,6 +246,7 @@ impl Node {
             Stores::open_with_databases(disk, Path::new("sim"), &identity, stores_config, owners)?;
         let Stores { directory, log, mut groups } = stores;
         let stored = groups.remove(0);
+        let checkpointed = stored.checkpoints.latest().map_or(0, |meta| meta.index);
         let mut checkpoint = match databases.pop() {
             Some(database) => {
                 let stamp = Stamp::new(&directory, log.reader().durable_lsn());
@@ -268,6 +271,9 @@ impl Node {
             checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
             log: recovered,
         };
+        // A checkpoint without metadata stands for a state that is lost.
+        let resumed = start.checkpoint.as_ref().filter(|stored| !stored.words.is_empty());
+        let began_behind_checkpoint = resumed.map_or(0, |stored| stored.index) < checkpointed;
         let mut core_config = CoreConfig::new(GROUP, node);
         core_config.checkpoint = CheckpointPolicy {
             log_bytes: settings.checkpoint_bytes,
@@ -305,6 +311,7 @@ impl Node {
             reclaims: settings.reclaims,
             is_unflushed: start_params.is_unflushed,
             found_corruption: false,
+            began_behind_checkpoint,
             staged: None,
             install: None,
             copies,

@@ -445,6 +445,9 @@ impl<'a> Scenario<'a> {
                 if let Some(index) = self.copies.lost_in(&node.copies) {
                     return violation(format!("index {index} was durable, but lost on restart"));
                 }
+                if node.began_behind_checkpoint {
+                    return violation("the database has lost commits that a checkpoint covers");
+                }
                 self.oracle.check_state(&node)?;
                 // With the local driver, every durable entry is decided and applied immediately.
                 let has_database = self.settings.workload == Workload::Database;
@@ -764,14 +767,18 @@ impl<'a> Scenario<'a> {
                         self.clients[client_index].answered(call, &answer)?;
                     }
                 }
-                NodeEvent::Decided(call, answer) => {
-                    if let (Some((client_index, id)), Ok(decision)) =
-                        (self.queries.remove(&call), answer)
-                    {
+                NodeEvent::Decided(call, answer) => match (self.queries.remove(&call), answer) {
+                    (Some((client_index, id)), Ok(decision)) => {
                         self.oracle.answered(id, &decision)?;
                         self.clients[client_index].learned(id, &decision);
                     }
-                }
+                    (Some((client_index, id)), Err(ReadError::Forgotten))
+                        if self.clients[client_index].awaits(id) =>
+                    {
+                        self.oracle.ended(id, self.settings.session_idle_ms, status.log_time)?;
+                    }
+                    _ => {}
+                },
                 NodeEvent::Read(_, answer) => self.check_read(answer)?,
                 NodeEvent::Subscribed(Ok(id)) => self.subscription = Some(id),
                 // A driver switch discards the earlier log.

@@ -47,7 +47,11 @@ impl GroupState {
 
     /// Returns a checkpoint that holds only the position, once the database has flushed it.
     pub(crate) fn flush(&mut self) -> Result<StateCheckpoint, String> {
-        self.database().flush()?;
+        let flush = |database: &mut dyn OwnDisk| {
+            planted!(TrimmedUnflushed, return Ok(()));
+            database.flush()
+        };
+        flush(self.database())?;
         Ok(self.position_checkpoint())
     }
 

@@ -139,8 +139,12 @@ bugs! {
         "a database commits commands without their sessions";
     SkipsNotCommitted, "skips-not-committed", LocalDatabase,
         "a database does not record which frames were repeats";
+    TrimmedUnflushed, "trimmed-unflushed", LocalDatabase,
+        "the log is trimmed beyond what the database has flushed";
     SessionsNotInstalled, "sessions-not-installed", Databases,
         "a database installs a snapshot without its sessions";
+    LookupDuringJob, "lookup-during-job", LocalDatabase,
+        "a node looks up a decision while a job has the sessions";
     SnapshotNotRequested, "snapshot-not-requested", Databases,
         "a node that has lost its database does not ask for a snapshot";
     // The Raft driver.
