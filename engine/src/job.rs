@@ -179,6 +179,7 @@ fn restore(
         state.restore(snapshot.stored()).map_err(|error| (FaultKind::Other, error.to_string()))
     });
     restored.map_err(|panic| (FaultKind::Panic, format!("panic during restore: {panic}")))??;
+    tracing::info!("{} has installed a snapshot at index {}", state.group(), state.applied());
     Ok(Done::Restored)
 }
 

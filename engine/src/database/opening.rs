@@ -116,6 +116,8 @@ impl OpenDatabase {
         stamp: Stamp,
     ) -> Result<Option<RecoveredCheckpoint>, OpenError> {
         let resumed = if self.awaits_install(store)? {
+            let group = self.group;
+            tracing::warn!("the database of {group} installs a snapshot before the node starts");
             let pin = store.pin().map_err(|error| self.unusable(error))?;
             let export = RecoveredCheckpoint::new(pin.expect("the store holds an export"));
             self.call(machine, |database| install_export(self.group, database, export, stamp))?

@@ -298,7 +298,8 @@ async fn new_node_joins_under_load_although_it_is_killed_halfway() {
         report(&format!("n4 is killed with {} MiB in `{name}`", bytes >> 20));
         place.start(4);
     }
-    until("n4 votes", PATIENCE, || is_added(&place), |added| added.is_ok()).await.unwrap();
+    let for_installs = PATIENCE + Duration::from_secs(mib / 4);
+    until("n4 votes", for_installs, || is_added(&place), |added| added.is_ok()).await.unwrap();
     report("n4 votes");
     load.assert_each_order_once(&shop).await;
     place.assert_equal_tables(&shop).await;

@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
 
 use rustix::io::Errno;
 use rustix::process::geteuid;
@@ -114,7 +115,7 @@ impl Disk for RealDisk {
         };
         let path = self.path(path);
         let file = options.open(&path).map_err(|error| self.explain(&path, error))?;
-        Ok(Box::new(RealFile { file }))
+        Ok(Box::new(RealFile(Some(file))))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -189,30 +190,54 @@ fn or_working_directory(path: &Path) -> &Path {
     if path.as_os_str().is_empty() { Path::new(".") } else { path }
 }
 
+/// The size above which a removed file is closed in the background.
+const SLOW_CLOSE_BYTES: u64 = 256 << 20;
+
+/// A file that is open until it is dropped.
 #[derive(Debug)]
-struct RealFile {
-    file: File,
+struct RealFile(Option<File>);
+
+impl RealFile {
+    const fn file(&self) -> &File {
+        self.0.as_ref().expect("only `drop` takes the file")
+    }
+
+    /// Closing a removed file frees its blocks, which takes seconds for gigabytes.
+    fn is_slow_to_close(&self) -> bool {
+        self.file().metadata().is_ok_and(|it| it.nlink() == 0 && it.len() > SLOW_CLOSE_BYTES)
+    }
+}
+
+impl Drop for RealFile {
+    fn drop(&mut self) {
+        // The last reader of a replaced checkpoint may be a task that also carries heartbeats.
+        if self.is_slow_to_close() {
+            let file = self.0.take();
+            // If no thread can be started, this thread closes the file.
+            let _ = thread::Builder::new().name("quorate-close".into()).spawn(|| drop(file));
+        }
+    }
 }
 
 impl DiskFile for RealFile {
     fn read_at(&self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(bytes, offset)
+        self.file().read_exact_at(bytes, offset)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, offset)
+        self.file().write_all_at(bytes, offset)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.file.sync_data()
+        self.file().sync_data()
     }
 
     fn len(&self) -> io::Result<u64> {
-        Ok(self.file.metadata()?.len())
+        Ok(self.file().metadata()?.len())
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.file.set_len(bytes)
+        self.file().set_len(bytes)
     }
 }
 
@@ -255,6 +280,18 @@ mod tests {
         fs::rename(&path, root.path().join("b")).unwrap();
         assert_eq!(disk.sync_dir("a").unwrap_err().kind(), io::ErrorKind::NotFound);
         assert_ne!(synced(), first);
+    }
+
+    #[test]
+    fn only_a_large_file_that_is_removed_is_slow_to_close() {
+        let named = tempfile::NamedTempFile::new().unwrap();
+        let file = RealFile(Some(named.reopen().unwrap()));
+        file.set_len(SLOW_CLOSE_BYTES + 1).unwrap();
+        assert!(!file.is_slow_to_close());
+        drop(named);
+        assert!(file.is_slow_to_close());
+        file.set_len(SLOW_CLOSE_BYTES).unwrap();
+        assert!(!file.is_slow_to_close());
     }
 
     #[test]
