@@ -538,6 +538,9 @@ impl<'t> Cluster<'t> {
                 machine.last_status = invariants::LastStatus::default();
                 machine.liveness = quorate_engine::Liveness::new(local);
                 machine.connect();
+                // A database may hold a commit that its process never learned of.
+                self.applied(machine_index)?;
+                self.machines[machine_index].delivered.clear();
                 self.report.starts += 1;
                 self.log_event(|it| format!("{} started", it.machines[machine_index].id));
                 self.plan(Duration::ZERO, Event::Alive { machine_index, incarnation });
@@ -644,7 +647,6 @@ impl<'t> Cluster<'t> {
             machine.copies = node.end(&machine.disk);
         }
         machine.subscription = None;
-        machine.delivered.clear();
         machine.wake = None;
         machine.paused_until = Duration::ZERO;
         (machine.syncing, machine.fetching, machine.applying) = (false, false, false);

@@ -116,7 +116,7 @@ impl Cluster<'_> {
     }
 
     /// Checks the delivered entries that a validator has now applied.
-    fn applied(&mut self, machine_index: usize) -> Checked {
+    pub(super) fn applied(&mut self, machine_index: usize) -> Checked {
         let machine = &mut self.machines[machine_index];
         let (id, applied) = match &machine.node {
             Some(node) => (machine.id, node.status().applied),
