@@ -13,7 +13,7 @@ use std::path::Path;
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::tls::{Authority, Subject, Validity};
 use quorate::{
-    Client, ClientConfig, ClusterId, Config, Node, NodeId, QuicConfig, RaftConfig, ShardKey,
+    Client, ClientConfig, ClusterId, Config, NetworkConfig, Node, NodeId, RaftConfig, ShardKey,
 };
 
 type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
@@ -88,7 +88,7 @@ fn free_addresses() -> Outcome<Vec<String>> {
 }
 
 fn node(dir: &Path, id: u64, addresses: &[String]) -> Outcome<Config> {
-    let mut quic = QuicConfig::listening(addresses[id as usize - 1].parse()?);
+    let mut quic = NetworkConfig::listening(addresses[id as usize - 1].parse()?);
     quic.authority_file = dir.join("authority.pem");
     quic.certificate_file = dir.join(format!("n{id}.pem"));
     quic.key_file = dir.join(format!("n{id}.key"));

@@ -263,14 +263,17 @@ impl Node<()> {
 }
 
 /// Checks `node.cluster` against the TLS certificate, or takes it from there if it is unset.
-#[cfg_attr(not(feature = "quic"), allow(unused_variables, reason = "only QUIC has a cluster id"))]
+#[cfg_attr(
+    not(feature = "quic"),
+    allow(unused_variables, reason = "only certificates have a cluster id")
+)]
 fn reconcile_cluster(config: &mut Config, transport: &Arc<dyn Transport>) -> Result<(), NodeError> {
     #[cfg(feature = "quic")]
-    if let Some(quic) = crate::quic::transport(transport) {
-        let certified = quic.status().subject.cluster();
+    if let Some(network) = crate::network::transport(transport) {
+        let certified = network.status().subject.cluster();
         let configured = config.node.cluster_id();
-        crate::quic::check_cluster(configured, certified)
-            .map_err(|problem| NodeError::Transport { kind: "quic".into(), problem })?;
+        crate::network::check_cluster(configured, certified)
+            .map_err(|problem| NodeError::Transport { kind: network.kind().into(), problem })?;
         if configured.is_none() {
             config.node.cluster = certified.to_string();
         }
@@ -315,7 +318,7 @@ async fn open_transport(
 ) -> Result<Option<Arc<dyn Transport>>, NodeError> {
     let kind = &config.transport.kind;
     let opening = {
-        let (table, location) = config.erased_table("transport", kind);
+        let (table, location) = config.erased_table("transport", config.transport_table());
         let params = OpenParams { directory: config.directory(), node, members };
         transports.prepare(kind, table, params).map_err(|problem| match location {
             Some(location) => config.problem_at(location.span(), problem.trim()),

@@ -21,6 +21,8 @@ use quorate_replicator::{NodeId, Registry};
 #[cfg(feature = "hosted")]
 pub use crate::drivers::SwitchReport;
 use crate::drivers::check_driver_names;
+#[cfg(feature = "quic")]
+use crate::network;
 pub use crate::services::{offline_shards, shards};
 use crate::{Config, ConfigError, Drivers, NodeError, Transports};
 
@@ -55,9 +57,11 @@ pub fn transports() -> Transports {
          the result to `NodeBuilder::transport`",
     );
     #[cfg(feature = "quic")]
-    let transports = transports.with(crate::quic::Quic);
+    let transports = transports
+        .with(network::Over::<quorate_transport_quic::Quic>::default())
+        .with(network::Over::<quorate_transport_tcp::Tcp>::default());
     #[cfg(not(feature = "quic"))]
-    let transports = transports.without("quic", missing("quic"));
+    let transports = transports.without("quic", missing("quic")).without("tcp", missing("quic"));
     transports
 }
 
@@ -73,7 +77,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     check_names(config)?;
     drivers().check(config)?;
     #[cfg(feature = "quic")]
-    quic(config)?;
+    ["quic", "tcp"].into_iter().try_for_each(|name| network_table(config, name).map(drop))?;
     Ok(())
 }
 
@@ -95,8 +99,11 @@ pub fn check_start(config: &Config) -> Result<(), NodeError> {
             Err(config.problem_with("node.founders", problem).into())
         }
         #[cfg(feature = "quic")]
-        "quic" => crate::quic::check(&quic(config)?, config.node.cluster_id(), node, &members)
-            .map_err(|problem| NodeError::Transport { kind: "quic".into(), problem }),
+        kind @ ("quic" | "tcp") => {
+            let (table, cluster) = (config.transport_table(), config.node.cluster_id());
+            network::check(table, &network(config)?, cluster, node, &members)
+                .map_err(|problem| NodeError::Transport { kind: kind.into(), problem })
+        }
         _ => Ok(()),
     }
 }
@@ -276,20 +283,31 @@ pub fn validator(
     Ok((setup, directory.join(&table.next_key_file)))
 }
 
-/// Returns `[transport.quic]` with its paths resolved, or the defaults if the table is absent.
+/// Returns the table that the network transport reads, with its paths resolved, or the defaults if
+/// there is none. Each of `quic` and `tcp` reads the table of the other if its own is absent.
 ///
 /// # Errors
 ///
 /// Returns the first problem in the table, with its location and the expected value.
 #[cfg(feature = "quic")]
-pub fn quic(config: &Config) -> Result<quorate_transport_quic::QuicConfig, ConfigError> {
-    use crate::TransportKind as _;
+pub fn network(config: &Config) -> Result<crate::NetworkConfig, ConfigError> {
+    network_table(config, if config.transport_table() == "tcp" { "tcp" } else { "quic" })
+}
 
-    let mut quic = config.parse_table("transport", "quic")?;
+/// Former name of [`network`](fn@network).
+#[deprecated(note = "renamed to `network`")]
+#[cfg(feature = "quic")]
+pub fn quic(config: &Config) -> Result<crate::NetworkConfig, ConfigError> {
+    network(config)
+}
+
+#[cfg(feature = "quic")]
+fn network_table(config: &Config, name: &str) -> Result<crate::NetworkConfig, ConfigError> {
+    let mut table = config.parse_table("transport", name)?;
     if let Some(directory) = config.directory() {
-        crate::quic::Quic::resolve(&mut quic, directory);
+        network::resolve(&mut table, directory);
     }
-    Ok(quic)
+    Ok(table)
 }
 
 /// Checks the common settings, and that this build knows every driver and transport they name.

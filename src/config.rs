@@ -213,6 +213,17 @@ impl Config {
         Some(Located::new(table, head))
     }
 
+    /// Returns the name of the table that the selected transport reads. The two network transports
+    /// have the same settings, so `transport.kind` alone switches between them.
+    pub(crate) fn transport_table(&self) -> &str {
+        let has = |name| self.erased_table("transport", name).0.is_some();
+        match self.transport.kind.as_str() {
+            "quic" if !has("quic") && has("tcp") => "tcp",
+            "tcp" if !has("tcp") && has("quic") => "quic",
+            kind => kind,
+        }
+    }
+
     /// Returns the table `[section.name]`, if present, and a handle that locates errors in it.
     pub(crate) fn erased_table(
         &self,

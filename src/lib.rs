@@ -44,7 +44,7 @@
 //! | feature | adds |
 //! |---|---|
 //! | `local` (default), `raft`, `quorum` | the driver of that name |
-//! | `quic` | the network transport, its TLS certificates, and `Client` |
+//! | `quic` | the transports `quic` and `tcp`, their TLS certificates, and `Client` |
 //! | `watch` (default), `audit`, `ndjson`, `testing` | the module of that name |
 //! | `json` | the JSON codec for typed events |
 //!
@@ -53,15 +53,15 @@
 //! | to | use |
 //! |---|---|
 //! | run a node | [`Node`], [`NodeBuilder`], [`Namespaces`], [`CloseReport`], [`builtin`] |
-//! | connect to a cluster | [`Client`], [`ClientConfig`], [`read_signing_key`], [`tls`] |
+//! | connect to a cluster | [`Client`], [`ClientConfig`], [`ClientTransport`], [`read_signing_key`], [`tls`] |
 //! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`], [`access`], [`moves`], [`ndjson`] |
 //! | propose | [`Replicator`], [`ReplicatorExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`], [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
 //! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`], [`Position`], [`LogTime`] |
 //! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`], [`AcceptedStream`], [`Subscription`], [`SubscriptionEnd`], [`Scope`], [`Cursor`] |
-//! | configure | [`Config`], [`ConfigBuilder`], [`Origin`], [`Explained`], [`Durability`], [`LocalConfig`], [`RaftConfig`], [`QuorumConfig`], [`QuicConfig`] |
+//! | configure | [`Config`], [`ConfigBuilder`], [`Origin`], [`Explained`], [`Durability`], [`LocalConfig`], [`RaftConfig`], [`QuorumConfig`], [`NetworkConfig`] |
 //! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`], [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`], [`HttpTls`] |
 //! | manage members | [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`], [`MemberChange`], [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |
-//! | observe | [`Status`], [`GroupStatus`], [`PeerStatus`], [`QuicStatus`], [`Health`], [`Role`], [`Voting`], [`Timeline`], [`TimelineId`], [`Problem`], [`ProblemKind`], [`Event`], [`EventStream`] |
+//! | observe | [`Status`], [`GroupStatus`], [`PeerStatus`], [`NetworkStatus`], [`Health`], [`Role`], [`Voting`], [`Timeline`], [`TimelineId`], [`Problem`], [`ProblemKind`], [`Event`], [`EventStream`] |
 //! | measure | [`Metrics`], [`GroupMetrics`], [`PeerMetrics`], [`BackupMetrics`], [`Stages`], [`Histogram`] |
 //! | verify decisions | [`Proof`], [`DecidedBatch`], [`audit`], [`certificate`] |
 //! | test | [`testing`], [`Clock`], [`MonotonicClock`] |
@@ -98,7 +98,8 @@
     not(feature = "quic"),
     doc = "[`Authorizer`]: #cargo-features\n[`Client`]: #cargo-features",
     doc = "[`ClientConfig`]: #cargo-features\n[`ClientError`]: #cargo-features",
-    doc = "[`QuicConfig`]: #cargo-features\n[`QuicStatus`]: #cargo-features",
+    doc = "[`ClientTransport`]: #cargo-features",
+    doc = "[`NetworkConfig`]: #cargo-features\n[`NetworkStatus`]: #cargo-features",
     doc = "[`read_signing_key`]: #cargo-features\n[`tls`]: #cargo-features"
 )]
 #![cfg_attr(
@@ -129,22 +130,32 @@ mod drivers;
 mod duration;
 mod error;
 mod leadership;
+#[cfg(feature = "quic")]
+mod network;
 mod node;
 mod problem_kind;
 mod problems;
-#[cfg(feature = "quic")]
-mod quic;
 mod services;
 mod transports;
 
 /// TLS certificates for nodes and clients, and the authority that issues them.
 #[cfg(feature = "quic")]
 pub mod tls {
-    pub use quorate_transport_quic::{
+    pub use quorate_transport_network::{
         Authority, CertificateInfo, CredentialError, Expiry, Identity, Issued, Secret, Subject,
         SubjectError, Validity,
     };
 }
+
+/// Former name of [`NetworkConfig`].
+#[deprecated(note = "renamed to `NetworkConfig`")]
+#[cfg(feature = "quic")]
+pub type QuicConfig = NetworkConfig;
+
+/// Former name of [`NetworkStatus`].
+#[deprecated(note = "renamed to `NetworkStatus`")]
+#[cfg(feature = "quic")]
+pub type QuicStatus = NetworkStatus;
 
 /// Former name of [`crate::tls`].
 #[deprecated(note = "renamed to `tls`")]
@@ -165,14 +176,14 @@ pub use error::NodeError;
 pub use leadership::{Leadership, LeadershipWatch};
 pub use node::{Namespaces, Node};
 pub use problem_kind::ProblemKind;
-#[cfg(feature = "quic")]
-pub use quic::QuicStatus;
 /// Signing keys, vote certificates, and their verification.
 #[cfg(feature = "audit")]
 #[doc(inline)]
 pub use quorate_certificate as certificate;
 #[cfg(feature = "quic")]
-pub use quorate_client::{Authorizer, Client, ClientConfig, ClientError, read_signing_key};
+pub use quorate_client::{
+    Authorizer, Client, ClientConfig, ClientError, ClientTransport, read_signing_key,
+};
 #[cfg(feature = "local")]
 pub use quorate_driver_local::LocalConfig;
 #[cfg(feature = "quorum")]
@@ -189,7 +200,7 @@ pub use quorate_shard::{self as shard, Kv, Shards, access, kv, moves};
 #[doc(inline)]
 pub use quorate_state::database;
 #[cfg(feature = "quic")]
-pub use quorate_transport_quic::QuicConfig;
+pub use quorate_transport_network::{NetworkConfig, NetworkStatus};
 #[cfg(feature = "watch")]
 #[doc(inline)]
 pub use quorate_watch as watch;

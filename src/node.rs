@@ -248,7 +248,7 @@ impl<S: ?Sized> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails if the node does not use the QUIC transport.
+    /// Fails if the node does not use a network transport.
     #[cfg(feature = "quic")]
     pub fn serve_clients(&self) -> Result<(), NodeError> {
         let replicator = Arc::clone(&self.replicator);
@@ -259,7 +259,7 @@ impl<S: ?Sized> Node<S> {
             None => Service::for_custom_machine(replicator)
                 .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries))),
         };
-        self.quic()?.serve_clients(Arc::new(service.problems(Arc::clone(&self.problems) as _)));
+        self.network()?.serve_clients(Arc::new(service.problems(Arc::clone(&self.problems) as _)));
         Ok(())
     }
 
@@ -369,35 +369,43 @@ impl<S: ?Sized> Node<S> {
     ///
     /// # Errors
     ///
-    /// Fails if the node does not use the QUIC transport, or the files do not contain a valid
+    /// Fails if the node does not use a network transport, or the files do not contain a valid
     /// identity for this node. The current identity then stays in use.
     #[cfg(feature = "quic")]
     pub fn reload_certificates(&self) -> Result<(), NodeError> {
-        let reloaded = self.quic()?.reload();
+        let network = self.network()?;
+        let reloaded = network.reload();
         let failure = reloaded.as_ref().err();
         let message = failure.map(|error| format!("cannot reload the TLS certificates: {error}"));
         self.report_problem(ProblemKind::CertificateReloadFailed, message);
         reloaded.map_err(|error| NodeError::Transport {
-            kind: "quic".into(),
+            kind: network.kind().into(),
             problem: error.to_string(),
         })
     }
 
-    /// Returns the QUIC transport's connections, refusals, and TLS certificate expiry times.
+    /// Returns the network transport's connections, refusals, and TLS certificate expiry times.
     ///
     /// # Errors
     ///
-    /// Fails if the node does not use the QUIC transport.
+    /// Fails if the node does not use a network transport.
     #[cfg(feature = "quic")]
-    pub fn quic_status(&self) -> Result<crate::quic::QuicStatus, NodeError> {
-        Ok(self.quic()?.status())
+    pub fn network_status(&self) -> Result<crate::NetworkStatus, NodeError> {
+        Ok(self.network()?.status())
+    }
+
+    /// Former name of [`Self::network_status`].
+    #[deprecated(note = "renamed to `network_status`")]
+    #[cfg(feature = "quic")]
+    pub fn quic_status(&self) -> Result<crate::NetworkStatus, NodeError> {
+        self.network_status()
     }
 
     #[cfg(feature = "quic")]
-    fn quic(&self) -> Result<Arc<quorate_transport_quic::QuicTransport>, NodeError> {
-        self.transport().and_then(crate::quic::transport).ok_or_else(|| NodeError::Transport {
+    fn network(&self) -> Result<Arc<crate::network::Network>, NodeError> {
+        self.transport().and_then(crate::network::transport).ok_or_else(|| NodeError::Transport {
             kind: "quic".into(),
-            problem: "not enabled on this node; set transport.kind = \"quic\"".into(),
+            problem: "not enabled on this node; set transport.kind = \"quic\", or \"tcp\"".into(),
         })
     }
 
@@ -445,8 +453,8 @@ impl<S: ?Sized> Drop for Node<S> {
     fn drop(&mut self) {
         // Break the reference cycle between client service, replicator and transport.
         #[cfg(feature = "quic")]
-        if let Ok(quic) = self.quic() {
-            quic.refuse_clients();
+        if let Ok(network) = self.network() {
+            network.refuse_clients();
         }
     }
 }

@@ -74,7 +74,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[derive(Debug)]
 pub(crate) struct Problems {
     pub(crate) replicator: Arc<dyn Replicator>,
-    #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only QUIC has certificates"))]
+    #[cfg_attr(
+        not(feature = "quic"),
+        allow(dead_code, reason = "only the network has certificates")
+    )]
     pub(crate) transport: Option<Arc<dyn Transport>>,
     /// `None` with a custom state machine.
     pub(crate) shards: Option<Shards>,
@@ -103,7 +106,7 @@ impl Problems {
     #[cfg(feature = "quic")]
     fn certificate(&self) -> Found {
         const DAYS_MIN: u64 = 30;
-        let expiry = crate::quic::transport(self.transport.as_ref()?)?.status().expiry;
+        let expiry = crate::network::transport(self.transport.as_ref()?)?.status().expiry;
         let owner = if expiry.certificate <= expiry.authority { "node" } else { "authority" };
         let left = expiry.left(SystemTime::now());
         let when = match left.as_secs() / (24 * 60 * 60) {

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use quorate_replicator::{ClusterId, NodeId, Transport};
 use quorate_transport_memory::MemoryHub;
-use quorate_transport_quic::{Authority, QuicConfig, QuicTransport, Subject, Validity};
+use quorate_transport_network::protocol::Protocol;
+use quorate_transport_network::{Authority, NetworkConfig, NetworkTransport, Subject, Validity};
 
 /// A kind of transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +18,8 @@ pub(crate) enum Network {
     Memory,
     /// QUIC with mutual TLS on the loopback interface.
     Quic,
+    /// The same over TCP.
+    Tcp,
 }
 
 impl fmt::Display for Network {
@@ -25,6 +28,7 @@ impl fmt::Display for Network {
             Self::None => "none",
             Self::Memory => "memory",
             Self::Quic => "quic",
+            Self::Tcp => "tcp",
         })
     }
 }
@@ -43,23 +47,30 @@ impl Network {
                 hub.expect(members.iter().copied());
                 members.iter().map(|&node| (node, hub.connect(node) as _)).collect()
             }
-            Self::Quic => quic(cluster, members),
+            Self::Quic => loopback::<quorate_transport_quic::Quic>(cluster, members),
+            Self::Tcp => loopback::<quorate_transport_tcp::Tcp>(cluster, members),
         }
     }
 }
 
-fn quic(cluster: ClusterId, members: &[NodeId]) -> BTreeMap<NodeId, Arc<dyn Transport>> {
+fn loopback<P: Protocol + Default>(
+    cluster: ClusterId,
+    members: &[NodeId],
+) -> BTreeMap<NodeId, Arc<dyn Transport>> {
     let authority = Authority::create("bench", Validity::days(1)).expect("a key can be generated");
     let bind = |&node: &NodeId| {
         let issued = authority.issue(&Subject::node(cluster, node), Validity::days(1));
         let identity = issued.and_then(|it| it.identity()).expect("a new TLS certificate is valid");
-        let config = QuicConfig::listening((Ipv4Addr::LOCALHOST, 0).into());
-        (node, QuicTransport::bind(identity, 1, config).expect("the loopback has a free port"))
+        let config = NetworkConfig::listening((Ipv4Addr::LOCALHOST, 0).into());
+        (
+            node,
+            NetworkTransport::<P>::bind(identity, 1, config).expect("the loopback has a free port"),
+        )
     };
     let transports: Vec<_> = members.iter().map(bind).collect();
     let peers: BTreeMap<_, _> =
         transports.iter().map(|(node, it)| (*node, it.local_addr().to_string())).collect();
-    let connect = |(node, transport): (NodeId, QuicTransport)| {
+    let connect = |(node, transport): (NodeId, NetworkTransport<P>)| {
         transport.set_peers(peers.clone());
         (node, Arc::new(transport) as _)
     };

@@ -31,12 +31,13 @@ use crate::common::raw_writer::RawWriter;
 use crate::table::{Row, Table};
 
 /// The systems, each of which is measured with both durabilities.
-const SYSTEMS: [(&str, Kind, Network, Machine); 7] = [
+const SYSTEMS: [(&str, Kind, Network, Machine); 8] = [
     ("local", Kind::Local, Network::None, Machine::Counter),
     ("local", Kind::Local, Network::None, Machine::Kv),
     ("local", Kind::Local, Network::None, Machine::Typed),
     ("raft", Kind::Raft, Network::Memory, Machine::Counter),
     ("raft", Kind::Raft, Network::Quic, Machine::Counter),
+    ("raft", Kind::Raft, Network::Tcp, Machine::Counter),
     ("quorum", Kind::Quorum(Scheme::Ed25519), Network::Memory, Machine::Counter),
     ("quorum", Kind::Quorum(Scheme::Ed25519), Network::Quic, Machine::Counter),
 ];

@@ -1,7 +1,7 @@
 //! Applies the access rules to the requests of a remote principal.
 //!
 //! ```text
-//!   QUIC lane ---+                 +-- AuthorizedReads ------> Applied
+//!   lane --------+                 +-- AuthorizedReads ------> Applied
 //!                +-- Authorizer ---+            Rights
 //!   HTTP route --+                 +-- AuthorizedReplicator --> Caller --> Replicator
 //! ```
@@ -27,7 +27,7 @@ pub(crate) use reads::{AuthorizedReads, Barrier};
 pub(crate) use replicator::AuthorizedReplicator;
 use rights::{Need, Rights, STATUS};
 
-/// A node as one principal may use it. The servers for QUIC and HTTP serve requests through it.
+/// A node as one principal may use it. The servers for lanes and HTTP serve requests through it.
 ///
 /// It does not authenticate: the caller vouches for the name of the principal.
 #[derive(Clone, Debug)]

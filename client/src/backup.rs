@@ -11,7 +11,7 @@ use quorate_replicator::{
     BackupChunk, BackupHead, BackupOrigin, BackupRequest, BackupSource, BackupSourceError,
     Replicator, Timeline,
 };
-use quorate_transport_quic::LaneSender;
+use quorate_transport_network::LaneSender;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 

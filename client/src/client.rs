@@ -12,7 +12,7 @@ use quorate_shard::moves::Moves;
 use quorate_shard::state::Replicated;
 use quorate_state::database::{self, Database};
 use quorate_state::{State, Types};
-use quorate_transport_quic::{Identity, QuicClient};
+use quorate_transport_network::Identity;
 use quorate_watch::{Watch, WatchError, WatchOptions};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
@@ -25,6 +25,7 @@ use crate::links::{Links, NoLink};
 use crate::remote::Remote;
 use crate::signing_key;
 use crate::timelines::Timelines;
+use crate::transport::Network;
 use crate::trust::Trust;
 
 /// The driver whose decisions have certificates. Compared with a node's status; must not change.
@@ -55,7 +56,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Client {
     config: ClientConfig,
-    quic: Arc<QuicClient>,
+    network: Arc<Network>,
     remote: Arc<Remote>,
     kv: Kv,
     locks: Locks,
@@ -91,7 +92,7 @@ impl Client {
     ///
     /// Dropping the future cancels the attempt.
     pub async fn connect_as(identity: Identity, config: ClientConfig) -> Result<Self, ClientError> {
-        quorate_transport_quic::check_runtime()
+        quorate_transport_network::check_runtime()
             .map_err(|error| ClientError::Runtime(error.to_string()))?;
         let genesis = config.genesis()?;
         if let Some(genesis) = &genesis
@@ -106,18 +107,19 @@ impl Client {
             return Err(ClientError::config(file.display(), problem));
         }
         let principal_key = signing_key::of_client(&config, &identity, genesis.as_ref())?;
-        let quic = QuicClient::new(identity, config.limits());
-        let quic = Arc::new(quic.map_err(|error| ClientError::Identity(error.to_string()))?);
+        let network = config.transport.dialler(identity, config.limits());
+        let network = network.map_err(|error| ClientError::Identity(error.to_string()))?;
         // A genesis identifies the history by itself, and its validators may lie about timelines.
         let timelines =
             if genesis.is_some() { Timelines::ignored() } else { Timelines::compared() };
-        let links = Links::start(Arc::clone(&quic), config.nodes.clone(), config.groups, timelines);
+        let links =
+            Links::start(Arc::clone(&network), config.nodes.clone(), config.groups, timelines);
         let link = links.current(Instant::now() + config.connect_within).await;
         let link = match link {
             Ok(link) => link,
             Err(no_link) => {
                 links.close();
-                quic.close().await;
+                network.close().await;
                 let NoLink::Unreachable(problem) = no_link else {
                     unreachable!("no other task can close the client yet");
                 };
@@ -127,22 +129,22 @@ impl Client {
         let Status { driver, .. } = link.status();
         if genesis.is_some() && driver != PROVING_DRIVER {
             links.close();
-            quic.close().await;
+            network.close().await;
             return Err(ClientError::ProvesNothing { node: link.node, driver });
         }
         let groups = links.groups().expect("a node is connected");
         let trust = genesis.map(|genesis| Trust::new(genesis, config.known_changes.clone()));
         let trust = trust.map(|trust| trust.with_principal_key(principal_key));
         let remote = |trust, marks_proposals| {
-            let (quic, links) = (Arc::clone(&quic), Arc::clone(&links));
-            Arc::new(Remote::new(quic, links, groups, trust, marks_proposals))
+            let (network, links) = (Arc::clone(&network), Arc::clone(&links));
+            Arc::new(Remote::new(network, links, groups, trust, marks_proposals))
         };
         // The node refuses frames without the mark, so no write of `kv` reaches such a machine.
         let unmarked = link.has_custom_machine.then(|| remote(None, false));
         let remote = remote(trust, link.has_custom_machine);
         if let Err(problem) = remote.find_known_changes(config.connect_within).await {
             remote.links().close();
-            quic.close().await;
+            network.close().await;
             return Err(ClientError::config("known_changes", problem));
         }
         let of_kv = unmarked.unwrap_or_else(|| Arc::clone(&remote));
@@ -156,7 +158,7 @@ impl Client {
             database =
                 Some(Arc::new(database::Link { session, queries: Arc::clone(&remote) as _ }));
         }
-        Ok(Self { config, quic, remote, kv, locks, event_store, database })
+        Ok(Self { config, network, remote, kv, locks, event_store, database })
     }
 
     /// Returns a replicator with the same contract as that of an embedded node.
@@ -248,9 +250,10 @@ impl Client {
     pub async fn statuses(&self, within: Duration) -> Vec<(NodeId, Result<Status, String>)> {
         let mut asked = JoinSet::new();
         for (node, address) in self.config.nodes.clone() {
-            let quic = Arc::clone(&self.quic);
+            let network = Arc::clone(&self.network);
             asked.spawn(async move {
-                let opening = Link::open(&quic, node, &address, broadcast::Sender::<Event>::new(1));
+                let opening =
+                    Link::open(&network, node, &address, broadcast::Sender::<Event>::new(1));
                 let started = Instant::now();
                 let status = match tokio::time::timeout(within, opening).await {
                     Ok(Ok(link)) => {
@@ -280,7 +283,7 @@ impl Client {
             let _ = database.session.close(CLOSE_TIMEOUT).await;
         }
         self.remote.links().close();
-        self.quic.close().await;
+        self.network.close().await;
     }
 }
 

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use quorate_certificate::{Genesis, Tip};
 use quorate_replicator::NodeId;
-use quorate_transport_quic::{Limits, peer_table};
+use quorate_transport_network::{Limits, peer_table};
 use serde::{Deserialize, Serialize};
 
 use crate::error::ClientError;
+use crate::transport::ClientTransport;
 
 /// A client's credentials and the addresses of the nodes.
 ///
@@ -60,6 +61,9 @@ pub struct ClientConfig {
     /// rejects all other nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub groups: Option<u32>,
+    /// The transport that the nodes use.
+    #[serde(skip_serializing_if = "ClientTransport::is_default")]
+    pub transport: ClientTransport,
     /// The `host:port` of each node, by node id. A subset is enough; other nodes are not contacted.
     #[serde(with = "peer_table")]
     pub nodes: BTreeMap<NodeId, String>,
@@ -82,6 +86,7 @@ impl Default for ClientConfig {
             signing_key_file: None,
             known_changes: Vec::new(),
             groups: None,
+            transport: ClientTransport::default(),
             nodes: BTreeMap::new(),
             connect_within: Duration::from_secs(5),
             silence: Duration::from_secs(1),

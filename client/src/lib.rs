@@ -1,4 +1,4 @@
-//! A client for remote clusters over QUIC, and the service that answers it on a node.
+//! A client for remote clusters over QUIC or TCP, and the service that answers it on a node.
 //!
 //! ```text
 //!   Kv, Session                                                        Replicator, Shards
@@ -52,6 +52,7 @@ mod service;
 mod signing_key;
 mod subscribe;
 mod timelines;
+mod transport;
 mod trust;
 mod watches;
 
@@ -62,3 +63,4 @@ pub use error::ClientError;
 pub use problem_source::ProblemSource;
 pub use service::Service;
 pub use signing_key::read_signing_key;
+pub use transport::ClientTransport;

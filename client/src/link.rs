@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_replicator::{Event, NodeId, Status, Timeline};
-use quorate_transport_quic::{ClientLink, Lane, LaneError, QuicClient};
+use quorate_transport_network::{ClientLink, Lane, LaneError};
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -14,6 +14,7 @@ use crate::call::Calls;
 use crate::decoder::decode_all;
 use crate::feed::Feed;
 use crate::protocol::{Notice, Request, TIMEOUT_MAX};
+use crate::transport::Network;
 
 /// Lanes reserved for calls, pages and notices. The rest are available for subscriptions.
 pub(crate) const RESERVED_LANES: usize = 3;
@@ -29,7 +30,7 @@ pub(crate) struct Link {
     /// Whether the node is recent enough to report timelines.
     pub(crate) knows_timelines: bool,
     pub(crate) has_custom_machine: bool,
-    quic: ClientLink,
+    connection: ClientLink,
     status: watch::Receiver<Status>,
     /// Set to the reason when a task of the link ends.
     lost: watch::Receiver<Option<String>>,
@@ -42,12 +43,12 @@ impl Link {
     ///
     /// Returns a message for the user if the connection fails or another node answers.
     pub(crate) async fn open(
-        quic: &QuicClient,
+        network: &Network,
         node: NodeId,
         address: &str,
         events: broadcast::Sender<Event>,
     ) -> Result<Arc<Self>, String> {
-        let link = quic.connect(address).await.map_err(|error| format!("{node}: {error}"))?;
+        let link = network.connect(address).await.map_err(|error| format!("{node}: {error}"))?;
         if link.node() != node {
             let found = link.node();
             link.close();
@@ -108,7 +109,7 @@ impl Link {
             pages,
             knows_timelines,
             has_custom_machine,
-            quic: link,
+            connection: link,
             status,
             lost,
         }))
@@ -162,17 +163,17 @@ impl Link {
 
     /// Returns whether the link is lost, even if its tasks have not noticed yet.
     pub(crate) fn is_lost(&self) -> bool {
-        self.quic.is_closed() || self.lost.borrow().is_some()
+        self.connection.is_closed() || self.lost.borrow().is_some()
     }
 
     /// Closes the link, which fails its pending calls.
     pub(crate) fn close(&self) {
-        self.quic.close();
+        self.connection.close();
     }
 
     /// Opens a lane for a subscription.
     pub(crate) async fn lane(&self) -> Result<Lane, LaneError> {
-        self.quic.open_lane().await
+        self.connection.open_lane().await
     }
 }
 

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use quorate_replicator::limits::GROUPS_MAX;
 use quorate_replicator::{Backoff, Event, Health, NodeId, Status, Timeline};
-use quorate_transport_quic::QuicClient;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::link::Link;
 use crate::timelines::Timelines;
+use crate::transport::Network;
 
 /// Delay before the client dials the next node in parallel. After the last node, the client waits
 /// this long before it falls back to a node that is not serving.
@@ -76,7 +76,7 @@ pub(crate) struct Links {
 impl Links {
     /// Spawns the task that connects and reconnects.
     pub(crate) fn start(
-        quic: Arc<QuicClient>,
+        network: Arc<Network>,
         nodes: BTreeMap<NodeId, String>,
         groups: Option<u32>,
         timelines: Timelines,
@@ -85,7 +85,7 @@ impl Links {
         let events = broadcast::Sender::new(EVENTS_MAX);
         let groups = Arc::new(groups.map_or_else(OnceLock::new, OnceLock::from));
         let distrusted = BTreeSet::new();
-        let dialler = Dialler { quic, nodes, distrusted, groups, timelines, events };
+        let dialler = Dialler { network, nodes, distrusted, groups, timelines, events };
         let links = Arc::new(Self {
             dialler: dialler.clone(),
             state: watch::Sender::new(ConnectionState::Connecting(
@@ -460,7 +460,7 @@ async fn outcome(
 /// Opens connections to nodes.
 #[derive(Clone, Debug)]
 struct Dialler {
-    quic: Arc<QuicClient>,
+    network: Arc<Network>,
     nodes: BTreeMap<NodeId, String>,
     /// Nodes that reported a frame as accepted but could not prove it.
     distrusted: BTreeSet<NodeId>,
@@ -527,7 +527,7 @@ impl Dialler {
     }
 
     async fn one(self, node: NodeId) -> Result<Arc<Link>, String> {
-        let opened = Link::open(&self.quic, node, &self.nodes[&node], self.events.clone());
+        let opened = Link::open(&self.network, node, &self.nodes[&node], self.events.clone());
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opened).await.unwrap_or_else(|_| {
             let (address, within) = (&self.nodes[&node], OPEN_TIMEOUT.as_secs());
             Err(format!("{node} at {address} sent no status within {within}s"))

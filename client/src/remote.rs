@@ -17,7 +17,6 @@ use quorate_replicator::{
     Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 use quorate_shard::kv::KvReadError;
-use quorate_transport_quic::QuicClient;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::broadcast::error::RecvError;
@@ -32,6 +31,7 @@ use crate::links::{ConnectionState, Links, NoLink};
 use crate::protocol::{self, Malformed, REQUEST_BYTES_MAX, Request};
 use crate::refusals::{Confirmer, FinalRefusal};
 use crate::subscribe;
+use crate::transport::Network;
 use crate::trust::{Decisions, Trust, VerifyError};
 
 /// Delay before a retry after a transient error.
@@ -46,7 +46,7 @@ const MEMBER_BATCHES_TIMEOUT: Duration = Duration::from_secs(5);
 /// A [`Replicator`] that calls a remote node, and fails over when that node is lost.
 #[derive(Debug)]
 pub(crate) struct Remote {
-    quic: Arc<QuicClient>,
+    network: Arc<Network>,
     links: Arc<Links>,
     /// The number of home groups.
     groups: u32,
@@ -117,7 +117,7 @@ impl Call {
 
 impl Remote {
     pub(crate) fn new(
-        quic: Arc<QuicClient>,
+        network: Arc<Network>,
         links: Arc<Links>,
         groups: u32,
         trust: Option<Trust>,
@@ -128,7 +128,7 @@ impl Remote {
         let runtime_probe = tokio::spawn(async move { probed.closed().await });
         let longer_history = Mutex::default();
         Self {
-            quic,
+            network,
             links,
             groups,
             trust,
@@ -672,7 +672,7 @@ impl Replicator for Remote {
 
     async fn close(&self) -> Result<(), CloseError> {
         self.links.close();
-        self.quic.close().await;
+        self.network.close().await;
         Ok(())
     }
 }

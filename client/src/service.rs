@@ -10,7 +10,7 @@ use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{Accepted, Cursor, Handler, HandlerError, Replicator, Scope, Status};
 use quorate_shard::Shards;
 use quorate_state::database::Queries;
-use quorate_transport_quic::{ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender};
+use quorate_transport_network::{ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::authorizer::Authorizer;
@@ -33,7 +33,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const BATCHES_AHEAD: usize = 8;
 
 /// Serves clients on one node. Pass it to
-/// [`QuicTransport::serve_clients`](quorate_transport_quic::QuicTransport::serve_clients).
+/// [`NetworkTransport::serve_clients`](quorate_transport_network::NetworkTransport::serve_clients).
 ///
 /// A client has the rights that the access rules give to the name in its TLS certificate. Without
 /// a rule, that is full access, including membership changes.

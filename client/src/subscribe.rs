@@ -11,7 +11,7 @@ use quorate_replicator::{
     SubscriptionEnd,
 };
 use quorate_shard::access::Denial;
-use quorate_transport_quic::LaneError;
+use quorate_transport_network::LaneError;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

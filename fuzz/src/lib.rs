@@ -29,6 +29,7 @@ mod quorum;
 mod raft;
 mod shard;
 mod snapshot;
+mod tcp;
 mod validators;
 
 use std::fmt;
@@ -79,6 +80,7 @@ pub const TARGETS: &[Target] = &[
         seeds: validators::seeds,
     },
     Target { name: "quic", fixed_bytes: 1 << 17, check: quic::check, seeds: quic::seeds },
+    Target { name: "tcp", fixed_bytes: 1 << 17, check: tcp::check, seeds: tcp::seeds },
     Target { name: "client", fixed_bytes: LISTS_BYTES, check: client::check, seeds: client::seeds },
     Target { name: "shard", fixed_bytes: LISTS_BYTES, check: shard::apply, seeds: shard::payloads },
     Target {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate::tls::Identity;
-use quorate::{Config, HttpConfig, HttpTls, ProblemKind, QuicConfig, builtin};
+use quorate::{Config, HttpConfig, HttpTls, NetworkConfig, ProblemKind, builtin};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -18,7 +18,7 @@ use crate::tokens::Tokens;
 #[derive(Default)]
 pub(crate) struct Credentials {
     /// The settings that name the files; `None` if the server does not authenticate.
-    sources: Option<(HttpConfig, QuicConfig)>,
+    sources: Option<(HttpConfig, NetworkConfig)>,
     /// The TLS side of the server, and the identity that lists the trusted authorities.
     tls: watch::Sender<Option<(TlsAcceptor, Identity)>>,
     tokens: watch::Sender<Tokens>,
@@ -26,7 +26,7 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     pub(crate) fn load(config: &Config) -> Result<Self, ServerError> {
-        let sources = Some((config.http.clone(), builtin::quic(config)?));
+        let sources = Some((config.http.clone(), builtin::network(config)?));
         let credentials = Self { sources, ..Self::default() };
         credentials.reload()?;
         Ok(credentials)
@@ -60,10 +60,10 @@ impl Credentials {
     }
 
     fn reload(&self) -> Result<(), ServerError> {
-        let Some((http, quic)) = &self.sources else { return Ok(()) };
+        let Some((http, network)) = &self.sources else { return Ok(()) };
         // An expired certificate must not keep an operator from revoking a token.
         let tokens = self.reload_tokens(http);
-        self.reload_tls(http, quic).and(tokens)
+        self.reload_tls(http, network).and(tokens)
     }
 
     fn reload_tokens(&self, http: &HttpConfig) -> Result<(), ServerError> {
@@ -73,11 +73,12 @@ impl Credentials {
         Ok(())
     }
 
-    fn reload_tls(&self, http: &HttpConfig, quic: &QuicConfig) -> Result<(), ServerError> {
+    fn reload_tls(&self, http: &HttpConfig, network: &NetworkConfig) -> Result<(), ServerError> {
         if http.tls != HttpTls::On {
             return Ok(());
         }
-        let node = Identity::load(&quic.authority_file, &quic.certificate_file, &quic.key_file)?;
+        let node =
+            Identity::load(&network.authority_file, &network.certificate_file, &network.key_file)?;
         let mut tls =
             node.https_config(if_set(&http.certificate_file).zip(if_set(&http.key_file)))?;
         tls.alpn_protocols = vec![b"http/1.1".into(), b"http/1.0".into()];

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate::shard::{ColdStatus, StateLimit};
-use quorate::{GroupStatus, Metrics, NodeId, PeerStatus, QuicStatus, Shards, Status};
+use quorate::{GroupStatus, Metrics, NetworkStatus, NodeId, PeerStatus, Shards, Status};
 
 use crate::served::Served;
 
@@ -13,7 +13,7 @@ pub(crate) struct Observation {
     pub(crate) status: Status,
     pub(crate) metrics: Metrics,
     /// `None` if the node has another transport, or none.
-    pub(crate) quic: Option<QuicStatus>,
+    pub(crate) network: Option<NetworkStatus>,
     pub(crate) state_limits: Vec<StateLimit>,
     /// `None` if the node has a custom state machine.
     pub(crate) namespaces: Option<usize>,
@@ -26,7 +26,7 @@ impl Observation {
         Self {
             status: node.status(),
             metrics: node.metrics(),
-            quic: node.quic_status().ok(),
+            network: node.network_status().ok(),
             state_limits: shards.map(Shards::state_limits).unwrap_or_default(),
             namespaces: shards.map(Shards::count),
             cold: shards.map(Shards::cold_status).unwrap_or_default(),
@@ -98,7 +98,7 @@ impl Observation {
         Self {
             status,
             metrics,
-            quic: None,
+            network: None,
             state_limits: Vec::new(),
             namespaces: Some(0),
             cold: ColdStatus::default(),

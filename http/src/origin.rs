@@ -21,7 +21,7 @@ pub(crate) struct AllowedHosts(Vec<String>);
 impl AllowedHosts {
     /// Returns `localhost`, the name at which peers reach the node, and `http.allowed_hosts`.
     pub(crate) fn of(config: &Config) -> Result<Self, ConfigError> {
-        let peers = builtin::quic(config)?.peers;
+        let peers = builtin::network(config)?.peers;
         let own = peers.get(&NodeId::new(config.node.id)).map(|address| without_port(address));
         let listed = config.http.allowed_hosts.iter().map(String::as_str);
         let names = listed.chain(own).chain(["localhost"]);

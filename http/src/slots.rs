@@ -3,7 +3,7 @@
 //! 1. Anonymous connections are counted apart, and a new one evicts the oldest of them. Idle
 //!    strangers thus lock no client out, and busy clients fail no health check.
 //! 2. A principal may use every free slot. When none is free, the principal with the most
-//!    connections loses one to a principal with fewer, as QUIC clients do.
+//!    connections loses one to a principal with fewer, as clients of the transport do.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

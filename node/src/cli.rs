@@ -265,11 +265,14 @@ Examples:
   quorate dev --nodes 3             three nodes, driver raft
   quorate dev kill-leader           measure a failover of the running cluster";
 
+/// The default transport.
+pub(crate) const QUIC: &str = "quic";
+
 const INIT_CLUSTER_HELP: &str = "\
 Example:
   quorate init-cluster --nodes n1=10.0.0.1:7410,n2=10.0.0.2:7410,n3=10.0.0.3:7410 --out cluster
 
-The default driver is raft. Peers and clients reach a node at HOST:PORT (UDP).
+The default driver is raft. Peers and clients reach a node at HOST:PORT: over UDP, or over TCP with --transport tcp.
 With --driver quorum, each node also gets a signing key and the genesis; tolerating one Byzantine \
 failure takes four nodes.";
 
@@ -616,6 +619,9 @@ pub(crate) struct InitClusterArgs {
     /// Driver quorum: rotate even a healthy proposer after this many heights [default: 1000]
     #[arg(long, value_name = "HEIGHTS")]
     pub(crate) rotate_every: Option<NonZeroU64>,
+    /// How nodes and clients connect
+    #[arg(long, value_name = "WORD", default_value = QUIC, value_parser = [QUIC, "tcp"])]
+    pub(crate) transport: String,
     /// Names of the clients; each gets its own directory
     #[arg(long, value_delimiter = ',', value_name = "NAME,..", default_value = "client")]
     pub(crate) clients: Vec<String>,

@@ -18,8 +18,8 @@ pub struct NodeConfig {
     pub id: u64,
     /// The cluster id, as 32 hexadecimal digits. Set it to refuse another cluster's data directory.
     ///
-    /// If empty, the id comes from the TLS certificate when using QUIC. Otherwise it comes from the
-    /// data directory, and a new directory gets a new id.
+    /// If empty, the id comes from the TLS certificate with a network transport. Otherwise it comes
+    /// from the data directory, and a new directory gets a new id.
     pub cluster: String,
     /// The ids of the cluster's founding members. Empty means this node alone.
     ///
@@ -123,7 +123,8 @@ pub struct TransportConfig {
     /// The name of the transport.
     ///
     /// - `none`: the node has no peers.
-    /// - `quic`: nodes connect over the network and authenticate with TLS certificates.
+    /// - `quic`: nodes connect over UDP, and authenticate with TLS certificates.
+    /// - `tcp`: the same over TCP.
     pub kind: String,
 }
 

@@ -34,7 +34,8 @@ impl DriverSettings for quorate_driver_quorum::QuorumConfig {
 }
 
 #[cfg(feature = "quic")]
-impl TransportSettings for quorate_transport_quic::QuicConfig {
+/// Selects `quic`. For TCP, set `transport.kind` to `tcp` afterwards.
+impl TransportSettings for crate::NetworkConfig {
     const KIND: &'static str = "quic";
 }
 

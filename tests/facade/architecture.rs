@@ -10,6 +10,8 @@ use cargo_metadata::{DependencyKind, MetadataCommand};
 /// Returns the workspace crates that `name` may depend on outside of tests. Add new crates here.
 fn allowed(name: &str) -> Option<Vec<&'static str>> {
     const LEAVES: [&str; 2] = ["quorate-replicator", "quorate-storage"];
+    const NETWORK: [&str; 3] =
+        ["quorate-transport-network", "quorate-transport-quic", "quorate-transport-tcp"];
     let mut allowed = Vec::new();
     match name {
         "quorate-replicator" | "quorate-storage" | "quorate-certificate" | "quorate-planted" => {}
@@ -39,7 +41,10 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "quorate-client" => {
             allowed.extend(["quorate-certificate", "quorate-replicator", "quorate-shard"]);
             allowed.extend(["quorate-events", "quorate-lock", "quorate-state", "quorate-watch"]);
-            allowed.push("quorate-transport-quic");
+            allowed.extend(NETWORK);
+        }
+        "quorate-transport-quic" | "quorate-transport-tcp" => {
+            allowed.extend(["quorate-replicator", "quorate-transport-network"]);
         }
         _ if name.starts_with("quorate-transport-") => allowed.push("quorate-replicator"),
         "quorate" => {
@@ -59,8 +64,8 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-driver-quorum",
                 "quorate-driver-raft",
                 "quorate-transport-memory",
-                "quorate-transport-quic",
             ]);
+            allowed.extend(NETWORK);
         }
         "quorate-json" => allowed.push("quorate"),
         "quorate-http" => allowed.extend(["quorate", "quorate-json"]),
@@ -101,8 +106,8 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-client",
                 "quorate-driver-quorum",
                 "quorate-driver-raft",
-                "quorate-transport-quic",
             ]);
+            allowed.extend(NETWORK);
         }
         // Programs as users write them.
         "quorate-example-sqlite" => allowed.push("quorate-node"),

@@ -27,6 +27,8 @@ fn former_facade_paths_resolve() {
         SubjectError, Validity,
     };
     use quorate::events::Past;
+    #[cfg(feature = "quic")]
+    use quorate::{QuicConfig, QuicStatus, builtin::quic};
 }
 
 #[test]
@@ -58,6 +60,8 @@ fn former_method_names_resolve() {
     let _ = quorate_transport_quic::CertificateInfo::is_late;
     #[cfg(feature = "quic")]
     let _ = quorate_transport_quic::QuicTransport::listens_on;
+    #[cfg(feature = "quic")]
+    let _ = quorate::Node::<()>::quic_status;
 }
 
 #[test]

@@ -24,7 +24,7 @@ const EXPORTED: [&str; 6] =
     ["src", "replicator/src", "shard/src", "services", "client/src", "backup/src"];
 
 /// The sources of which the facade exports only the items that it names.
-const PARTLY_EXPORTED: [&str; 3] = ["host/src", "transports/memory/src", "transports/quic/src"];
+const PARTLY_EXPORTED: [&str; 3] = ["host/src", "transports/memory/src", "transports/network/src"];
 
 /// Returns the text of all Rust files under `path`, without white space.
 fn source(path: &Path) -> String {

@@ -67,7 +67,7 @@ async fn client_learns_that_its_node_waits_to_be_added() {
     let (node, mut client) = outsider_and_client(dir.path(), &founder);
     let node = Node::open(node).await.unwrap();
     node.serve_clients().unwrap();
-    client.nodes.insert(NodeId::new(1), node.quic_status().unwrap().listens_on.to_string());
+    client.nodes.insert(NodeId::new(1), node.network_status().unwrap().listens_on.to_string());
     let client = Client::connect(client).await.unwrap();
 
     let shard = ShardKey::new("acme", "colours").unwrap();
@@ -96,7 +96,7 @@ async fn client_of_a_split_cluster_uses_only_the_newest_timeline() {
         }
         let node = Node::open(config).await.unwrap();
         node.serve_clients().unwrap();
-        client.nodes.insert(NodeId::new(id), node.quic_status().unwrap().listens_on.to_string());
+        client.nodes.insert(NodeId::new(id), node.network_status().unwrap().listens_on.to_string());
         halves.push(node);
     }
     let timelines: Vec<_> = halves.iter().map(|it| it.status().timeline().unwrap()).collect();

@@ -101,7 +101,7 @@ async fn clients_have_locks_and_an_event_store() {
     node.serve_clients().unwrap();
 
     let mut config = ClientConfig::default();
-    config.nodes.insert(NodeId::new(1), node.quic_status().unwrap().listens_on.to_string());
+    config.nodes.insert(NodeId::new(1), node.network_status().unwrap().listens_on.to_string());
     let identity = issue(&Subject::client(cluster, "test").unwrap()).identity().unwrap();
     let client = Client::connect_as(identity, config).await.unwrap();
     check_services(client.locks(), client.event_store()).await;

@@ -70,7 +70,7 @@ impl Cluster {
         let subject = Subject::client(CLUSTER, principal).unwrap();
         let issued = self.authority.issue(&subject, Validity::days(1)).unwrap();
         let mut config = ClientConfig::default();
-        let address = self.node.quic_status().unwrap().listens_on;
+        let address = self.node.network_status().unwrap().listens_on;
         config.nodes.insert(NodeId::new(1), address.to_string());
         config.connect_within = MINUTE;
         config.genesis_file = Some(self.dir.join("genesis.toml"));

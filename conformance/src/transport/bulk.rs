@@ -162,7 +162,8 @@ pub async fn bulk_resumes_after_interruptions<F: TransportFactory>(factory: &F) 
     let seed = fastrand::u64(..);
     let fixture = Fixture::open("bulk_resumes_after_interruptions", factory, 2).await;
     let mut random = fastrand::Rng::with_seed(seed);
-    let mut offsets: Vec<_> = (0..10).map(|_| random.u64(1..BODY_BYTES)).collect();
+    // A cut near the end could lose only the answer, and a second sink would finish the body again.
+    let mut offsets: Vec<_> = (0..10).map(|_| random.u64(1..BODY_BYTES / 2)).collect();
     offsets.sort_unstable();
     let store = Store::pausing(BODY_BYTES, &offsets);
     store.accept_at(&fixture, 1);

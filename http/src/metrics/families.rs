@@ -339,8 +339,8 @@ impl Scrape {
 
     fn network(&self, to: &mut Writer<'_>) -> fmt::Result {
         let observed = &self.observed;
-        let quic = observed.quic.as_ref();
-        let links = || quic.into_iter().flat_map(|quic| &quic.peers);
+        let network = observed.network.as_ref();
+        let links = || network.into_iter().flat_map(|network| &network.peers);
         let liveness = || {
             observed.peers().map(|peer| {
                 (
@@ -382,20 +382,20 @@ impl Scrape {
         to.gauges(
             "quorate_snapshot_transfers",
             "Snapshots that are being sent or received.",
-            if_known(quic.map(|quic| quic.transfers.len())),
+            if_known(network.map(|network| network.transfers.len())),
         )?;
         to.gauges(
             "quorate_client_connections",
-            "Clients that are connected over QUIC.",
-            if_known(quic.map(|quic| quic.clients.len())),
+            "Clients that are connected over QUIC or TCP.",
+            if_known(network.map(|network| network.clients.len())),
         )?;
         to.counters(
             "quorate_refused_connections",
-            "QUIC connections that were refused.",
-            if_known(quic.map(|quic| quic.refused)),
+            "Connections of nodes and clients that were refused.",
+            if_known(network.map(|network| network.refused)),
         )?;
-        let expiries = quic.into_iter().flat_map(|quic| {
-            [("node", quic.expiry.certificate), ("authority", quic.expiry.authority)]
+        let expiries = network.into_iter().flat_map(|network| {
+            [("node", network.expiry.certificate), ("authority", network.expiry.authority)]
         });
         to.gauges(
             "quorate_certificate_expiry_time_seconds",

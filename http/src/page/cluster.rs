@@ -27,7 +27,7 @@ pub(super) fn nodes(observed: &Observation, links: Option<Links<'_>>) -> Markup 
 }
 
 fn node(observed: &Observation, node: NodeId, links: Option<Links<'_>>) -> Markup {
-    let Observation { status, quic, .. } = observed;
+    let Observation { status, network, .. } = observed;
     let is_local = node == status.node;
     let (class, state) = match is_local {
         true if status.health == Health::Ready => ("good", "ready"),
@@ -35,7 +35,7 @@ fn node(observed: &Observation, node: NodeId, links: Option<Links<'_>>) -> Marku
         false if observed.is_alive(node) => ("good", "responds"),
         false => ("bad", "silent"),
     };
-    let link = quic.iter().flat_map(|quic| &quic.peers).find(|link| link.node == node);
+    let link = network.iter().flat_map(|network| &network.peers).find(|link| link.node == node);
     let url = links.zip(link).and_then(|(links, link)| links.url(&link.address));
     let views = status.groups.iter().flat_map(|group| &group.peers);
     let notes = views.filter(|peer| peer.node == node && !peer.note.is_empty());
@@ -54,9 +54,9 @@ fn node(observed: &Observation, node: NodeId, links: Option<Links<'_>>) -> Marku
                         dt { "round trip" } dd { (text::latency(round_trip.as_secs_f64())) }
                     }
                 }
-                @if is_local && let Some(quic) = quic {
-                    dt { "listens on" } dd { (quic.listens_on) }
-                    dt { "QUIC clients" } dd { (quic.clients.len()) }
+                @if is_local && let Some(network) = network {
+                    dt { "listens on" } dd { (network.listens_on) }
+                    dt { "clients" } dd { (network.clients.len()) }
                 }
                 dt { "lag" }
                 @match observed.lag_of(node) {

@@ -1,15 +1,15 @@
 //! The addresses of the other nodes' pages.
 //!
-//! Nodes know only each other's QUIC address. A link assumes that the HTTP port of every node is
-//! equally far from its QUIC port. That holds if all nodes use the same ports, and for `dev`. In
-//! the server of an application, it also assumes that all nodes use the same prefix.
+//! Nodes know only each other's transport address. A link assumes that the HTTP port of every node
+//! is equally far from its transport port. That holds if all nodes use the same ports, and for
+//! `dev`. In the server of an application, it also assumes that all nodes use the same prefix.
 
 use quorate::{HttpConfig, HttpTls};
 
 use crate::location::Location;
 use crate::observation::Observation;
 
-/// Derives the address of a peer's page from its QUIC address.
+/// Derives the address of a peer's page from its transport address.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Links<'a> {
     /// With its colon, or empty for that of the page.
@@ -19,7 +19,8 @@ pub(super) struct Links<'a> {
 }
 
 impl<'a> Links<'a> {
-    /// Returns `None` without QUIC, and behind a proxy, whose addresses the node does not know.
+    /// Returns `None` without a network transport, and behind a proxy, whose addresses the node
+    /// does not know.
     pub(super) fn new(
         config: &HttpConfig,
         mounted: Option<&'a Location>,
@@ -34,12 +35,12 @@ impl<'a> Links<'a> {
             Some(location) => ("", location.port?, &*location.path),
             None => (scheme, config.address()?.port(), "/"),
         };
-        let quic = observed.quic.as_ref()?.listens_on.port();
-        Some(Self { scheme, port_offset: i32::from(http) - i32::from(quic), path })
+        let network = observed.network.as_ref()?.listens_on.port();
+        Some(Self { scheme, port_offset: i32::from(http) - i32::from(network), path })
     }
 
-    pub(super) fn url(self, quic_address: &str) -> Option<String> {
-        let (host, port) = quic_address.rsplit_once(':')?;
+    pub(super) fn url(self, network_address: &str) -> Option<String> {
+        let (host, port) = network_address.rsplit_once(':')?;
         let port = u16::try_from(i32::from(port.parse::<u16>().ok()?) + self.port_offset).ok()?;
         Some(format!("{}//{host}:{port}{}", self.scheme, self.path))
     }

@@ -114,7 +114,7 @@ impl Timeline {
         for node in observed.peers() {
             let Some(now) = observed.metrics.peers.get(&node) else { continue };
             let before = before.get(&node).copied().unwrap_or_default();
-            let mut links = observed.quic.iter().flat_map(|quic| &quic.peers);
+            let mut links = observed.network.iter().flat_map(|network| &network.peers);
             let link = links.find(|link| link.node == node);
             let incarnation = link.and_then(|link| link.incarnation).or(before.incarnation);
             // The counter also reveals an outage that began and ended between two observations.

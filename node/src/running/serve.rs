@@ -17,7 +17,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use quorate::tls::CertificateInfo;
 use quorate::{
-    Config, EventStream, Health, NodeId, PeerState, Problem, QuicConfig, Status, builtin,
+    Config, EventStream, Health, NetworkConfig, NodeId, PeerState, Problem, Status, builtin,
 };
 use quorate_backup::Schedule;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -48,13 +48,13 @@ pub(crate) async fn run(
 ) -> Result<Exit, Failure> {
     let mut shutdown = ShutdownTrigger::new(arguments.until_stdin_ends)?;
     let mut reload = signal(SignalKind::hangup()).map_err(Failure::service)?;
-    let quic = match config.transport.kind.as_str() {
-        "quic" => builtin::quic(&config).map_err(Failure::usage)?,
+    let network_config = match config.transport.kind.as_str() {
+        "quic" | "tcp" => builtin::network(&config).map_err(Failure::usage)?,
         other => {
             return Err(Failure::usage(format!(
                 "transport.kind is {other}, so no client could reach the node; `quorate \
                  init-cluster` writes a configuration for `quorate serve`, or set transport.kind \
-                 to \"quic\""
+                 to \"quic\" or \"tcp\""
             )));
         }
     };
@@ -77,7 +77,7 @@ pub(crate) async fn run(
         _ = shutdown.next() => return Ok(Exit::Done),
     };
     let node = opened.any();
-    let network = node.serve_clients().and_then(|()| node.quic_status());
+    let network = node.serve_clients().and_then(|()| node.network_status());
     let network = match network {
         Ok(network) => network,
         Err(error) => return open::close(&node, Err(open::failure(error))).await,
@@ -108,7 +108,7 @@ pub(crate) async fn run(
         status_log.log(&format!("backs up to {} every {interval}", backups.url));
     }
     status_log.changed(&node);
-    check_certificates(&status_log, &quic);
+    check_certificates(&status_log, &network_config);
     supervisor::started();
 
     let mut events = Some(node.events());
@@ -122,7 +122,7 @@ pub(crate) async fn run(
                 break ("a failed task", Err(Failure::service(format!("a task failed: {cause}"))));
             }
             _ = reload.recv() => {
-                reload_certificates(&node, &status_log, &quic);
+                reload_certificates(&node, &status_log, &network_config);
                 if let Some(server) = &server {
                     reload_http(server, &status_log);
                 }
@@ -142,7 +142,7 @@ pub(crate) async fn run(
         }
         if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
             certificates_at = Instant::now();
-            check_certificates(&status_log, &quic);
+            check_certificates(&status_log, &network_config);
         }
     };
     supervisor::stopping();
@@ -155,11 +155,11 @@ pub(crate) async fn run(
     }
 }
 
-fn reload_certificates(node: &AnyNode, status_log: &StatusLog, quic: &QuicConfig) {
+fn reload_certificates(node: &AnyNode, status_log: &StatusLog, network: &NetworkConfig) {
     match node.reload_certificates() {
         Ok(()) => {
             status_log.log("reloaded its certificates; new connections use them");
-            check_certificates(status_log, quic);
+            check_certificates(status_log, network);
         }
         Err(problem) => status_log
             .log(&format!("failed to reload its certificates, and keeps the old ones: {problem}")),
@@ -319,9 +319,9 @@ fn leaders(status: &Status) -> Option<String> {
 }
 
 /// Warns when a certificate should be renewed.
-fn check_certificates(status_log: &StatusLog, quic: &QuicConfig) {
+fn check_certificates(status_log: &StatusLog, network: &NetworkConfig) {
     let now = SystemTime::now();
-    for file in [&quic.certificate_file, &quic.authority_file] {
+    for file in [&network.certificate_file, &network.authority_file] {
         // The next reload reports unreadable files.
         for info in CertificateInfo::read(file).into_iter().flatten() {
             if info.needs_renewal(now) {

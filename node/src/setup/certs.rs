@@ -128,8 +128,8 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
 fn configured(global: &Global) -> Result<Vec<PathBuf>, Failure> {
     Ok(match TargetSpec::of(global)? {
         TargetSpec::Local(config, _) => {
-            let quic = builtin::quic(&config).map_err(Failure::usage)?;
-            vec![quic.certificate_file, quic.authority_file]
+            let network = builtin::network(&config).map_err(Failure::usage)?;
+            vec![network.certificate_file, network.authority_file]
         }
         TargetSpec::Remote(client) => vec![client.certificate_file, client.authority_file],
     })

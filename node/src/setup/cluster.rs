@@ -26,6 +26,7 @@ use std::{fs, io};
 use quorate::{ClusterId, IdError, NodeId};
 use serde::Deserialize;
 
+use crate::cli::QUIC;
 use crate::exit::Failure;
 use crate::nodes::address::{Address, NodeAt};
 use crate::setup::founding::{Founding, GENESIS_FILE, QUORUM, read_genesis};
@@ -42,6 +43,7 @@ const AUTHORITY_FILE: &str = "authority.pem";
 pub(crate) struct Cluster {
     pub(crate) id: ClusterId,
     pub(crate) driver: String,
+    pub(crate) transport: String,
     pub(crate) founders: Vec<NodeId>,
     /// Consensus groups, the same for all nodes.
     pub(crate) groups: u32,
@@ -65,6 +67,7 @@ pub(crate) struct Cluster {
 struct ClusterFile {
     id: String,
     driver: String,
+    transport: Option<String>,
     founders: Vec<u64>,
     groups: u32,
     #[serde(default)]
@@ -89,6 +92,14 @@ impl Cluster {
         match &self.http_hosts[..] {
             [] => String::new(),
             hosts => format!("{key} = {hosts:?}\n"),
+        }
+    }
+
+    /// Returns the setting for the transport. Earlier releases refuse it, so QUIC is omitted.
+    fn transport_line(&self) -> String {
+        match self.transport.as_str() {
+            QUIC => String::new(),
+            other => format!("transport = {other:?}\n"),
         }
     }
 
@@ -122,6 +133,7 @@ impl Cluster {
         Ok(Self {
             id,
             driver: file.driver,
+            transport: file.transport.unwrap_or_else(|| QUIC.into()),
             founders: file.founders.into_iter().map(NodeId::new).collect(),
             groups: file.groups,
             added_groups: file.added_groups,
@@ -172,7 +184,7 @@ impl Cluster {
              id       = \"{}\"\n\
              driver   = \"{}\"\n\
              founders = {:?}\n\
-             groups   = {}\n{}{}\n\
+             groups   = {}\n{}{}{}\n\
              [nodes]\n",
             self.id,
             self.driver,
@@ -180,6 +192,7 @@ impl Cluster {
             self.groups,
             self.added_groups_line(),
             self.http_hosts_line("http_hosts"),
+            self.transport_line(),
         );
         for (node, address) in &self.nodes {
             writeln!(text, "{node} = \"{address}\"").expect("writing to a String cannot fail");

@@ -38,6 +38,7 @@ pub(crate) fn cluster(
         None => creation::describe(nodes, driver, choice)?,
     };
     cluster.http_hosts.clone_from(&arguments.http_hosts);
+    cluster.transport.clone_from(&arguments.transport);
     check_clients(clients)?;
     creation::create(&cluster, out, clients, *validity_days)?;
     match driver {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate::{ClientConfig, Config, QuicConfig, builtin};
+use quorate::{ClientConfig, Config, NetworkConfig, builtin};
 use serde_json::{Value, json};
 
 use crate::common::TestDir;
@@ -239,7 +239,7 @@ fn denotes(text: &str, value: &Value) -> bool {
 #[test]
 fn config_page_has_the_defaults_of_node_transport_and_client() {
     let mut defaults = json!(Config::default());
-    defaults["transport"]["quic"] = json!(QuicConfig::default());
+    defaults["transport"]["quic"] = json!(NetworkConfig::default());
     defaults["client"] = json!(ClientConfig::default());
     for (key, text) in documented_settings() {
         if let Some(value) = defaults.pointer(&format!("/{}", key.replace('.', "/"))) {

@@ -40,6 +40,7 @@ mod status;
 #[cfg(target_os = "linux")]
 mod terminal;
 #[cfg(feature = "http")]
+mod transport;
 mod tutorial;
 mod txn;
 #[cfg(feature = "http")]

@@ -321,6 +321,7 @@ fn mistakes_in_files_are_reported_at_startup() {
         "no node answered within 5s",
         &cluster.addresses[0],
     );
+    assert!(alone.err.contains("the transport \"tcp\""), "{}", alone.err);
     mistakes.finish(20);
 }
 

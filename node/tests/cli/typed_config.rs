@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::kv::PutOptions;
-use quorate::{Config, HttpTls, Node, NodeId, QuicConfig, QuorumConfig, RaftConfig, ShardKey};
+use quorate::{Config, HttpTls, NetworkConfig, Node, NodeId, QuorumConfig, RaftConfig, ShardKey};
 use quorate_node::quorate_http::Listener;
 
 use crate::common::process::{Cluster, PATIENCE};
@@ -18,7 +18,7 @@ fn configure(cluster: &Cluster, id: u64, driver: &str) -> Config {
     config.log.segment_bytes = 8 << 20;
     (config.http.listen, config.http.tls) = ("127.0.0.1:0".into(), HttpTls::Off);
 
-    let mut quic = QuicConfig::listening(cluster.addresses[id as usize - 1].parse().unwrap());
+    let mut quic = NetworkConfig::listening(cluster.addresses[id as usize - 1].parse().unwrap());
     quic.authority_file = file("authority.pem");
     (quic.certificate_file, quic.key_file) = (file("node.pem"), file("node.key"));
     quic.peers = (1..).map(NodeId::new).zip(cluster.addresses.clone()).collect();
@@ -74,10 +74,10 @@ async fn typed_table_hides_that_of_the_file_and_is_checked() {
     let opened = Node::open(config.clone()).await.unwrap_err().to_string();
     assert!(opened.contains("batches_in_flight = 65"), "{opened}");
 
-    let mut quic = QuicConfig::default();
+    let mut quic = NetworkConfig::default();
     quic.peers.insert(NodeId::new(2), "no-port".into());
     config.set_transport(&quic).unwrap();
-    let problem = quorate::builtin::quic(&config).unwrap_err().to_string();
+    let problem = quorate::builtin::network(&config).unwrap_err().to_string();
     assert!(problem.contains("transport.quic") && problem.contains("no-port"), "{problem}");
 
     raft.catch_up_bytes = u64::MAX;

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
-use std::net::UdpSocket;
+use std::net::{TcpListener, UdpSocket};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -320,7 +320,7 @@ impl Cluster {
 pub(crate) fn free_addresses(count: usize) -> Vec<String> {
     static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| fastrand::u16(10_000..30_000).into());
     std::iter::repeat_with(|| format!("127.0.0.1:{}", NEXT.fetch_add(1, Ordering::Relaxed)))
-        .filter(|address| UdpSocket::bind(address).is_ok())
+        .filter(|address| UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok())
         .take(count)
         .collect()
 }

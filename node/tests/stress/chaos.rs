@@ -104,6 +104,11 @@ fn kills_and_pauses_lose_nothing_and_do_nothing_twice() {
 }
 
 #[test]
+fn kills_and_pauses_over_tcp_lose_nothing_and_do_nothing_twice() {
+    kills_and_pauses(Cluster::with(3, "raft", &["--transport", "tcp"]));
+}
+
+#[test]
 fn kills_and_pauses_of_validators_lose_nothing_and_do_nothing_twice() {
     kills_and_pauses(Cluster::new(4, "quorum"));
 }

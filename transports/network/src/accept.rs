@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use quinn::{Connecting, Connection, ConnectionError, Endpoint, SendStream};
 use quorate_replicator::NodeId;
 use tokio::sync::oneshot;
 
@@ -20,22 +19,23 @@ use crate::hello::{ClientHello, Hello, greeted};
 use crate::link::serve;
 use crate::node::{Node, proved};
 use crate::peer::{Link, Peer};
+use crate::protocol::{Connection, ConnectionError, Endpoint, Pending, Remote, SendStream};
 use crate::serve_clients::{self, ClientGuard};
 use crate::{Clients, Subject};
 
+/// A TLS handshake in progress.
+type Connecting = Pending<Result<Arc<dyn Connection>, ConnectionError>>;
+
 /// Accepts or refuses incoming connections until the node closes.
-pub(crate) async fn accept(node: Arc<Node>, endpoint: Endpoint) {
+pub(crate) async fn accept(node: Arc<Node>, endpoint: Arc<dyn Endpoint>) {
     // Each sender notifies a handshake that it has been displaced.
     let mut displace_senders = HashMap::<u64, oneshot::Sender<()>>::new();
     while let Some(incoming) = endpoint.accept().await {
         let from = incoming.remote_address();
-        let proved = incoming.remote_address_validated();
+        let proved = incoming.is_validated();
         let decision = node.admission().decide(node.now(), from.ip(), proved);
         match decision {
-            AdmissionDecision::Retry => {
-                // A retry fails only for a validated address, and this address is not validated.
-                let _ = incoming.retry();
-            }
+            AdmissionDecision::Retry => incoming.retry(),
             AdmissionDecision::Refuse(reason) => {
                 node.refuse(from, &reason);
                 incoming.refuse();
@@ -52,14 +52,7 @@ pub(crate) async fn accept(node: Arc<Node>, endpoint: Endpoint) {
                 displace_senders.insert(number, displace);
                 let handshake =
                     Handshake { node: Arc::clone(&node), from, number, displaced, greeted: false };
-                match incoming.accept() {
-                    Ok(connecting) => {
-                        node.spawn(greet(Arc::clone(&node), connecting, handshake));
-                    }
-                    Err(error) => {
-                        node.refuse(from, &explain::lost("the dialler", &error));
-                    }
-                }
+                node.spawn(greet(Arc::clone(&node), incoming.accept(), handshake));
             }
         }
     }
@@ -101,8 +94,8 @@ async fn greet(node: Arc<Node>, connecting: Connecting, mut handshake: Handshake
         Ok(Ok(Admitted { remote, mut send, hello })) => {
             // The connection is now registered, so it must be served even if this write times out.
             // If the write fails, the connection is lost, and `serve` detects that.
-            let _ = tokio::time::timeout(within, send.write_chunk(hello)).await;
-            let _ = send.finish();
+            let _ = tokio::time::timeout(within, send.write_all(&mut [hello])).await;
+            send.finish();
             match remote {
                 RemoteKind::Peer(peer, link) => serve(&node, &peer, link).await,
                 RemoteKind::Client(guard) => serve_clients::serve(guard).await,
@@ -118,7 +111,7 @@ async fn greet(node: Arc<Node>, connecting: Connecting, mut handshake: Handshake
 /// A registered connection that still awaits this node's hello.
 struct Admitted {
     remote: RemoteKind,
-    send: SendStream,
+    send: Box<dyn SendStream>,
     hello: Bytes,
 }
 
@@ -129,13 +122,13 @@ enum RemoteKind {
 }
 
 /// Closes the connection, and returns the reason for the caller to report.
-fn reject(connection: &Connection, code: CloseCode, reason: String) -> Option<String> {
-    close(connection, code, &reason);
+fn reject(connection: &Arc<dyn Connection>, code: CloseCode, reason: String) -> Option<String> {
+    close(&**connection, code, &reason);
     Some(reason)
 }
 
 /// Handles a missing or invalid hello. Returns the reason to report, if any.
-fn hello_failed(connection: &Connection, who: &str, error: StreamError) -> Option<String> {
+fn hello_failed(connection: &Arc<dyn Connection>, who: &str, error: StreamError) -> Option<String> {
     match error {
         StreamError::Lost(error) => lost(who, &error),
         other => {
@@ -153,7 +146,7 @@ fn lost(who: &str, error: &ConnectionError) -> Option<String> {
 async fn admit(node: &Arc<Node>, connecting: Connecting) -> Result<Admitted, Option<String>> {
     let connection = connecting.await.map_err(|error| lost("the dialler", &error))?;
     let away = |code, reason| reject(&connection, code, reason);
-    let certified = proved(&connection).map_err(|reason| away(CloseCode::Greeting, reason))?;
+    let certified = proved(&*connection).map_err(|reason| away(CloseCode::Greeting, reason))?;
     match &certified.subject {
         Subject::Node { node: id, .. } => {
             let peer = member(node, *id).map_err(|reason| away(CloseCode::NotAPeer, reason))?;
@@ -186,7 +179,7 @@ fn member(node: &Node, id: NodeId) -> Result<Arc<Peer>, String> {
 
 async fn greet_client(
     node: &Arc<Node>,
-    connection: &Connection,
+    connection: &Arc<dyn Connection>,
     name: &str,
     not_after: SystemTime,
     clients: Arc<dyn Clients>,
@@ -208,13 +201,13 @@ async fn greet_client(
         .map_err(|reason| reject(connection, CloseCode::Greeting, reason))?;
     let guard = serve_clients::register(node, connection, name, not_after, clients)
         .map_err(|reason| reject(connection, CloseCode::Full, reason))?;
-    node.limits.open_to_client(connection);
+    connection.admit(Remote::Client, &node.limits);
     Ok(Admitted { remote: RemoteKind::Client(guard), send, hello: node.welcome().encode() })
 }
 
 async fn greet_peer(
     node: &Arc<Node>,
-    connection: &Connection,
+    connection: &Arc<dyn Connection>,
     peer: &Arc<Peer>,
     certified: &Certified,
 ) -> Result<Admitted, Option<String>> {
@@ -236,12 +229,16 @@ async fn greet_peer(
     let (generation, attempt) = match greeted {
         (HelloOutcome::Accept(number), attempt) => (number, attempt),
         (HelloOutcome::Crossed, _) => {
-            close(connection, CloseCode::Crossed, "both nodes dialled, and this one has priority");
+            close(
+                &**connection,
+                CloseCode::Crossed,
+                "both nodes dialled, and this one has priority",
+            );
             return Err(None);
         }
         (HelloOutcome::Late, _) => {
             tracing::debug!(node = %node.id, "{id} is already connected");
-            close(connection, CloseCode::Stale, &format!("{id} is already connected"));
+            close(&**connection, CloseCode::Stale, &format!("{id} is already connected"));
             return Err(None);
         }
         (HelloOutcome::Stale(reason), _) => {
@@ -249,12 +246,12 @@ async fn greet_peer(
         }
     };
     let link = Link {
-        connection: connection.clone(),
+        connection: Arc::clone(connection),
         generation,
         incarnation: theirs.incarnation,
         not_after: certified.not_after,
     };
     let hello = node.hello(id, attempt).encode();
-    node.limits.open(connection);
+    connection.admit(Remote::Peer, &node.limits);
     Ok(Admitted { remote: RemoteKind::Peer(Arc::clone(peer), Arc::new(link)), send, hello })
 }

@@ -13,7 +13,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quinn::SendStream;
 use quorate_replicator::{BulkSink, Inbound, NodeId};
 use tokio::sync::{OwnedMutexGuard, OwnedSemaphorePermit, oneshot};
 
@@ -21,6 +20,7 @@ use crate::body_locks::Body;
 use crate::codec::{FrameError, Kind};
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::node::{Node, TransferGuard};
+use crate::protocol::SendStream;
 use crate::status::{Direction, Progress};
 use crate::wire;
 
@@ -59,7 +59,7 @@ pub(crate) async fn receive(
     node: &Arc<Node>,
     from: NodeId,
     inbound: &Arc<dyn Inbound>,
-    send: SendStream,
+    send: Box<dyn SendStream>,
     frames: FrameStream,
 ) -> Result<(), StreamError> {
     // The sender cancels a transfer by stopping the stream. This drops the sink, even mid-write.
@@ -67,7 +67,7 @@ pub(crate) async fn receive(
     tokio::select! {
         biased;
         result = take(node, from, inbound, send, frames) => result,
-        _ = stopped => Err(StreamError::GivenUp),
+        () = stopped => Err(StreamError::GivenUp),
     }
 }
 
@@ -75,7 +75,7 @@ async fn take(
     node: &Arc<Node>,
     from: NodeId,
     inbound: &Arc<dyn Inbound>,
-    mut send: SendStream,
+    mut send: Box<dyn SendStream>,
     mut frames: FrameStream,
 ) -> Result<(), StreamError> {
     let offer = wire::read_offer(frames.expect().await?.expect(Kind::BulkOffer)?)?;
@@ -119,7 +119,7 @@ async fn take(
     match finish(node, sink, turn, transfer).await {
         Ok(()) => {
             write(&mut send, crate::codec::frame(Kind::BulkDone, &[])).await?;
-            let _ = send.finish();
+            send.finish();
             Ok(())
         }
         Err(reason) => refuse(send, &reason).await,
@@ -144,15 +144,12 @@ async fn finish(
     result.await.unwrap_or_else(|_| Err("the receiver is shutting down".into()))
 }
 
-async fn refuse(mut send: SendStream, reason: &str) -> Result<(), StreamError> {
+async fn refuse(mut send: Box<dyn SendStream>, reason: &str) -> Result<(), StreamError> {
     write(&mut send, wire::refuse(reason)).await?;
-    let _ = send.finish();
+    send.finish();
     Ok(())
 }
 
-async fn write(send: &mut SendStream, frame: bytes::Bytes) -> Result<(), StreamError> {
-    send.write_chunk(frame).await.map_err(|error| match error {
-        quinn::WriteError::ConnectionLost(error) => StreamError::Lost(error),
-        _ => StreamError::GivenUp,
-    })
+async fn write(send: &mut Box<dyn SendStream>, frame: bytes::Bytes) -> Result<(), StreamError> {
+    Ok(send.write_all(&mut [frame]).await?)
 }

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{ConnectionError, SendStream, VarInt};
 use quorate_replicator::limits::BULK_HEAD_BYTES_MAX;
 use quorate_replicator::{Backoff, BulkError, BulkOffer, BulkSource};
 use tokio::sync::watch;
@@ -16,6 +15,7 @@ use crate::explain;
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::node::{Node, TransferGuard};
 use crate::peer::{ConnectionState, Link, Peer};
+use crate::protocol::{ConnectionError, SendStream};
 use crate::status::{Direction, Progress};
 use crate::wire;
 
@@ -29,9 +29,6 @@ const AHEAD_PART: u64 = 256;
 
 /// The backoff between attempts on an established connection.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
-
-/// The error code for resetting a stream.
-const RESET_CODE: VarInt = VarInt::from_u32(1);
 
 /// Bulk data has a lower priority than all messages.
 const PRIORITY: i32 = -1;
@@ -117,12 +114,12 @@ async fn attempt(
         },
     };
     let lost = |error: ConnectionError| interrupted(false, StreamError::Lost(error));
-    let (send, recv) = link.connection.open_bi().await.map_err(lost)?;
-    let _ = send.set_priority(PRIORITY);
+    let (mut send, recv) = link.connection.open_bi().await.map_err(lost)?;
+    send.set_priority(PRIORITY);
     let mut send = ResetOnDrop(send);
     let mut frames = FrameStream::new(&link.connection, recv, node.limits.stall_timeout);
     // If the write fails, the following read reports the cause.
-    let _ = send.0.write_chunk(wire::offer(offer)).await;
+    let _ = send.0.write_all(&mut [wire::offer(offer)]).await;
     let answer = frames.expect().await.map_err(|error| interrupted(false, error))?;
     let start = match answer.kind {
         Kind::BulkRefuse => {
@@ -154,12 +151,11 @@ async fn attempt(
 
 /// Resets an unfinished stream on drop, so that the receiver cannot mistake a partial body for a
 /// complete one.
-struct ResetOnDrop(SendStream);
+struct ResetOnDrop(Box<dyn SendStream>);
 
 impl Drop for ResetOnDrop {
     fn drop(&mut self) {
-        // Fails harmlessly if the stream is already closed.
-        let _ = self.0.reset(RESET_CODE);
+        self.0.reset();
     }
 }
 
@@ -193,7 +189,7 @@ async fn read_acks(
 /// Sends the body from offset `start`. Returns only if the source fails, with its error message.
 async fn push(
     node: &Node,
-    send: &mut SendStream,
+    send: &mut Box<dyn SendStream>,
     offer: &BulkOffer,
     source: &dyn BulkSource,
     start: u64,
@@ -225,7 +221,7 @@ async fn push(
         let bytes = chunk.len();
         node.throttle.pass(bytes).await;
         let mut pieces: [Bytes; 2] = [wire::chunk_head(offset, &chunk), chunk];
-        match send.write_all_chunks(&mut pieces).await {
+        match send.write_all(&mut pieces).await {
             Ok(()) => {}
             // The reading half gets the cause from the receiver or from the connection error.
             Err(_) => break,
@@ -234,7 +230,7 @@ async fn push(
         transfer.progress.moved.fetch_add(bytes as u64, Ordering::Relaxed);
     }
     if offset == offer.bytes {
-        let _ = send.finish();
+        send.finish();
     }
     std::future::pending().await
 }

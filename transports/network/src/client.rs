@@ -5,22 +5,19 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
-use quinn::{ConnectionError, Endpoint, EndpointConfig, Runtime as _};
 use quorate_replicator::NodeId;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::codec::Kind;
-use crate::congestion::flush_close;
 use crate::explain::{self, CloseCode, close};
 use crate::frame_stream::StreamError;
 use crate::hello::{ClientHello, PROTOCOL, Welcome, greet};
 use crate::lane::{Carrier, Lane, LaneError};
 use crate::node::proved;
+use crate::protocol::{ConnectionError, Endpoint, Protocol, TaskSet};
 use crate::resolve::lookup;
-use crate::runtime::OwnedRuntime;
 use crate::subject::{ClientName, Subject};
-use crate::transport::dials;
-use crate::{Identity, Limits, QuicError, socket, tls};
+use crate::{Identity, Limits, NetworkError};
 
 /// How long to wait for one address of a node before also dialling the next (RFC 8305, 5).
 const STAGGER: Duration = Duration::from_millis(250);
@@ -28,7 +25,7 @@ const STAGGER: Duration = Duration::from_millis(250);
 /// How a client refers to itself in error messages.
 const THIS_CLIENT: &str = "this client";
 
-/// A client endpoint with its own UDP ports. Dropping it starts to close it.
+/// A client that dials over the protocol `P`. Dropping it starts to close it.
 ///
 /// Only the per-connection limits apply to a client: windows, timeouts and the number of lanes.
 ///
@@ -87,22 +84,23 @@ const THIS_CLIENT: &str = "this client";
 /// # }
 /// ```
 #[derive(Debug)]
-pub struct QuicClient {
+pub struct NetworkClient<P: ?Sized> {
     name: ClientName,
     identity: Identity,
     limits: Limits,
-    config: quinn::ClientConfig,
-    tasks: Arc<OwnedRuntime>,
+    tasks: Arc<TaskSet>,
     // Locked briefly, never across an await.
     sockets: Mutex<Sockets>,
+    // Last, so that an `Arc` of this type coerces to one for `dyn Protocol`.
+    protocol: P,
 }
 
 /// One endpoint per address family, each created on first use.
 #[derive(Debug, Default)]
 struct Sockets {
     closed: bool,
-    v4: Option<Endpoint>,
-    v6: Option<Endpoint>,
+    v4: Option<Arc<dyn Endpoint>>,
+    v6: Option<Arc<dyn Endpoint>>,
     /// The established connections of both endpoints.
     carriers: Vec<Weak<Carrier>>,
 }
@@ -114,31 +112,33 @@ impl Sockets {
     }
 }
 
-impl QuicClient {
+impl<P: Protocol + Default> NetworkClient<P> {
     /// Creates a client with the given identity.
     ///
     /// # Errors
     ///
     /// The identity belongs to a node, or the limits are invalid.
-    pub fn new(identity: Identity, limits: Limits) -> Result<Self, QuicError> {
-        limits.check().map_err(|problem| QuicError::Config { problem })?;
+    pub fn new(identity: Identity, limits: Limits) -> Result<Self, NetworkError> {
+        limits.check().map_err(|problem| NetworkError::Config { problem })?;
         let Subject::Client { name, .. } = identity.subject() else {
             let name = identity.subject().short_name();
             let problem = format!(
                 "the certificate belongs to node {name}; a client needs a client certificate"
             );
-            return Err(QuicError::Config { problem });
+            return Err(NetworkError::Config { problem });
         };
         Ok(Self {
             name: ClientName::new(name),
-            config: dials(&identity, Arc::new(limits.client_transport()))?,
             identity,
             limits,
             tasks: Arc::default(),
             sockets: Mutex::default(),
+            protocol: P::default(),
         })
     }
+}
 
+impl<P: Protocol + ?Sized> NetworkClient<P> {
     /// Returns the client name from the TLS certificate.
     pub fn name(&self) -> &ClientName {
         &self.name
@@ -174,22 +174,13 @@ impl QuicClient {
     /// Closing starts when the future is first polled. If the future is dropped, closing continues
     /// in the background, and another call waits for it.
     pub async fn close(&self) {
-        self.tasks.end(self.begin_close()).await;
-    }
-
-    /// Closes the endpoints and returns them.
-    fn begin_close(&self) -> Vec<Endpoint> {
-        let closed = Sockets { closed: true, ..Sockets::default() };
-        let Sockets { v4, v6, carriers, .. } = std::mem::replace(&mut *self.sockets(), closed);
-        let endpoints: Vec<_> = [v4, v6].into_iter().flatten().collect();
-        let description = format!("client {} is shutting down", self.name);
-        for endpoint in &endpoints {
-            endpoint.close(0_u32.into(), description.as_bytes());
-        }
-        for carrier in carriers.iter().filter_map(Weak::upgrade) {
-            flush_close(&carrier.connection);
-        }
-        endpoints
+        let endpoints = self.begin_close();
+        let notified = async move {
+            for endpoint in endpoints {
+                endpoint.wait_idle().await;
+            }
+        };
+        self.tasks.end(notified).await;
     }
 
     async fn find(&self, address: &str) -> Result<ClientLink, ConnectError> {
@@ -203,20 +194,21 @@ impl QuicClient {
     async fn dial(&self, address: &str, at: SocketAddr) -> Result<ClientLink, ConnectError> {
         let refused = |reason: String| ConnectError::Refused { address: address.into(), reason };
         let who = format!("the node at {address}");
-        let connecting = self
-            .endpoint(at)?
-            .connect_with(self.config.clone(), at, tls::SERVER_NAME)
-            .map_err(|error| refused(format!("{who} cannot be dialled: {error}")))?;
         let lost =
             |who: &str, error: &ConnectionError| refused(explain::lost_by(THIS_CLIENT, who, error));
-        let connection = connecting.await.map_err(|error| lost(&who, &error))?;
+        let connection = self.endpoint(at)?.connect(at).await.map_err(|error| match error {
+            ConnectionError::TimedOut => {
+                ConnectError::NoAnswer { address: address.into(), within: self.limits.idle_timeout }
+            }
+            error => lost(&who, &error),
+        })?;
 
         // The handshake is complete locally, but the node has yet to verify this client. Only its
         // welcome confirms the connection.
-        let certified = proved(&connection)
+        let certified = proved(&*connection)
             .map_err(|problem| refused(format!("{who} is refused: {problem}")))?;
         let away = |code, description: String| {
-            close(&connection, code, &description);
+            close(&*connection, code, &description);
             refused(description)
         };
         let Subject::Node { node, .. } = certified.subject else {
@@ -244,7 +236,7 @@ impl QuicClient {
         let carrier = Arc::new(carrier);
         self.sockets().track(&carrier);
         let expires = end_when_expired(Arc::downgrade(&carrier), node, certified.not_after, gone);
-        self.tasks.spawn(Box::pin(expires));
+        self.tasks.spawn(expires);
         let lanes_max = theirs.lanes_max.min(self.limits.client_lanes_max) as usize;
         Ok(ClientLink(Arc::new(Linked {
             carrier,
@@ -256,7 +248,7 @@ impl QuicClient {
     }
 
     /// Returns the endpoint for the address family of `to`, creating it if needed.
-    fn endpoint(&self, to: SocketAddr) -> Result<Endpoint, ConnectError> {
+    fn endpoint(&self, to: SocketAddr) -> Result<Arc<dyn Endpoint>, ConnectError> {
         let mut sockets = self.sockets();
         if sockets.closed {
             return Err(ConnectError::Closed);
@@ -266,13 +258,30 @@ impl QuicClient {
             SocketAddr::V6(_) => (&mut sockets.v6, IpAddr::from(Ipv6Addr::UNSPECIFIED)),
         };
         if let Some(endpoint) = cached {
-            return Ok(endpoint.clone());
+            return Ok(Arc::clone(endpoint));
         }
-        let runtime = Arc::clone(&self.tasks) as _;
-        let endpoint = socket::bind((from, 0).into())
-            .and_then(|socket| Endpoint::new(EndpointConfig::default(), None, socket, runtime))
+        let endpoint = self
+            .protocol
+            .bind((from, 0).into(), &self.identity, &self.limits, Arc::clone(&self.tasks))
             .map_err(|error| ConnectError::Socket { from, problem: error.to_string() })?;
-        Ok(cached.insert(endpoint).clone())
+        Ok(Arc::clone(cached.insert(endpoint)))
+    }
+}
+
+impl<P: ?Sized> NetworkClient<P> {
+    /// Closes the endpoints and returns them.
+    fn begin_close(&self) -> Vec<Arc<dyn Endpoint>> {
+        let closed = Sockets { closed: true, ..Sockets::default() };
+        let Sockets { v4, v6, carriers, .. } = std::mem::replace(&mut *self.sockets(), closed);
+        let endpoints: Vec<_> = [v4, v6].into_iter().flatten().collect();
+        let description = format!("client {} is shutting down", self.name);
+        for endpoint in &endpoints {
+            endpoint.close(&description);
+        }
+        for carrier in carriers.iter().filter_map(Weak::upgrade) {
+            close(&*carrier.connection, CloseCode::Closed, &description);
+        }
+        endpoints
     }
 
     fn sockets(&self) -> MutexGuard<'_, Sockets> {
@@ -281,7 +290,7 @@ impl QuicClient {
     }
 }
 
-impl Drop for QuicClient {
+impl<P: ?Sized> Drop for NetworkClient<P> {
     fn drop(&mut self) {
         self.begin_close();
     }
@@ -433,7 +442,8 @@ pub enum ConnectError {
     /// The node did not answer in time.
     #[error(
         "the node at {address} does not answer within {within:?}; check that it runs, that the \
-         address is correct, and that the firewall allows UDP"
+         address is correct, and that the firewall allows UDP, or TCP if nodes and clients use the \
+         transport \"tcp\""
     )]
     NoAnswer {
         /// The address.

@@ -10,12 +10,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Limits;
 
-/// The configuration of a [`QuicTransport`](crate::QuicTransport).
+/// The configuration of a [`NetworkTransport`](crate::NetworkTransport).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
-pub struct QuicConfig {
-    /// The UDP address to listen on. Port 0 selects a free port.
+pub struct NetworkConfig {
+    /// The address to listen on. Port 0 selects a free port.
     pub listen: SocketAddr,
     /// The PEM certificate of the cluster's authority. Only certificates that it signed are
     /// trusted. While the authority is being replaced, the file contains both the old and the new
@@ -33,7 +33,7 @@ pub struct QuicConfig {
     pub limits: Limits,
 }
 
-impl Default for QuicConfig {
+impl Default for NetworkConfig {
     fn default() -> Self {
         Self {
             listen: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 7410)),
@@ -46,7 +46,7 @@ impl Default for QuicConfig {
     }
 }
 
-impl QuicConfig {
+impl NetworkConfig {
     /// Returns the default configuration with the given listen address.
     pub fn listening(listen: SocketAddr) -> Self {
         Self { listen, ..Self::default() }
@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn peers_are_read_by_number() {
-        let config: QuicConfig = toml::from_str(
+        let config: NetworkConfig = toml::from_str(
             "listen = \"127.0.0.1:0\"\n[peers]\n2 = \"b.example:7410\"\nn3 = \"c.example:7410\"\n\
              [limits]\nidle_timeout = \"3s\"\n",
         )
@@ -125,16 +125,17 @@ mod tests {
 
     #[test]
     fn error_names_the_invalid_entry() {
-        let error = toml::from_str::<QuicConfig>("[peers]\nfirst = \"a:1\"").unwrap_err();
+        let error = toml::from_str::<NetworkConfig>("[peers]\nfirst = \"a:1\"").unwrap_err();
         assert!(error.to_string().contains("\"first\" is not a node id"), "{error}");
-        let error = toml::from_str::<QuicConfig>("[peers]\n1 = \"a:1\"\nn1 = \"a:1\"").unwrap_err();
+        let error =
+            toml::from_str::<NetworkConfig>("[peers]\n1 = \"a:1\"\nn1 = \"a:1\"").unwrap_err();
         assert!(error.to_string().contains("twice"), "{error}");
         for portless in ["127.0.0.1", "a:", ":7410", "a:port"] {
             let text = format!("[peers]\n2 = {portless:?}");
-            let error = toml::from_str::<QuicConfig>(&text).unwrap_err();
+            let error = toml::from_str::<NetworkConfig>(&text).unwrap_err();
             assert!(error.to_string().contains("is not a valid address for node 2"), "{error}");
         }
-        let error = toml::from_str::<QuicConfig>("plaintext = true").unwrap_err();
+        let error = toml::from_str::<NetworkConfig>("plaintext = true").unwrap_err();
         assert!(error.to_string().contains("unknown field `plaintext`"), "{error}");
     }
 }

@@ -8,7 +8,7 @@ impl crate::CertificateInfo {
     }
 }
 
-impl crate::QuicTransport {
+impl<P: crate::protocol::Protocol> crate::NetworkTransport<P> {
     /// Former name of [`Self::local_addr`].
     #[deprecated(note = "renamed to `local_addr`")]
     pub fn listens_on(&self) -> std::net::SocketAddr {

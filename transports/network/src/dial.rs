@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_replicator::Backoff;
 use tokio::time::Instant;
 
+use crate::Subject;
 use crate::codec::Kind;
 use crate::explain::{self, CloseCode, close};
 use crate::frame_stream::StreamError;
@@ -13,8 +14,8 @@ use crate::hello::{Hello, greet};
 use crate::link::serve;
 use crate::node::{Node, proved};
 use crate::peer::{ConnectionState, Link, Peer};
+use crate::protocol::Remote;
 use crate::resolve::{fitting, lookup};
-use crate::{Subject, tls};
 
 /// How long a connection must last to reset the backoff.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(1);
@@ -64,16 +65,24 @@ async fn dial_and_serve(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Res
     let within = node.limits.handshake_timeout;
     let dialled = tokio::select! {
         dialled = tokio::time::timeout(within, dial(node, peer, attempt)) => {
-            dialled.unwrap_or_else(|_| {
-                let (id, at) = (peer.id, peer.address());
-                Err(Failure::Because(format!("{id} at {at} does not answer within {within:?}")))
-            })
+            dialled.unwrap_or_else(|_| Err(Failure::Because(silence(node, peer))))
         }
         () = overtaken(peer) => Err(Failure::Overtaken),
     };
     peer.contact(|contact| contact.end_dial(attempt));
     serve(node, peer, dialled?).await;
     Ok(())
+}
+
+/// Describes a dial that got no answer.
+fn silence(node: &Node, peer: &Peer) -> String {
+    let (id, at, within) = (peer.id, peer.address(), node.limits.handshake_timeout);
+    let silence = format!("{id} at {at} does not answer within {within:?}");
+    // A peer that has been connected before is down, rather than set up wrongly.
+    match peer.contact(|contact| contact.connections()) {
+        0 => format!("{silence}; {}", node.silence_advice),
+        _ => silence,
+    }
 }
 
 /// Waits until the peer has connected to this node, or is removed.
@@ -95,16 +104,13 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
             because(format!("{address:?} (the address of {}) {problem}", peer.id))
         })?;
     let who = format!("{} at {address}", peer.id);
-    let client = node.credentials().client.clone();
-    let connecting = endpoint
-        .connect_with(client, at, tls::SERVER_NAME)
-        .map_err(|error| because(format!("{who} cannot be dialled: {error}")))?;
-    let connection = connecting.await.map_err(|error| because(explain::lost(&who, &error)))?;
+    let connection =
+        endpoint.connect(at).await.map_err(|error| because(explain::lost(&who, &error)))?;
 
     // The handshake is complete locally, but the peer has yet to verify this node's certificate.
     // Only its hello confirms the connection.
     let certified =
-        proved(&connection).map_err(|problem| because(format!("{who} is refused: {problem}")))?;
+        proved(&*connection).map_err(|problem| because(format!("{who} is refused: {problem}")))?;
     let expected = Subject::node(node.cluster, peer.id);
     if certified.subject != expected {
         let found = certified.subject.short_name();
@@ -112,7 +118,7 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
             "{found} is at {address}, where {} should be; check the table of peers",
             peer.id
         );
-        close(&connection, CloseCode::Greeting, &reason);
+        close(&*connection, CloseCode::Greeting, &reason);
         return Err(because(reason));
     }
     let failed = |error: StreamError| match error {
@@ -120,12 +126,12 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
         StreamError::Lost(error) => because(explain::lost(&who, &error)),
         other => {
             let reason = format!("{who} sent no valid hello: {other}");
-            close(&connection, CloseCode::Protocol, &reason);
+            close(&*connection, CloseCode::Protocol, &reason);
             because(reason)
         }
     };
     let give_way = || {
-        close(&connection, CloseCode::Crossed, "both nodes dialled; the other dial won");
+        close(&*connection, CloseCode::Crossed, "both nodes dialled; the other dial won");
         Failure::Overtaken
     };
     if !peer.contact(|contact| contact.begin_hello(node.now(), attempt)) {
@@ -135,13 +141,13 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
     let body = greet(&connection, hello, Kind::Hello, node.limits.stall_timeout).await;
     let theirs = body.and_then(|body| Ok(Hello::decode(body)?)).map_err(&failed)?;
     if let Err(reason) = theirs.check(node.cluster, peer.id, node.id) {
-        close(&connection, CloseCode::Greeting, &reason);
+        close(&*connection, CloseCode::Greeting, &reason);
         return Err(because(reason));
     }
     let generation = peer
         .link(&connection, |contact| contact.answered(attempt, &theirs), |number| *number)
         .ok_or_else(give_way)?;
-    node.limits.open(&connection);
+    connection.admit(Remote::Peer, &node.limits);
     Ok(Arc::new(Link {
         connection,
         generation,

@@ -9,7 +9,7 @@ use crate::CredentialError;
 /// An error in opening a transport or reloading its identity.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum QuicError {
+pub enum NetworkError {
     /// A TLS certificate or key is invalid.
     #[error(transparent)]
     Credential(#[from] CredentialError),
@@ -41,7 +41,7 @@ pub enum QuicError {
     /// The transport is closed.
     #[error("the transport is closed")]
     Closed,
-    /// The calling thread has no tokio runtime that can run QUIC.
+    /// The calling thread has no tokio runtime that can run a network transport.
     #[error("{problem}; use `#[tokio::main]`, or a runtime built with `enable_all`")]
     Runtime {
         /// The missing part.

@@ -1,28 +1,30 @@
-//! Reads frames from a QUIC stream.
+//! Reads frames from a stream.
 
+use std::future::poll_fn;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{Connection, ConnectionError, ReadError, RecvStream};
 
 use crate::codec::{Decoder, Frame, FrameError, Kind};
+use crate::protocol::{Connection, ConnectionError, Ended, RecvStream};
 
-/// The number of chunks per read from quinn. Each chunk is the data of one packet.
+/// The number of chunks per read. With QUIC, each chunk is the data of one packet.
 const PIECES: usize = 32;
 
 /// Reads frames.
 #[derive(Debug)]
 pub(crate) struct FrameStream {
-    connection: Connection,
-    stream: RecvStream,
+    connection: Arc<dyn Connection>,
+    stream: Box<dyn RecvStream>,
     decoder: Decoder,
-    /// The chunks of the last read from quinn.
+    /// The chunks of the last read.
     pieces: Box<[Bytes; PIECES]>,
     /// The indexes of the chunks that the decoder has not seen.
     unread: Range<usize>,
     stall_timeout: Duration,
-    /// The connection's count of received `STREAM` frames at the last stall check.
+    /// The connection's count of arrived data at the last stall check.
     arrived: u64,
 }
 
@@ -46,19 +48,19 @@ pub(crate) enum StreamError {
 impl FrameStream {
     /// Wraps a stream of `connection`.
     pub(crate) fn new(
-        connection: &Connection,
-        stream: RecvStream,
+        connection: &Arc<dyn Connection>,
+        stream: Box<dyn RecvStream>,
         stall_timeout: Duration,
     ) -> Self {
-        let (connection, decoder) = (connection.clone(), Decoder::default());
+        let (connection, decoder) = (Arc::clone(connection), Decoder::default());
         let pieces = Box::default();
         Self { connection, stream, decoder, pieces, unread: 0..0, stall_timeout, arrived: 0 }
     }
 
     /// Wraps a stream that may carry only a hello of this kind.
     pub(crate) fn greeting(
-        connection: &Connection,
-        stream: RecvStream,
+        connection: &Arc<dyn Connection>,
+        stream: Box<dyn RecvStream>,
         kind: Kind,
         stall_timeout: Duration,
     ) -> Self {
@@ -78,14 +80,14 @@ impl FrameStream {
                 self.decoder.push(std::mem::take(&mut self.pieces[index]));
                 continue;
             }
-            let reading = self.stream.read_chunks(&mut *self.pieces);
+            let reading = poll_fn(|context| self.stream.poll_read(context, &mut *self.pieces));
             let read = if self.decoder.in_frame() {
                 match tokio::time::timeout(self.stall_timeout, reading).await {
                     Ok(read) => read,
                     Err(_) => {
                         // Streams with a higher priority can starve this one, which is not a stall.
                         let before =
-                            std::mem::replace(&mut self.arrived, arrived(&self.connection));
+                            std::mem::replace(&mut self.arrived, self.connection.arrived());
                         if self.arrived == before {
                             return Err(StreamError::Stalled(self.stall_timeout));
                         }
@@ -114,16 +116,11 @@ impl FrameStream {
     }
 }
 
-/// Returns the number of QUIC `STREAM` frames received on the connection.
-fn arrived(connection: &Connection) -> u64 {
-    connection.stats().frame_rx.stream
-}
-
-impl From<ReadError> for StreamError {
-    fn from(error: ReadError) -> Self {
-        match error {
-            ReadError::ConnectionLost(error) => Self::Lost(error),
-            _ => Self::GivenUp,
+impl From<Ended> for StreamError {
+    fn from(ended: Ended) -> Self {
+        match ended {
+            Ended::Lost(error) => Self::Lost(error),
+            Ended::GivenUp => Self::GivenUp,
         }
     }
 }

@@ -1,15 +1,16 @@
 //! The hello exchange, which both ends complete before they count as connected.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use quinn::{Connection, SendStream};
 use quorate_replicator::{ClusterId, NodeId};
 
 use crate::Subject;
 use crate::codec::{FrameError, Kind, frame};
 use crate::frame_stream::{FrameStream, StreamError};
+use crate::protocol::{Connection, SendStream};
 
 /// The version of the stream protocol. The ALPN version separately defines the hello format.
 pub(crate) const PROTOCOL: u32 = 1;
@@ -147,24 +148,24 @@ impl Welcome {
 
 /// Sends the hello on an outgoing connection, and returns the body of the reply.
 pub(crate) async fn greet(
-    connection: &Connection,
+    connection: &Arc<dyn Connection>,
     hello: Bytes,
     answer: Kind,
     stall_timeout: Duration,
 ) -> Result<Bytes, StreamError> {
     let (mut send, recv) = connection.open_bi().await.map_err(StreamError::Lost)?;
     // If the write fails, the following read reports the cause.
-    let _ = send.write_chunk(hello).await;
-    let _ = send.finish();
+    let _ = send.write_all(&mut [hello]).await;
+    send.finish();
     FrameStream::greeting(connection, recv, answer, stall_timeout).expect_kind(answer).await
 }
 
 /// Waits for the hello on an incoming connection. Returns its body and the stream for the reply.
 pub(crate) async fn greeted(
-    connection: &Connection,
+    connection: &Arc<dyn Connection>,
     greeting: Kind,
     stall_timeout: Duration,
-) -> Result<(Bytes, SendStream), StreamError> {
+) -> Result<(Bytes, Box<dyn SendStream>), StreamError> {
     let (send, recv) = connection.accept_bi().await.map_err(StreamError::Lost)?;
     let body = FrameStream::greeting(connection, recv, greeting, stall_timeout)
         .expect_kind(greeting)

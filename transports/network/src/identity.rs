@@ -155,8 +155,10 @@ impl Identity {
 
     /// Derives a secret for `purpose`. The secret changes only with the private key, and reveals
     /// nothing about that key.
-    pub(crate) fn secret(&self, purpose: &str) -> hmac::Tag {
-        hmac::sign(&self.source, purpose.as_bytes())
+    #[doc(hidden)]
+    pub fn secret(&self, purpose: &str) -> [u8; 32] {
+        let tag = hmac::sign(&self.source, purpose.as_bytes());
+        tag.as_ref().try_into().expect("a tag of SHA-256 has 32 bytes")
     }
 
     /// Returns the expiry times of the certificate and its authority.

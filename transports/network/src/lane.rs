@@ -1,7 +1,7 @@
 //! Lanes: bidirectional message streams that a client opens and a node serves.
 //!
 //! ```text
-//!   LaneSender::send --> frames of messages --> one QUIC stream --> LaneReceiver::next
+//!   LaneSender::send --> frames of messages --> one stream --> LaneReceiver::next
 //! ```
 //!
 //! 1. While the connection lasts, a lane delivers each message once and in order. Lanes do not
@@ -14,22 +14,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt, WriteError};
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::explain::{self, CloseCode, close};
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::packing::{Packing, own_head};
+use crate::protocol::{Connection, ConnectionError, Ended, RecvStream, SendStream};
 use crate::wire::Messages;
-
-/// The error code for resetting a stream in the middle of a message.
-const RESET_CODE: VarInt = VarInt::from_u32(1);
 
 /// Either end of a connection that carries lanes.
 #[derive(Debug)]
 pub(crate) struct Carrier {
-    pub(crate) connection: Connection,
+    pub(crate) connection: Arc<dyn Connection>,
     /// The names of the local and the remote end, for error messages.
     me: &'static str,
     who: String,
@@ -42,7 +39,7 @@ pub(crate) struct Carrier {
 
 impl Carrier {
     pub(crate) fn new(
-        connection: Connection,
+        connection: Arc<dyn Connection>,
         me: &'static str,
         who: String,
         stall_timeout: Duration,
@@ -59,7 +56,7 @@ impl Carrier {
     /// Closes the connection with a reason. Only the first call has an effect.
     pub(crate) fn end(&self, code: CloseCode, description: &str) {
         if self.ended.set(description.to_owned()).is_ok() {
-            close(&self.connection, code, description);
+            close(&*self.connection, code, description);
         }
     }
 
@@ -96,9 +93,8 @@ impl Carrier {
 
 impl Drop for Carrier {
     fn drop(&mut self) {
-        // quinn closes a dropped connection itself, but does not flush the close. The empty reason
-        // must not change: nodes, including released versions, match it in `explain`.
-        close(&self.connection, CloseCode::Closed, "");
+        // The empty reason must not change: nodes, including released versions, match it.
+        close(&*self.connection, CloseCode::Closed, "");
     }
 }
 
@@ -113,8 +109,8 @@ impl Lane {
     /// Creates a lane from the halves of a stream.
     pub(crate) fn new(
         carrier: &Arc<Carrier>,
-        send: SendStream,
-        recv: RecvStream,
+        send: Box<dyn SendStream>,
+        recv: Box<dyn RecvStream>,
         permit: Option<OwnedSemaphorePermit>,
     ) -> Self {
         let permit = permit.map(Arc::new);
@@ -162,7 +158,7 @@ impl fmt::Debug for Lane {
 /// Dropping it closes this direction after the messages already sent. Dropping it in the middle of
 /// a message resets the stream instead.
 pub struct LaneSender {
-    stream: SendStream,
+    stream: Box<dyn SendStream>,
     packing: Packing,
     /// The unwritten remainder of the current batch.
     writing: Vec<Bytes>,
@@ -208,7 +204,7 @@ impl LaneSender {
     /// When the future is dropped the direction ends as if the sender were dropped.
     pub async fn finish(mut self) -> Result<(), LaneError> {
         self.flush().await?;
-        self.stream.finish().map_err(|_| LaneError::GivenUp)
+        self.stream.finish().then_some(()).ok_or(LaneError::GivenUp)
     }
 
     async fn flush(&mut self) -> Result<(), LaneError> {
@@ -219,15 +215,15 @@ impl LaneSender {
             if self.writing.is_empty() {
                 return Ok(());
             }
-            match self.stream.write_chunks(&mut self.writing).await {
-                Ok(written) => drop(self.writing.drain(..written.chunks)),
+            match self.stream.write(&mut self.writing).await {
+                Ok(whole) => drop(self.writing.drain(..whole)),
                 Err(error) => {
                     // Later writes will fail too, so do not let unsent data accumulate.
                     self.packing = Packing::default();
                     self.writing.clear();
                     return Err(match error {
-                        WriteError::ConnectionLost(error) => self.carrier.lost(&error),
-                        _ => LaneError::GivenUp,
+                        Ended::Lost(error) => self.carrier.lost(&error),
+                        Ended::GivenUp => LaneError::GivenUp,
                     });
                 }
             }
@@ -238,9 +234,8 @@ impl LaneSender {
 impl Drop for LaneSender {
     fn drop(&mut self) {
         if !self.writing.is_empty() {
-            // Finishing the stream would truncate a frame. The reset fails harmlessly if the stream
-            // is already closed.
-            let _ = self.stream.reset(RESET_CODE);
+            // Finishing the stream would truncate a frame.
+            self.stream.reset();
         }
     }
 }

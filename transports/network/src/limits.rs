@@ -1,32 +1,21 @@
 //! Resource limits and timeouts, with their defaults.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::{AckFrequencyConfig, IdleTimeout, VarInt};
 use quorate_replicator::Channel;
 use serde::{Deserialize, Serialize};
 
-use crate::congestion;
-
 /// The number of message streams: one per channel, open for the whole connection.
-pub(crate) const MESSAGE_STREAMS: u32 = Channel::ALL.len() as u32;
+pub const MESSAGE_STREAMS: u32 = Channel::ALL.len() as u32;
 
 /// The number of streams for the hello exchange.
-pub(crate) const HELLO_STREAMS: u32 = 1;
-
-/// The connection's receive window until the hello exchange completes. It only needs to fit hellos.
-const HELLO_WINDOW_BYTES: u32 = 4 << 10;
-
-/// How many packets a peer may receive before it must acknowledge them. The usual value is two; a
-/// higher one saves the CPU time of ACK-only packets. A pause still triggers an acknowledgement.
-const PACKETS_PER_ACK: u32 = 10;
+pub const HELLO_STREAMS: u32 = 1;
 
 /// Largest stream window that is granted.
 ///
 /// quinn-proto ends a connection when a stream buffers more than 2,048 packets with more than 1,024
 /// gaps. With full packets, this window reaches that only when about a third of them are lost.
-const STREAM_WINDOW_BYTES_MAX: u32 = 4 << 20;
+pub const STREAM_WINDOW_BYTES_MAX: u32 = 4 << 20;
 
 /// The maximum chunk size of a bulk body.
 pub(crate) const BULK_CHUNK_BYTES_MAX: usize = 1 << 20;
@@ -69,7 +58,7 @@ pub struct Limits {
     pub client_lanes_max: u32,
     /// How many unread bytes a client may send on all its lanes together. Also limits the bytes in
     /// flight to the client. If this is less than `stream_window_bytes` per lane, unread lanes can
-    /// block the others.
+    /// block the others over QUIC. Over TCP, each lane gets an equal part, and at least 16 KiB.
     pub client_window_bytes: u32,
     /// How long a bulk transfer is retried without reaching its receiver.
     #[serde(with = "humantime_serde")]
@@ -209,85 +198,9 @@ impl Limits {
         Ok(())
     }
 
-    /// Returns the quinn configuration of a node.
-    pub(crate) fn transport(&self) -> quinn::TransportConfig {
-        let bidi = HELLO_STREAMS + self.bulk_transfers_max;
-        let mut config = self.common();
-        config
-            .max_concurrent_uni_streams(MESSAGE_STREAMS.into())
-            .max_concurrent_bidi_streams(bidi.into())
-            .receive_window(HELLO_WINDOW_BYTES.into())
-            .send_window(self.send_window_bytes());
-        config
-    }
-
-    /// Returns the quinn configuration of a client. Only the client opens streams, and its window
-    /// is large enough that no lane blocks another.
-    pub(crate) fn client_transport(&self) -> quinn::TransportConfig {
-        let lanes = HELLO_STREAMS + self.client_lanes_max;
-        let window = u64::from(lanes) * u64::from(self.stream_window());
-        let mut config = self.common();
-        config
-            .max_concurrent_uni_streams(0_u32.into())
-            .max_concurrent_bidi_streams(0_u32.into())
-            .receive_window(VarInt::from_u64(window).unwrap_or(VarInt::MAX))
-            .send_window(u64::from(lanes) * u64::from(STREAM_WINDOW_BYTES_MAX));
-        config
-    }
-
-    /// Returns the settings that nodes and clients share.
-    fn common(&self) -> quinn::TransportConfig {
-        let mut acks = AckFrequencyConfig::default();
-        acks.ack_eliciting_threshold(PACKETS_PER_ACK.into());
-        let mut config = quinn::TransportConfig::default();
-        config
-            .stream_receive_window(self.stream_window().into())
-            .max_idle_timeout(IdleTimeout::try_from(self.idle_timeout).ok())
-            .keep_alive_interval(Some(self.keep_alive))
-            .congestion_controller_factory(Arc::new(congestion::Factory))
-            .ack_frequency_config(Some(acks))
-            .datagram_receive_buffer_size(None);
-        config
-    }
-
-    /// Grants a peer the full receive window after the hello exchange.
-    pub(crate) fn open(&self, connection: &quinn::Connection) {
-        let all = VarInt::from_u64(self.receive_window_bytes()).unwrap_or(VarInt::MAX);
-        connection.set_receive_window(all);
-    }
-
-    /// Applies the client windows and stream limits after the hello exchange.
-    pub(crate) fn open_to_client(&self, connection: &quinn::Connection) {
-        connection.set_max_concurrent_uni_streams(0_u32.into());
-        // quinn announces freed streams only when more than an eighth are free. The spare streams
-        // ensure that a client can always open all its lanes. `serve_clients` enforces the exact
-        // limit.
-        let streams = HELLO_STREAMS + self.client_lanes_max + self.client_lanes_max / 4 + 1;
-        connection.set_max_concurrent_bi_streams(streams.into());
-        connection.set_send_window(self.client_window_bytes.into());
-        connection.set_receive_window(self.client_window_bytes.into());
-    }
-
-    /// The stream window in effect, in bytes.
-    pub(crate) fn stream_window(&self) -> u32 {
+    /// Returns the stream window in effect, in bytes.
+    pub fn stream_window(&self) -> u32 {
         self.stream_window_bytes.min(STREAM_WINDOW_BYTES_MAX)
-    }
-
-    /// The size of the send buffer, which all streams share regardless of their priority.
-    ///
-    /// A channel fills the buffer up to the window of the peer, so each gets room for the largest
-    /// window. Otherwise entries could keep votes out. Bulk transfers keep to the local window.
-    fn send_window_bytes(&self) -> u64 {
-        let channels = u64::from(MESSAGE_STREAMS) * u64::from(STREAM_WINDOW_BYTES_MAX);
-        let other_streams = u64::from(HELLO_STREAMS + self.bulk_transfers_max);
-        channels + other_streams * u64::from(self.stream_window())
-    }
-
-    /// Returns the sum of all stream windows. An unread stream then cannot block another by
-    /// exhausting the connection window.
-    fn receive_window_bytes(&self) -> u64 {
-        let streams = HELLO_STREAMS + self.bulk_transfers_max + MESSAGE_STREAMS;
-        u64::from(streams) * u64::from(self.stream_window())
     }
 }
 

@@ -10,7 +10,6 @@
 
 use std::sync::Arc;
 
-use quinn::{Connection, SendStream};
 use quorate_replicator::{Channel, Inbound, NodeId};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -21,6 +20,7 @@ use crate::explain::{self, CloseCode, close};
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::node::Node;
 use crate::peer::{Link, Peer};
+use crate::protocol::{Connection, Ended, SendStream};
 use crate::wire;
 
 /// Returns the stream priority of a channel. Higher values are sent first.
@@ -52,7 +52,7 @@ pub(crate) async fn serve(node: &Arc<Node>, peer: &Arc<Peer>, link: Arc<Link>) {
     let Some(inbound) = node.inbound() else { return };
     if !peer.connected(&link) {
         let reason = format!("{} no longer needs this connection", node.id);
-        close(&link.connection, CloseCode::Superseded, &reason);
+        close(&*link.connection, CloseCode::Superseded, &reason);
         return;
     }
     node.changed();
@@ -69,7 +69,7 @@ struct Lost<'a> {
 
 impl Drop for Lost<'_> {
     fn drop(&mut self) {
-        let connection = &self.link.connection;
+        let connection = &*self.link.connection;
         let reason = match connection.close_reason() {
             Some(error) => explain::lost(&self.peer.id.to_string(), &error),
             None => "this node is shutting down".into(),
@@ -88,11 +88,11 @@ async fn run(node: &Arc<Node>, peer: &Arc<Peer>, link: &Link, inbound: &Arc<dyn 
     let mut tasks = JoinSet::<Result<(), Broken>>::new();
     for channel in Channel::ALL {
         peer.queue(channel).open();
-        tasks.spawn(write(connection.clone(), Arc::clone(peer), channel));
+        tasks.spawn(write(Arc::clone(connection), Arc::clone(peer), channel));
     }
     // The channels for which the peer has opened a stream. Only one per channel is allowed.
     let taken = Arc::new(watch::Sender::new([false; Channel::ALL.len()]));
-    let distrusted = node.distrusts(connection);
+    let distrusted = node.distrusts(&**connection);
     tokio::pin!(distrusted);
     let broken = loop {
         tokio::select! {
@@ -120,26 +120,30 @@ async fn run(node: &Arc<Node>, peer: &Arc<Peer>, link: &Link, inbound: &Arc<dyn 
     };
     if let Some((code, reason)) = broken {
         node.refuse(connection.remote_address(), &reason);
-        close(connection, code, &reason);
+        close(&**connection, code, &reason);
     }
     tasks.shutdown().await;
 }
 
 /// Writes the queued messages of a channel to a new stream.
-async fn write(connection: Connection, peer: Arc<Peer>, channel: Channel) -> Result<(), Broken> {
+async fn write(
+    connection: Arc<dyn Connection>,
+    peer: Arc<Peer>,
+    channel: Channel,
+) -> Result<(), Broken> {
     // These errors mean that the connection is lost, which is reported separately.
     let Ok(mut stream) = connection.open_uni().await else { return Ok(()) };
-    let _ = stream.set_priority(priority(channel));
-    if stream.write_chunk(wire::channel(channel)).await.is_err() {
+    stream.set_priority(priority(channel));
+    if stream.write_all(&mut [wire::channel(channel)]).await.is_err() {
         return Ok(());
     }
     let queue = peer.queue(channel);
     loop {
         let mut batch = queue.next().await;
-        if let Err(error) = stream.write_all_chunks(&mut batch.pieces).await {
+        if let Err(error) = stream.write_all(&mut batch.pieces).await {
             return match error {
-                quinn::WriteError::ConnectionLost(_) => Ok(()),
-                other => Err(format!("{} stopped the {channel:?} stream: {other}", peer.id)),
+                Ended::Lost(_) => Ok(()),
+                Ended::GivenUp => Err(format!("{} stopped the {channel:?} stream", peer.id)),
             };
         }
         queue.written(&batch);
@@ -200,7 +204,7 @@ async fn receive_bulk(
     node: Arc<Node>,
     peer: Arc<Peer>,
     inbound: Arc<dyn Inbound>,
-    send: SendStream,
+    send: Box<dyn SendStream>,
     frames: FrameStream,
 ) -> Result<(), Broken> {
     match bulk_receive::receive(&node, peer.id, &inbound, send, frames).await {

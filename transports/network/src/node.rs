@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
-use quinn::{Connection, Endpoint};
 use quorate_replicator::{ClusterId, Inbound, NodeId};
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
@@ -20,7 +19,7 @@ use crate::certificate::Certified;
 use crate::clients::{Clients, ConnectedClients};
 use crate::hello::{Hello, PROTOCOL, Welcome};
 use crate::peer::Peer;
-use crate::runtime::OwnedRuntime;
+use crate::protocol::{Connection, Endpoint, TaskSet};
 use crate::status::{Progress, Refusals};
 use crate::throttle::Throttle;
 use crate::{Identity, Limits};
@@ -33,13 +32,14 @@ pub(crate) struct Node {
     pub(crate) incarnation: u64,
     pub(crate) limits: Limits,
     pub(crate) listens_on: SocketAddr,
+    pub(crate) silence_advice: &'static str,
     pub(crate) throttle: Throttle,
     pub(crate) body_locks: BodyLocks,
     runtime: Handle,
-    quinn_tasks: Arc<OwnedRuntime>,
+    endpoint_tasks: Arc<TaskSet>,
     /// The origin of the times passed to the sans-IO components.
     start: Instant,
-    credentials: watch::Sender<Arc<Credentials>>,
+    identity: watch::Sender<Arc<Identity>>,
     /// The dial counter. It is shared by all peers, so it survives removing and re-adding a peer.
     dials: AtomicU64,
     // Read for each message, written when the membership changes.
@@ -61,44 +61,37 @@ pub(crate) struct Node {
     transfers: Mutex<Vec<Arc<Progress>>>,
 }
 
-/// This node's identity, and the dial configuration derived from it.
-#[derive(Debug)]
-pub(crate) struct Credentials {
-    pub(crate) identity: Identity,
-    pub(crate) client: quinn::ClientConfig,
-}
-
 #[derive(Debug, Default)]
 struct Running {
     /// None once the node closes.
-    endpoint: Option<Endpoint>,
+    endpoint: Option<Arc<dyn Endpoint>>,
     tasks: Option<JoinSet<()>>,
     inbound: Option<Arc<dyn Inbound>>,
     clients: Option<Arc<dyn Clients>>,
 }
 
 impl Node {
-    #[allow(clippy::too_many_arguments, reason = "there is only one caller")]
     pub(crate) fn new(
         id: NodeId,
         incarnation: u64,
         limits: Limits,
-        credentials: Credentials,
-        listens_on: SocketAddr,
-        endpoint: Endpoint,
-        quinn_tasks: Arc<OwnedRuntime>,
+        identity: Identity,
+        silence_advice: &'static str,
+        endpoint: Arc<dyn Endpoint>,
+        endpoint_tasks: Arc<TaskSet>,
     ) -> Self {
         Self {
             id,
-            cluster: credentials.identity.cluster(),
+            cluster: identity.cluster(),
             incarnation,
-            listens_on,
+            listens_on: endpoint.local_addr(),
+            silence_advice,
             throttle: Throttle::new(limits.bulk_bytes_per_second),
             body_locks: BodyLocks::default(),
             runtime: Handle::current(),
-            quinn_tasks,
+            endpoint_tasks,
             start: Instant::now(),
-            credentials: watch::Sender::new(Arc::new(credentials)),
+            identity: watch::Sender::new(Arc::new(identity)),
             dials: AtomicU64::new(0),
             peers: RwLock::default(),
             closed: watch::Sender::new(false),
@@ -122,7 +115,7 @@ impl Node {
 
     /// Sets the receiver of messages, and returns the endpoint unless the node has closed. Panics
     /// on a second call, because a node has only one receiver.
-    pub(crate) fn set_inbound(&self, inbound: Arc<dyn Inbound>) -> Option<Endpoint> {
+    pub(crate) fn set_inbound(&self, inbound: Arc<dyn Inbound>) -> Option<Arc<dyn Endpoint>> {
         let mut running = self.running();
         let endpoint = running.endpoint.clone()?;
         assert!(running.inbound.is_none(), "receive was called twice on {}", self.id);
@@ -157,7 +150,7 @@ impl Node {
         self.connected_clients.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn endpoint(&self) -> Option<Endpoint> {
+    pub(crate) fn endpoint(&self) -> Option<Arc<dyn Endpoint>> {
         self.running().endpoint.clone()
     }
 
@@ -215,19 +208,19 @@ impl Node {
         self.changed.notified().await;
     }
 
-    pub(crate) fn credentials(&self) -> Arc<Credentials> {
-        Arc::clone(&self.credentials.borrow())
+    pub(crate) fn identity(&self) -> Arc<Identity> {
+        Arc::clone(&self.identity.borrow())
     }
 
-    pub(crate) fn set_credentials(&self, credentials: Credentials) {
-        self.credentials.send_replace(Arc::new(credentials));
+    pub(crate) fn set_identity(&self, identity: Identity) {
+        self.identity.send_replace(Arc::new(identity));
     }
 
     /// Waits until this node no longer trusts the remote end, and returns the reason.
-    pub(crate) async fn distrusts(&self, connection: &Connection) -> String {
-        let mut reloads = self.credentials.subscribe();
+    pub(crate) async fn distrusts(&self, connection: &dyn Connection) -> String {
+        let mut reloads = self.identity.subscribe();
         loop {
-            let identity = &self.credentials().identity;
+            let identity = self.identity();
             match presented(connection).and_then(|der| identity.trusts_for(&der)) {
                 Ok(left) => drop(tokio::time::timeout(left, reloads.changed()).await),
                 Err(reason) => return reason,
@@ -283,7 +276,7 @@ impl Node {
         Serving(self.links.clone())
     }
 
-    /// Returns the number of running tasks, including quinn's.
+    /// Returns the number of running tasks, including the endpoint's.
     pub(crate) fn tasks(&self) -> usize {
         let own = {
             let mut running = self.running();
@@ -292,7 +285,7 @@ impl Node {
                 tasks.len()
             })
         };
-        own + self.quinn_tasks.running()
+        own + self.endpoint_tasks.running()
     }
 
     pub(crate) fn admission(&self) -> MutexGuard<'_, Admission> {
@@ -339,15 +332,15 @@ impl Node {
         let (Some(endpoint), Some(mut tasks)) = (endpoint, tasks) else { return };
         self.is_closed.store(true, Ordering::Release);
         self.closed.send_replace(true);
-        endpoint.close(0_u32.into(), format!("{} is shutting down", self.id).as_bytes());
-        let (ended, quinn_tasks) = (self.ended.clone(), Arc::clone(&self.quinn_tasks));
+        endpoint.close(&format!("{} is shutting down", self.id));
+        let (ended, endpoint_tasks) = (self.ended.clone(), Arc::clone(&self.endpoint_tasks));
         let mut links = self.links.subscribe();
         self.runtime.spawn(async move {
             // Let the serving tasks end on their own: they await child tasks that an abort would
             // leave behind. If the node has been dropped, no serving task is left.
             let _ = links.wait_for(|links| *links == 0).await;
             tasks.shutdown().await;
-            quinn_tasks.end([endpoint]).await;
+            endpoint_tasks.end(async move { endpoint.wait_idle().await }).await;
             ended.send_replace(true);
         });
     }
@@ -388,14 +381,10 @@ impl Drop for TransferGuard {
 }
 
 /// Returns the authenticated identity of the remote end.
-pub(crate) fn proved(connection: &Connection) -> Result<Certified, String> {
+pub(crate) fn proved(connection: &dyn Connection) -> Result<Certified, String> {
     Certified::read(&presented(connection)?).map_err(|error| error.to_string())
 }
 
-fn presented(connection: &Connection) -> Result<CertificateDer<'static>, String> {
-    let identity = connection.peer_identity().ok_or("it presented no certificate")?;
-    let chain = identity
-        .downcast::<Vec<CertificateDer<'static>>>()
-        .map_err(|_| "its certificate has an unsupported type")?;
-    Ok(chain.into_iter().next().ok_or("it presented no certificate")?)
+fn presented(connection: &dyn Connection) -> Result<CertificateDer<'static>, String> {
+    Ok(connection.certificate().ok_or("it presented no certificate")?)
 }

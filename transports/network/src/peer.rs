@@ -3,13 +3,13 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
-use quinn::Connection;
 use quorate_replicator::{Channel, NodeId, PeerState};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::Limits;
 use crate::contact::Contact;
 use crate::explain::{CloseCode, close};
+use crate::protocol::Connection;
 use crate::queue::Queue;
 use crate::status::PeerStatus;
 
@@ -42,7 +42,7 @@ struct State {
     failed: usize,
     contact: Contact,
     /// The active connection.
-    connection: Option<Connection>,
+    connection: Option<Arc<dyn Connection>>,
 }
 
 /// The state of the connection to a peer.
@@ -59,7 +59,7 @@ pub(crate) enum ConnectionState {
 /// A connection that has completed the hello exchange.
 #[derive(Debug)]
 pub(crate) struct Link {
-    pub(crate) connection: Connection,
+    pub(crate) connection: Arc<dyn Connection>,
     /// The sequence number among the connections to this peer.
     pub(crate) generation: u64,
     /// The peer's incarnation.
@@ -138,7 +138,7 @@ impl Peer {
             state.connection.take()
         };
         if let Some(connection) = connection {
-            close(&connection, CloseCode::NotAPeer, reason);
+            close(&*connection, CloseCode::NotAPeer, reason);
         }
         self.lost.notify_one();
         self.moved.notify_one();
@@ -153,7 +153,7 @@ impl Peer {
     /// `connection` and closes the previous one.
     pub(crate) fn link<T>(
         &self,
-        connection: &Connection,
+        connection: &Arc<dyn Connection>,
         ask: impl FnOnce(&mut Contact) -> T,
         number: impl FnOnce(&T) -> Option<u64>,
     ) -> T {
@@ -161,11 +161,12 @@ impl Peer {
             let mut state = self.state();
             let answer = ask(&mut state.contact);
             let linked = number(&answer).is_some();
-            let before = if linked { state.connection.replace(connection.clone()) } else { None };
+            let before =
+                if linked { state.connection.replace(Arc::clone(connection)) } else { None };
             (answer, before)
         };
         if let Some(before) = before {
-            close(&before, CloseCode::Superseded, "a newer connection has taken over");
+            close(&*before, CloseCode::Superseded, "a newer connection has taken over");
         }
         answer
     }

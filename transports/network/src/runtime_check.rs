@@ -1,11 +1,11 @@
-//! Checks that the caller's tokio runtime can run QUIC.
+//! Checks that the caller's tokio runtime can run a network transport.
 
 use std::panic::catch_unwind;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use crate::QuicError;
+use crate::NetworkError;
 
 /// Checks that the calling thread is in a tokio runtime with timers and I/O.
 ///
@@ -14,9 +14,9 @@ use crate::QuicError;
 ///
 /// # Errors
 ///
-/// [`QuicError::Runtime`] names the missing part.
-pub fn check_runtime() -> Result<(), QuicError> {
-    let missing = |problem| Err(QuicError::Runtime { problem });
+/// [`NetworkError::Runtime`] names the missing part.
+pub fn check_runtime() -> Result<(), NetworkError> {
+    let missing = |problem| Err(NetworkError::Runtime { problem });
     if Handle::try_current().is_err() {
         return missing("no tokio runtime is running");
     }

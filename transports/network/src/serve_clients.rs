@@ -11,14 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::SystemTime;
 
-use quinn::Connection;
 use tokio::task::JoinSet;
 
 use crate::clients::{Clients, ConnectedClient};
-use crate::congestion::flush_close;
-use crate::explain::{CloseCode, THIS_NODE};
+use crate::explain::{CloseCode, THIS_NODE, close};
 use crate::lane::{Carrier, Lane};
 use crate::node::Node;
+use crate::protocol::Connection;
 use crate::subject::ClientName;
 
 /// Keeps a client registered as connected until dropped.
@@ -39,7 +38,7 @@ impl Drop for ClientGuard {
 /// Registers a client connection, or returns the reason to refuse it.
 pub(crate) fn register(
     node: &Arc<Node>,
-    connection: &Connection,
+    connection: &Arc<dyn Connection>,
     name: &str,
     not_after: SystemTime,
     clients: Arc<dyn Clients>,
@@ -47,7 +46,8 @@ pub(crate) fn register(
     let mut connected_clients = node.connected_clients();
     connected_clients.make_room(node.id, name, node.limits.clients_max)?;
     let who = format!("client {name}");
-    let carrier = Carrier::new(connection.clone(), THIS_NODE, who, node.limits.stall_timeout, None);
+    let carrier =
+        Carrier::new(Arc::clone(connection), THIS_NODE, who, node.limits.stall_timeout, None);
     let connected = Arc::new(ConnectedClient {
         name: ClientName::new(name),
         carrier: Arc::new(carrier),
@@ -63,7 +63,7 @@ pub(crate) async fn serve(guard: ClientGuard) {
     let ClientGuard { node, connected, clients, .. } = &guard;
     let _counted = node.serving();
     let ConnectedClient { name, carrier, .. } = &**connected;
-    let connection = &carrier.connection;
+    let connection = &*carrier.connection;
     let from = connection.remote_address();
     tracing::info!(node = %node.id, client = %name, %from, "client connected");
     let lanes_max = node.limits.client_lanes_max as usize;
@@ -96,7 +96,8 @@ pub(crate) async fn serve(guard: ClientGuard) {
             }
         }
     };
-    flush_close(connection);
+    // If the endpoint has closed the connection, this sends the close at once.
+    close(connection, CloseCode::Closed, "");
     if carrier.has_ended() {
         node.refuse(from, &reason);
     }

@@ -21,7 +21,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The status of the transport at one point in time.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct QuicStatus {
+pub struct NetworkStatus {
     /// The subject of this node's TLS certificate.
     pub subject: Subject,
     /// This node's incarnation.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
@@ -14,10 +13,19 @@ use crate::Identity;
 pub(crate) const ALPN: &[u8] = b"quorate/1";
 
 /// A placeholder server name, which must not change. It is not sent: certificates identify nodes.
-pub(crate) const SERVER_NAME: &str = "quorate";
+pub const SERVER_NAME: &str = "quorate";
+
+/// The limit on a dialler's handshake data. It fits a TLS hello of 2 KiB and one certificate of the
+/// maximum size. rustls accepts messages of 64 KiB, and buffers each until it is complete.
+pub const HANDSHAKE_BYTES_MAX: usize = 24 << 10;
+
+/// Returns the reason to refuse a dialler that exceeds [`HANDSHAKE_BYTES_MAX`].
+pub fn handshake_too_large() -> String {
+    format!("the handshake has more than {HANDSHAKE_BYTES_MAX} bytes; send only one certificate")
+}
 
 /// Returns the configuration for incoming connections.
-pub(crate) fn server(identity: &Identity) -> Result<QuicServerConfig, NoInitialCipherSuite> {
+pub fn server_tls(identity: &Identity) -> rustls::ServerConfig {
     let mut config = rustls::ServerConfig::builder_with_provider(Arc::clone(&identity.provider))
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")
@@ -28,11 +36,11 @@ pub(crate) fn server(identity: &Identity) -> Result<QuicServerConfig, NoInitialC
     config.max_early_data_size = 0;
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.try_into()
+    config
 }
 
 /// Returns the configuration for outgoing connections.
-pub(crate) fn client(identity: &Identity) -> Result<QuicClientConfig, NoInitialCipherSuite> {
+pub fn client_tls(identity: &Identity) -> rustls::ClientConfig {
     let mut config = rustls::ClientConfig::builder_with_provider(Arc::clone(&identity.provider))
         .with_protocol_versions(&[&TLS13])
         .expect("the provider has TLS 1.3")
@@ -43,5 +51,5 @@ pub(crate) fn client(identity: &Identity) -> Result<QuicClientConfig, NoInitialC
     config.enable_early_data = false;
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
-    config.try_into()
+    config
 }

@@ -1,4 +1,4 @@
-//! The QUIC endpoint of a node.
+//! The transport of a node.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -7,40 +7,32 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
-use aws_lc_rs::hmac;
 use bytes::Bytes;
-use quinn::{Endpoint, EndpointConfig};
-use quinn_proto::HashedConnectionIdGenerator;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
     BulkError, BulkOffer, BulkSource, Channel, Inbound, Member, NodeId, PeerState, SendError,
     Transport,
 };
 
-use crate::handshake_limit::LimitedServer;
-use crate::node::{Credentials, Node};
-use crate::runtime::OwnedRuntime;
+use crate::node::Node;
+use crate::protocol::{Protocol, TaskSet};
 use crate::{
-    Clients, CredentialError, Identity, Limits, QuicConfig, QuicError, QuicStatus, bulk_send,
-    socket, tasks, tls,
+    Clients, CredentialError, Identity, NetworkConfig, NetworkError, NetworkStatus, bulk_send,
+    tasks,
 };
 
-/// The maximum number of buffered bytes for one connection that awaits admission.
-const INCOMING_BYTES_MAX: u64 = 64 << 10;
-
-/// The maximum number of buffered bytes for all connections that await admission.
-const INCOMING_BYTES_TOTAL: u64 = 4 << 20;
-
-/// The QUIC endpoint of a node. Dropping it starts to close it.
+/// The transport of a node over the protocol `P`. Dropping it starts to close it.
 ///
 /// The transport starts to dial and accept connections when [`receive`](Transport::receive) is
 /// called.
 #[derive(Debug)]
-pub struct QuicTransport {
+pub struct NetworkTransport<P: ?Sized> {
     node: Arc<Node>,
     files: Option<Files>,
     /// The configured addresses, independent of the member list. Locked while the peers change.
     configured: Mutex<BTreeMap<NodeId, String>>,
+    // Last, so that an `Arc` of this type coerces to one for `dyn Protocol`.
+    protocol: P,
 }
 
 /// The files from which the identity was loaded.
@@ -52,7 +44,7 @@ struct Files {
 }
 
 impl Files {
-    fn of(config: &QuicConfig) -> Self {
+    fn of(config: &NetworkConfig) -> Self {
         Self {
             authority: config.authority_file.clone(),
             certificate: config.certificate_file.clone(),
@@ -61,11 +53,11 @@ impl Files {
     }
 
     /// Loads the identity, and checks that it belongs to `node`.
-    fn load_of(&self, node: NodeId) -> Result<Identity, QuicError> {
+    fn load_of(&self, node: NodeId) -> Result<Identity, NetworkError> {
         let identity = self.load()?;
         if identity.node() != Some(node) {
             let found = identity.subject().to_string();
-            return Err(QuicError::AnotherNode { expected: node, found });
+            return Err(NetworkError::AnotherNode { expected: node, found });
         }
         Ok(identity)
     }
@@ -75,7 +67,7 @@ impl Files {
     }
 }
 
-impl QuicTransport {
+impl<P: Protocol + Default> NetworkTransport<P> {
     /// Opens the transport of `node` with the identity in the configured files.
     ///
     /// `incarnation` must be greater than at any earlier start of this node.
@@ -83,8 +75,12 @@ impl QuicTransport {
     /// # Errors
     ///
     /// The files or the limits are invalid, or the address cannot be bound. No task is started.
-    /// [`QuicError::Runtime`] outside of a tokio runtime with timers and I/O.
-    pub fn open(node: NodeId, incarnation: u64, config: QuicConfig) -> Result<Self, QuicError> {
+    /// [`NetworkError::Runtime`] outside of a tokio runtime with timers and I/O.
+    pub fn open(
+        node: NodeId,
+        incarnation: u64,
+        config: NetworkConfig,
+    ) -> Result<Self, NetworkError> {
         let files = Files::of(&config);
         let mut transport = Self::bind(files.load_of(node)?, incarnation, config)?;
         transport.files = Some(files);
@@ -96,8 +92,8 @@ impl QuicTransport {
     /// # Errors
     ///
     /// The files or the limits are invalid.
-    pub fn check(node: NodeId, config: &QuicConfig) -> Result<(), QuicError> {
-        config.limits.check().map_err(|problem| QuicError::Config { problem })?;
+    pub fn check(node: NodeId, config: &NetworkConfig) -> Result<(), NetworkError> {
+        config.limits.check().map_err(|problem| NetworkError::Config { problem })?;
         Files::of(config).load_of(node).map(drop)
     }
 
@@ -109,45 +105,45 @@ impl QuicTransport {
     pub fn bind(
         identity: Identity,
         incarnation: u64,
-        config: QuicConfig,
-    ) -> Result<Self, QuicError> {
+        config: NetworkConfig,
+    ) -> Result<Self, NetworkError> {
         crate::check_runtime()?;
-        let QuicConfig { listen, limits, peers, .. } = config;
-        limits.check().map_err(|problem| QuicError::Config { problem })?;
+        let NetworkConfig { listen, limits, peers, .. } = config;
+        limits.check().map_err(|problem| NetworkError::Config { problem })?;
         let id = identity.node().ok_or_else(|| {
             let name = identity.subject().short_name();
             let problem = format!(
                 "the certificate belongs to client {name}; a node needs a node certificate"
             );
-            QuicError::Config { problem }
+            NetworkError::Config { problem }
         })?;
+        let protocol = P::default();
         let address = |error: io::Error| {
             let advice = match error.kind() {
                 io::ErrorKind::AddrInUse => {
                     "if this node is already running, use `--connect`; otherwise free the port \
-                     (`ss -ulnp` shows the process), or set another address"
+                     (`ss -tulnp` shows the process), or set another address"
                 }
                 _ => "set an address of this machine",
             };
-            let problem = format!("{error}; {advice} as transport.quic.listen");
-            QuicError::Address { listen, problem }
+            let problem = format!("{error}; {advice} as transport.{}.listen", protocol.name());
+            NetworkError::Address { listen, problem }
         };
-        let socket = socket::bind(listen).map_err(address)?;
-        let listens_on = socket.local_addr().map_err(address)?;
-        let (server, client) = configs(&identity, &limits)?;
-        let runtime = Arc::new(OwnedRuntime::default());
-        let endpoint = Endpoint::new(
-            endpoint_config(&identity),
-            Some(server),
-            socket,
-            Arc::clone(&runtime) as _,
-        )
-        .map_err(address)?;
-        let credentials = Credentials { identity, client };
-        let node = Node::new(id, incarnation, limits, credentials, listens_on, endpoint, runtime);
-        let transport = Self { node: Arc::new(node), files: None, configured: Mutex::default() };
+        let tasks = Arc::new(TaskSet::default());
+        let endpoint =
+            protocol.bind(listen, &identity, &limits, Arc::clone(&tasks)).map_err(address)?;
+        let advice = protocol.silence_advice();
+        let node = Arc::new(Node::new(id, incarnation, limits, identity, advice, endpoint, tasks));
+        let transport = Self { node, files: None, configured: Mutex::default(), protocol };
         transport.set_peers(peers);
         Ok(transport)
+    }
+}
+
+impl<P: Protocol + ?Sized> NetworkTransport<P> {
+    /// Returns the value of `transport.kind` that selects this transport.
+    pub fn kind(&self) -> &'static str {
+        self.protocol.name()
     }
 
     /// Returns the local address, with the assigned port if port 0 was configured.
@@ -205,10 +201,10 @@ impl QuicTransport {
     /// # Errors
     ///
     /// The files contain no valid identity of this node. The current identity stays in use.
-    pub fn reload(&self) -> Result<(), QuicError> {
+    pub fn reload(&self) -> Result<(), NetworkError> {
         let files = self.files.as_ref().ok_or_else(|| {
             let problem = "the identity was not read from files; use reload_identity instead";
-            QuicError::Config { problem: problem.into() }
+            NetworkError::Config { problem: problem.into() }
         })?;
         self.reload_identity(files.load()?)
     }
@@ -220,32 +216,30 @@ impl QuicTransport {
     ///
     /// The identity is not this node's, or the transport is closed. The current identity stays in
     /// use.
-    pub fn reload_identity(&self, identity: Identity) -> Result<(), QuicError> {
+    pub fn reload_identity(&self, identity: Identity) -> Result<(), NetworkError> {
         let found = identity.subject().to_string();
         if identity.node() != Some(self.node.id) || identity.cluster() != self.node.cluster {
-            return Err(QuicError::AnotherNode { expected: self.node.id, found });
+            return Err(NetworkError::AnotherNode { expected: self.node.id, found });
         }
-        let endpoint = self.node.endpoint().ok_or(QuicError::Closed)?;
-        let (server, client) = configs(&identity, &self.node.limits)?;
-        endpoint.set_server_config(Some(server));
-        self.node.set_credentials(Credentials { identity, client });
+        self.node.endpoint().ok_or(NetworkError::Closed)?.set_identity(&identity);
+        self.node.set_identity(identity);
         Ok(())
     }
 
     /// Returns the current status.
-    pub fn status(&self) -> QuicStatus {
+    pub fn status(&self) -> NetworkStatus {
         let node = &self.node;
-        let credentials = node.credentials();
+        let identity = node.identity();
         let (refusals, refused) = {
             let refusals = node.refusals();
             (refusals.latest(), refusals.total())
         };
         let transfers = node.transfers().iter().map(|progress| progress.status()).collect();
         let handshakes = node.admission().in_flight();
-        QuicStatus {
-            subject: credentials.identity.subject().clone(),
+        NetworkStatus {
+            subject: identity.subject().clone(),
             incarnation: node.incarnation,
-            expiry: credentials.identity.expiry(),
+            expiry: identity.expiry(),
             listens_on: node.listens_on,
             peers: node.peers().values().map(|peer| peer.status()).collect(),
             clients: node.connected_clients().status(),
@@ -264,7 +258,7 @@ impl QuicTransport {
 }
 
 #[async_trait]
-impl Transport for QuicTransport {
+impl<P: Protocol> Transport for NetworkTransport<P> {
     fn local_id(&self) -> NodeId {
         self.node.id
     }
@@ -342,62 +336,8 @@ impl Transport for QuicTransport {
     }
 }
 
-impl Drop for QuicTransport {
+impl<P: ?Sized> Drop for NetworkTransport<P> {
     fn drop(&mut self) {
         self.node.begin_close();
     }
-}
-
-/// Returns an endpoint configuration whose stateless resets work across restarts (RFC 9000, 10.3).
-///
-/// After a crash, the node recognises its old connections and resets them. The remote ends would
-/// otherwise wait for `idle_timeout`. Keys are derived from the two labels, so the labels must not
-/// change.
-fn endpoint_config(identity: &Identity) -> EndpointConfig {
-    let resets = identity.secret("quorate: stateless resets");
-    let mut config =
-        EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, resets.as_ref())));
-    let ids = identity.secret("quorate: connection ids");
-    let ids = u64::from_le_bytes(*ids.as_ref().first_chunk().expect("a tag has 32 bytes"));
-    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
-    config
-}
-
-/// Returns quinn's configurations for incoming and outgoing connections.
-fn configs(
-    identity: &Identity,
-    limits: &Limits,
-) -> Result<(quinn::ServerConfig, quinn::ClientConfig), QuicError> {
-    let transport = Arc::new(limits.transport());
-    let mut server = quinn::ServerConfig::with_crypto(Arc::new(LimitedServer::new(
-        tls::server(identity).map_err(crypto_error)?,
-    )));
-    let mut tokens = quinn::ValidationTokenConfig::default();
-    // Send no address validation tokens: they would need storage, and could be stolen.
-    tokens.sent(0);
-    server
-        .transport_config(Arc::clone(&transport))
-        // A NAT may change the dialler's address. quinn validates the new one.
-        .migration(true)
-        .max_incoming(limits.incoming_max)
-        .incoming_buffer_size(INCOMING_BYTES_MAX)
-        .incoming_buffer_size_total(INCOMING_BYTES_TOTAL)
-        .validation_token_config(tokens);
-    Ok((server, dials(identity, transport)?))
-}
-
-/// Returns quinn's configuration for outgoing connections.
-pub(crate) fn dials(
-    identity: &Identity,
-    transport: Arc<quinn::TransportConfig>,
-) -> Result<quinn::ClientConfig, QuicError> {
-    let mut client =
-        quinn::ClientConfig::new(Arc::new(tls::client(identity).map_err(crypto_error)?));
-    client.transport_config(transport);
-    Ok(client)
-}
-
-fn crypto_error(error: quinn::crypto::rustls::NoInitialCipherSuite) -> QuicError {
-    let problem = format!("the crypto provider cannot be used for QUIC: {error}");
-    QuicError::Config { problem }
 }

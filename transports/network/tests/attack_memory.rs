@@ -29,6 +29,8 @@ use cluster::receiver::until;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_transport_quic::Limits;
 
+type Tested = quorate_transport_quic::Quic;
+
 /// The maximum memory growth under any of these attacks.
 const GROWTH_BYTES_MAX: u64 = 64 << 20;
 

@@ -27,3 +27,5 @@ mod attacks {
     pub(crate) mod initial;
     pub(crate) mod wire;
 }
+
+type Tested = quorate_transport_quic::Quic;

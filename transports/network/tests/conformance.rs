@@ -2,6 +2,8 @@
 
 mod cluster;
 
+type Tested = quorate_transport_quic::Quic;
+
 #[tokio::test]
 async fn on_one_thread() {
     quorate_conformance::transport::transport(cluster::Factory(cluster::limits())).await;

@@ -14,6 +14,8 @@ use quorate_replicator::{Bytes, Channel, NodeId, SendError, Transport};
 use quorate_transport_quic::QuicTransport;
 use tokio::sync::Mutex;
 
+type Tested = quorate_transport_quic::Quic;
+
 const TWO: NodeId = NodeId::new(2);
 
 /// The allowed growth after the warm-up, for the allocator and for tables that were not yet full.

@@ -1,5 +1,4 @@
-//! Limits the handshake data of an unauthenticated dialler. rustls accepts messages of 64 KiB, and
-//! buffers each until it is complete.
+//! Limits the handshake data of an unauthenticated dialler.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -12,10 +11,7 @@ use quinn::crypto::{
 use quinn::{ConnectionId, Side, TransportErrorCode};
 use quinn_proto::TransportError;
 use quinn_proto::transport_parameters::TransportParameters;
-
-/// The limit on a dialler's handshake data. It fits a TLS hello of 2 KiB and one certificate of the
-/// maximum size.
-const HANDSHAKE_BYTES_MAX: usize = 24 << 10;
+use quorate_transport_network::protocol::{HANDSHAKE_BYTES_MAX, handshake_too_large};
 
 /// A server configuration whose sessions limit the handshake size.
 pub(crate) struct LimitedServer(Arc<QuicServerConfig>);
@@ -60,9 +56,7 @@ impl Session for LimitedSession {
         self.left = self.left.checked_sub(bytes.len()).ok_or_else(|| TransportError {
             code: TransportErrorCode::CRYPTO_BUFFER_EXCEEDED,
             frame: None,
-            reason: format!(
-                "the handshake has more than {HANDSHAKE_BYTES_MAX} bytes; send only one certificate"
-            ),
+            reason: handshake_too_large(),
         })?;
         self.session.read_handshake(bytes)
     }

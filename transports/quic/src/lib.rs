@@ -1,22 +1,6 @@
 //! The QUIC transport, with mutual TLS, certificate-based identity and bounded resource use.
 //!
-//! ```text
-//!                                          one connection per pair of nodes
-//!   send ------> [queue control ] --task--> ========== stream ==========> --task--> Inbound
-//!                [queue entries ] --task--> ========== stream ==========> --task--> Inbound
-//!                [queue requests] --task--> ========== stream ==========> --task--> Inbound
-//!   send_bulk ----------------------------> ========== stream ==========> --task--> BulkSink
-//! ```
-//!
-//! 1. Every sender is an authenticated node of this cluster and a current peer. Authentication
-//!    cannot be disabled.
-//! 2. A peer counts as connected after the hello exchange. The TLS handshake alone is not enough.
-//! 3. If two nodes have two connections, both nodes keep the same one.
-//! 4. Every buffer and queue is bounded; [`Limits`] lists the bounds.
-//! 5. An unread stream blocks no other, because all stream windows fit in the connection window.
-//! 6. A client is not a peer. A [`QuicClient`] dials nodes, and opens [`Lane`]s to the handler
-//!    passed to [`QuicTransport::serve_clients`].
-//!
+//! This crate adapts quinn. [`quorate_transport_network`] has the rest, and states the guarantees.
 //! `docs/transport.md` describes the trust model and the purpose of each limit.
 //!
 //! ```
@@ -37,71 +21,30 @@
 //! # }
 //! ```
 
-mod accept;
-mod admission;
-mod authority;
-mod body_locks;
-mod bulk_receive;
-mod bulk_send;
-mod certificate;
-mod certificate_info;
-mod client;
-mod clients;
-mod codec;
-mod config;
 mod congestion;
-mod contact;
-mod credential_error;
-mod deprecated;
-mod dial;
-mod error;
-mod explain;
-mod files;
-mod frame_stream;
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub mod fuzzing;
+mod connection;
+mod endpoint;
 mod handshake_limit;
-mod hello;
-mod https;
-mod identity;
-mod lane;
-mod limits;
-mod link;
 #[cfg(target_os = "linux")]
 mod linux_socket;
-mod node;
-mod outage;
-mod packing;
-mod peer;
-mod queue;
-mod resolve;
 mod runtime;
-mod runtime_check;
-mod secret;
-mod serve_clients;
 mod socket;
-mod status;
-mod subject;
-mod tasks;
-mod throttle;
-mod tls;
-mod transport;
-mod verifier;
-mod wire;
+mod windows;
 
-pub use authority::{Authority, Issued, Validity};
-pub use certificate_info::CertificateInfo;
-pub use client::{ClientLink, ConnectError, QuicClient};
-pub use clients::Clients;
-pub use config::{QuicConfig, peer_table};
-pub use credential_error::CredentialError;
-pub use error::QuicError;
-pub use identity::{Expiry, Identity};
-pub use lane::{Lane, LaneError, LaneReceiver, LaneSender};
-pub use limits::Limits;
-pub use runtime_check::check_runtime;
-pub use secret::Secret;
-pub use status::{ClientStatus, Direction, PeerStatus, QuicStatus, Refusal, TransferStatus};
-pub use subject::{CLIENT_NAME_BYTES_MAX, ClientName, Subject, SubjectError};
-pub use transport::QuicTransport;
+pub use endpoint::Quic;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub use quorate_transport_network::fuzzing;
+pub use quorate_transport_network::{
+    Authority, CLIENT_NAME_BYTES_MAX, CertificateInfo, ClientLink, ClientName, ClientStatus,
+    Clients, ConnectError, CredentialError, Direction, Expiry, Identity, Issued, Lane, LaneError,
+    LaneReceiver, LaneSender, Limits, NetworkConfig as QuicConfig, NetworkError as QuicError,
+    NetworkStatus as QuicStatus, PeerStatus, Refusal, Secret, Subject, SubjectError,
+    TransferStatus, Validity, check_runtime, peer_table,
+};
+
+/// The QUIC endpoint of a node.
+pub type QuicTransport = quorate_transport_network::NetworkTransport<Quic>;
+
+/// A client endpoint with its own UDP ports.
+pub type QuicClient = quorate_transport_network::NetworkClient<Quic>;

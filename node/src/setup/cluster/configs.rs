@@ -22,7 +22,7 @@ pub(super) fn node_toml(cluster: &Cluster, at: &NodeAt) -> String {
         Some((from, directory)) if from == node => directory.display().to_string(),
         _ => "data".into(),
     };
-    let program = program::name();
+    let (program, transport) = (program::name(), &cluster.transport);
     let mut text = format!(
         "# {node} of cluster {}. Always start it with `{program} serve --config {NODE_FILE}`.\n\
          # Paths are relative to this file. \
@@ -37,13 +37,13 @@ pub(super) fn node_toml(cluster: &Cluster, at: &NodeAt) -> String {
          {}[shard]\n\
          groups = {}\n{}\n\
          [transport]\n\
-         kind = \"quic\"\n\n\
-         [transport.quic]\n\
+         kind = \"{transport}\"\n\n\
+         [transport.{transport}]\n\
          listen           = \"{}\"\n\
          authority_file   = \"{AUTHORITY_FILE}\"\n\
          certificate_file = \"node.pem\"\n\
          key_file         = \"node.key\"\n\n\
-         [transport.quic.peers]\n",
+         [transport.{transport}.peers]\n",
         cluster.id,
         node.number(),
         cluster.id,
@@ -87,9 +87,11 @@ pub(super) fn client_toml(cluster: &Cluster, name: &str) -> String {
          certificate_file = \"client.pem\"\n\
          key_file         = \"client.key\"\n\
          groups           = {}\n\
-         {genesis}\n\
+         {genesis}{}\n\
          [client.nodes]\n",
-        cluster.id, cluster.groups
+        cluster.id,
+        cluster.groups,
+        cluster.transport_line()
     );
     write_nodes(cluster, &mut text);
     text

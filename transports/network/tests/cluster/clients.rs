@@ -5,12 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use quorate_replicator::Bytes;
-use quorate_transport_quic::{
-    ClientLink, ClientName, Clients, Lane, LaneError, LaneReceiver, QuicClient, QuicTransport,
-};
+use quorate_transport_network::{ClientLink, ClientName, Clients, Lane, LaneError, LaneReceiver};
 use tokio::sync::watch;
 
-use super::Cluster;
+use crate::cluster::{Cluster, TestedClient, TestedTransport};
 
 /// Echoes every message. Drops a lane when it receives `leave`.
 #[derive(Debug, Default)]
@@ -35,7 +33,7 @@ impl Drop for Serving<'_> {
 
 impl Echo {
     /// Serves the clients of a node.
-    pub(crate) fn at(node: &QuicTransport) -> Arc<Self> {
+    pub(crate) fn at(node: &TestedTransport) -> Arc<Self> {
         let echo = Arc::new(Self::default());
         node.serve_clients(Arc::clone(&echo) as _);
         echo
@@ -78,8 +76,8 @@ impl Clients for Echo {
 pub(crate) async fn joined(
     cluster: &Cluster,
     name: &str,
-    node: &QuicTransport,
-) -> (QuicClient, ClientLink) {
+    node: &TestedTransport,
+) -> (TestedClient, ClientLink) {
     let client = cluster.client(name);
     let link = client.connect(&node.local_addr().to_string()).await.unwrap();
     (client, link)

@@ -1,27 +1,36 @@
-//! Nodes on the loopback, with UDP relays that can partition them.
+//! Nodes on the loopback, with relays that can partition them. They use the protocol
+//! `crate::Tested`.
 #![allow(dead_code, reason = "each test binary uses only some helpers")]
 
 pub(crate) mod clients;
 pub(crate) mod receiver;
+mod relay;
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use quorate_conformance::{Network, TransportFactory};
 use quorate_replicator::{ClusterId, NodeId, Transport};
-use quorate_transport_quic::{
-    Authority, Identity, Limits, QuicClient, QuicConfig, QuicTransport, Subject, Validity,
-};
-use tokio::net::UdpSocket;
-use tokio::task::JoinSet;
+use quorate_transport_network::protocol::Protocol as _;
+use quorate_transport_network::{Authority, Identity, Limits, NetworkConfig, Subject, Validity};
 
-/// Largest datagram on the loopback.
-const DATAGRAM_BYTES_MAX: usize = 65_535;
+pub(crate) use self::relay::Relay;
+
+pub(crate) type TestedTransport = quorate_transport_network::NetworkTransport<crate::Tested>;
+pub(crate) type TestedClient = quorate_transport_network::NetworkClient<crate::Tested>;
+
+pub(crate) fn is_tcp() -> bool {
+    crate::Tested::default().name() == "tcp"
+}
+
+/// Returns what an end learns whose certificate is refused for `reason`. A TLS alert has no text,
+/// but QUIC adds one.
+pub(crate) fn told(reason: &str) -> &str {
+    if is_tcp() { "its log has the reason" } else { reason }
+}
 
 /// Returns limits that detect a partition quickly but tolerate a busy machine. They also let a
 /// whole cluster dial from one address.
@@ -61,12 +70,12 @@ impl Cluster {
         self.authority.issue(&subject, Validity::days(1)).unwrap().identity().unwrap()
     }
 
-    pub(crate) fn client(&self, name: &str) -> QuicClient {
-        QuicClient::new(self.client_identity(name), self.limits.clone()).unwrap()
+    pub(crate) fn client(&self, name: &str) -> TestedClient {
+        TestedClient::new(self.client_identity(name), self.limits.clone()).unwrap()
     }
 
     /// A node on a free port without peers.
-    pub(crate) fn node(&self, node: u64, incarnation: u64) -> Arc<QuicTransport> {
+    pub(crate) fn node(&self, node: u64, incarnation: u64) -> Arc<TestedTransport> {
         self.node_at(node, incarnation, SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
     }
 
@@ -75,7 +84,7 @@ impl Cluster {
         node: u64,
         incarnation: u64,
         at: SocketAddr,
-    ) -> Arc<QuicTransport> {
+    ) -> Arc<TestedTransport> {
         self.instance(self.identity(node), incarnation, at)
     }
 
@@ -85,14 +94,14 @@ impl Cluster {
         identity: Identity,
         incarnation: u64,
         at: SocketAddr,
-    ) -> Arc<QuicTransport> {
-        let mut config = QuicConfig::listening(at);
+    ) -> Arc<TestedTransport> {
+        let mut config = NetworkConfig::listening(at);
         config.limits = self.limits.clone();
-        Arc::new(QuicTransport::bind(identity, incarnation, config).unwrap())
+        Arc::new(TestedTransport::bind(identity, incarnation, config).unwrap())
     }
 
     /// Starts nodes 1 to `count` as peers of each other, without relays.
-    pub(crate) fn nodes(&self, count: u64) -> Vec<Arc<QuicTransport>> {
+    pub(crate) fn nodes(&self, count: u64) -> Vec<Arc<TestedTransport>> {
         let nodes: Vec<_> = (1..=count).map(|node| self.node(node, 1)).collect();
         for node in &nodes {
             for other in &nodes {
@@ -103,106 +112,18 @@ impl Cluster {
     }
 }
 
-/// Forwards datagrams between a dialler and its target.
-#[derive(Debug)]
-pub(crate) struct Relay {
-    pub(crate) at: SocketAddr,
-    open: Arc<AtomicBool>,
-    rebind: Arc<AtomicBool>,
-    pub(crate) passed: Arc<AtomicU64>,
-    _tasks: JoinSet<()>,
-}
-
-impl Relay {
-    pub(crate) async fn to(target: SocketAddr) -> Self {
-        let socket = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap());
-        let at = socket.local_addr().unwrap();
-        let open = Arc::new(AtomicBool::new(true));
-        let rebind = Arc::new(AtomicBool::new(false));
-        let passed = Arc::new(AtomicU64::new(0));
-        let mut tasks = JoinSet::new();
-        tasks.spawn(relay(
-            socket,
-            target,
-            Arc::clone(&open),
-            Arc::clone(&rebind),
-            Arc::clone(&passed),
-        ));
-        Self { at, open, rebind, passed, _tasks: tasks }
-    }
-
-    /// Continues from a new port, like a NAT that has forgotten its mappings.
-    pub(crate) fn rebind(&self) {
-        self.rebind.store(true, Ordering::SeqCst);
-    }
-
-    pub(crate) fn set_open(&self, open: bool) {
-        self.open.store(open, Ordering::SeqCst);
-    }
-}
-
-async fn relay(
-    socket: Arc<UdpSocket>,
-    target: SocketAddr,
-    open: Arc<AtomicBool>,
-    rebind: Arc<AtomicBool>,
-    passed: Arc<AtomicU64>,
-) {
-    let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-    let mut beyond: HashMap<SocketAddr, Arc<UdpSocket>> = HashMap::new();
-    let mut back = JoinSet::new();
-    loop {
-        // An earlier datagram to a stopped node can cause an error here.
-        let Ok((bytes, from)) = socket.recv_from(&mut buffer).await else { continue };
-        if !open.load(Ordering::SeqCst) {
-            continue;
-        }
-        if rebind.swap(false, Ordering::SeqCst) {
-            beyond.clear();
-            back.abort_all();
-        }
-        let upstream = match beyond.entry(from) {
-            Entry::Occupied(known) => Arc::clone(known.get()),
-            Entry::Vacant(unknown) => {
-                let new = Arc::new(UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap());
-                new.connect(target).await.unwrap();
-                let (socket, open) = (Arc::clone(&socket), Arc::clone(&open));
-                back.spawn(pass_back(Arc::clone(&new), socket, from, open));
-                Arc::clone(unknown.insert(new))
-            }
-        };
-        passed.fetch_add(1, Ordering::Relaxed);
-        let _ = upstream.send(&buffer[..bytes]).await;
-    }
-}
-
-async fn pass_back(
-    upstream: Arc<UdpSocket>,
-    socket: Arc<UdpSocket>,
-    to: SocketAddr,
-    open: Arc<AtomicBool>,
-) {
-    let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
-    loop {
-        let Ok(bytes) = upstream.recv(&mut buffer).await else { continue };
-        if open.load(Ordering::SeqCst) {
-            let _ = socket.send_to(&buffer[..bytes], to).await;
-        }
-    }
-}
-
-/// Creates QUIC networks for the conformance suite.
+/// Creates networks for the conformance suite.
 #[derive(Debug)]
 pub(crate) struct Factory(pub(crate) Limits);
 
 #[derive(Debug)]
-pub(crate) struct QuicNetwork {
-    pub(crate) transports: Vec<Arc<QuicTransport>>,
+pub(crate) struct RelayedNetwork {
+    pub(crate) transports: Vec<Arc<TestedTransport>>,
     /// Keyed by dialler and target.
     pub(crate) relays: Mutex<BTreeMap<(NodeId, NodeId), Relay>>,
 }
 
-impl QuicNetwork {
+impl RelayedNetwork {
     pub(crate) async fn open(limits: Limits, nodes: u64) -> Self {
         let cluster = Cluster::new(limits);
         let transports: Vec<_> = (1..=nodes).map(|node| cluster.node(node, 1)).collect();
@@ -227,12 +148,12 @@ impl QuicNetwork {
 #[async_trait]
 impl TransportFactory for Factory {
     async fn open(&self, nodes: usize) -> Box<dyn Network> {
-        Box::new(QuicNetwork::open(self.0.clone(), nodes as u64).await)
+        Box::new(RelayedNetwork::open(self.0.clone(), nodes as u64).await)
     }
 }
 
 #[async_trait]
-impl Network for QuicNetwork {
+impl Network for RelayedNetwork {
     fn transports(&self) -> Vec<Arc<dyn Transport>> {
         self.transports.iter().map(|transport| Arc::clone(transport) as _).collect()
     }

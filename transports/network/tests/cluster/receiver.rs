@@ -8,8 +8,9 @@ use async_trait::async_trait;
 use quorate_replicator::{
     BulkOffer, BulkSink, Bytes, Channel, Inbound, NodeId, PeerState, Transport,
 };
-use quorate_transport_quic::QuicTransport;
 use tokio::time::Instant;
+
+use crate::cluster::TestedTransport;
 
 /// The timeout for expected events. It elapses only in a failing test.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
@@ -23,7 +24,7 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    pub(crate) fn at(transport: &QuicTransport) -> Arc<Self> {
+    pub(crate) fn at(transport: &TestedTransport) -> Arc<Self> {
         let receiver = Arc::new(Self::default());
         transport.receive(Arc::clone(&receiver) as _);
         receiver
@@ -80,13 +81,13 @@ pub(crate) async fn until(what: &str, mut condition: impl FnMut() -> bool) {
 }
 
 /// Returns the state of the connection from `node` to `peer`.
-pub(crate) fn state(node: &QuicTransport, peer: u64) -> Option<PeerState> {
+pub(crate) fn state(node: &TestedTransport, peer: u64) -> Option<PeerState> {
     let peer = NodeId::new(peer);
     node.peers().into_iter().find(|(id, _)| *id == peer).map(|(_, state)| state)
 }
 
 /// Returns why `node` is not connected to `peer`.
-pub(crate) fn reason(node: &QuicTransport, peer: u64) -> Option<String> {
+pub(crate) fn reason(node: &TestedTransport, peer: u64) -> Option<String> {
     match state(node, peer) {
         Some(PeerState::Connecting { reason }) => reason,
         _ => None,
@@ -94,7 +95,7 @@ pub(crate) fn reason(node: &QuicTransport, peer: u64) -> Option<String> {
 }
 
 /// Waits until both are connected with each other.
-pub(crate) async fn connected(a: &QuicTransport, b: &QuicTransport) {
+pub(crate) async fn connected(a: &TestedTransport, b: &TestedTransport) {
     let (id_a, id_b) = (a.local_id().number(), b.local_id().number());
     until("the two peers connect", || {
         state(a, id_b) == Some(PeerState::Connected) && state(b, id_a) == Some(PeerState::Connected)
@@ -103,7 +104,7 @@ pub(crate) async fn connected(a: &QuicTransport, b: &QuicTransport) {
 }
 
 /// Waits until the reason that `node` reports for `peer` contains the given text.
-pub(crate) async fn explained(node: &QuicTransport, peer: u64, text: &str) {
+pub(crate) async fn explained(node: &TestedTransport, peer: u64, text: &str) {
     let start = Instant::now();
     loop {
         let found = reason(node, peer).unwrap_or_default();
@@ -116,7 +117,7 @@ pub(crate) async fn explained(node: &QuicTransport, peer: u64, text: &str) {
 }
 
 /// Waits until `node` records a refusal whose reason contains the given text.
-pub(crate) async fn refused(node: &QuicTransport, text: &str) {
+pub(crate) async fn refused(node: &TestedTransport, text: &str) {
     let start = Instant::now();
     loop {
         let refusals = node.status().refusals;

@@ -2,9 +2,10 @@
 
 #[path = "../cluster/mod.rs"]
 mod cluster;
+#[path = "../shared/mod.rs"]
+mod shared;
 
-mod certificates;
-mod clients;
 mod links;
-mod membership;
 mod outages;
+
+type Tested = quorate_transport_quic::Quic;

@@ -6,15 +6,15 @@ use std::time::{Duration, SystemTime};
 
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{Bytes, Channel, ClusterId, NodeId, PeerState, Transport};
-use quorate_transport_quic::{
-    Authority, ConnectError, Identity, LaneError, LaneSender, Limits, QuicClient, QuicConfig,
-    QuicTransport, Subject, Validity,
+use quorate_transport_network::{
+    Authority, ConnectError, Identity, LaneError, LaneSender, Limits, NetworkConfig, Subject,
+    Validity,
 };
 use tokio::task::JoinHandle;
 
 use crate::cluster::clients::{Echo, joined, take};
 use crate::cluster::receiver::{Receiver, connected, refused, until};
-use crate::cluster::{Cluster, limits};
+use crate::cluster::{Cluster, TestedClient, TestedTransport, limits, told};
 
 #[tokio::test]
 async fn many_messages_of_all_sizes_go_both_ways_in_order_over_several_lanes() {
@@ -111,11 +111,12 @@ const FLOOD_BYTES: usize = 4 << 10;
 /// The maximum size of one read from a stream.
 const PACKETS_BYTES: usize = 64 << 10;
 
-/// Returns limits with small windows. The client window fits several lanes.
+/// Returns limits with small windows. The client window fits all lanes.
 fn narrow() -> Limits {
     let mut limits = limits();
     limits.stream_window_bytes = 64 << 10;
     limits.client_window_bytes = 256 << 10;
+    limits.client_lanes_max = 4;
     limits
 }
 
@@ -254,7 +255,7 @@ async fn a_lane_that_the_node_leaves_ends_and_the_others_go_on() {
 }
 
 /// Expects the connection to be refused, and returns the error message.
-async fn turned_away(client: &QuicClient, node: &QuicTransport) -> String {
+async fn turned_away(client: &TestedClient, node: &TestedTransport) -> String {
     let error = client.connect(&node.local_addr().to_string()).await.unwrap_err();
     assert!(matches!(error, ConnectError::Refused { .. }), "{error}");
     error.to_string()
@@ -281,14 +282,14 @@ async fn a_node_that_serves_no_clients_says_so() {
 #[tokio::test]
 async fn a_client_needs_a_clients_certificate() {
     let cluster = Cluster::new(limits());
-    let error = QuicClient::new(cluster.identity(1), limits()).unwrap_err();
+    let error = TestedClient::new(cluster.identity(1), limits()).unwrap_err();
     assert!(
         error.to_string().contains("belongs to node n1; a client needs a client certificate"),
         "{error}"
     );
     let mut limits = limits();
     limits.client_lanes_max = 0;
-    let error = QuicClient::new(cluster.client_identity("ops"), limits).unwrap_err();
+    let error = TestedClient::new(cluster.client_identity("ops"), limits).unwrap_err();
     assert!(error.to_string().contains("limits.client_lanes_max"), "{error}");
 }
 
@@ -304,16 +305,16 @@ async fn client_of_another_authority_or_cluster_is_refused_with_reason() {
     // The first client trusts this cluster, so the node refuses it. The second refuses the node.
     let both = format!("{}{}", foreign.certificate_pem(), cluster.authority.certificate_pem());
     let identity = Identity::from_pem(&both, issued.certificate_pem(), issued.key_pem()).unwrap();
-    let client = QuicClient::new(identity, limits()).unwrap();
+    let client = TestedClient::new(identity, limits()).unwrap();
     let text = turned_away(&client, &node).await;
     let expected =
         "ops's certificate is signed by another CA: its issuer is CN=quorate authority foreign";
     assert!(text.contains("refused this client's certificate"), "{text}");
-    assert!(text.contains(expected), "{text}");
+    assert!(text.contains(told(expected)), "{text}");
     refused(&node, expected).await;
     client.close().await;
 
-    let client = QuicClient::new(issued.identity().unwrap(), limits()).unwrap();
+    let client = TestedClient::new(issued.identity().unwrap(), limits()).unwrap();
     let text = turned_away(&client, &node).await;
     assert!(text.contains("n1's certificate is signed by another CA"), "{text}");
     client.close().await;
@@ -321,7 +322,7 @@ async fn client_of_another_authority_or_cluster_is_refused_with_reason() {
     let elsewhere = ClusterId::new([0xee; 16]);
     let subject = Subject::client(elsewhere, "ops").unwrap();
     let issued = cluster.authority.issue(&subject, Validity::days(1)).unwrap();
-    let client = QuicClient::new(issued.identity().unwrap(), limits()).unwrap();
+    let client = TestedClient::new(issued.identity().unwrap(), limits()).unwrap();
     let text = turned_away(&client, &node).await;
     let expected =
         format!("the certificate of n1 is for cluster {}, not for cluster {elsewhere}", cluster.id);
@@ -332,7 +333,7 @@ async fn client_of_another_authority_or_cluster_is_refused_with_reason() {
 
 /// Dials until refused, and returns the error message. A certificate stays valid through its last
 /// second.
-async fn refused_at_last(client: &QuicClient, node: &QuicTransport) -> String {
+async fn refused_at_last(client: &TestedClient, node: &TestedTransport) -> String {
     loop {
         if let Err(error) = client.connect(&node.local_addr().to_string()).await {
             return error.to_string();
@@ -352,7 +353,7 @@ async fn a_connection_ends_when_the_clients_certificate_expires() {
     // Certificates count whole seconds.
     let validity = Validity { not_before: before, not_after: after };
     let issued = cluster.authority.issue(&subject, validity).unwrap();
-    let client = QuicClient::new(issued.identity().unwrap(), limits()).unwrap();
+    let client = TestedClient::new(issued.identity().unwrap(), limits()).unwrap();
     let link = client.connect(&node.local_addr().to_string()).await.unwrap();
     let (mut sender, mut receiver) = link.open_lane().await.unwrap().split();
     sender.send(vec![Bytes::from("hello")]).await.unwrap();
@@ -380,9 +381,9 @@ async fn a_connection_ends_when_the_nodes_certificate_expires() {
     };
     let subject = Subject::node(cluster.id, NodeId::new(1));
     let issued = cluster.authority.issue(&subject, validity).unwrap();
-    let mut config = QuicConfig::listening("127.0.0.1:0".parse().unwrap());
+    let mut config = NetworkConfig::listening("127.0.0.1:0".parse().unwrap());
     config.limits = limits();
-    let node = QuicTransport::bind(issued.identity().unwrap(), 1, config).unwrap();
+    let node = TestedTransport::bind(issued.identity().unwrap(), 1, config).unwrap();
     let _receiver = Receiver::at(&node);
     let _echo = Echo::at(&node);
     let (client, link) = joined(&cluster, "ops", &node).await;
@@ -453,7 +454,8 @@ async fn lanes_above_the_limit_are_refused_until_one_is_dropped() {
     let _receiver = Receiver::at(&node);
     let echo = Echo::at(&node);
     // The client's own lane limit is higher.
-    let client = QuicClient::new(cluster.client_identity("ops"), crate::cluster::limits()).unwrap();
+    let client =
+        TestedClient::new(cluster.client_identity("ops"), crate::cluster::limits()).unwrap();
     let link = client.connect(&node.local_addr().to_string()).await.unwrap();
     assert_eq!(link.lanes_max(), 2);
     let lane = link.open_lane().await.unwrap();

@@ -9,11 +9,11 @@ use quorate_replicator::{
     BulkError, BulkId, BulkOffer, BulkSink, BulkSource, Bytes, Channel, Inbound, Member,
     MemberRole, NodeId, PeerState, SendError, Transport,
 };
-use quorate_transport_quic::{Direction, QuicTransport};
+use quorate_transport_network::Direction;
 use tokio::sync::watch;
 
 use crate::cluster::receiver::{Receiver, connected, explained, refused, until};
-use crate::cluster::{Cluster, Relay, limits};
+use crate::cluster::{Cluster, Relay, TestedTransport, limits};
 
 const TWO: NodeId = NodeId::new(2);
 
@@ -21,7 +21,7 @@ fn hello() -> Bytes {
     Bytes::from_static(b"hello")
 }
 
-async fn close(nodes: &[Arc<QuicTransport>]) {
+async fn close(nodes: &[Arc<TestedTransport>]) {
     for node in nodes {
         node.close().await;
         assert_eq!(node.status().tasks, 0, "tasks of {} are left", node.local_id());

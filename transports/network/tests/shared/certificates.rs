@@ -4,16 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use quorate_replicator::{ClusterId, NodeId, PeerState, Transport};
-use quorate_transport_quic::{
-    Authority, CredentialError, Identity, QuicConfig, QuicError, QuicTransport, Secret, Subject,
-    Validity,
+use quorate_transport_network::{
+    Authority, CredentialError, Identity, NetworkConfig, NetworkError, Secret, Subject, Validity,
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
 use crate::cluster::clients::{Echo, joined};
 use crate::cluster::receiver::{Receiver, connected, explained, refused, until};
-use crate::cluster::{Cluster, limits};
+use crate::cluster::{Cluster, TestedTransport, limits, told};
 
 fn node(number: u64) -> Subject {
     Subject::node(ClusterId::new([3; 16]), NodeId::new(number))
@@ -183,20 +182,20 @@ async fn a_node_needs_its_own_certificate() {
         .unwrap()
         .save(&path("1.pem"), &path("1.key"))
         .unwrap();
-    let mut config = QuicConfig::listening("127.0.0.1:0".parse().unwrap());
+    let mut config = NetworkConfig::listening("127.0.0.1:0".parse().unwrap());
     config.authority_file = path("ca.pem");
     config.certificate_file = path("1.pem");
     config.key_file = path("1.key");
-    let error = QuicTransport::open(NodeId::new(2), 1, config.clone()).unwrap_err();
-    assert!(matches!(error, QuicError::AnotherNode { .. }), "{error}");
-    let transport = QuicTransport::open(NodeId::new(1), 1, config).unwrap();
+    let error = TestedTransport::open(NodeId::new(2), 1, config.clone()).unwrap_err();
+    assert!(matches!(error, NetworkError::AnotherNode { .. }), "{error}");
+    let transport = TestedTransport::open(NodeId::new(1), 1, config).unwrap();
     transport.reload().unwrap();
     transport.close().await;
 
     let client = Subject::client(ClusterId::new([3; 16]), "ops").unwrap();
     let client = authority.issue(&client, Validity::days(1)).unwrap().identity().unwrap();
-    let config = QuicConfig::listening("127.0.0.1:0".parse().unwrap());
-    let error = QuicTransport::bind(client, 1, config).unwrap_err();
+    let config = NetworkConfig::listening("127.0.0.1:0".parse().unwrap());
+    let error = TestedTransport::bind(client, 1, config).unwrap_err();
     assert!(error.to_string().contains("a node needs a node certificate"), "{error}");
 }
 
@@ -209,10 +208,10 @@ async fn a_foreign_authority_is_explained_at_both_ends() {
     // Node 2 trusts this cluster too, so that handshakes in both directions reach its certificate.
     let both = format!("{}{}", foreign.certificate_pem(), cluster.authority.certificate_pem());
     let foreigner = Identity::from_pem(&both, issued.certificate_pem(), issued.key_pem()).unwrap();
-    let mut config = QuicConfig::listening("127.0.0.1:0".parse().unwrap());
+    let mut config = NetworkConfig::listening("127.0.0.1:0".parse().unwrap());
     config.limits = limits();
     let one = cluster.node(1, 1);
-    let two = QuicTransport::bind(foreigner, 1, config).unwrap();
+    let two = TestedTransport::bind(foreigner, 1, config).unwrap();
     one.add_peer(NodeId::new(2), two.local_addr().to_string());
     two.add_peer(NodeId::new(1), one.local_addr().to_string());
     let _receivers = (Receiver::at(&one), Receiver::at(&two));
@@ -221,7 +220,7 @@ async fn a_foreign_authority_is_explained_at_both_ends() {
     explained(&one, 2, text).await;
     refused(&one, text).await;
     explained(&two, 1, "refused this node's certificate").await;
-    explained(&two, 1, text).await;
+    explained(&two, 1, told(text)).await;
     one.close().await;
     two.close().await;
 }
@@ -237,8 +236,8 @@ async fn certificates_are_renewed_without_a_restart() {
     // Trust both authorities, then switch the certificates, then trust only the new authority.
     let new = Authority::create("new", Validity::days(5)).unwrap();
     let both = format!("{}{}", cluster.authority.certificate_pem(), new.certificate_pem());
-    let connections = |node: &QuicTransport| node.status().peers[0].connections;
-    let reload = |node: &Arc<QuicTransport>, signer: &Authority, trusted: &str| {
+    let connections = |node: &TestedTransport| node.status().peers[0].connections;
+    let reload = |node: &Arc<TestedTransport>, signer: &Authority, trusted: &str| {
         let subject = Subject::node(cluster.id, node.local_id());
         let issued = signer.issue(&subject, Validity::days(3)).unwrap();
         let identity = Identity::from_pem(trusted, issued.certificate_pem(), issued.key_pem());
@@ -267,7 +266,7 @@ async fn certificates_are_renewed_without_a_restart() {
     explained(&nodes[0], 2, "expected CN=quorate authority new").await;
     let stranger = Cluster::new(limits()).identity(1);
     let error = nodes[0].reload_identity(stranger).unwrap_err();
-    assert!(matches!(error, QuicError::AnotherNode { .. }), "{error}");
+    assert!(matches!(error, NetworkError::AnotherNode { .. }), "{error}");
     for node in &nodes {
         node.close().await;
     }
@@ -280,11 +279,11 @@ async fn a_connection_ends_when_the_certificate_it_began_with_expires() {
     // Certificates count whole seconds.
     let issued = cluster.authority.issue(&subject, seconds(-10, 3)).unwrap();
     let config = |limits| {
-        let mut config = QuicConfig::listening("127.0.0.1:0".parse().unwrap());
+        let mut config = NetworkConfig::listening("127.0.0.1:0".parse().unwrap());
         config.limits = limits;
         config
     };
-    let one = QuicTransport::bind(issued.identity().unwrap(), 1, config(limits())).unwrap();
+    let one = TestedTransport::bind(issued.identity().unwrap(), 1, config(limits())).unwrap();
     let two = cluster.node(2, 1);
     one.add_peer(NodeId::new(2), two.local_addr().to_string());
     two.add_peer(NodeId::new(1), one.local_addr().to_string());

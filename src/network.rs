@@ -1,0 +1,134 @@
+//! Opens a network transport from a configuration.
+
+use std::any::Any;
+use std::marker::PhantomData;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use async_trait::async_trait;
+use quorate_replicator::{ClusterId, NodeId, Transport};
+use quorate_transport_network::protocol::Protocol;
+use quorate_transport_network::{Identity, NetworkConfig, NetworkTransport};
+use quorate_transport_quic::{Quic, QuicTransport};
+use quorate_transport_tcp::{Tcp, TcpTransport};
+
+use crate::TransportKind;
+
+/// A network transport over either protocol.
+pub(crate) type Network = NetworkTransport<dyn Protocol>;
+
+/// Downcasts `transport` to a network transport.
+pub(crate) fn transport(transport: &Arc<dyn Transport>) -> Option<Arc<Network>> {
+    let any: Arc<dyn Any + Send + Sync> = Arc::clone(transport) as _;
+    match any.downcast::<QuicTransport>() {
+        Ok(quic) => Some(quic),
+        Err(any) => Some(any.downcast::<TcpTransport>().ok()?),
+    }
+}
+
+/// The network transport over the protocol `P`.
+#[derive(Debug, Default)]
+pub(crate) struct Over<P>(PhantomData<P>);
+
+#[async_trait]
+impl<P: Named> TransportKind for Over<P> {
+    const NAME: &'static str = P::NAME;
+
+    type Config = NetworkConfig;
+
+    fn resolve(config: &mut NetworkConfig, directory: &Path) {
+        resolve(config, directory);
+    }
+
+    async fn open(
+        &self,
+        config: NetworkConfig,
+        node: NodeId,
+        members: Vec<NodeId>,
+    ) -> Result<Arc<dyn Transport>, String> {
+        check_addresses(P::NAME, &config, node, &members)?;
+        let transport = NetworkTransport::<P>::open(node, incarnation(), config);
+        Ok(Arc::new(transport.map_err(|error| error.to_string())?))
+    }
+}
+
+/// A protocol whose name is a constant, as [`TransportKind`] needs it.
+pub(crate) trait Named: Protocol + Default {
+    const NAME: &'static str;
+}
+
+impl Named for Quic {
+    const NAME: &'static str = "quic";
+}
+
+impl Named for Tcp {
+    const NAME: &'static str = "tcp";
+}
+
+/// Resolves the relative paths in `config` against `directory`.
+pub(crate) fn resolve(config: &mut NetworkConfig, directory: &Path) {
+    let NetworkConfig { authority_file, certificate_file, key_file, .. } = config;
+    for file in [authority_file, certificate_file, key_file] {
+        // Joining leaves an absolute path as it is.
+        *file = directory.join(&*file);
+    }
+}
+
+/// Runs the same checks as opening the transport, without binding the address.
+pub(crate) fn check(
+    table: &str,
+    config: &NetworkConfig,
+    cluster: Option<ClusterId>,
+    node: NodeId,
+    members: &[NodeId],
+) -> Result<(), String> {
+    check_addresses(table, config, node, members)?;
+    // The checks are the same for both protocols.
+    QuicTransport::check(node, config).map_err(|error| error.to_string())?;
+    let NetworkConfig { authority_file, certificate_file, key_file, .. } = config;
+    let identity = Identity::load(authority_file, certificate_file, key_file);
+    check_cluster(cluster, identity.map_err(|error| error.to_string())?.cluster())
+}
+
+/// Checks `node.cluster`, if it is set, against the cluster of the TLS certificate.
+pub(crate) fn check_cluster(
+    configured: Option<ClusterId>,
+    certified: ClusterId,
+) -> Result<(), String> {
+    match configured {
+        Some(cluster) if cluster != certified => Err(format!(
+            "the TLS certificate belongs to cluster {certified}, but node.cluster is {cluster}; \
+             use the certificate that was created with this configuration"
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that every other member has a configured address.
+fn check_addresses(
+    table: &str,
+    config: &NetworkConfig,
+    node: NodeId,
+    members: &[NodeId],
+) -> Result<(), String> {
+    let unreachable: Vec<_> = members
+        .iter()
+        .filter(|member| **member != node && !config.peers.contains_key(member))
+        .map(ToString::to_string)
+        .collect();
+    if unreachable.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "no address for {}; add it to [transport.{table}.peers], as in `2 = \"host:7410\"`",
+        unreachable.join(", ")
+    ))
+}
+
+/// Returns a number that increases with each start. If the clock was set back, peers refuse the
+/// node until they notice that its previous incarnation has ended, which takes one idle timeout.
+fn incarnation() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,88 @@
+//! What the network transports share: mutual TLS, identity in certificates, and bounded resources.
+//!
+//! Programs use `quorate-transport-quic` or `quorate-transport-tcp`. Each of them implements
+//! [`protocol::Protocol`], which provides connections with streams. This crate does the rest.
+//!
+//! ```text
+//!                                          one connection per pair of nodes
+//!   send ------> [queue control ] --task--> ========== stream ==========> --task--> Inbound
+//!                [queue entries ] --task--> ========== stream ==========> --task--> Inbound
+//!                [queue requests] --task--> ========== stream ==========> --task--> Inbound
+//!   send_bulk ----------------------------> ========== stream ==========> --task--> BulkSink
+//! ```
+//!
+//! 1. Every sender is an authenticated node of this cluster and a current peer. Authentication
+//!    cannot be disabled.
+//! 2. A peer counts as connected after the hello exchange. The TLS handshake alone is not enough.
+//! 3. If two nodes have two connections, both nodes keep the same one.
+//! 4. Every buffer and queue is bounded; [`Limits`] lists the bounds.
+//! 5. An unread stream blocks no other.
+//! 6. A client is not a peer. A [`NetworkClient`] dials nodes, and opens [`Lane`]s to the handler
+//!    passed to [`NetworkTransport::serve_clients`].
+//!
+//! `docs/transport.md` describes the trust model and the purpose of each limit.
+
+mod accept;
+mod admission;
+mod authority;
+mod body_locks;
+mod bulk_receive;
+mod bulk_send;
+mod certificate;
+mod certificate_info;
+mod client;
+mod clients;
+mod codec;
+mod config;
+mod contact;
+mod credential_error;
+mod deprecated;
+mod dial;
+mod error;
+mod explain;
+mod files;
+mod frame_stream;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
+mod hello;
+mod https;
+mod identity;
+mod lane;
+mod limits;
+mod link;
+mod node;
+mod outage;
+mod packing;
+mod peer;
+pub mod protocol;
+mod queue;
+mod resolve;
+mod runtime_check;
+mod secret;
+mod serve_clients;
+mod status;
+mod subject;
+mod task_set;
+mod tasks;
+mod throttle;
+mod tls;
+mod transport;
+mod verifier;
+mod wire;
+
+pub use authority::{Authority, Issued, Validity};
+pub use certificate_info::CertificateInfo;
+pub use client::{ClientLink, ConnectError, NetworkClient};
+pub use clients::Clients;
+pub use config::{NetworkConfig, peer_table};
+pub use credential_error::CredentialError;
+pub use error::NetworkError;
+pub use identity::{Expiry, Identity};
+pub use lane::{Lane, LaneError, LaneReceiver, LaneSender};
+pub use limits::Limits;
+pub use runtime_check::check_runtime;
+pub use secret::Secret;
+pub use status::{ClientStatus, Direction, NetworkStatus, PeerStatus, Refusal, TransferStatus};
+pub use subject::{CLIENT_NAME_BYTES_MAX, ClientName, Subject, SubjectError};
+pub use transport::NetworkTransport;

@@ -1,0 +1,5 @@
+//! Tests that run once for each protocol.
+
+mod certificates;
+mod clients;
+mod membership;

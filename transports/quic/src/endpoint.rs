@@ -1,0 +1,173 @@
+//! A UDP socket that accepts and dials QUIC connections.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use async_trait::async_trait;
+use aws_lc_rs::hmac;
+use quinn::EndpointConfig;
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn_proto::HashedConnectionIdGenerator;
+use quorate_transport_network::protocol::{
+    Connection, ConnectionError, Endpoint, Incoming, Pending, Protocol, SERVER_NAME, TaskSet,
+    client_tls, server_tls,
+};
+use quorate_transport_network::{Identity, Limits};
+
+use crate::connection::{QuicConnection, lost};
+use crate::handshake_limit::LimitedServer;
+use crate::runtime::OwnedRuntime;
+use crate::{socket, windows};
+
+/// The maximum number of buffered bytes for one connection that awaits admission.
+const INCOMING_BYTES_MAX: u64 = 64 << 10;
+
+/// The maximum number of buffered bytes for all connections that await admission.
+const INCOMING_BYTES_TOTAL: u64 = 4 << 20;
+
+/// The protocol QUIC.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Quic;
+
+impl Protocol for Quic {
+    fn name(&self) -> &'static str {
+        "quic"
+    }
+
+    fn silence_advice(&self) -> &'static str {
+        "if it runs, UDP may be blocked: allow it, or set transport.kind = \"tcp\" on all nodes"
+    }
+
+    fn bind(
+        &self,
+        address: SocketAddr,
+        identity: &Identity,
+        limits: &Limits,
+        tasks: Arc<TaskSet>,
+    ) -> io::Result<Arc<dyn Endpoint>> {
+        let socket = socket::bind(address)?;
+        let local_addr = socket.local_addr()?;
+        let (config, server) = match identity.node() {
+            Some(_) => (endpoint_config(identity), Some(server_config(identity, limits))),
+            None => (EndpointConfig::default(), None),
+        };
+        let endpoint = quinn::Endpoint::new(config, server, socket, Arc::new(OwnedRuntime(tasks)))?;
+        let dials = Mutex::new(dial_config(identity, limits));
+        Ok(Arc::new(QuicEndpoint { endpoint, local_addr, limits: limits.clone(), dials }))
+    }
+}
+
+#[derive(Debug)]
+struct QuicEndpoint {
+    endpoint: quinn::Endpoint,
+    local_addr: SocketAddr,
+    limits: Limits,
+    dials: Mutex<quinn::ClientConfig>,
+}
+
+#[async_trait]
+impl Endpoint for QuicEndpoint {
+    fn local_addr(&self) -> SocketAddr {
+        self.local_addr
+    }
+
+    async fn accept(&self) -> Option<Box<dyn Incoming>> {
+        Some(Box::new(QuicIncoming(self.endpoint.accept().await?)))
+    }
+
+    async fn connect(&self, address: SocketAddr) -> Result<Arc<dyn Connection>, ConnectionError> {
+        let config = self.dials.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let connecting = self
+            .endpoint
+            .connect_with(config, address, SERVER_NAME)
+            .map_err(|error| ConnectionError::Other(format!("cannot be dialled: {error}")))?;
+        Ok(Arc::new(QuicConnection(connecting.await.map_err(lost)?)))
+    }
+
+    fn set_identity(&self, identity: &Identity) {
+        self.endpoint.set_server_config(Some(server_config(identity, &self.limits)));
+        *self.dials.lock().unwrap_or_else(PoisonError::into_inner) =
+            dial_config(identity, &self.limits);
+    }
+
+    fn close(&self, reason: &str) {
+        self.endpoint.close(0_u32.into(), reason.as_bytes());
+    }
+
+    async fn wait_idle(&self) {
+        self.endpoint.wait_idle().await;
+    }
+}
+
+struct QuicIncoming(quinn::Incoming);
+
+impl Incoming for QuicIncoming {
+    fn remote_address(&self) -> SocketAddr {
+        self.0.remote_address()
+    }
+
+    fn is_validated(&self) -> bool {
+        self.0.remote_address_validated()
+    }
+
+    fn retry(self: Box<Self>) {
+        // A retry fails only for a validated address.
+        let _ = self.0.retry();
+    }
+
+    fn refuse(self: Box<Self>) {
+        self.0.refuse();
+    }
+
+    fn accept(self: Box<Self>) -> Pending<Result<Arc<dyn Connection>, ConnectionError>> {
+        let connecting = self.0.accept();
+        Box::pin(async move {
+            let connection = connecting.map_err(lost)?.await.map_err(lost)?;
+            Ok(Arc::new(QuicConnection(connection)) as _)
+        })
+    }
+}
+
+/// Returns an endpoint configuration whose stateless resets work across restarts (RFC 9000, 10.3).
+///
+/// After a crash, the node recognises its old connections and resets them. The remote ends would
+/// otherwise wait for `idle_timeout`. Keys are derived from the two labels, so the labels must not
+/// change.
+fn endpoint_config(identity: &Identity) -> EndpointConfig {
+    let resets = identity.secret("quorate: stateless resets");
+    let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &resets)));
+    let ids = identity.secret("quorate: connection ids");
+    let ids = u64::from_le_bytes(*ids.first_chunk().expect("a secret has 32 bytes"));
+    config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)));
+    config
+}
+
+fn server_config(identity: &Identity, limits: &Limits) -> quinn::ServerConfig {
+    let tls = QuicServerConfig::try_from(server_tls(identity)).expect(HAS_INITIAL_SUITE);
+    let mut server = quinn::ServerConfig::with_crypto(Arc::new(LimitedServer::new(tls)));
+    let mut tokens = quinn::ValidationTokenConfig::default();
+    // Send no address validation tokens: they would need storage, and could be stolen.
+    tokens.sent(0);
+    server
+        .transport_config(Arc::new(windows::of_node(limits)))
+        // A NAT may change the dialler's address. quinn validates the new one.
+        .migration(true)
+        .max_incoming(limits.incoming_max)
+        .incoming_buffer_size(INCOMING_BYTES_MAX)
+        .incoming_buffer_size_total(INCOMING_BYTES_TOTAL)
+        .validation_token_config(tokens);
+    server
+}
+
+fn dial_config(identity: &Identity, limits: &Limits) -> quinn::ClientConfig {
+    let tls = QuicClientConfig::try_from(client_tls(identity)).expect(HAS_INITIAL_SUITE);
+    let mut client = quinn::ClientConfig::new(Arc::new(tls));
+    client.transport_config(Arc::new(match identity.node() {
+        Some(_) => windows::of_node(limits),
+        None => windows::of_client(limits),
+    }));
+    client
+}
+
+const HAS_INITIAL_SUITE: &str = "the provider has the cipher suite of QUIC's first packets";

@@ -1,0 +1,218 @@
+//! Accepts and dials TCP connections, and runs their TLS handshakes.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use quorate_transport_network::protocol::{
+    Connection, ConnectionError, Endpoint, HANDSHAKE_BYTES_MAX, Incoming, Pending, Protocol,
+    SERVER_NAME, TaskSet, client_tls, handshake_too_large, server_tls,
+};
+use quorate_transport_network::{Identity, Limits};
+use rustls::pki_types::ServerName;
+use tokio::io::AsyncReadExt as _;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::watch;
+use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
+
+use crate::connection::{Shared, TcpConnection};
+use crate::driver::{Driver, Socket, linger, lost};
+use crate::mux::{Mux, Side};
+
+/// How many unsent bytes the kernel takes. The rest waits in the multiplexer, where votes go first.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
+
+/// The pause after a failure to accept, such as at the limit of open files.
+const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
+
+/// The protocol TLS 1.3 over TCP.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tcp;
+
+impl Protocol for Tcp {
+    fn name(&self) -> &'static str {
+        "tcp"
+    }
+
+    fn silence_advice(&self) -> &'static str {
+        "if it runs, check its address, and that the firewall allows TCP"
+    }
+
+    fn bind(
+        &self,
+        address: SocketAddr,
+        identity: &Identity,
+        limits: &Limits,
+        tasks: Arc<TaskSet>,
+    ) -> io::Result<Arc<dyn Endpoint>> {
+        let listener = identity.node().map(|_| listen(address, limits)).transpose()?;
+        let local_addr = listener.as_ref().map_or(Ok(address), TcpListener::local_addr)?;
+        let (tls, closing) = (Mutex::new(Tls::of(identity)), watch::Sender::new(None));
+        let connector = Arc::new(Connector { tls, limits: limits.clone(), tasks, closing });
+        Ok(Arc::new(TcpEndpoint { listener, local_addr, connector }))
+    }
+}
+
+fn listen(address: SocketAddr, limits: &Limits) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // Without this, a restarted node waits for the kernel to forget its old connections.
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(u32::try_from(limits.incoming_max).unwrap_or(u32::MAX))
+}
+
+#[derive(Debug)]
+struct TcpEndpoint {
+    /// `None` for a client.
+    listener: Option<TcpListener>,
+    local_addr: SocketAddr,
+    connector: Arc<Connector>,
+}
+
+#[async_trait]
+impl Endpoint for TcpEndpoint {
+    fn local_addr(&self) -> SocketAddr {
+        self.local_addr
+    }
+
+    async fn accept(&self) -> Option<Box<dyn Incoming>> {
+        loop {
+            match self.listener.as_ref()?.accept().await {
+                Ok((stream, from)) => {
+                    let connector = Arc::clone(&self.connector);
+                    return Some(Box::new(TcpIncoming { stream, from, connector }));
+                }
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                Err(error) => {
+                    tracing::warn!("cannot accept a connection on {}: {error}", self.local_addr);
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    async fn connect(&self, address: SocketAddr) -> Result<Arc<dyn Connection>, ConnectionError> {
+        let stream = TcpStream::connect(address).await.map_err(|error| lost(&error))?;
+        let name = ServerName::try_from(SERVER_NAME).expect("the placeholder is a DNS name");
+        let connector = TlsConnector::from(self.connector.tls().client);
+        match connector.connect(name, prepare(stream)?).into_fallible().await {
+            Ok(tls) => Ok(self.connector.start(tls.into(), address, Side::Dialler)),
+            Err((error, socket)) => Err(failed(&error, &socket, ConnectionError::Refused)),
+        }
+    }
+
+    fn set_identity(&self, identity: &Identity) {
+        *self.connector.tls.lock().unwrap_or_else(PoisonError::into_inner) = Tls::of(identity);
+    }
+
+    fn close(&self, reason: &str) {
+        self.connector.closing.send_replace(Some(reason.to_owned()));
+    }
+
+    async fn wait_idle(&self) {
+        self.connector.closing.closed().await;
+    }
+}
+
+struct TcpIncoming {
+    stream: TcpStream,
+    from: SocketAddr,
+    connector: Arc<Connector>,
+}
+
+impl Incoming for TcpIncoming {
+    fn remote_address(&self) -> SocketAddr {
+        self.from
+    }
+
+    fn is_validated(&self) -> bool {
+        // TCP's own handshake has proved the address.
+        true
+    }
+
+    fn retry(self: Box<Self>) {}
+
+    fn refuse(self: Box<Self>) {}
+
+    fn accept(self: Box<Self>) -> Pending<Result<Arc<dyn Connection>, ConnectionError>> {
+        let Self { stream, from, connector } = *self;
+        Box::pin(async move {
+            let acceptor = TlsAcceptor::from(connector.tls().server);
+            match acceptor.accept(prepare(stream)?).into_fallible().await {
+                Ok(tls) => Ok(connector.start(tls.into(), from, Side::Listener)),
+                Err((error, mut socket)) => {
+                    // The health check of a proxy connects and leaves, which is no failure.
+                    let error = failed(&error, &socket, ConnectionError::Cancelled);
+                    linger(&mut socket).await;
+                    Err(error)
+                }
+            }
+        })
+    }
+}
+
+/// Sets the options of a new stream, and limits what its handshake may read.
+fn prepare(stream: TcpStream) -> Result<Socket, ConnectionError> {
+    stream.set_nodelay(true).map_err(|error| lost(&error))?;
+    // A sandbox may lack this option, and only the order under congestion depends on it.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+    let (read, write) = stream.into_split();
+    Ok(tokio::io::join(read.take(HANDSHAKE_BYTES_MAX as u64), write))
+}
+
+/// Translates the error of a handshake. `left` is the result if the other end has just hung up.
+fn failed(error: &io::Error, socket: &Socket, left: ConnectionError) -> ConnectionError {
+    match lost(error) {
+        _ if socket.reader().limit() == 0 => ConnectionError::Broken(handshake_too_large()),
+        ConnectionError::Reset => left,
+        other => other,
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Tls {
+    server: Arc<rustls::ServerConfig>,
+    client: Arc<rustls::ClientConfig>,
+}
+
+impl Tls {
+    fn of(identity: &Identity) -> Self {
+        Self { server: Arc::new(server_tls(identity)), client: Arc::new(client_tls(identity)) }
+    }
+}
+
+/// Turns sockets into connections. Unlike the endpoint, it does not keep the port in use.
+#[derive(Debug)]
+struct Connector {
+    tls: Mutex<Tls>,
+    limits: Limits,
+    tasks: Arc<TaskSet>,
+    /// The reason for which the endpoint has closed. Each driver has a receiver.
+    closing: watch::Sender<Option<String>>,
+}
+
+impl Connector {
+    fn tls(&self) -> Tls {
+        self.tls.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Starts the driver of a connection whose handshake is complete.
+    fn start(&self, mut tls: TlsStream<Socket>, to: SocketAddr, side: Side) -> Arc<dyn Connection> {
+        let (socket, session) = tls.get_mut();
+        socket.reader_mut().set_limit(u64::MAX);
+        let certificate = session.peer_certificates().and_then(<[_]>::first).cloned();
+        let mut mux = Mux::new(side);
+        if side == Side::Dialler {
+            // A client admits nobody, but needs the window for its lanes.
+            mux.admit(0, 0, self.limits.stream_window());
+        }
+        let shared = Arc::new(Shared::new(mux));
+        let driver = Driver::new(Arc::clone(&shared), tls, &self.limits);
+        self.tasks.spawn(driver.run(self.closing.subscribe()));
+        Arc::new(TcpConnection::new(shared, to, certificate))
+    }
+}
