@@ -189,6 +189,26 @@ async fn clients_and_nodes_use_the_database_across_a_restart_under_each_driver()
 }
 
 #[tokio::test]
+async fn cancelled_calls_apply_at_most_once_and_block_no_later_one() {
+    let node = open(Config::in_memory()).await;
+    let handle = store(&node);
+    for _ in 0..50 {
+        // Each call is polled once, and then dropped.
+        tokio::select! {
+            biased;
+            _ = handle.propose(append()) => {}
+            _ = handle.query(RedbQuery::default()) => {}
+            () = std::future::ready(()) => {}
+        }
+        tokio::task::yield_now().await;
+    }
+    let reply = handle.propose(append()).await.unwrap();
+    assert!(reply <= 51, "{reply}");
+    assert_eq!(count(handle).await as u64, reply);
+    node.close().await.unwrap();
+}
+
+#[tokio::test]
 async fn each_group_has_its_own_database_even_in_memory() {
     let mut config = Config::in_memory();
     config.shard.groups = 2;
