@@ -196,7 +196,7 @@ impl PeerVerifier {
         match problem {
             CertificateError::UnknownIssuer => format!(
                 "{whose} is signed by another CA: its issuer is CN={issuer}, expected {}; issue \
-                 it from this cluster's authority",
+                 it from this cluster's authority, or list its issuer in authority_file",
                 self.names()
             ),
             CertificateError::BadSignature

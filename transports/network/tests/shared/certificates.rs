@@ -226,6 +226,53 @@ async fn a_foreign_authority_is_explained_at_both_ends() {
 }
 
 #[tokio::test]
+async fn listed_intermediate_is_trusted_but_neither_its_root_nor_its_sibling() {
+    let params = |name: &str| {
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params
+    };
+    let new_key = || rcgen::KeyPair::generate().unwrap();
+    let root = rcgen::CertifiedIssuer::self_signed(params("root"), new_key()).unwrap();
+    let [ours, sibling] = ["ours", "sibling"].map(|name| {
+        let issuer = rcgen::CertifiedIssuer::signed_by(params(name), new_key(), &root).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let mut key = tempfile::NamedTempFile::new_in(&directory).unwrap();
+        std::io::Write::write_all(&mut key, issuer.key().serialize_pem().as_bytes()).unwrap();
+        std::fs::write(directory.path().join("ca.pem"), issuer.pem()).unwrap();
+        Authority::load(&directory.path().join("ca.pem"), key.path()).unwrap()
+    });
+    // Each node presents its whole chain, as other issuers deliver it.
+    let identity = |number, signer: &Authority, trusted: &str| {
+        let issued = signer.issue(&node(number), Validity::days(1)).unwrap();
+        let chain = [issued.certificate_pem(), signer.certificate_pem(), &root.pem()].concat();
+        Identity::from_pem(trusted, &chain, issued.key_pem())
+    };
+    let text = identity(1, &ours, &root.pem()).unwrap_err().to_string();
+    assert!(text.contains("its issuer is CN=ours, expected CN=root"), "{text}");
+    assert!(text.contains("list its issuer in authority_file"), "{text}");
+
+    let both = [ours.certificate_pem(), sibling.certificate_pem()].concat();
+    let listed = ours.certificate_pem();
+    let nodes = [(1, &ours, listed), (2, &ours, listed), (3, &sibling, &*both)].map(|it| {
+        let mut config = NetworkConfig::listening("127.0.0.1:0".parse().unwrap());
+        config.limits = limits();
+        TestedTransport::bind(identity(it.0, it.1, it.2).unwrap(), 1, config).unwrap()
+    });
+    let [one, two, three] = &nodes;
+    for (from, to) in [(one, two), (two, one), (one, three), (three, one)] {
+        from.add_peer(to.local_id(), to.local_addr().to_string());
+    }
+    let _receivers = nodes.each_ref().map(Receiver::at);
+    connected(one, two).await;
+    refused(one, "n3's certificate is signed by another CA: its issuer is CN=sibling").await;
+    for node in nodes {
+        node.close().await;
+    }
+}
+
+#[tokio::test]
 async fn certificates_are_renewed_without_a_restart() {
     let cluster = Cluster::new(limits());
     let nodes = cluster.nodes(2);
