@@ -13,13 +13,15 @@ use crate::admission::AdmissionDecision;
 use crate::certificate::Certified;
 use crate::codec::{FrameError, Kind};
 use crate::contact::HelloOutcome;
-use crate::explain::{self, CloseCode, close};
+use crate::explain;
 use crate::frame_stream::StreamError;
 use crate::hello::{ClientHello, Hello, greeted};
 use crate::link::serve;
 use crate::node::{Node, proved};
 use crate::peer::{Link, Peer};
-use crate::protocol::{Connection, ConnectionError, Endpoint, Pending, Remote, SendStream};
+use crate::protocol::{
+    CloseCode, Connection, ConnectionError, Endpoint, Pending, Remote, SendStream,
+};
 use crate::serve_clients::{self, ClientGuard};
 use crate::{Clients, Subject};
 
@@ -123,7 +125,7 @@ enum RemoteKind {
 
 /// Closes the connection, and returns the reason for the caller to report.
 fn reject(connection: &Arc<dyn Connection>, code: CloseCode, reason: String) -> Option<String> {
-    close(&**connection, code, &reason);
+    connection.close(code, &reason);
     Some(reason)
 }
 
@@ -229,16 +231,12 @@ async fn greet_peer(
     let (generation, attempt) = match greeted {
         (HelloOutcome::Accept(number), attempt) => (number, attempt),
         (HelloOutcome::Crossed, _) => {
-            close(
-                &**connection,
-                CloseCode::Crossed,
-                "both nodes dialled, and this one has priority",
-            );
+            connection.close(CloseCode::Crossed, "both nodes dialled, and this one has priority");
             return Err(None);
         }
         (HelloOutcome::Late, _) => {
             tracing::debug!(node = %node.id, "{id} is already connected");
-            close(&**connection, CloseCode::Stale, &format!("{id} is already connected"));
+            connection.close(CloseCode::Stale, &format!("{id} is already connected"));
             return Err(None);
         }
         (HelloOutcome::Stale(reason), _) => {

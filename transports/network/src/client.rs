@@ -9,12 +9,12 @@ use quorate_replicator::NodeId;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::codec::Kind;
-use crate::explain::{self, CloseCode, close};
+use crate::explain;
 use crate::frame_stream::StreamError;
 use crate::hello::{ClientHello, PROTOCOL, Welcome, greet};
 use crate::lane::{Carrier, Lane, LaneError};
 use crate::node::proved;
-use crate::protocol::{ConnectionError, Endpoint, Protocol, TaskSet};
+use crate::protocol::{CloseCode, ConnectionError, Endpoint, Protocol, TaskSet};
 use crate::resolve::lookup;
 use crate::subject::{ClientName, Subject};
 use crate::{Identity, Limits, NetworkError};
@@ -208,7 +208,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
         let certified = proved(&*connection)
             .map_err(|problem| refused(format!("{who} is refused: {problem}")))?;
         let away = |code, description: String| {
-            close(&*connection, code, &description);
+            connection.close(code, &description);
             refused(description)
         };
         let Subject::Node { node, .. } = certified.subject else {
@@ -278,8 +278,9 @@ impl<P: ?Sized> NetworkClient<P> {
         for endpoint in &endpoints {
             endpoint.close(&description);
         }
+        // Closing each connection as well sends its close at once.
         for carrier in carriers.iter().filter_map(Weak::upgrade) {
-            close(&*carrier.connection, CloseCode::Closed, &description);
+            carrier.connection.close(CloseCode::Closed, &description);
         }
         endpoints
     }

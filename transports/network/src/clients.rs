@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use quorate_replicator::NodeId;
 
 use crate::admission::oldest_of_largest_holder;
-use crate::explain::CloseCode;
 use crate::lane::{Carrier, Lane};
+use crate::protocol::CloseCode;
 use crate::status::ClientStatus;
 use crate::subject::ClientName;
 

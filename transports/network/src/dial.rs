@@ -8,13 +8,13 @@ use tokio::time::Instant;
 
 use crate::Subject;
 use crate::codec::Kind;
-use crate::explain::{self, CloseCode, close};
+use crate::explain;
 use crate::frame_stream::StreamError;
 use crate::hello::{Hello, greet};
 use crate::link::serve;
 use crate::node::{Node, proved};
 use crate::peer::{ConnectionState, Link, Peer};
-use crate::protocol::Remote;
+use crate::protocol::{CloseCode, Remote};
 use crate::resolve::{fitting, lookup};
 
 /// How long a connection must last to reset the backoff.
@@ -118,7 +118,7 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
             "{found} is at {address}, where {} should be; check the table of peers",
             peer.id
         );
-        close(&*connection, CloseCode::Greeting, &reason);
+        connection.close(CloseCode::Greeting, &reason);
         return Err(because(reason));
     }
     let failed = |error: StreamError| match error {
@@ -126,12 +126,12 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
         StreamError::Lost(error) => because(explain::lost(&who, &error)),
         other => {
             let reason = format!("{who} sent no valid hello: {other}");
-            close(&*connection, CloseCode::Protocol, &reason);
+            connection.close(CloseCode::Protocol, &reason);
             because(reason)
         }
     };
     let give_way = || {
-        close(&*connection, CloseCode::Crossed, "both nodes dialled; the other dial won");
+        connection.close(CloseCode::Crossed, "both nodes dialled; the other dial won");
         Failure::Overtaken
     };
     if !peer.contact(|contact| contact.begin_hello(node.now(), attempt)) {
@@ -141,7 +141,7 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
     let body = greet(&connection, hello, Kind::Hello, node.limits.stall_timeout).await;
     let theirs = body.and_then(|body| Ok(Hello::decode(body)?)).map_err(&failed)?;
     if let Err(reason) = theirs.check(node.cluster, peer.id, node.id) {
-        close(&*connection, CloseCode::Greeting, &reason);
+        connection.close(CloseCode::Greeting, &reason);
         return Err(because(reason));
     }
     let generation = peer

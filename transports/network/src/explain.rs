@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::certificate::printable;
-use crate::protocol::{Connection, ConnectionError};
+use crate::protocol::{CloseCode, ConnectionError};
 use crate::tls::ALPN;
 use crate::verifier::unwrapped;
 
@@ -11,36 +11,6 @@ impl fmt::Display for ConnectionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&lost_by("this end", "the other end", self))
     }
-}
-
-/// The machine-readable cause of a close. A human-readable reason accompanies it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CloseCode {
-    /// The node is shutting down.
-    Closed = 0,
-    /// The remote node is not, or no longer, a peer.
-    NotAPeer = 1,
-    /// A client certificate was presented where a node certificate is required.
-    Client = 2,
-    /// The hello failed validation.
-    Greeting = 3,
-    /// The remote end violated the protocol.
-    Protocol = 4,
-    /// A newer connection of the same pair has taken over.
-    Superseded = 5,
-    /// Both ends dialled concurrently, and the other connection won.
-    Crossed = 6,
-    /// The hello is older than the active connection.
-    Stale = 7,
-    /// The TLS certificate presented in the handshake has expired, or its authority is gone.
-    Distrusted = 8,
-    /// The node has reached its client limit.
-    Full = 9,
-}
-
-/// Closes a connection with a code and a reason.
-pub(crate) fn close(connection: &dyn Connection, code: CloseCode, reason: &str) {
-    connection.close(code as u32, reason);
 }
 
 /// Returns whether the remote end closed because both ends dialled. This is not a failure, and

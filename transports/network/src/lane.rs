@@ -17,10 +17,10 @@ use bytes::Bytes;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::explain::{self, CloseCode, close};
+use crate::explain;
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::packing::{Packing, own_head};
-use crate::protocol::{Connection, ConnectionError, Ended, RecvStream, SendStream};
+use crate::protocol::{CloseCode, Connection, ConnectionError, Ended, RecvStream, SendStream};
 use crate::wire::Messages;
 
 /// Either end of a connection that carries lanes.
@@ -56,7 +56,7 @@ impl Carrier {
     /// Closes the connection with a reason. Only the first call has an effect.
     pub(crate) fn end(&self, code: CloseCode, description: &str) {
         if self.ended.set(description.to_owned()).is_ok() {
-            close(&*self.connection, code, description);
+            self.connection.close(code, description);
         }
     }
 
@@ -94,7 +94,7 @@ impl Carrier {
 impl Drop for Carrier {
     fn drop(&mut self) {
         // The empty reason must not change: nodes, including released versions, match it.
-        close(&*self.connection, CloseCode::Closed, "");
+        self.connection.close(CloseCode::Closed, "");
     }
 }
 

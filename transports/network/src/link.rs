@@ -16,11 +16,11 @@ use tokio::task::JoinSet;
 
 use crate::bulk_receive;
 use crate::codec::{Frame, Kind};
-use crate::explain::{self, CloseCode, close};
+use crate::explain;
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::node::Node;
 use crate::peer::{Link, Peer};
-use crate::protocol::{Connection, Ended, SendStream};
+use crate::protocol::{CloseCode, Connection, Ended, SendStream};
 use crate::wire;
 
 /// Returns the stream priority of a channel. Higher values are sent first.
@@ -52,7 +52,7 @@ pub(crate) async fn serve(node: &Arc<Node>, peer: &Arc<Peer>, link: Arc<Link>) {
     let Some(inbound) = node.inbound() else { return };
     if !peer.connected(&link) {
         let reason = format!("{} no longer needs this connection", node.id);
-        close(&*link.connection, CloseCode::Superseded, &reason);
+        link.connection.close(CloseCode::Superseded, &reason);
         return;
     }
     node.changed();
@@ -75,7 +75,7 @@ impl Drop for Lost<'_> {
             None => "this node is shutting down".into(),
         };
         // The connection is still open here only if the node is shutting down.
-        close(connection, CloseCode::Closed, "the node is shutting down");
+        connection.close(CloseCode::Closed, "the node is shutting down");
         self.peer.queues().for_each(crate::queue::Queue::close);
         tracing::info!(node = %self.node.id, peer = %self.peer.id, "disconnected: {reason}");
         self.peer.lost(self.link.generation, reason);
@@ -120,7 +120,7 @@ async fn run(node: &Arc<Node>, peer: &Arc<Peer>, link: &Link, inbound: &Arc<dyn 
     };
     if let Some((code, reason)) = broken {
         node.refuse(connection.remote_address(), &reason);
-        close(&**connection, code, &reason);
+        connection.close(code, &reason);
     }
     tasks.shutdown().await;
 }

@@ -8,8 +8,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::Limits;
 use crate::contact::Contact;
-use crate::explain::{CloseCode, close};
-use crate::protocol::Connection;
+use crate::protocol::{CloseCode, Connection};
 use crate::queue::Queue;
 use crate::status::PeerStatus;
 
@@ -138,7 +137,7 @@ impl Peer {
             state.connection.take()
         };
         if let Some(connection) = connection {
-            close(&*connection, CloseCode::NotAPeer, reason);
+            connection.close(CloseCode::NotAPeer, reason);
         }
         self.lost.notify_one();
         self.moved.notify_one();
@@ -166,7 +165,7 @@ impl Peer {
             (answer, before)
         };
         if let Some(before) = before {
-            close(&*before, CloseCode::Superseded, "a newer connection has taken over");
+            before.close(CloseCode::Superseded, "a newer connection has taken over");
         }
         answer
     }

@@ -67,7 +67,7 @@ pub trait Endpoint: Debug + Send + Sync {
     /// Uses another identity for future connections.
     fn set_identity(&self, identity: &Identity);
 
-    /// Closes all connections with the code 0.
+    /// Closes all connections with [`CloseCode::Closed`].
     fn close(&self, reason: &str);
 
     /// Waits until all connections have sent their close.
@@ -134,13 +134,38 @@ pub trait Connection: Debug + Send + Sync {
     async fn accept_bi(&self) -> Result<Streams, ConnectionError>;
 
     /// Sends a close ahead of all unsent data, which is lost. Only the first close counts.
-    fn close(&self, code: u32, reason: &str);
+    fn close(&self, code: CloseCode, reason: &str);
 
     /// Returns why the connection has ended, if it has.
     fn close_reason(&self) -> Option<ConnectionError>;
 
     /// Waits until the connection has ended.
     async fn closed(&self) -> ConnectionError;
+}
+
+/// The machine-readable cause of a close. A human-readable reason accompanies it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CloseCode {
+    /// The node is shutting down.
+    Closed = 0,
+    /// The remote node is not, or no longer, a peer.
+    NotAPeer = 1,
+    /// A client certificate was presented where a node certificate is required.
+    Client = 2,
+    /// The hello failed validation.
+    Greeting = 3,
+    /// The remote end violated the protocol.
+    Protocol = 4,
+    /// A newer connection of the same pair has taken over.
+    Superseded = 5,
+    /// Both ends dialled concurrently, and the other connection won.
+    Crossed = 6,
+    /// The hello is older than the active connection.
+    Stale = 7,
+    /// The TLS certificate presented in the handshake has expired, or its authority is gone.
+    Distrusted = 8,
+    /// The node has reached its client limit.
+    Full = 9,
 }
 
 /// Why a connection has ended, or could not be established. Its texts may be the remote end's.
@@ -150,7 +175,7 @@ pub enum ConnectionError {
     Closed {
         /// The machine-readable cause.
         code: u64,
-        /// The cause in words.
+        /// The explanation that the remote end has sent.
         reason: String,
     },
     /// This end has closed the connection.
@@ -163,7 +188,7 @@ pub enum ConnectionError {
     AlertReceived {
         /// The number of the TLS alert (RFC 8446, 6).
         alert: u8,
-        /// The cause in words, if the protocol carries it.
+        /// The remote end's explanation over QUIC. Over TCP, it refers to that end's log.
         reason: String,
     },
     /// This end has ended the TLS handshake.

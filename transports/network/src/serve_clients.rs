@@ -14,10 +14,10 @@ use std::time::SystemTime;
 use tokio::task::JoinSet;
 
 use crate::clients::{Clients, ConnectedClient};
-use crate::explain::{CloseCode, THIS_NODE, close};
+use crate::explain::THIS_NODE;
 use crate::lane::{Carrier, Lane};
 use crate::node::Node;
-use crate::protocol::Connection;
+use crate::protocol::{CloseCode, Connection};
 use crate::subject::ClientName;
 
 /// Keeps a client registered as connected until dropped.
@@ -97,7 +97,7 @@ pub(crate) async fn serve(guard: ClientGuard) {
         }
     };
     // If the endpoint has closed the connection, this sends the close at once.
-    close(connection, CloseCode::Closed, "");
+    connection.close(CloseCode::Closed, "");
     if carrier.has_ended() {
         node.refuse(from, &reason);
     }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quinn::{ReadError, WriteError};
 use quorate_transport_network::Limits;
 use quorate_transport_network::protocol::{
-    Connection, ConnectionError, Ended, Pending, RecvStream, Remote, SendStream, Streams,
+    CloseCode, Connection, ConnectionError, Ended, Pending, RecvStream, Remote, SendStream, Streams,
 };
 use rustls::pki_types::CertificateDer;
 
@@ -75,10 +75,10 @@ impl Connection for QuicConnection {
         self.0.accept_bi().await.map(boxed).map_err(lost)
     }
 
-    fn close(&self, code: u32, reason: &str) {
+    fn close(&self, code: CloseCode, reason: &str) {
         // quinn would replace the first cause.
         if self.0.close_reason().is_none() {
-            self.0.close(code.into(), reason.as_bytes());
+            self.0.close((code as u32).into(), reason.as_bytes());
         }
         flush_close(&self.0);
     }

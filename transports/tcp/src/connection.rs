@@ -10,8 +10,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_transport_network::Limits;
 use quorate_transport_network::protocol::{
-    Connection, ConnectionError, Ended, MESSAGE_STREAMS, Pending, RecvStream, Remote, SendStream,
-    Streams,
+    CloseCode, Connection, ConnectionError, Ended, MESSAGE_STREAMS, Pending, RecvStream, Remote,
+    SendStream, Streams,
 };
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Notify;
@@ -71,7 +71,7 @@ struct Open(Arc<Shared>);
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.0.with(|mux| mux.close(0, ""));
+        self.0.with(|mux| mux.close(CloseCode::Closed as u32, ""));
     }
 }
 
@@ -149,8 +149,8 @@ impl Connection for TcpConnection {
         Ok((self.sender(stream), self.receiver(stream)))
     }
 
-    fn close(&self, code: u32, reason: &str) {
-        self.shared().with(|mux| mux.close(code, reason));
+    fn close(&self, code: CloseCode, reason: &str) {
+        self.shared().with(|mux| mux.close(code as u32, reason));
     }
 
     fn close_reason(&self) -> Option<ConnectionError> {

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use quorate_transport_network::Limits;
-use quorate_transport_network::protocol::ConnectionError;
+use quorate_transport_network::protocol::{CloseCode, ConnectionError};
 use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, Join, Take};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::watch;
@@ -49,7 +49,7 @@ impl Driver {
             biased;
             reason = closing.wait_for(Option::is_some) => {
                 let reason = reason.ok().and_then(|reason| reason.clone()).unwrap_or_default();
-                shared.with(|mux| mux.close(0, &reason));
+                shared.with(|mux| mux.close(CloseCode::Closed as u32, &reason));
             }
             _ = shared.closed() => {}
             error = self.exchange() => return shared.with(|mux| mux.end(error)),

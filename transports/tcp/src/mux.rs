@@ -13,7 +13,7 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_transport_network::protocol::{ConnectionError, Ended, HELLO_STREAMS};
+use quorate_transport_network::protocol::{CloseCode, ConnectionError, Ended, HELLO_STREAMS};
 
 use crate::frame::{HEAD_BYTES, Head, Kind, REASON_BYTES_MAX};
 use crate::stream::{End, FIRST_WINDOW_BYTES, Receiving, Sending};
@@ -330,7 +330,7 @@ impl Mux {
         while !input.is_empty() && self.ended.is_none() {
             if let Err(how) = self.receive_part(&mut input, now) {
                 let reason = format!("the protocol was broken: {how}");
-                self.close_as(ConnectionError::Broken(how), BROKEN, &reason);
+                self.close_as(ConnectionError::Broken(how), CloseCode::Protocol as u32, &reason);
             }
         }
     }
@@ -426,9 +426,6 @@ impl Mux {
         Ok(())
     }
 }
-
-/// The code with which both transports close a connection whose protocol was violated.
-const BROKEN: u32 = 4;
 
 #[cfg(test)]
 mod tests;
