@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cluster::receiver::{Receiver, connected, until};
 use cluster::{Cluster, limits};
+use peak_alloc::PeakAlloc;
 use quorate_conformance::budget;
 use quorate_replicator::{Bytes, Channel, NodeId, SendError, Transport};
 use quorate_transport_quic::QuicTransport;
@@ -18,8 +19,10 @@ type Tested = quorate_transport_quic::Quic;
 
 const TWO: NodeId = NodeId::new(2);
 
-/// The allowed growth after the warm-up, for the allocator and for tables that were not yet full.
-const GROWTH_BYTES_MAX: u64 = 8 << 20;
+/// Counts allocated bytes. The resident size also has what the allocator keeps after a free, such
+/// as the receive buffers of closed endpoints.
+#[global_allocator]
+static ALLOCATOR: PeakAlloc = PeakAlloc;
 
 /// Each test measures the whole process, so it must not see the growth of another.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
@@ -27,7 +30,7 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 /// The resource use of the process.
 #[derive(Debug)]
 struct Usage {
-    memory_bytes: u64,
+    memory_bytes: usize,
     files: usize,
     tasks: usize,
 }
@@ -44,15 +47,14 @@ impl Usage {
         });
         // `has_not_grown` checks the task count.
         let _ = waited.await;
-        let status = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-        let pages = status.split_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());
         let files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         assert!(nodes.iter().all(|node| node.status().handshakes == 0), "handshakes are left");
-        Self { memory_bytes: pages.unwrap_or(0) * 4096, files, tasks: running() }
+        Self { memory_bytes: ALLOCATOR.current_usage(), files, tasks: running() }
     }
 
-    /// Fails if resource use has grown since `before`.
-    async fn has_not_grown(nodes: &[Arc<QuicTransport>], before: Option<Self>) {
+    /// Fails if resource use has grown since `before`. Tables and queues that were not yet full
+    /// may grow by `bytes_max`.
+    async fn has_not_grown(nodes: &[Arc<QuicTransport>], before: Option<Self>, bytes_max: usize) {
         let before = before.expect("the baseline was measured");
         // Do not use the initial count, which may include a task that was about to end.
         let after = Self::now(nodes, before.tasks).await;
@@ -60,7 +62,7 @@ impl Usage {
         assert!(after.tasks <= before.tasks, "tasks grew from {} to {}", before.tasks, after.tasks);
         assert!(after.files <= before.files, "files grew from {} to {}", before.files, after.files);
         let growth = after.memory_bytes.saturating_sub(before.memory_bytes);
-        assert!(growth < GROWTH_BYTES_MAX, "memory grew by {growth} bytes");
+        assert!(growth < bytes_max, "memory grew by {growth} bytes");
     }
 }
 
@@ -104,7 +106,7 @@ async fn reconnects_leave_nothing_behind() {
             before = Some(Usage::now(&nodes, tasks).await);
         }
     }
-    Usage::has_not_grown(&nodes, before).await;
+    Usage::has_not_grown(&nodes, before, 1 << 20).await;
     for node in &nodes {
         node.close().await;
     }
@@ -134,7 +136,7 @@ async fn messages_leave_nothing_behind() {
         }
     }
     until("each message arrives once", || receivers[1].count() == messages).await;
-    Usage::has_not_grown(&nodes, before).await;
+    Usage::has_not_grown(&nodes, before, 8 << 20).await;
     let status = &nodes[0].status().peers[0];
     assert_eq!((status.sent, status.lost), (messages, 0));
     for node in &nodes {
