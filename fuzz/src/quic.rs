@@ -50,7 +50,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let hello = [&1_u32.to_le_bytes()[..], &[0xa5; 16], &[2; 32]].concat();
     let client = [&1_u32.to_le_bytes()[..], &[0xa5; 16], b"ops"].concat();
     let welcome = [&1_u32.to_le_bytes()[..], &[0xa5; 16], &[3; 20]].concat();
-    let bodies: [(u8, &[u8]); 13] = [
+    let bodies: [(u8, &[u8]); 14] = [
         (1, &hello),
         (2, &[1]),
         (3, b"a message"),
@@ -63,7 +63,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         (10, b"no room"),
         (11, &client),
         (12, &welcome),
-        (13, &[]),
+        (13, b"an introduction"),
+        (14, &[]),
     ];
     let mut seeds: Vec<_> = bodies
         .iter()

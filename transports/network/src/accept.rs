@@ -11,9 +11,8 @@ use tokio::sync::oneshot;
 
 use crate::admission::AdmissionDecision;
 use crate::certificate::Certified;
-use crate::codec::{FrameError, Kind};
+use crate::codec::{Decoder, FrameError, Kind};
 use crate::contact::HelloOutcome;
-use crate::explain;
 use crate::frame_stream::StreamError;
 use crate::hello::{ClientHello, Hello, greeted};
 use crate::link::serve;
@@ -23,7 +22,7 @@ use crate::protocol::{
     CloseCode, Connection, ConnectionError, Endpoint, Pending, Remote, SendStream,
 };
 use crate::serve_clients::{self, ClientGuard};
-use crate::{Clients, Subject};
+use crate::{Clients, Subject, explain, introduce};
 
 /// A TLS handshake in progress.
 type Connecting = Pending<Result<Arc<dyn Connection>, ConnectionError>>;
@@ -93,7 +92,7 @@ async fn greet(node: Arc<Node>, connecting: Connecting, mut handshake: Handshake
     handshake.greeted = matches!(greeted, Ok(Ok(_)));
     drop(handshake);
     match greeted {
-        Ok(Ok(Admitted { remote, mut send, hello })) => {
+        Ok(Ok(Some(Admitted { remote, mut send, hello }))) => {
             // The connection is now registered, so it must be served even if this write times out.
             // If the write fails, the connection is lost, and `serve` detects that.
             let _ = tokio::time::timeout(within, send.write_all(&mut [hello])).await;
@@ -104,7 +103,7 @@ async fn greet(node: Arc<Node>, connecting: Connecting, mut handshake: Handshake
             }
         }
         Ok(Err(Some(reason))) => node.refuse(from, &reason),
-        Ok(Err(None)) => {}
+        Ok(Ok(None) | Err(None)) => {}
         // The timeout dropped the connection, which closes it.
         Err(_) => node.refuse(from, &format!("the dialler sent no hello within {within:?}")),
     }
@@ -144,26 +143,46 @@ fn lost(who: &str, error: &ConnectionError) -> Option<String> {
     (!explain::is_cancelled(error)).then(|| explain::lost(who, error))
 }
 
-/// Waits for a valid hello and admits the connection. The error is the reason to report, if any.
-async fn admit(node: &Arc<Node>, connecting: Connecting) -> Result<Admitted, Option<String>> {
+/// Waits for a valid hello and admits the connection, or answers an introduction and returns
+/// `None`. The error is the reason to report, if any.
+async fn admit(
+    node: &Arc<Node>,
+    connecting: Connecting,
+) -> Result<Option<Admitted>, Option<String>> {
     let connection = connecting.await.map_err(|error| lost("the dialler", &error))?;
     let away = |code, reason| reject(&connection, code, reason);
     let certified = proved(&*connection).map_err(|reason| away(CloseCode::Greeting, reason))?;
     match &certified.subject {
         Subject::Node { node: id, .. } => {
-            let peer = member(node, *id).map_err(|reason| away(CloseCode::NotAPeer, reason))?;
-            greet_peer(node, &connection, &peer, &certified).await
+            let member = || member(node, *id).map_err(|reason| away(CloseCode::NotAPeer, reason));
+            let introductions =
+                node.introductions().filter(|_| introduce::has_secret(node, &*connection));
+            let decoder = match introductions {
+                Some(_) => Decoder::only(Kind::Hello).or(Kind::Introduction),
+                None => member().map(|_| Decoder::only(Kind::Hello))?,
+            };
+            let (first, send) = greeted(&connection, decoder, node.limits.stall_timeout)
+                .await
+                .map_err(|error| hello_failed(&connection, &id.to_string(), error))?;
+            if let (Some(introductions), Kind::Introduction) = (introductions, first.kind) {
+                introduce::answer(&*introductions, &connection, &first.body, send).await;
+                return Ok(None);
+            }
+            greet_peer(node, &connection, &member()?, &certified, first.body, send).map(Some)
         }
         Subject::Client { name, .. } => {
             let clients = node.clients().ok_or_else(|| {
-                let reason = format!(
-                    "client {name} cannot connect as a node, and {} serves no clients; dial a \
-                     node that does, or enable clients on this one",
-                    node.id
-                );
+                let reason = match node.id.number() {
+                    0 => "this node has no data yet, and still looks for its cluster".into(),
+                    _ => format!(
+                        "client {name} cannot connect as a node, and {} serves no clients; dial a \
+                         node that does, or enable clients on this one",
+                        node.id
+                    ),
+                };
                 away(CloseCode::Client, reason)
             })?;
-            greet_client(node, &connection, name, certified.not_after, clients).await
+            greet_client(node, &connection, name, certified.not_after, clients).await.map(Some)
         }
     }
 }
@@ -195,9 +214,10 @@ async fn greet_client(
         other => hello_failed(connection, &who, other),
     };
     let stall_timeout = node.limits.stall_timeout;
-    let (body, send) =
-        greeted(connection, Kind::ClientHello, stall_timeout).await.map_err(failed)?;
-    let theirs = ClientHello::decode(body).map_err(|error| failed(error.into()))?;
+    let (first, send) = greeted(connection, Decoder::only(Kind::ClientHello), stall_timeout)
+        .await
+        .map_err(failed)?;
+    let theirs = ClientHello::decode(first.body).map_err(|error| failed(error.into()))?;
     theirs
         .check(node.cluster, name)
         .map_err(|reason| reject(connection, CloseCode::Greeting, reason))?;
@@ -207,16 +227,16 @@ async fn greet_client(
     Ok(Admitted { remote: RemoteKind::Client(guard), send, hello: node.welcome().encode() })
 }
 
-async fn greet_peer(
+fn greet_peer(
     node: &Arc<Node>,
     connection: &Arc<dyn Connection>,
     peer: &Arc<Peer>,
     certified: &Certified,
+    body: Bytes,
+    send: Box<dyn SendStream>,
 ) -> Result<Admitted, Option<String>> {
     let id = peer.id;
     let failed = |error| hello_failed(connection, &id.to_string(), error);
-    let stall_timeout = node.limits.stall_timeout;
-    let (body, send) = greeted(connection, Kind::Hello, stall_timeout).await.map_err(failed)?;
     let theirs = Hello::decode(body).map_err(|error| failed(error.into()))?;
     theirs
         .check(node.cluster, id, node.id)

@@ -4,13 +4,15 @@ use std::fmt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use quorate_replicator::ClusterId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::files;
-use crate::{CredentialError, Secret, Subject};
+use crate::{CredentialError, Secret, Subject, certificate, files};
 
 /// How far certificates are backdated, so that a node whose clock is behind accepts them.
 const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
@@ -45,10 +47,40 @@ impl Authority {
         let key = KeyPair::generate()?;
         // This name is signed into certificates, and must not change.
         let mut params = parameters(&format!("quorate authority {name}"), validity);
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        // The one intermediate is the node issuer of a cluster's secret.
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate_pem = params.self_signed(&key)?.pem();
         Ok(Self { certificate_pem, key })
+    }
+
+    /// Generates the key of a node issuer, and returns it with a certificate from each authority.
+    pub(crate) fn create_node_issuer(
+        cluster: ClusterId,
+        authorities: &[&Self],
+    ) -> Result<(Secret, String), CredentialError> {
+        let (key, mut chain_pem) = (KeyPair::generate()?, String::new());
+        for authority in authorities {
+            let der = CertificateDer::from_pem_slice(authority.certificate_pem.as_bytes())
+                .map_err(|error| CredentialError::Malformed { problem: error.to_string() })?;
+            let validity =
+                Validity { not_after: certificate::not_after(&der)?, ..Validity::days(0) };
+            let mut params = parameters(&format!("quorate nodes {cluster}"), validity);
+            let uri = certificate::node_issuer_uri(cluster).try_into()?;
+            params.subject_alt_names = vec![SanType::URI(uri)];
+            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+            params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+            params.use_authority_key_identifier_extension = true;
+            chain_pem += &params.signed_by(&key, &authority.issuer()?)?.pem();
+        }
+        Ok((Secret(key.serialize_pem()), chain_pem))
+    }
+
+    pub(crate) fn from_parts(
+        certificate_pem: String,
+        key: &PrivateKeyDer<'_>,
+    ) -> Result<Self, CredentialError> {
+        Ok(Self { certificate_pem, key: KeyPair::try_from(key)? })
     }
 
     /// Reads an authority that was [saved](Self::save).

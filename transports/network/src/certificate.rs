@@ -2,6 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use aws_lc_rs::digest;
+use quorate_replicator::ClusterId;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -26,17 +28,7 @@ impl Certified {
     /// Parses a node or client certificate. Does not verify the signature.
     pub(crate) fn read(der: &[u8]) -> Result<Self, CredentialError> {
         let certificate = parse(der)?;
-        let names = certificate.subject_alternative_name().map_err(malformed)?;
-        let mut uris = names.iter().flat_map(|names| &names.value.general_names).filter_map(
-            |name| match name {
-                GeneralName::URI(uri) => Some(*uri),
-                _ => None,
-            },
-        );
-        // With two URIs, different parsers could identify different nodes.
-        let (Some(uri), None) = (uris.next(), uris.next()) else {
-            return Err(CredentialError::NoSubject { common_name: common_name(&certificate) });
-        };
+        let uri = only_uri(&certificate)?;
         let usage = certificate.extended_key_usage().map_err(malformed)?;
         let usage = usage.map(|usage| usage.value);
         Ok(Self {
@@ -46,6 +38,25 @@ impl Certified {
             client: usage.is_some_and(|usage| usage.client_auth),
         })
     }
+}
+
+/// Returns the URI that marks an intermediate authority as the node issuer of a cluster. It is
+/// signed into certificates, and must not change.
+pub(crate) fn node_issuer_uri(cluster: ClusterId) -> String {
+    format!("quorate://{cluster}/nodes")
+}
+
+/// Returns the cluster of a node issuer, or `None` for any other certificate.
+pub(crate) fn issues_nodes_of(der: &[u8]) -> Option<ClusterId> {
+    let certificate = parse(der).ok()?;
+    only_uri(&certificate).ok()?.strip_prefix("quorate://")?.strip_suffix("/nodes")?.parse().ok()
+}
+
+/// Returns the SHA-256 of the certified public key, in hexadecimal. A hash of the whole certificate
+/// would not identify it, because its holder can alter an ECDSA signature.
+pub(crate) fn key_id(der: &[u8]) -> Result<String, CredentialError> {
+    let hash = digest::digest(&digest::SHA256, parse(der)?.public_key().raw);
+    Ok(hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
 }
 
 /// Returns the common names of a certificate's subject and issuer.
@@ -84,6 +95,20 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CredentialError> {
         return Err(CredentialError::Malformed { problem: "it has trailing bytes".into() });
     }
     Ok(certificate)
+}
+
+fn only_uri<'a>(certificate: &X509Certificate<'a>) -> Result<&'a str, CredentialError> {
+    let names = certificate.subject_alternative_name().map_err(malformed)?;
+    let names = names.iter().flat_map(|names| &names.value.general_names);
+    let mut uris = names.filter_map(|name| match name {
+        GeneralName::URI(uri) => Some(*uri),
+        _ => None,
+    });
+    // With two URIs, different parsers could identify different nodes.
+    match (uris.next(), uris.next()) {
+        (Some(uri), None) => Ok(uri),
+        _ => Err(CredentialError::NoSubject { common_name: common_name(certificate) }),
+    }
 }
 
 fn common_name(certificate: &X509Certificate<'_>) -> String {

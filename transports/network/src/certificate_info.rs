@@ -23,6 +23,8 @@ pub struct CertificateInfo {
     pub not_before: SystemTime,
     /// The end of the validity period.
     pub not_after: SystemTime,
+    /// The SHA-256 of the public key in hexadecimal, by which a certificate is revoked.
+    pub key_id: String,
 }
 
 impl CertificateInfo {
@@ -59,7 +61,8 @@ impl CertificateInfo {
         // The certificate was parsed above, so the default is never used.
         let (common_name, issuer) = certificate::common_names(der).unwrap_or_default();
         let subject = Certified::read(der).ok().map(|certified| certified.subject);
-        Ok(Self { common_name, subject, issuer, not_before, not_after })
+        let key_id = certificate::key_id(der)?;
+        Ok(Self { common_name, subject, issuer, not_before, not_after, key_id })
     }
 }
 

@@ -12,6 +12,7 @@
 use bytes::{Buf as _, Bytes, BytesMut};
 use quorate_replicator::limits::{BULK_HEAD_BYTES_MAX, MESSAGE_BYTES_MAX};
 
+use crate::introductions::INTRODUCTION_BYTES_MAX;
 use crate::limits::BULK_CHUNK_BYTES_MAX;
 use crate::subject::CLIENT_NAME_BYTES_MAX;
 
@@ -55,11 +56,13 @@ pub(crate) enum Kind {
     ClientHello = 11,
     /// Identifies a node. The first frame that a client receives.
     Welcome = 12,
+    /// The only frame in each direction between two nodes that need not be peers.
+    Introduction = 13,
 }
 
 impl Kind {
     #[cfg(test)]
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Hello,
         Self::Channel,
         Self::Message,
@@ -72,6 +75,7 @@ impl Kind {
         Self::BulkRefuse,
         Self::ClientHello,
         Self::Welcome,
+        Self::Introduction,
     ];
 
     pub(crate) fn of(byte: u8) -> Option<Self> {
@@ -88,6 +92,7 @@ impl Kind {
             10 => Self::BulkRefuse,
             11 => Self::ClientHello,
             12 => Self::Welcome,
+            13 => Self::Introduction,
             _ => return None,
         })
     }
@@ -106,6 +111,7 @@ impl Kind {
             Self::BulkRefuse => 0..=REASON_BYTES_MAX,
             Self::ClientHello => 21..=20 + CLIENT_NAME_BYTES_MAX,
             Self::Welcome => 40..=40,
+            Self::Introduction => 0..=INTRODUCTION_BYTES_MAX,
         }
     }
 }
@@ -161,6 +167,8 @@ pub(crate) fn frame(kind: Kind, body: &[u8]) -> Bytes {
 pub(crate) struct Decoder {
     /// If set, the only accepted kind.
     only: Option<Kind>,
+    /// A kind that is accepted besides `only`.
+    or: Option<Kind>,
     /// Received bytes that are not yet decoded.
     input: Bytes,
     /// The header of the current frame, possibly incomplete.
@@ -198,11 +206,18 @@ impl Decoder {
         Self { only: Some(kind), ..Self::default() }
     }
 
+    /// Accepts one more kind than [`only`](Self::only).
+    pub(crate) fn or(self, kind: Kind) -> Self {
+        Self { or: Some(kind), ..self }
+    }
+
     /// Returns the kind and length in a header, if the kind is allowed on this stream.
     fn read_head(&self, head: &[u8; HEAD_BYTES]) -> Result<(Kind, usize), FrameError> {
         let (found, bytes) = read_head(head)?;
         match self.only {
-            Some(expected) if expected != found => Err(FrameError::Unexpected { expected, found }),
+            Some(expected) if expected != found && self.or != Some(found) => {
+                Err(FrameError::Unexpected { expected, found })
+            }
             _ => Ok((found, bytes)),
         }
     }
@@ -343,6 +358,7 @@ mod tests {
             (Kind::BulkRefuse, wire::refuse("too old for me")),
             (Kind::ClientHello, client.encode()),
             (Kind::Welcome, welcome.encode()),
+            (Kind::Introduction, frame(Kind::Introduction, b"any bytes")),
         ];
         assert_eq!(samples.iter().map(|(kind, _)| *kind).collect::<Vec<_>>(), Kind::ALL);
         samples
@@ -382,7 +398,7 @@ mod tests {
             }
             Kind::ClientHello => ClientHello::decode(body).map(drop),
             Kind::Welcome => Welcome::decode(body).map(drop),
-            Kind::Message | Kind::Messages | Kind::BulkDone => Ok(()),
+            Kind::Message | Kind::Messages | Kind::BulkDone | Kind::Introduction => Ok(()),
         }
     }
 

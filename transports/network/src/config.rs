@@ -102,7 +102,7 @@ pub mod peer_table {
 }
 
 /// Returns whether `address` has the form `host:port`. The host is resolved only when dialled.
-fn has_port(address: &str) -> bool {
+pub(crate) fn has_port(address: &str) -> bool {
     let parts = address.rsplit_once(':');
     parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }

@@ -68,6 +68,12 @@ pub enum CredentialError {
         /// The cause.
         problem: String,
     },
+    /// The secret of a cluster is malformed, or no longer valid.
+    #[error("the cluster's secret is unusable: {problem}")]
+    Secret {
+        /// The cause.
+        problem: String,
+    },
     /// A certificate could not be generated.
     #[error("cannot generate the certificate: {problem}")]
     Making {

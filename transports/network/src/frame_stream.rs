@@ -57,14 +57,13 @@ impl FrameStream {
         Self { connection, stream, decoder, pieces, unread: 0..0, stall_timeout, arrived: 0 }
     }
 
-    /// Wraps a stream that may carry only a hello of this kind.
+    /// Wraps a stream that may carry only the kinds of hello that `decoder` accepts.
     pub(crate) fn greeting(
         connection: &Arc<dyn Connection>,
         stream: Box<dyn RecvStream>,
-        kind: Kind,
+        decoder: Decoder,
         stall_timeout: Duration,
     ) -> Self {
-        let decoder = Decoder::only(kind);
         Self { decoder, ..Self::new(connection, stream, stall_timeout) }
     }
 

@@ -63,7 +63,7 @@ fn read(kind: Kind, body: Bytes) -> Result<Bytes, FrameError> {
             let (offset, bytes) = wire::read_chunk(body)?;
             [&wire::chunk_head(offset, &bytes)[..], &bytes].concat().into()
         }
-        Kind::BulkDone => frame(kind, &body),
+        Kind::BulkDone | Kind::Introduction => frame(kind, &body),
         Kind::BulkRefuse => wire::refuse(&wire::read_reason(&body)),
     })
 }

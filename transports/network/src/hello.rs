@@ -8,7 +8,7 @@ use bytes::{Buf as _, Bytes};
 use quorate_replicator::{ClusterId, NodeId};
 
 use crate::Subject;
-use crate::codec::{FrameError, Kind, frame};
+use crate::codec::{Decoder, Frame, FrameError, Kind, frame};
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::protocol::{Connection, SendStream};
 
@@ -157,20 +157,19 @@ pub(crate) async fn greet(
     // If the write fails, the following read reports the cause.
     let _ = send.write_all(&mut [hello]).await;
     send.finish();
-    FrameStream::greeting(connection, recv, answer, stall_timeout).expect_kind(answer).await
+    FrameStream::greeting(connection, recv, Decoder::only(answer), stall_timeout)
+        .expect_kind(answer)
+        .await
 }
 
-/// Waits for the hello on an incoming connection. Returns its body and the stream for the reply.
+/// Waits for the first frame on an incoming connection. Returns it and the stream for the reply.
 pub(crate) async fn greeted(
     connection: &Arc<dyn Connection>,
-    greeting: Kind,
+    decoder: Decoder,
     stall_timeout: Duration,
-) -> Result<(Bytes, Box<dyn SendStream>), StreamError> {
+) -> Result<(Frame, Box<dyn SendStream>), StreamError> {
     let (send, recv) = connection.accept_bi().await.map_err(StreamError::Lost)?;
-    let body = FrameStream::greeting(connection, recv, greeting, stall_timeout)
-        .expect_kind(greeting)
-        .await?;
-    Ok((body, send))
+    Ok((FrameStream::greeting(connection, recv, decoder, stall_timeout).expect().await?, send))
 }
 
 /// Encodes the prefix that all hellos share.

@@ -1,5 +1,6 @@
 //! The TLS identity of a node or client: its certificate, its key, and the authority it trusts.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ pub struct Identity {
     pub(crate) verifier: Arc<PeerVerifier>,
     pub(crate) provider: Arc<CryptoProvider>,
     /// The private key as an HMAC key, from which other secrets are derived.
-    source: hmac::Key,
+    pub(crate) source: hmac::Key,
     subject: Subject,
     not_after: SystemTime,
     authority_not_after: SystemTime,
@@ -139,6 +140,15 @@ impl Identity {
     // Hidden, because only the HTTP server needs it.
     #[doc(hidden)]
     pub fn trusts_for(&self, der: &[u8]) -> Result<Duration, String> {
+        self.trusts_chain_for(&[der.into()])
+    }
+
+    /// Like [`trusts_for`](Self::trusts_for), for a certificate with its intermediates.
+    pub(crate) fn trusts_chain_for(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<Duration, String> {
+        let der = chain.first().ok_or("it presented no certificate")?;
         let Certified { subject, not_after, .. } =
             Certified::read(der).map_err(|error| error.to_string())?;
         let Ok(left) = not_after.duration_since(SystemTime::now()) else {
@@ -149,8 +159,22 @@ impl Identity {
             };
             return Err(format!("the certificate that {who} presented has expired"));
         };
-        let of_authority = self.verifier.check_again(&der.into());
-        Ok(left.min(of_authority.map_err(|reason| certificate::printable(&reason))?))
+        let trust = self.verifier.check_again(chain);
+        Ok(left.min(trust.map_err(|reason| certificate::printable(&reason))?.left))
+    }
+
+    /// Returns an identity that also refuses the [keys](crate::CertificateInfo::key_id) in
+    /// `revoked`, and every certificate that one of them has signed.
+    #[must_use]
+    pub fn refusing(mut self, revoked: impl IntoIterator<Item = String>) -> Self {
+        Arc::make_mut(&mut Arc::make_mut(&mut self.verifier).revoked).extend(revoked);
+        self
+    }
+
+    /// Returns the keys that this identity [refuses](Self::refusing).
+    #[doc(hidden)]
+    pub fn revoked(&self) -> &BTreeSet<String> {
+        &self.verifier.revoked
     }
 
     /// Derives a secret for `purpose`. The secret changes only with the private key, and reveals

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use quorate_replicator::{ClusterId, Inbound, NodeId};
-use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -18,6 +17,7 @@ use crate::body_locks::BodyLocks;
 use crate::certificate::Certified;
 use crate::clients::{Clients, ConnectedClients};
 use crate::hello::{Hello, PROTOCOL, Welcome};
+use crate::introductions::Introductions;
 use crate::peer::Peer;
 use crate::protocol::{Connection, Endpoint, TaskSet};
 use crate::status::{Progress, Refusals};
@@ -68,6 +68,7 @@ struct Running {
     tasks: Option<JoinSet<()>>,
     inbound: Option<Arc<dyn Inbound>>,
     clients: Option<Arc<dyn Clients>>,
+    introductions: Option<Arc<dyn Introductions>>,
 }
 
 impl Node {
@@ -104,6 +105,7 @@ impl Node {
                 tasks: Some(JoinSet::new()),
                 inbound: None,
                 clients: None,
+                introductions: None,
             }),
             admission: Mutex::new(Admission::new(&limits)),
             refusals: Mutex::default(),
@@ -113,14 +115,14 @@ impl Node {
         }
     }
 
-    /// Sets the receiver of messages, and returns the endpoint unless the node has closed. Panics
-    /// on a second call, because a node has only one receiver.
-    pub(crate) fn set_inbound(&self, inbound: Arc<dyn Inbound>) -> Option<Arc<dyn Endpoint>> {
+    /// Sets the receiver of messages, unless the node has closed. Panics on a second call, because
+    /// a node has only one receiver.
+    pub(crate) fn set_inbound(&self, inbound: Arc<dyn Inbound>) {
         let mut running = self.running();
-        let endpoint = running.endpoint.clone()?;
-        assert!(running.inbound.is_none(), "receive was called twice on {}", self.id);
-        running.inbound = Some(inbound);
-        Some(endpoint)
+        if running.endpoint.is_some() {
+            assert!(running.inbound.is_none(), "receive was called twice on {}", self.id);
+            running.inbound = Some(inbound);
+        }
     }
 
     pub(crate) fn inbound(&self) -> Option<Arc<dyn Inbound>> {
@@ -144,6 +146,14 @@ impl Node {
 
     pub(crate) fn clients(&self) -> Option<Arc<dyn Clients>> {
         self.running().clients.clone()
+    }
+
+    pub(crate) fn set_introductions(&self, introductions: Arc<dyn Introductions>) {
+        self.running().introductions = Some(introductions);
+    }
+
+    pub(crate) fn introductions(&self) -> Option<Arc<dyn Introductions>> {
+        self.running().introductions.clone()
     }
 
     pub(crate) fn connected_clients(&self) -> MutexGuard<'_, ConnectedClients> {
@@ -212,16 +222,26 @@ impl Node {
         Arc::clone(&self.identity.borrow())
     }
 
-    pub(crate) fn set_identity(&self, identity: Identity) {
-        self.identity.send_replace(Arc::new(identity));
+    pub(crate) fn identities(&self) -> watch::Receiver<Arc<Identity>> {
+        self.identity.subscribe()
+    }
+
+    /// Replaces the identity with what `change` makes of it. Returns `false` if the node is closed.
+    pub(crate) fn change_identity(&self, change: impl FnOnce(&Identity) -> Identity) -> bool {
+        let Some(endpoint) = self.endpoint() else { return false };
+        self.identity.send_modify(|identity| {
+            *identity = Arc::new(change(identity));
+            endpoint.set_identity(identity);
+        });
+        true
     }
 
     /// Waits until this node no longer trusts the remote end, and returns the reason.
     pub(crate) async fn distrusts(&self, connection: &dyn Connection) -> String {
-        let mut reloads = self.identity.subscribe();
+        let mut reloads = self.identities();
         loop {
             let identity = self.identity();
-            match presented(connection).and_then(|der| identity.trusts_for(&der)) {
+            match identity.trusts_chain_for(&connection.certificates()) {
                 Ok(left) => drop(tokio::time::timeout(left, reloads.changed()).await),
                 Err(reason) => return reason,
             }
@@ -327,8 +347,9 @@ impl Node {
 
     /// Closes all connections and starts to stop all tasks. Idempotent.
     pub(crate) fn begin_close(&self) {
-        let Running { endpoint, tasks, inbound, clients } = std::mem::take(&mut *self.running());
-        drop((inbound, clients));
+        let Running { endpoint, tasks, inbound, clients, introductions } =
+            std::mem::take(&mut *self.running());
+        drop((inbound, clients, introductions));
         let (Some(endpoint), Some(mut tasks)) = (endpoint, tasks) else { return };
         self.is_closed.store(true, Ordering::Release);
         self.closed.send_replace(true);
@@ -382,9 +403,7 @@ impl Drop for TransferGuard {
 
 /// Returns the authenticated identity of the remote end.
 pub(crate) fn proved(connection: &dyn Connection) -> Result<Certified, String> {
-    Certified::read(&presented(connection)?).map_err(|error| error.to_string())
-}
-
-fn presented(connection: &dyn Connection) -> Result<CertificateDer<'static>, String> {
-    Ok(connection.certificate().ok_or("it presented no certificate")?)
+    let chain = connection.certificates();
+    Certified::read(chain.first().ok_or("it presented no certificate")?)
+        .map_err(|error| error.to_string())
 }

@@ -90,6 +90,10 @@ impl Peer {
         self.queues.iter()
     }
 
+    pub(crate) fn first_address(&self) -> String {
+        self.state().addresses[0].clone()
+    }
+
     /// Returns the address to dial next.
     pub(crate) fn address(&self) -> String {
         self.next_address().0

@@ -106,8 +106,8 @@ pub enum Remote {
 /// All methods are cancel safe.
 #[async_trait]
 pub trait Connection: Debug + Send + Sync {
-    /// Returns the certificate that the remote end presented.
-    fn certificate(&self) -> Option<CertificateDer<'static>>;
+    /// Returns the certificate that the remote end presented, and then its intermediates.
+    fn certificates(&self) -> Vec<CertificateDer<'static>>;
 
     /// Returns the address of the remote end.
     fn remote_address(&self) -> SocketAddr;

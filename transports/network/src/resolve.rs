@@ -1,6 +1,6 @@
 //! Resolves `host:port` to socket addresses.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
 
 /// Resolves `host:port` to at least one address. The error is a phrase to append to the address.
 pub(crate) async fn lookup(address: &str) -> Result<Vec<SocketAddr>, String> {
@@ -36,6 +36,18 @@ pub(crate) fn fitting(
         ));
     }
     Ok(fitting[failed % fitting.len()])
+}
+
+/// Returns `local` with the IP address that the system would send from to reach `address`.
+pub(crate) async fn source(address: &str, local: SocketAddr) -> Option<SocketAddr> {
+    if !local.ip().is_unspecified() {
+        return Some(local);
+    }
+    let to = fitting(&lookup(address).await.ok()?, local, 0).ok()?;
+    // Connecting selects a route, and sends nothing. The port is that of the discard service.
+    let socket = UdpSocket::bind((local.ip(), 0)).ok()?;
+    socket.connect((to.ip(), 9)).ok()?;
+    Some(SocketAddr::new(socket.local_addr().ok()?.ip().to_canonical(), local.port()))
 }
 
 #[cfg(test)]

@@ -11,12 +11,19 @@ use crate::{accept, dial, outage};
 
 /// Starts dialling and accepting connections. Panics on a second call.
 pub(crate) fn start(node: &Arc<Node>, inbound: Arc<dyn Inbound>) {
-    let Some(endpoint) = node.set_inbound(Arc::clone(&inbound)) else { return };
-    node.spawn(accept::accept(Arc::clone(node), endpoint));
+    node.set_inbound(Arc::clone(&inbound));
+    listen(node);
     for peer in node.peers().into_values() {
         spawn_peer_tasks(node, peer);
     }
     node.spawn(report_peer_states(Arc::clone(node), inbound));
+}
+
+/// Starts accepting connections, unless the node has closed.
+pub(crate) fn listen(node: &Arc<Node>) {
+    if let Some(endpoint) = node.endpoint() {
+        node.spawn(accept::accept(Arc::clone(node), endpoint));
+    }
 }
 
 /// Adds a peer or updates its addresses. Dials a new peer if the node has started.

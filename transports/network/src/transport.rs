@@ -5,6 +5,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,12 +14,13 @@ use quorate_replicator::{
     BulkError, BulkOffer, BulkSource, Channel, Inbound, Member, NodeId, PeerState, SendError,
     Transport,
 };
+use tokio::sync::watch;
 
 use crate::node::Node;
 use crate::protocol::{Protocol, TaskSet};
 use crate::{
-    Clients, CredentialError, Identity, NetworkConfig, NetworkError, NetworkStatus, bulk_send,
-    tasks,
+    Clients, CredentialError, Identity, Introductions, NetworkConfig, NetworkError, NetworkStatus,
+    bulk_send, introduce, resolve, tasks,
 };
 
 /// The transport of a node over the protocol `P`. Dropping it starts to close it.
@@ -146,6 +148,11 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
         self.protocol.name()
     }
 
+    /// Returns the id of the local node.
+    pub fn node(&self) -> NodeId {
+        self.node.id
+    }
+
     /// Returns the local address, with the assigned port if port 0 was configured.
     pub fn local_addr(&self) -> SocketAddr {
         self.node.listens_on
@@ -221,9 +228,80 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
         if identity.node() != Some(self.node.id) || identity.cluster() != self.node.cluster {
             return Err(NetworkError::AnotherNode { expected: self.node.id, found });
         }
-        self.node.endpoint().ok_or(NetworkError::Closed)?.set_identity(&identity);
-        self.node.set_identity(identity);
-        Ok(())
+        let changed = self.node.change_identity(|old| identity.refusing(old.revoked().clone()));
+        if changed { Ok(()) } else { Err(NetworkError::Closed) }
+    }
+
+    /// [Refuses](Identity::refusing) these keys from now on, also after a reload, and ends their
+    /// connections.
+    pub fn revoke(&self, keys: impl IntoIterator<Item = String>) {
+        self.node.change_identity(|identity| identity.clone().refusing(keys));
+    }
+
+    /// Returns the identity, and each later one.
+    #[doc(hidden)]
+    pub fn identities(&self) -> watch::Receiver<Arc<Identity>> {
+        self.node.identities()
+    }
+
+    /// Returns the address that this node tries first for each peer, and its own if it knows that.
+    #[doc(hidden)]
+    pub fn addresses(&self) -> BTreeMap<NodeId, String> {
+        let peers = self.node.peers().into_values();
+        let mut addresses: BTreeMap<_, _> = peers.map(|it| (it.id, it.first_address())).collect();
+        addresses.extend(self.configured().get(&self.node.id).map(|at| (self.node.id, at.clone())));
+        addresses
+    }
+
+    /// Like [`add_peer`](Self::add_peer), but makes no peer of a node that is none.
+    #[doc(hidden)]
+    pub fn set_address(&self, id: NodeId, address: String) {
+        let mut configured = self.configured();
+        if configured.insert(id, address.clone()).as_ref() != Some(&address) {
+            self.node.with_peer(id, |peer| peer.set_addresses(vec![address]));
+        }
+    }
+
+    /// Runs `task` until it ends or the transport closes.
+    #[doc(hidden)]
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.node.spawn(task);
+    }
+
+    /// Lets `introductions` answer the holders of the cluster's secret.
+    #[doc(hidden)]
+    pub fn answer_introductions(&self, introductions: Arc<dyn Introductions>) {
+        self.node.set_introductions(introductions);
+    }
+
+    /// Accepts connections in place of [`receive`](Transport::receive), on a node without peers.
+    #[doc(hidden)]
+    pub fn listen(&self) {
+        tasks::listen(&self.node);
+    }
+
+    /// Sends `message` to the holder of the cluster's secret at `address`, and returns its answer.
+    #[doc(hidden)]
+    pub async fn introduce(
+        &self,
+        address: &str,
+        message: &[u8],
+        within: Duration,
+    ) -> Result<Bytes, String> {
+        let introduced = introduce::introduce(&self.node, address, message);
+        tokio::time::timeout(within, introduced).await.unwrap_or_else(|_| {
+            Err(format!(
+                "{address} does not answer within {within:?}; {}",
+                self.node.silence_advice
+            ))
+        })
+    }
+
+    /// Returns the address from which this node reaches `address`, with the port that it listens
+    /// on.
+    #[doc(hidden)]
+    pub async fn address_towards(&self, address: &str) -> Option<SocketAddr> {
+        resolve::source(address, self.node.listens_on).await
     }
 
     /// Returns the current status.

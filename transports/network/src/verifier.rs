@@ -1,12 +1,14 @@
 //! Verifies that a TLS certificate belongs to this cluster, and explains rejections.
 //!
-//! 1. A pinned authority signed the certificate directly. The system's roots are not trusted.
-//! 2. Both the certificate and the authority are currently valid.
+//! 1. A pinned authority signed the certificate directly, or for a node, through a node issuer.
+//!    The system's roots are not trusted.
+//! 2. The certificate and those above it are currently valid, and none of their keys is revoked.
 //! 3. The certificate has the extended key usage for its role: server or client.
 //! 4. The certificate names exactly one node or client of this cluster.
 //!
 //! *Membership* is checked later, against the current peers.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -26,19 +28,32 @@ use rustls::{
 use crate::certificate::{self, Certified};
 use crate::{CredentialError, Subject};
 
-/// No intermediates are allowed. Chain verification ignores the constraints in the authority's own
-/// certificate, so it would accept a chain of any length.
-const NO_INTERMEDIATES: &[CertificateDer<'static>] = &[];
+/// The number of intermediates that are tried. A node issuer has one from each of two authorities.
+const INTERMEDIATES_MAX: usize = 2;
 
 /// Verifies the remote end of both incoming and outgoing connections.
+#[derive(Clone)]
 pub(crate) struct PeerVerifier {
     cluster: ClusterId,
     authorities: Vec<Pinned>,
     algorithms: WebPkiSupportedAlgorithms,
+    /// The ids of the revoked keys.
+    pub(crate) revoked: Arc<BTreeSet<String>>,
+}
+
+/// Why a certificate is trusted.
+pub(crate) struct Trust {
+    /// For how much longer the certificates above it are valid.
+    pub(crate) left: Duration,
+    /// Whether a node issuer signed it, so that its holder has the cluster's secret.
+    pub(crate) is_from_secret: bool,
 }
 
 /// A trusted authority.
+#[derive(Clone)]
 struct Pinned {
+    key_id: String,
+    is_node_issuer: bool,
     /// Used only in messages.
     name: String,
     /// The last second of validity, in Unix time.
@@ -60,10 +75,11 @@ impl Pinned {
         let roots = Arc::new(roots);
         let dialling =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(provider));
-        let not_after = certificate::not_after(der)?.duration_since(SystemTime::UNIX_EPOCH);
         Ok(Self {
+            key_id: certificate::key_id(der)?,
+            is_node_issuer: certificate::issues_nodes_of(der).is_some(),
             name: certificate::common_names(der).map_or_else(|| "?".into(), |(name, _)| name),
-            not_after: not_after.unwrap_or_default().as_secs(),
+            not_after: last_second(der)?,
             roots,
             dialling: dialling.build().map_err(|error| malformed(error.to_string()))?,
         })
@@ -81,6 +97,7 @@ impl PeerVerifier {
             cluster,
             authorities: authorities.collect::<Result<_, _>>()?,
             algorithms: provider.signature_verification_algorithms,
+            revoked: Arc::default(),
         })
     }
 
@@ -90,75 +107,128 @@ impl PeerVerifier {
     }
 
     /// Verifies the local certificate's chain as a remote end would.
-    pub(crate) fn check_own(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
-        let first = chain.first().ok_or("there is no certificate")?;
-        self.check_dialling(first, UnixTime::now()).map(drop)
+    pub(crate) fn check_own(&self, chain: &[CertificateDer<'_>]) -> Result<Trust, String> {
+        let (first, intermediates) = chain.split_first().ok_or("there is no certificate")?;
+        self.check_dialling(first, intermediates, UnixTime::now())
     }
 
-    /// Verifies the chain of a certificate that has passed a handshake, at either end. Returns for
-    /// how much longer its authority is valid.
-    pub(crate) fn check_again(&self, certificate: &CertificateDer<'_>) -> Result<Duration, String> {
-        let now = UnixTime::now();
-        let not_after = self
-            .check_dialling(certificate, now)
-            .or_else(|reason| self.check_dialled(certificate, now).map_err(|_| reason))?;
-        Ok(Duration::from_secs(not_after - now.as_secs() + 1))
+    /// Verifies a chain that has passed a handshake, at either end.
+    pub(crate) fn check_again(&self, chain: &[CertificateDer<'_>]) -> Result<Trust, String> {
+        self.check_own(chain).or_else(|reason| {
+            let (first, intermediates) = chain.split_first().ok_or_else(|| reason.clone())?;
+            self.check_dialled(first, intermediates, UnixTime::now()).map_err(|_| reason)
+        })
     }
 
     fn check_dialling(
         &self,
         certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<u64, String> {
-        self.check_chain(certificate, now, |authority| {
-            authority.dialling.verify_client_cert(certificate, NO_INTERMEDIATES, now).map(drop)
+    ) -> Result<Trust, String> {
+        self.check_chain(certificate, intermediates, now, |authority, through| {
+            authority.dialling.verify_client_cert(certificate, through, now).map(drop)
         })
     }
 
     fn check_dialled(
         &self,
         certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<u64, String> {
-        self.check_chain(certificate, now, |authority| {
+    ) -> Result<Trust, String> {
+        self.check_chain(certificate, intermediates, now, |authority, through| {
             let parsed = ParsedCertificate::try_from(certificate)?;
             let (roots, algorithms) = (&authority.roots, self.algorithms.all);
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                roots,
-                NO_INTERMEDIATES,
-                now,
-                algorithms,
-            )
+            verify_server_cert_signed_by_trust_anchor(&parsed, roots, through, now, algorithms)
         })
     }
 
-    /// Checks that an unexpired authority signed the certificate, and returns its `not_after`.
-    /// `signed` verifies it against one authority, but ignores that authority's expiry.
+    /// Finds a valid path from the certificate to an authority. `signed` verifies one path, but
+    /// ignores the authority's expiry.
+    ///
+    /// It also ignores the constraints in the authority's own certificate, and would accept a chain
+    /// of any length. It therefore gets no intermediate, or one node issuer.
     fn check_chain(
         &self,
         der: &[u8],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-        signed: impl Fn(&Pinned) -> Result<(), Error>,
-    ) -> Result<u64, String> {
+        signed: impl Fn(&Pinned, &[CertificateDer<'_>]) -> Result<(), Error>,
+    ) -> Result<Trust, String> {
+        let intermediates = &intermediates[..intermediates.len().min(INTERMEDIATES_MAX)];
+        let is_ours =
+            |it: &&CertificateDer<'_>| certificate::issues_nodes_of(it) == Some(self.cluster);
+        let issuers = intermediates.iter().filter(is_ours).map(std::slice::from_ref);
         let mut problem = None;
-        for authority in &self.authorities {
-            let reason = match signed(authority) {
-                Ok(()) if now.as_secs() <= authority.not_after => return Ok(authority.not_after),
-                Ok(()) => format!(
-                    "{} is signed by CN={}, which expired {} s ago; replace the authority",
-                    whose(der),
-                    authority.name,
-                    now.as_secs() - authority.not_after
-                ),
-                // Another authority may have signed it.
-                Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => continue,
-                Err(error) => self.explain(der, &error),
-            };
-            problem = Some(reason);
+        for through in std::iter::once(&[][..]).chain(issuers) {
+            for authority in &self.authorities {
+                let checked = match signed(authority, through) {
+                    Ok(()) => self.check_path(der, through.first(), authority, now),
+                    // Another authority may have signed it.
+                    Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => continue,
+                    Err(error) => Err(self.explain(der, &error)),
+                };
+                match checked {
+                    Ok(trust) => return Ok(trust),
+                    Err(reason) => problem = Some(reason),
+                }
+            }
         }
-        let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
-        Err(problem.unwrap_or_else(|| self.explain(der, &unknown)))
+        let secret = intermediates.first().and_then(|it| certificate::issues_nodes_of(it));
+        Err(problem.unwrap_or_else(|| match secret {
+            Some(cluster) if cluster != self.cluster => format!(
+                "the other end has the secret of cluster {cluster}, not of cluster {}; check its \
+                 address, and give all nodes the same secret",
+                self.cluster
+            ),
+            Some(_) => format!(
+                "the secret of the other end is not from {}; renew the older of the two ends",
+                self.names()
+            ),
+            None => self.explain(der, &Error::InvalidCertificate(CertificateError::UnknownIssuer)),
+        }))
+    }
+
+    /// Checks what a path with valid signatures may still lack.
+    fn check_path(
+        &self,
+        der: &[u8],
+        issuer: Option<&CertificateDer<'_>>,
+        authority: &Pinned,
+        now: UnixTime,
+    ) -> Result<Trust, String> {
+        let (now, name) = (now.as_secs(), &authority.name);
+        if now > authority.not_after {
+            return Err(format!(
+                "{} is signed by CN={name}, which expired {} s ago; replace the authority",
+                whose(der),
+                now - authority.not_after
+            ));
+        }
+        let is_from_secret = issuer.is_some() || authority.is_node_issuer;
+        let is_node =
+            || Certified::read(der).is_ok_and(|it| matches!(it.subject, Subject::Node { .. }));
+        if is_from_secret && !is_node() {
+            let whose = whose(der);
+            return Err(format!("{whose} was made with the secret, which admits only nodes"));
+        }
+        let is_revoked = |der: &[u8]| {
+            !self.revoked.is_empty()
+                && certificate::key_id(der).is_ok_and(|id| self.revoked.contains(&id))
+        };
+        if is_revoked(der) {
+            return Err(format!("{} is revoked", whose(der)));
+        }
+        if issuer.is_some_and(|issuer| is_revoked(issuer)) {
+            return Err(format!("the secret that made {} is revoked; use the new one", whose(der)));
+        }
+        if self.revoked.contains(&authority.key_id) {
+            return Err(format!("{} is signed by CN={name}, which is revoked", whose(der)));
+        }
+        let of_issuer = issuer.and_then(|issuer| last_second(issuer).ok()).unwrap_or(u64::MAX);
+        let left = authority.not_after.min(of_issuer).saturating_sub(now);
+        Ok(Trust { left: Duration::from_secs(left + 1), is_from_secret })
     }
 
     /// Checks the cluster, role and key usage, which chain verification does not guarantee.
@@ -236,7 +306,7 @@ impl PeerVerifier {
     fn verify(
         &self,
         certificate: &CertificateDer<'_>,
-        chain: Result<u64, String>,
+        chain: Result<Trust, String>,
         dialled: bool,
     ) -> Result<(), Error> {
         chain.and_then(|_| self.check_subject(certificate, dialled)).map_err(|reason| {
@@ -250,12 +320,12 @@ impl ServerCertVerifier for PeerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         _server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let chain = self.check_dialled(end_entity, now);
+        let chain = self.check_dialled(end_entity, intermediates, now);
         self.verify(end_entity, chain, true)?;
         Ok(ServerCertVerified::assertion())
     }
@@ -292,10 +362,10 @@ impl ClientCertVerifier for PeerVerifier {
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let chain = self.check_dialling(end_entity, now);
+        let chain = self.check_dialling(end_entity, intermediates, now);
         self.verify(end_entity, chain, false)?;
         Ok(ClientCertVerified::assertion())
     }
@@ -330,6 +400,12 @@ impl fmt::Debug for PeerVerifier {
             .field("authorities", &self.names())
             .finish_non_exhaustive()
     }
+}
+
+/// Returns the last second in which a certificate is valid, in Unix time.
+fn last_second(der: &[u8]) -> Result<u64, CredentialError> {
+    let since = certificate::not_after(der)?.duration_since(SystemTime::UNIX_EPOCH);
+    Ok(since.unwrap_or_default().as_secs())
 }
 
 /// Names a certificate at the start of a message, as in "n2's certificate".

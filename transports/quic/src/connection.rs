@@ -35,9 +35,9 @@ pub(crate) struct QuicConnection(pub(crate) quinn::Connection);
 
 #[async_trait]
 impl Connection for QuicConnection {
-    fn certificate(&self) -> Option<CertificateDer<'static>> {
-        let chain = self.0.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-        chain.into_iter().next()
+    fn certificates(&self) -> Vec<CertificateDer<'static>> {
+        let chain = self.0.peer_identity().and_then(|identity| identity.downcast().ok());
+        chain.map_or_else(Vec::new, |chain| *chain)
     }
 
     fn remote_address(&self) -> SocketAddr {

@@ -79,16 +79,16 @@ impl Drop for Open {
 pub(crate) struct TcpConnection {
     open: Arc<Open>,
     remote_address: SocketAddr,
-    certificate: Option<CertificateDer<'static>>,
+    certificates: Vec<CertificateDer<'static>>,
 }
 
 impl TcpConnection {
     pub(crate) fn new(
         shared: Arc<Shared>,
         remote_address: SocketAddr,
-        certificate: Option<CertificateDer<'static>>,
+        certificates: Vec<CertificateDer<'static>>,
     ) -> Self {
-        Self { open: Arc::new(Open(shared)), remote_address, certificate }
+        Self { open: Arc::new(Open(shared)), remote_address, certificates }
     }
 
     fn shared(&self) -> &Shared {
@@ -106,8 +106,8 @@ impl TcpConnection {
 
 #[async_trait]
 impl Connection for TcpConnection {
-    fn certificate(&self) -> Option<CertificateDer<'static>> {
-        self.certificate.clone()
+    fn certificates(&self) -> Vec<CertificateDer<'static>> {
+        self.certificates.clone()
     }
 
     fn remote_address(&self) -> SocketAddr {

@@ -204,7 +204,7 @@ impl Connector {
     fn start(&self, mut tls: TlsStream<Socket>, to: SocketAddr, side: Side) -> Arc<dyn Connection> {
         let (socket, session) = tls.get_mut();
         socket.reader_mut().set_limit(u64::MAX);
-        let certificate = session.peer_certificates().and_then(<[_]>::first).cloned();
+        let certificates = session.peer_certificates().unwrap_or_default().to_vec();
         let mut mux = Mux::new(side);
         if side == Side::Dialler {
             // A client admits nobody, but needs the window for its lanes.
@@ -213,6 +213,6 @@ impl Connector {
         let shared = Arc::new(Shared::new(mux));
         let driver = Driver::new(Arc::clone(&shared), tls, &self.limits);
         self.tasks.spawn(driver.run(self.closing.subscribe()));
-        Arc::new(TcpConnection::new(shared, to, certificate))
+        Arc::new(TcpConnection::new(shared, to, certificates))
     }
 }

@@ -110,7 +110,7 @@ async fn a14_invalid_length_is_rejected_by_header() {
         refused(&honest, &credentials, at(kind), &head, &text).await;
     }
     for place in INJECTION_POINTS {
-        for kind in [0, 13, 0x7f, 0xff] {
+        for kind in [0, 14, 0x7f, 0xff] {
             let head = [wire::head(kind, 0xff_ffff), vec![0xff; 4]].concat();
             refused(&honest, &credentials, place, &head, "does not exist").await;
         }

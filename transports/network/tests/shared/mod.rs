@@ -3,3 +3,4 @@
 mod certificates;
 mod clients;
 mod membership;
+mod secret;

@@ -1,0 +1,211 @@
+//! The secret of a cluster, with which each node issues its own TLS certificate.
+
+use std::fmt::{self, Write as _};
+use std::path::Path;
+use std::time::SystemTime;
+
+use aws_lc_rs::hmac;
+use humantime_serde::re::humantime;
+use quorate_replicator::{ClusterId, NodeId};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::authority::{Authority, Issued, Validity};
+use crate::config::has_port;
+use crate::{CredentialError, Identity, Secret, Subject, certificate, files};
+
+// The text of a secret is stored, so these labels must not change.
+const FOUNDERS: &str = "founders:";
+const FOUND_UNTIL: &str = "found-until:";
+const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+const END: &str = "-----END CERTIFICATE-----";
+
+/// The secret that all nodes of a cluster share. Anyone who has it can run a node, and see all
+/// data.
+///
+/// It holds the key of the *node issuer*, an intermediate authority that can certify nodes but no
+/// clients, and the certificates of the trusted authorities. It also lists the addresses of the
+/// founders, and until when they may found the cluster.
+///
+/// ```
+/// # use std::time::{Duration, SystemTime};
+/// # use quorate_replicator::ClusterId;
+/// # use quorate_transport_network::{Authority, ClusterSecret, Validity};
+/// let authority = Authority::create("example", Validity::days(3650))?;
+/// let founders = ["a:7410", "b:7410", "c:7410"].map(String::from);
+/// let secret = ClusterSecret::generate(ClusterId::new([7; 16]), &[&authority], &founders)?
+///     .permit_founding(SystemTime::now() + Duration::from_secs(3600));
+/// assert_eq!(ClusterSecret::parse(&secret.text())?.founders(), founders);
+/// # Ok::<(), quorate_transport_network::CredentialError>(())
+/// ```
+pub struct ClusterSecret {
+    cluster: ClusterId,
+    issuer: Authority,
+    /// The certificates of the issuer in PEM, one from each authority.
+    chain_pem: String,
+    authority_pem: String,
+    founders: Vec<String>,
+    found_until: Option<SystemTime>,
+}
+
+impl ClusterSecret {
+    /// Generates a secret that lets nodes join `cluster`, which they look for at `founders`.
+    ///
+    /// The nodes trust each of `authorities`, and a holder that trusts one of these accepts the
+    /// nodes. There are two while one replaces the other.
+    ///
+    /// # Errors
+    ///
+    /// There is no authority, or an address is not `host:port` or is listed twice.
+    pub fn generate(
+        cluster: ClusterId,
+        authorities: &[&Authority],
+        founders: &[String],
+    ) -> Result<Self, CredentialError> {
+        let (key, chain_pem) = Authority::create_node_issuer(cluster, authorities)?;
+        let trusted: String = authorities.iter().map(|it| it.certificate_pem()).collect();
+        check_founders(founders)?;
+        let secret = Self::parse_keys(&format!("{}{chain_pem}{trusted}", key.expose()))?;
+        Ok(Self { founders: founders.to_vec(), ..secret })
+    }
+
+    /// Lets the founders found the cluster until this time.
+    ///
+    /// If all of them lose their data before it, they found the cluster a second time.
+    #[must_use]
+    pub fn permit_founding(self, until: SystemTime) -> Self {
+        Self { found_until: Some(until), ..self }
+    }
+
+    /// Reads the [text](Self::text) of a secret.
+    ///
+    /// # Errors
+    ///
+    /// The text is malformed, or its key and certificates do not match or have expired.
+    pub fn parse(text: &Secret) -> Result<Self, CredentialError> {
+        let text = text.expose();
+        let value = |label| text.lines().find_map(|line| line.trim().strip_prefix(label));
+        let mut secret = Self::parse_keys(text)?;
+        let founders = value(FOUNDERS).unwrap_or_default().split(',').map(str::trim);
+        secret.founders = founders.filter(|it| !it.is_empty()).map(Into::into).collect();
+        check_founders(&secret.founders)?;
+        let until = value(FOUND_UNTIL).map(|until| humantime::parse_rfc3339(until.trim()));
+        secret.found_until =
+            until.transpose().map_err(|error| invalid(format!("{FOUND_UNTIL} {error}")))?;
+        Ok(secret)
+    }
+
+    fn parse_keys(text: &str) -> Result<Self, CredentialError> {
+        let (mut chain_pem, mut authority_pem, mut cluster) = (String::new(), String::new(), None);
+        let blocks = text.split_inclusive(END).filter_map(|it| Some(&it[it.find(BEGIN)?..]));
+        for block in blocks {
+            let der = CertificateDer::from_pem_slice(block.as_bytes()).map_err(invalid)?;
+            let issues_for = certificate::issues_nodes_of(&der);
+            cluster = cluster.or(issues_for);
+            let list = if issues_for.is_some() { &mut chain_pem } else { &mut authority_pem };
+            *list += &format!("{block}\n");
+        }
+        let cluster = cluster.ok_or_else(|| invalid("it has no certificate of a node issuer"))?;
+        let key = PrivateKeyDer::from_pem_slice(text.as_bytes())
+            .map_err(|error| invalid(format!("its key cannot be read: {error}")))?;
+        let issuer = Authority::from_parts(chain_pem.clone(), &key).map_err(invalid)?;
+        let (founders, found_until) = (Vec::new(), None);
+        let secret = Self { cluster, issuer, chain_pem, authority_pem, founders, found_until };
+        secret.identity(NodeId::new(1), &[], Validity::days(1)).map_err(invalid)?;
+        Ok(secret)
+    }
+
+    /// Reads the text of a secret from a file, which only its owner may be able to read.
+    ///
+    /// # Errors
+    ///
+    /// The file is unreadable or exposed.
+    pub fn read(file: &Path) -> Result<Secret, CredentialError> {
+        files::read_secret(file)
+    }
+
+    /// Returns the secret as the text for a file or an environment variable.
+    pub fn text(&self) -> Secret {
+        let mut text = format!(
+            "The secret of the quorate cluster {}.\n\
+             Anyone who has it can run a node, and a node sees all data.\n\n{FOUNDERS} {}\n",
+            self.cluster,
+            self.founders.join(",")
+        );
+        if let Some(until) = self.found_until {
+            writeln!(text, "{FOUND_UNTIL} {}", humantime::format_rfc3339_seconds(until))
+                .expect("the time is between 1970 and 9999");
+        }
+        let key = self.issuer.key_pem();
+        Secret(format!("{text}\n{}{}{}", key.expose(), self.chain_pem, self.authority_pem))
+    }
+
+    /// Returns the cluster.
+    pub fn cluster(&self) -> ClusterId {
+        self.cluster
+    }
+
+    /// Returns the `host:port` of the founders. The first founds the cluster as `n1`.
+    pub fn founders(&self) -> &[String] {
+        &self.founders
+    }
+
+    /// Returns until when the founders may found the cluster, or `None` if they never may.
+    pub fn found_until(&self) -> Option<SystemTime> {
+        self.found_until
+    }
+
+    /// Generates a key for `node`, and certifies it. See [`Authority::issue_for_hosts`].
+    ///
+    /// # Errors
+    ///
+    /// A host name is not ASCII.
+    pub fn issue(
+        &self,
+        node: NodeId,
+        hosts: &[&str],
+        validity: Validity,
+    ) -> Result<Issued, CredentialError> {
+        let subject = Subject::node(self.cluster, node);
+        let mut issued = self.issuer.issue_for_hosts(&subject, hosts, validity)?;
+        issued.certificate_pem += &self.chain_pem;
+        issued.authority_pem.clone_from(&self.authority_pem);
+        Ok(issued)
+    }
+
+    /// Like [`issue`](Self::issue), for a node of this process.
+    #[doc(hidden)]
+    pub fn identity(
+        &self,
+        node: NodeId,
+        hosts: &[&str],
+        validity: Validity,
+    ) -> Result<Identity, CredentialError> {
+        let mut identity = self.issue(node, hosts, validity)?.identity()?;
+        // The node's key is new at each start, but QUIC's resets need secrets that outlast it.
+        let source = format!("{node} {}", self.issuer.key_pem().expose());
+        identity.source = hmac::Key::new(hmac::HMAC_SHA256, source.as_bytes());
+        Ok(identity)
+    }
+}
+
+impl fmt::Debug for ClusterSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterSecret").field("cluster", &self.cluster).finish_non_exhaustive()
+    }
+}
+
+fn check_founders(founders: &[String]) -> Result<(), CredentialError> {
+    let is_plain = |it: &str| it.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
+    for (at, founder) in founders.iter().enumerate() {
+        if !has_port(founder) || !is_plain(founder) || founders[..at].contains(founder) {
+            let founder = certificate::printable(founder);
+            return Err(invalid(format!("founder {founder:?} needs a HOST:PORT of its own")));
+        }
+    }
+    Ok(())
+}
+
+fn invalid(problem: impl fmt::Display) -> CredentialError {
+    CredentialError::Secret { problem: problem.to_string() }
+}
