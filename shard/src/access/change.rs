@@ -3,13 +3,15 @@
 //! ```text
 //! CHANGE:  expected policy | next policy | is forced
 //! EDIT:    hash of expected | hash of next | removed entries | added entries | is forced
+//! REVOKE:  like EDIT, and the added entries may be revoked keys
 //! ```
 //!
-//! Both take effect only if the group has the expected policy, and reply whether it now has the
+//! Each takes effect only if the group has the expected policy, and replies whether it now has the
 //! next one. They compare contents rather than versions, so that a node cannot make an operator
 //! sign a change of a policy that it has made up.
 //!
-//! `CHANGE` serves older programs and groups. It knows no totals, and leaves them as they are.
+//! `CHANGE` serves older programs and groups. It knows neither totals nor revoked keys, and leaves
+//! them as they are.
 
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteString;
@@ -18,10 +20,10 @@ use super::denial::{Denial, DenialKind};
 use super::policy::{POLICY_BYTES_MAX, Policy};
 use super::principal::ROOT;
 use super::right::Right;
-use super::wire::{Attributed, CHANGE, EDIT};
+use super::wire::{Attributed, CHANGE, EDIT, REVOKE};
 use crate::{Refusal, envelope};
 
-/// The first protocol version with `EDIT`.
+/// The first protocol version with `EDIT` and `REVOKE`.
 pub(super) const EDIT_FROM_PROTOCOL: u8 = 4;
 
 type Whole<'a> = (&'a ByteString, &'a ByteString, bool);
@@ -53,10 +55,12 @@ impl Change {
     }
 
     pub(super) fn encode_edit(expected: &Policy, next: &Policy, is_forced: bool) -> Bytes {
-        let (removed, added) = (expected.except(next).encode(), next.except(expected).encode());
+        let added = next.except(expected);
+        let kind = if added.has_revoked_keys() { REVOKE } else { EDIT };
+        let (removed, added) = (expected.except(next).encode(), added.encode());
         let parts: [&[u8]; 4] = [&hash(expected), &hash(next), &removed, &added];
         let [expected, next, removed, added] = parts.map(ByteString::new);
-        envelope::encode_op(EDIT, &(expected, next, removed, added, is_forced))
+        envelope::encode_op(kind, &(expected, next, removed, added, is_forced))
     }
 
     /// Encodes an operation that every program knows, and that is stale in every group.
@@ -68,7 +72,7 @@ impl Change {
     /// Returns whether the operation would install a signing key.
     pub(super) fn has_keys(operation: &[u8]) -> bool {
         let added = match envelope::open_op(operation) {
-            Ok((EDIT, body)) => envelope::decode_body(body).map(|edit: Edit<'_>| edit.3),
+            Ok((EDIT | REVOKE, body)) => envelope::decode_body(body).map(|edit: Edit<'_>| edit.3),
             Ok((_, body)) => envelope::decode_body(body).map(|whole: Whole<'_>| whole.1),
             Err(refusal) => Err(refusal),
         };
@@ -81,10 +85,12 @@ impl Change {
         protocol: u8,
     ) -> Result<Decoded, Refusal> {
         let decoded = match envelope::open_op(operation)? {
-            (EDIT, _) if protocol < EDIT_FROM_PROTOCOL => {
-                return Err(Refusal::UnknownKind { kind: EDIT });
+            (kind @ (EDIT | REVOKE), _) if protocol < EDIT_FROM_PROTOCOL => {
+                return Err(Refusal::UnknownKind { kind });
             }
-            (EDIT, body) => Self::of_edit(envelope::decode_body(body)?, current),
+            (kind @ (EDIT | REVOKE), body) => {
+                Self::of_edit(envelope::decode_body(body)?, current, kind == REVOKE)
+            }
             (_, body) => Self::of_whole(envelope::decode_body(body)?, current),
         };
         // A larger policy could not be restored from a checkpoint.
@@ -97,22 +103,24 @@ impl Change {
     }
 
     fn of_whole((expected, next, is_forced): Whole<'_>, current: &Policy) -> Option<Decoded> {
-        let expected = Policy::decode(expected).filter(|it| !it.has_totals())?;
-        let next = decode_next(next).filter(|it| !it.has_totals())?;
-        let visible = current.without_totals();
+        let expected = Policy::decode(expected).filter(|it| !it.has_additions())?;
+        let next = decode_next(next).filter(|it| !it.has_additions())?;
+        let visible = current.without_additions();
         Some(match expected == visible {
-            true => Decoded::Applies(Self { next: next.with_totals_of(current), is_forced }),
+            true => Decoded::Applies(Self { next: next.with_additions_of(current), is_forced }),
             false => Decoded::Stale { is_installed: next == visible },
         })
     }
 
-    fn of_edit(edit: Edit<'_>, current: &Policy) -> Option<Decoded> {
+    fn of_edit(edit: Edit<'_>, current: &Policy, may_revoke: bool) -> Option<Decoded> {
         let (expected_hash, next_hash, removed, added, is_forced) = edit;
         let current_hash = hash(current);
         if current_hash != **expected_hash {
             return Some(Decoded::Stale { is_installed: current_hash == **next_hash });
         }
-        let next = current.except(&Policy::decode(removed)?).with(decode_next(added)?);
+        let removed = Policy::decode(removed).filter(|it| !it.has_revoked_keys())?;
+        let added = decode_next(added).filter(|it| may_revoke || !it.has_revoked_keys())?;
+        let next = current.except(&removed).with(added);
         (hash(&next) == **next_hash).then_some(Decoded::Applies(Self { next, is_forced }))
     }
 

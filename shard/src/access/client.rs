@@ -248,7 +248,7 @@ impl Access {
         within: Duration,
     ) -> Result<bool, AccessError> {
         let GroupCopy { shard, policy, .. } = copy;
-        let needs_edit = policy.has_totals() || next.has_totals();
+        let needs_edit = policy.has_additions() || next.has_additions();
         for _ in 0..=PROBES_MAX {
             if self.kv.protocol(shard, within).await? >= EDIT_FROM_PROTOCOL {
                 let edit = Change::encode_edit(policy, next, is_forced);
@@ -266,7 +266,8 @@ impl Access {
             self.probe(&self.kv.without_idempotency_key(), copy, within).await?;
         }
         Err(PolicyError(format!(
-            "a total size needs protocol version {EDIT_FROM_PROTOCOL}; upgrade all nodes first"
+            "a total size or a revocation needs protocol version {EDIT_FROM_PROTOCOL}; upgrade all \
+             nodes first"
         ))
         .into())
     }

@@ -1,4 +1,4 @@
-//! The rules, limits and keys of a cluster.
+//! The rules, limits, keys and revocations of a cluster.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::envelope;
 /// Maximum size of an encoded policy. The largest change carries two policies in one frame.
 pub const POLICY_BYTES_MAX: usize = 384 << 10;
 
-/// The access rules, limits and signing keys of a cluster.
+/// The access rules, limits, signing keys and revoked TLS keys of a cluster.
 ///
 /// Rules only allow: a principal has a right if any rule for it or for [`EVERYONE`] grants the
 /// right. [`Access`](super::Access) reads and changes the policy of a cluster.
@@ -27,6 +27,8 @@ pub struct Policy {
     principal_limits: BTreeMap<String, Limit>,
     namespace_limits: BTreeMap<Pattern, Limit>,
     keys: BTreeMap<String, String>,
+    /// The name of each revoked TLS key, by its id.
+    revoked: BTreeMap<String, String>,
 }
 
 /// The rights of one principal on one set of namespaces.
@@ -52,6 +54,9 @@ type Stored<'a> = (
 
 /// The totals of patterns. A policy that has any is stored as `(Stored, StoredTotals)`.
 type StoredTotals<'a> = Vec<(&'a str, u64)>;
+
+/// A policy with revoked keys is stored as `(Stored, StoredTotals, StoredRevoked)`.
+type StoredRevoked<'a> = Vec<(&'a str, &'a str)>;
 
 impl Policy {
     /// Returns the version, which each change raises. It is 0 if the policy was never changed.
@@ -198,21 +203,54 @@ impl Policy {
         self.namespace_limits().filter_map(|(pattern, limit)| Some((pattern, limit.total_bytes?)))
     }
 
+    /// Returns whether the policy has totals or revoked keys, which older programs do not know.
+    pub(super) fn has_additions(&self) -> bool {
+        self.has_totals() || self.has_revoked_keys()
+    }
+
     pub(super) fn has_totals(&self) -> bool {
         self.totals().next().is_some()
     }
 
-    /// Returns this policy with the totals of `other`, for the patterns that have a limit in both.
-    pub(super) fn with_totals_of(mut self, other: &Self) -> Self {
+    pub(super) fn has_revoked_keys(&self) -> bool {
+        !self.revoked.is_empty()
+    }
+
+    /// Returns this policy with the revoked keys of `other`, and with its totals for the patterns
+    /// that have a limit in both.
+    pub(super) fn with_additions_of(mut self, other: &Self) -> Self {
         for (pattern, limit) in &mut self.namespace_limits {
             limit.total_bytes = other.namespace_limits.get(pattern).and_then(|it| it.total_bytes);
         }
-        self
+        Self { revoked: other.revoked.clone(), ..self }
     }
 
-    /// Returns the policy as a program sees it that knows no totals.
-    pub(super) fn without_totals(&self) -> Self {
-        self.clone().with_totals_of(&Self::default())
+    /// Returns the policy as an older program sees it.
+    pub(super) fn without_additions(&self) -> Self {
+        self.clone().with_additions_of(&Self::default())
+    }
+
+    /// Returns the id and the name of each revoked TLS key.
+    pub fn revoked_keys(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.revoked.iter().map(|(key_id, name)| (key_id.as_str(), name.as_str()))
+    }
+
+    /// Revokes a TLS key for good: nodes refuse its certificates, and all that it has signed.
+    ///
+    /// `key_id` is that of a `CertificateInfo`, and `name` reminds the operator whose key it was.
+    ///
+    /// # Errors
+    ///
+    /// The id is malformed, or the name is not a short line of text.
+    pub fn revoke_key(&mut self, key_id: &str, name: &str) -> Result<(), PolicyError> {
+        if key_id.len() != 64 || !key_id.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f')) {
+            return Err(PolicyError("a key id has 64 lower-case hexadecimal digits".into()));
+        }
+        if name.len() > 512 || name.contains(char::is_control) {
+            return Err(PolicyError("the name of a key is one line of at most 512 bytes".into()));
+        }
+        self.revoked.entry(key_id.into()).or_insert_with(|| name.into());
+        Ok(())
     }
 
     /// Adds `rights` to the rule for `principal` and `namespaces`.
@@ -325,9 +363,10 @@ impl Policy {
         Ok(())
     }
 
-    /// Removes all rules, limits and keys.
+    /// Removes all rules, limits and signing keys. Revoked keys stay revoked.
     pub fn clear(&mut self) {
-        *self = Self { version: self.version, ..Self::default() };
+        let revoked = std::mem::take(&mut self.revoked);
+        *self = Self { version: self.version, revoked, ..Self::default() };
     }
 
     /// Returns an empty policy of the highest version, which no sequence of changes reaches.
@@ -353,6 +392,7 @@ impl Policy {
             principal_limits: except(&self.principal_limits, &other.principal_limits),
             namespace_limits: except(&self.namespace_limits, &other.namespace_limits),
             keys: except(&self.keys, &other.keys),
+            revoked: except(&self.revoked, &other.revoked),
         }
     }
 
@@ -365,6 +405,7 @@ impl Policy {
         self.principal_limits.extend(added.principal_limits);
         self.namespace_limits.extend(added.namespace_limits);
         self.keys.extend(added.keys);
+        self.revoked.extend(added.revoked);
         self
     }
 
@@ -381,7 +422,10 @@ impl Policy {
         );
         let mut bytes = Vec::new();
         let totals: StoredTotals<'_> = self.totals().map(|(it, max)| (it.as_str(), max)).collect();
-        if totals.is_empty() {
+        if self.has_revoked_keys() {
+            let revoked: StoredRevoked<'_> = self.revoked_keys().collect();
+            envelope::write_body(&mut bytes, &(stored, totals, revoked));
+        } else if totals.is_empty() {
             envelope::write_body(&mut bytes, &stored);
         } else {
             envelope::write_body(&mut bytes, &(stored, totals));
@@ -394,10 +438,14 @@ impl Policy {
         if bytes.len() > POLICY_BYTES_MAX {
             return None;
         }
-        let (stored, totals): (Stored<'_>, StoredTotals<'_>) = match envelope::decode_body(bytes) {
-            Ok(stored) => (stored, Vec::new()),
-            Err(_) => envelope::decode_body(bytes).ok()?,
-        };
+        let (stored, totals, revoked): (Stored<'_>, StoredTotals<'_>, StoredRevoked<'_>) =
+            envelope::decode_body(bytes)
+                .map(|stored| (stored, Vec::new(), Vec::new()))
+                .or_else(|_| {
+                    envelope::decode_body(bytes).map(|(it, totals)| (it, totals, Vec::new()))
+                })
+                .or_else(|_| envelope::decode_body(bytes))
+                .ok()?;
         let (version, rules, principal_limits, namespace_limits, keys) = stored;
         let mut policy = Self { version, ..Self::default() };
         for (principal, pattern, rights) in rules {
@@ -415,6 +463,9 @@ impl Policy {
         }
         for (principal, key) in keys {
             policy.set_key(principal, key).ok()?;
+        }
+        for (key_id, name) in revoked {
+            policy.revoke_key(key_id, name).ok()?;
         }
         (policy.encode() == bytes).then_some(policy)
     }

@@ -47,12 +47,13 @@ impl Published {
 
     /// Answers the query for the policy of a group.
     pub(crate) fn answer(&self, group: GroupId, query: &[u8]) -> Bytes {
-        let knows_totals = envelope::open_op(query).and_then(|(_, it)| envelope::decode_body(it));
+        let knows_additions =
+            envelope::open_op(query).and_then(|(_, it)| envelope::decode_body(it));
         let policy = self.of(group);
-        let policy = if knows_totals == Ok(true) {
+        let policy = if knows_additions == Ok(true) {
             policy.encode()
         } else {
-            policy.without_totals().encode()
+            policy.without_additions().encode()
         };
         let mut answer = Vec::new();
         envelope::begin_answer(&mut answer);

@@ -17,9 +17,11 @@ use crate::idempotency::wire::Keyed;
 // These kinds are stored in the log and must not change.
 const ATTRIBUTED: u16 = 110;
 pub(crate) const CHANGE: u16 = 111;
-/// Its body is `true` if the client knows totals, and nil otherwise. Older nodes ignore it.
+/// Its body is `true` if the client knows totals and revoked keys, and nil otherwise. Older nodes
+/// ignore it.
 pub(super) const READ_POLICY: u16 = 112;
 pub(super) const EDIT: u16 = 113;
+pub(super) const REVOKE: u16 = 116;
 
 /// Separates a principal's signatures from all others. It must not change.
 const DOMAIN: &[u8; 16] = b"quorate.access.1";
@@ -91,7 +93,7 @@ pub(crate) fn without_principal(frame: &Frame) -> Cow<'_, Frame> {
 /// Returns whether an operation changes the policy.
 #[inline]
 pub(crate) fn is_change(operation: &[u8]) -> bool {
-    operation.starts_with(&header(CHANGE)) || operation.starts_with(&header(EDIT))
+    [CHANGE, EDIT, REVOKE].into_iter().any(|kind| operation.starts_with(&header(kind)))
 }
 
 /// Returns whether a query reads the policy. A server must require [`Admin`](super::Right::Admin)

@@ -311,6 +311,22 @@ async fn older_client_neither_sees_nor_drops_totals() {
 }
 
 #[tokio::test]
+async fn revoked_key_outlasts_an_older_client_and_the_end_of_all_rules() {
+    let (cluster, key_id) = (Cluster::new(Shards::builder()), "0f".repeat(32));
+    cluster.change(|policy| policy.revoke_key(&key_id, "app")).await;
+    let answer = cluster.shards.query(&shard("a/b"), &encode_op(READ_POLICY, &())).unwrap();
+    let seen: Bytes = decode_body(open_answer(&answer).unwrap().unwrap()).unwrap();
+    assert_eq!(seen, b"\x95\x01\x90\x90\x90\x90"[..]);
+    let next = Bytes::from([&[0x95, 2], &seen[2..]].concat());
+    let change = encode_op(CHANGE, &(seen, next, false));
+    assert_eq!(denial(&mut cluster.direct.harness(), ROOT, "a/b", change), None);
+    let mut policy = (*cluster.shards.policies()[0]).clone();
+    policy.clear();
+    assert_eq!((policy.version(), policy.revoked_keys().next()), (2, Some((&*key_id, "app"))));
+    assert!(policy.revoke_key("0F", "app").is_err() && policy.revoke_key(&key_id, "\n").is_err());
+}
+
+#[tokio::test]
 async fn change_of_a_large_policy_logs_only_the_difference() {
     let cluster = Cluster::new(Shards::builder());
     let grant = |policy: &mut Policy, number: usize| {
