@@ -1,14 +1,20 @@
 //! Fuzzes the messages and stored data of the Raft driver.
 
 use bytes::Bytes;
+use quorate_driver_raft::forming::{AddressBook, Introduction};
 use quorate_driver_raft::fuzzing;
 
 use crate::input::{Input, SeedBuilder, is_canonical};
 
+/// The first byte of an introduction. All other bytes keep the meaning that the corpus relies on.
+const INTRODUCTION: u8 = 4;
+
 /// Runs the decoder that the first byte selects. A message is a head followed by its bodies.
 pub(crate) fn check(bytes: &[u8]) {
     let mut input = Input(bytes);
-    match input.u8() % 4 {
+    let kind = input.u8();
+    match kind % 4 {
+        _ if kind == INTRODUCTION => fuzzing::introduction(input.0),
         0 => {
             let head = input.piece();
             let bodies: Vec<_> = input.pieces().into_iter().map(Bytes::copy_from_slice).collect();
@@ -38,5 +44,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     seeds
         .extend((1..=6).map(|kind| plain(2, &[&[1][..], &small(8), &[kind], &small(40)].concat())));
     seeds.push(plain(3, &[&[1][..], &small(64)].concat()));
+    let addresses = AddressBook::parse("n1 0 a:1\nn2 3 b:1");
+    let members = addresses.iter().map(|(node, _)| node).collect();
+    let introduction = Introduction { members, addresses, ..Introduction::default() };
+    seeds.push(plain(INTRODUCTION, &introduction.encode()));
     seeds
 }

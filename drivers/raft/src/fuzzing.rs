@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_driver_api::codec::Malformed;
 
 use crate::core::{read_message, write_message};
+use crate::forming::Introduction;
 use crate::head::{Envelope, Head, encode_hello};
 use crate::membership::{ChangeEntry, Mark};
 use crate::state_record::StateRecord;
@@ -50,4 +51,11 @@ pub fn change(bytes: &[u8]) -> Option<Bytes> {
 /// Round-trips the state record: term, vote and identity.
 pub fn stored(bytes: &[u8]) -> Option<Bytes> {
     StateRecord::decode(bytes).ok().map(|record| record.encode())
+}
+
+/// Checks that a valid introduction survives another encoding, which may have other bytes.
+pub fn introduction(bytes: &[u8]) {
+    if let Ok(introduction) = Introduction::decode(bytes) {
+        assert_eq!(Introduction::decode(&introduction.encode()), Ok(introduction));
+    }
 }

@@ -33,6 +33,8 @@ mod core;
 mod driver;
 mod engine;
 mod errors;
+#[doc(hidden)]
+pub mod forming;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

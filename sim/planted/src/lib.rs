@@ -43,6 +43,8 @@ pub enum Subject {
     LocalDatabase,
     /// A Raft cluster whose state machines have databases.
     Databases,
+    /// A Raft cluster that forms and heals itself.
+    Forming,
     /// A cluster of validators running the named scenario.
     Validators(&'static str),
     /// Several groups between which namespaces move.
@@ -171,6 +173,10 @@ bugs! {
         "a snapshot is installed without resetting the log";
     NeverCut, "never-cut", Cluster, "the log keeps replaced entries";
     NeverWakes, "never-wakes", Cluster, "an idle group does not wake up";
+    FoundsWithSome, "founds-with-some", Forming,
+        "the founders that reach each other found a cluster without the others";
+    ReplacesAnswering, "replaces-answering", Forming,
+        "a spare replaces a voter that still answers";
     // The quorum driver.
     WordsNotSynced, "words-not-synced", Validators("swarm"),
         "votes and proposals are sent before they are durable";

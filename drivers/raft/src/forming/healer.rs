@@ -1,0 +1,299 @@
+//! Selects the membership changes that give each node the role that it asks for.
+//!
+//! The leader of the first group does this. Every node first becomes a plain learner of all groups,
+//! which blocks no other change. Once it has caught up, it takes the place of the voter that had
+//! its address, or else votes in addition. A spare instead waits for any voter to fall silent.
+//!
+//! 1. Only a silent member is replaced or removed, and only for a node that answers.
+//! 2. A voter leaves the first group only in exchange for another, so their number never falls.
+//! 3. Each change follows from the members alone, so any leader can continue after another.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_driver_api::Now;
+use quorate_replicator::{GroupStatus, MemberChange, MemberRole, NodeId, Role, planted};
+
+use super::addresses::AddressBook;
+use super::introduction::{Introduction, Wish, members};
+use crate::membership::MEMBERS_MAX;
+
+/// The batches that a learner may lack. The engine waits for the rest before it lets it vote.
+const LAG_MAX: u64 = 256;
+
+/// The state of the healing on one node.
+#[derive(Debug)]
+pub struct Healer {
+    /// How long a member must be silent at least, and how long an introduction counts.
+    silence: Duration,
+    /// The term in which this node leads.
+    term: Option<u64>,
+    /// When any node last reached each member. It begins anew with each term, so that the leader
+    /// does not take its own absence for the silence of others.
+    answered_at: BTreeMap<NodeId, Now>,
+    applicants: BTreeMap<NodeId, Applicant>,
+}
+
+/// A node that has recently introduced itself.
+#[derive(Debug, Default)]
+struct Applicant {
+    heard_at: Now,
+    wish: Wish,
+    is_waiting: bool,
+    address: String,
+    /// Applicants take turns, so that one whose change fails delays no other for good.
+    tried_at: Now,
+    note: String,
+}
+
+impl Healer {
+    /// `silence` must span several rounds of introductions.
+    pub const fn new(silence: Duration) -> Self {
+        Self { silence, term: None, answered_at: BTreeMap::new(), applicants: BTreeMap::new() }
+    }
+
+    /// Takes in an introduction or an answer.
+    pub fn hear(&mut self, now: Now, theirs: &Introduction) {
+        let Some(node) = theirs.node else { return };
+        for node in theirs.connected.iter().chain([&node]) {
+            self.answered_at.entry(*node).and_modify(|at| *at = now);
+        }
+        let has_room =
+            self.applicants.len() < 2 * MEMBERS_MAX || self.applicants.contains_key(&node);
+        if let Some(address) = theirs.address().filter(|_| has_room) {
+            let applicant = self.applicants.entry(node).or_default();
+            (applicant.heard_at, applicant.address) = (now, address.into());
+            (applicant.wish, applicant.is_waiting) = (theirs.wish, theirs.is_waiting);
+        }
+    }
+
+    /// Returns the next change, and the node that it is for. `connected` has the local node, too.
+    pub fn plan(
+        &mut self,
+        now: Now,
+        groups: &[GroupStatus],
+        connected: &BTreeSet<NodeId>,
+        book: &AddressBook,
+    ) -> Option<(NodeId, MemberChange)> {
+        self.applicants.retain(|_, it| now.saturating_sub(it.heard_at) < self.silence);
+        let first = groups.first()?;
+        let term = (first.role == Role::Leader).then_some(first.term);
+        if std::mem::replace(&mut self.term, term) != term {
+            self.answered_at.clear();
+            self.applicants.values_mut().for_each(|applicant| applicant.note.clear());
+        }
+        term?;
+        let members = members(groups);
+        self.answered_at.retain(|node, _| members.contains(node));
+        for node in &members {
+            let at = self.answered_at.entry(*node).or_insert(now);
+            if connected.contains(node) {
+                *at = now;
+            }
+        }
+        let view = View { now, groups, connected, book, healer: self };
+        let steps = self.applicants.iter().map(|(node, it)| (*node, view.step(*node, it)));
+        let steps: Vec<_> = steps.collect();
+        // A change reaches the first group first, so this member is left from an interrupted one.
+        let left = members.into_iter().find(|it| !has(first, *it) && view.is_silent(*it));
+        let mut changes = Vec::new();
+        for (node, step) in steps {
+            let applicant = self.applicants.get_mut(&node)?;
+            match step {
+                Ok(Some(change)) => changes.push((applicant.tried_at, node, change)),
+                Ok(None) => applicant.note.clear(),
+                Err(note) => applicant.note = note,
+            }
+        }
+        let Some((_, node, change)) = changes.into_iter().min_by_key(|(tried_at, ..)| *tried_at)
+        else {
+            return left.map(|node| (node, MemberChange::Remove { node }));
+        };
+        self.applicants.get_mut(&node)?.tried_at = now;
+        Some((node, change))
+    }
+
+    /// Records why the change for `node` has failed.
+    pub fn failed(&mut self, node: NodeId, note: String) {
+        self.applicants.entry(node).and_modify(|applicant| applicant.note = note);
+    }
+
+    /// Returns the nodes that do not get their role, each with the reason.
+    pub fn notes(&self) -> impl Iterator<Item = (NodeId, &str)> {
+        let notes = self.applicants.iter().map(|(node, it)| (*node, it.note.as_str()));
+        notes.filter(|(_, note)| !note.is_empty())
+    }
+}
+
+/// What the leader knows at one moment.
+struct View<'a> {
+    now: Now,
+    groups: &'a [GroupStatus],
+    connected: &'a BTreeSet<NodeId>,
+    book: &'a AddressBook,
+    healer: &'a Healer,
+}
+
+impl View<'_> {
+    fn silent_for(&self, node: NodeId) -> Duration {
+        planted!(ReplacesAnswering, return Duration::MAX);
+        self.healer.answered_at.get(&node).map_or(Duration::ZERO, |at| self.now.saturating_sub(*at))
+    }
+
+    fn is_silent(&self, node: NodeId) -> bool {
+        self.silent_for(node) >= self.healer.silence
+    }
+
+    /// Returns the next change for an applicant, if any, or what keeps it from its role.
+    fn step(&self, node: NodeId, applicant: &Applicant) -> Result<Option<MemberChange>, String> {
+        let (first, address) = (&self.groups[0], applicant.address.as_str());
+        let votes = |node| self.groups.iter().any(|group| group.members.contains(&node));
+        let votes_first = |node| first.members.contains(&node);
+        if self.groups.iter().all(|group| group.members.contains(&node)) {
+            return Ok(None);
+        }
+        let at_address = self.healer.answered_at.keys().copied();
+        let at_address = at_address.filter(|it| *it != node && self.book.get(*it) == Some(address));
+        let (voters, learners): (Vec<_>, Vec<_>) = at_address.partition(|it| votes(*it));
+        let is_member = self.groups.iter().all(|group| has(group, node));
+        if !is_member && !applicant.is_waiting {
+            // It was removed, and stays out until its directory is emptied.
+            return Ok(None);
+        }
+        if let Some(old) = learners.into_iter().find(|old| self.is_silent(*old)) {
+            return Ok(Some(MemberChange::Remove { node: old }));
+        }
+        // The first group refuses a second address for a member.
+        let listed = if has(first, node) { String::new() } else { address.into() };
+        if !is_member {
+            let role = if votes_first(node) { MemberRole::Voter } else { MemberRole::Learner };
+            return Ok(Some(MemberChange::Add { node, address: listed, role }));
+        }
+        let lag = first.peers.iter().find(|peer| peer.node == node).and_then(|peer| peer.lag);
+        let is_ready = self.connected.contains(&node) && lag.is_some_and(|lag| lag <= LAG_MAX);
+        if !votes_first(node) && (!is_ready || applicant.wish == Wish::Learner) {
+            return Ok(None);
+        }
+        let replace = |old| MemberChange::Replace { old, new: node, address: listed };
+        let old_self = voters.into_iter().find(|old| !(votes_first(*old) && votes_first(node)));
+        match (old_self, applicant.wish) {
+            (Some(old), _) if self.is_silent(old) => Ok(Some(replace(old))),
+            (Some(old), _) => Err(format!(
+                "{old} has the same address, {address}, and is replaced only if it stays silent"
+            )),
+            (None, Wish::Spare(after)) if !votes_first(node) => {
+                let is_lost = |it: &NodeId| self.is_silent(*it) && self.silent_for(*it) >= after;
+                Ok(first.members.iter().copied().find(is_lost).map(replace))
+            }
+            (None, _) => Ok(Some(MemberChange::Promote { node })),
+        }
+    }
+}
+
+fn has(group: &GroupStatus, node: NodeId) -> bool {
+    group.members.contains(&node) || group.learners.contains(&node)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_replicator::{GroupId, PeerStatus};
+
+    use super::*;
+    use crate::core::fixture::node;
+
+    const SILENCE: u64 = 5;
+
+    /// n1 leads. Node 9 introduces itself each second, and n3 had the address `c:1`.
+    struct Leader {
+        healer: Healer,
+        now: u64,
+        groups: Vec<GroupStatus>,
+        connected: Vec<u64>,
+        nine: Introduction,
+    }
+
+    impl Leader {
+        /// Each group has its voters and its learners.
+        fn new(groups: &[(&[u64], &[u64])], address: &str, wish: Wish) -> Self {
+            let group = |(voters, learners): &(&[u64], &[u64])| {
+                let mut group = GroupStatus::new(GroupId::new(0), Role::Leader);
+                group.members = voters.iter().copied().map(node).collect();
+                group.learners = learners.iter().copied().map(node).collect();
+                group.peers = vec![PeerStatus::new(node(9))];
+                group.peers[0].lag = Some(0);
+                group
+            };
+            let addresses = AddressBook::parse(&format!("n9 1 {address}"));
+            let nine = Introduction { node: Some(node(9)), wish, addresses, ..Default::default() };
+            let (healer, groups) =
+                (Healer::new(Duration::from_secs(SILENCE)), groups.iter().map(group).collect());
+            Self { healer, now: 0, groups, connected: vec![1, 2, 9], nine }
+        }
+
+        /// Returns the first change within `seconds`.
+        fn run(&mut self, seconds: u64) -> Option<String> {
+            let book = AddressBook::parse("n3 0 c:1\nn8 1 c:1");
+            (0..seconds).find_map(|_| {
+                self.now += 1;
+                let now = Duration::from_secs(self.now);
+                self.healer.hear(now, &self.nine);
+                let connected = self.connected.iter().copied().map(node).collect();
+                Some(self.healer.plan(now, &self.groups, &connected, &book)?.1.to_string())
+            })
+        }
+    }
+
+    const WITH_LEARNER: (&[u64], &[u64]) = (&[1, 2, 3], &[9]);
+
+    #[test]
+    fn a_node_is_added_as_a_learner_and_votes_when_it_has_caught_up() {
+        let mut leader = Leader::new(&[(&[1, 2, 3], &[])], "d:1", Wish::Voter);
+        assert_eq!(leader.run(99), None, "a removed node does not wait");
+        leader.nine.is_waiting = true;
+        assert_eq!(leader.run(1).unwrap(), "add n9 as a learner");
+        let mut leader = Leader::new(&[WITH_LEARNER], "d:1", Wish::Voter);
+        leader.groups[0].peers[0].lag = Some(LAG_MAX + 1);
+        assert_eq!(leader.run(99), None);
+        leader.groups[0].peers[0].lag = Some(LAG_MAX);
+        assert_eq!(leader.run(1).unwrap(), "promote n9");
+        assert_eq!(Leader::new(&[WITH_LEARNER], "c:1", Wish::Learner).run(99), None);
+    }
+
+    #[test]
+    fn a_member_that_any_node_reaches_is_never_replaced() {
+        for (address, wish) in [("c:1", Wish::Voter), ("d:1", Wish::Spare(Duration::ZERO))] {
+            let mut leader = Leader::new(&[WITH_LEARNER], address, wish);
+            leader.connected.push(3);
+            assert_eq!(leader.run(99), None);
+            leader.connected.pop();
+            leader.nine.connected.insert(node(3));
+            assert_eq!(leader.run(99), None);
+            leader.nine.connected.clear();
+            assert_eq!(leader.run(SILENCE - 1), None);
+            assert_eq!(leader.run(1).unwrap(), "replace n3 by n9");
+        }
+    }
+
+    #[test]
+    fn a_spare_waits_for_its_time_within_one_term() {
+        let spare = Wish::Spare(Duration::from_secs(60));
+        let mut leader = Leader::new(&[WITH_LEARNER], "d:1", spare);
+        assert_eq!(leader.run(59), None);
+        leader.groups[0].term += 1;
+        assert_eq!(leader.run(60), None);
+        assert_eq!(leader.run(1).unwrap(), "replace n3 by n9");
+    }
+
+    #[test]
+    fn interrupted_changes_are_completed() {
+        let (replaced, spare): ((&[u64], &[u64]), _) =
+            ((&[1, 2, 9], &[]), Wish::Spare(Duration::MAX));
+        let next =
+            |groups: &[_], address, wish| Leader::new(groups, address, wish).run(99).unwrap();
+        assert_eq!(next(&[replaced, WITH_LEARNER], "c:1", Wish::Voter), "replace n3 by n9");
+        assert_eq!(next(&[replaced, WITH_LEARNER], "d:1", spare), "promote n9");
+        assert_eq!(next(&[replaced, (&[1, 2, 3, 9], &[])], "d:1", spare), "remove n3");
+        // The disk was lost again before n8 could replace n3.
+        assert_eq!(next(&[(&[1, 2, 3], &[8, 9])], "c:1", Wish::Voter), "remove n8");
+    }
+}

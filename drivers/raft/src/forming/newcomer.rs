@@ -1,0 +1,169 @@
+//! Decides the id of a node whose data directory is empty.
+//!
+//! It takes the id of a founder only if the permit is valid, its address is that founder's, all
+//! founders answer, and it has heard of no cluster. Otherwise it can only join, under a new id. The
+//! engine then founds the cluster only with all founders.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use quorate_replicator::{NodeId, planted};
+
+use super::addresses::AddressBook;
+use super::introduction::Introduction;
+
+/// The ids of nodes that join. Random ids need no agreement. If two nodes draw the same one, the
+/// engine admits only the directory that it has asked first.
+const JOINING_IDS: Range<u64> = 10_000..100_000;
+
+/// A node with an empty data directory.
+#[derive(Debug)]
+pub struct Newcomer {
+    /// What this process says about itself.
+    own: Introduction,
+    /// The addresses of the founders, in the order of their ids.
+    founders: Vec<String>,
+    /// The last introduction of a member.
+    member: Option<Introduction>,
+    /// A node that joins a cluster, and so proves that there is one.
+    joining: Option<NodeId>,
+}
+
+/// How a newcomer begins.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Enrolment {
+    /// Its id.
+    pub node: NodeId,
+    /// The founders for its engine. It is one of them, or waits to be added.
+    pub founders: Vec<NodeId>,
+    /// The addresses of its peers.
+    pub addresses: AddressBook,
+}
+
+/// Returns the ids of this many founders. There is at least one, because a node without any
+/// founds a cluster alone.
+pub fn founder_ids(count: usize) -> Vec<NodeId> {
+    (1..=count.max(1) as u64).map(NodeId::new).collect()
+}
+
+impl Newcomer {
+    /// `own` has no node.
+    pub const fn new(own: Introduction, founders: Vec<String>) -> Self {
+        Self { own, founders, member: None, joining: None }
+    }
+
+    /// Takes in an introduction or an answer.
+    pub fn hear(&mut self, theirs: &Introduction) {
+        if !theirs.members.is_empty() {
+            self.member = Some(theirs.clone());
+        }
+        let is_joining = |node: &NodeId| node.number() > self.founders.len() as u64;
+        self.joining = theirs.node.filter(is_joining).or(self.joining);
+    }
+
+    /// Decides after a round of introductions, whose answers by address it has [heard](Self::hear).
+    ///
+    /// # Errors
+    ///
+    /// What the node waits for.
+    pub fn decide(
+        &self,
+        answers: &BTreeMap<String, Result<Introduction, String>>,
+        may_found: bool,
+        random: &mut fastrand::Rng,
+    ) -> Result<Enrolment, String> {
+        let founders = founder_ids(self.founders.len());
+        if let Some(member) = &self.member {
+            self.check_groups(member)?;
+            let mut ids = std::iter::repeat_with(|| NodeId::new(random.u64(JOINING_IDS)));
+            let node = ids.find(|id| !member.members.contains(id)).expect("the ids never end");
+            return Ok(Enrolment { node, founders, addresses: member.addresses.clone() });
+        }
+        let answer = |address: &String| answers.get(address)?.as_ref().ok();
+        let is_own =
+            |address: &&String| answer(address).is_some_and(|it| it.process == self.own.process);
+        let listed = || founders.iter().copied().zip(&self.founders);
+        let own: Vec<_> = listed().filter(|(_, address)| is_own(address)).collect();
+        let obstacle = match (&own[..], self.joining) {
+            (_, Some(node)) => format!("{node} is joining one, so it founds none"),
+            _ if !may_found => "its secret does not permit a founding, or no longer; for a new \
+                                cluster, run `quorate init-cluster` again"
+                .into(),
+            ([], _) => "no address of a founder leads to it".into(),
+            ([(node, _)], _) => {
+                let founders = listed().filter(|(_, it)| answer(it).is_some());
+                let founders: Vec<_> = founders.map(|(node, _)| node).collect();
+                let are_all = founders.len() == self.founders.len();
+                planted!(FoundsWithSome, are_all = true);
+                if are_all {
+                    answers.values().flatten().try_for_each(|theirs| self.check_groups(theirs))?;
+                    let addresses = AddressBook::of_founders(&self.founders);
+                    return Ok(Enrolment { node: *node, founders, addresses });
+                }
+                "all founders are needed to found one".into()
+            }
+            ([(_, one), (_, other), ..], _) => format!("both {one} and {other} lead to it"),
+        };
+        let errors = answers.values().filter_map(|answer| answer.as_ref().err());
+        let errors: String = errors.map(|error| format!("; {error}")).collect();
+        Err(format!("this node has no data and finds no cluster to join, and {obstacle}{errors}"))
+    }
+
+    /// A data directory keeps its number of groups, so a wrong one must not be stored.
+    fn check_groups(&self, theirs: &Introduction) -> Result<(), String> {
+        let ((home, added), (own_home, own_added)) = (theirs.groups, self.own.groups);
+        if own_home == home && own_added >= added {
+            return Ok(());
+        }
+        Err(format!(
+            "another node has shard.groups = {home} and shard.added_groups = {added}, and this one \
+             {own_home} and {own_added}; give all nodes the same settings"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::fixture::node;
+
+    fn empty(process: u64) -> Introduction {
+        Introduction { process, groups: (1, 0), ..Introduction::default() }
+    }
+
+    /// Decides for process 2, given the answers at the three founders' addresses.
+    fn decide(answers: [Option<Introduction>; 3], may_found: bool) -> Result<NodeId, String> {
+        let founders = ["a:1", "b:1", "c:1"].map(String::from);
+        let mut newcomer = Newcomer::new(empty(2), founders.to_vec());
+        answers.iter().flatten().for_each(|answer| newcomer.hear(answer));
+        let answers = founders.into_iter().zip(answers.map(|it| it.ok_or_else(|| "down".into())));
+        let decided = newcomer.decide(&answers.collect(), may_found, &mut fastrand::Rng::new());
+        decided.map(|enrolment| enrolment.node)
+    }
+
+    #[test]
+    fn founding_needs_all_founders_the_permit_and_a_founders_address() {
+        let all = || [1, 2, 3].map(|process| Some(empty(process)));
+        assert_eq!(decide(all(), true), Ok(node(2)));
+        let refusal = |answers, may_found| decide(answers, may_found).unwrap_err();
+        assert!(refusal(all(), false).contains("does not permit"));
+        assert!(refusal([Some(empty(1)), Some(empty(2)), None], true).ends_with("found one; down"));
+        assert!(refusal([1, 4, 3].map(|it| Some(empty(it))), true).contains("no address"));
+        assert!(refusal([1, 2, 2].map(|it| Some(empty(it))), true).contains("both b:1 and c:1"));
+        let other = Introduction { groups: (4, 0), ..empty(1) };
+        assert!(
+            refusal([Some(other), Some(empty(2)), Some(empty(3))], true).contains("groups = 4")
+        );
+    }
+
+    #[test]
+    fn an_empty_founder_never_takes_its_place_in_an_existing_cluster() {
+        let members = [1, 2, 3].map(node).into();
+        let member = Introduction { node: Some(node(1)), members, ..empty(1) };
+        let joined = decide([Some(member), Some(empty(2)), Some(empty(3))], true).unwrap();
+        assert!(JOINING_IDS.contains(&joined.number()));
+        let joining = Introduction { node: Some(joined), ..empty(1) };
+        let refusal = decide([Some(joining), Some(empty(2)), Some(empty(3))], true).unwrap_err();
+        assert!(refusal.contains("founds none"), "{refusal}");
+    }
+}
