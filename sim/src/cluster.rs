@@ -20,6 +20,7 @@ mod calls;
 mod change_proposals;
 mod event;
 mod faults;
+mod forming;
 mod healing;
 mod invariants;
 mod machine;
@@ -28,6 +29,7 @@ mod operator;
 mod quiet;
 mod quorum;
 mod report;
+mod sites;
 mod small;
 mod snapshots;
 mod streams;
@@ -68,6 +70,7 @@ use operator::Operator;
 use quorum::votes::Votes;
 pub use quorum::{Control, QuorumSubject, Scenario};
 pub use report::{Changed, ClusterReport};
+use sites::Forming;
 pub(crate) use small::{SmallQuorum, SmallRaft};
 use streams::Streams;
 use subject::Crash;
@@ -163,6 +166,8 @@ struct Cluster<'t> {
     network: Network,
     streams: Streams,
     operator: Operator,
+    /// `None` unless the cluster forms and heals itself.
+    forming: Option<Forming>,
     change_proposals: ChangeProposals,
     clients: Vec<Client>,
     /// The clients' signing keys, if frames are signed.
@@ -206,6 +211,8 @@ impl<'t> Cluster<'t> {
         let Load { workload, register, checker, short } = load;
         let mut swarm = if short.is_some() { swarm } else { swarm.sized(seed) };
         (swarm.settings.register, swarm.settings.workload) = (register, workload);
+        let forms = workload == Workload::Forming && votes.is_none();
+        let forming = forms.then(|| Forming::draw(&mut swarm, &mut rng));
         let ids: Vec<_> = (1..).take(swarm.nodes).map(NodeId::new).collect();
         let founders = ids[..swarm.founders].to_vec();
         let machine = |id: &NodeId| Machine::new(*id, &mut rng, swarm.clock_ppm, &founders);
@@ -244,6 +251,7 @@ impl<'t> Cluster<'t> {
             network,
             streams: Streams::default(),
             operator,
+            forming,
             change_proposals: ChangeProposals::default(),
             votes,
             crash,
@@ -276,6 +284,7 @@ impl<'t> Cluster<'t> {
         for machine_index in (0..self.swarm.founders).chain(twins) {
             self.start(machine_index)?;
         }
+        self.begin_forming();
         for client in 0..self.clients.len() {
             self.plan(self.swarm.think, Event::Client(client));
         }
@@ -414,6 +423,14 @@ impl<'t> Cluster<'t> {
             Event::QuickRestart { machine_index, incarnation } => {
                 self.quick_restart(machine_index, incarnation)
             }
+            Event::Introduce { machine_index, incarnation } => {
+                self.introduce(machine_index, incarnation);
+                Ok(())
+            }
+            Event::Introduced { machine_index, incarnation } => {
+                self.introduced(machine_index, incarnation)
+            }
+            Event::EarlyWipe(machine_index) => self.wipe_early(machine_index),
             Event::Poll => Ok(()),
         }
     }
@@ -500,6 +517,9 @@ impl<'t> Cluster<'t> {
     // ----- starting and stopping nodes
 
     fn start(&mut self, machine_index: usize) -> Checked {
+        if self.begins_as_newcomer(machine_index) {
+            return Ok(());
+        }
         self.verify(machine_index)?;
         let seed = self.rng.u64(..);
         let votes = self.votes.as_ref();
@@ -542,6 +562,7 @@ impl<'t> Cluster<'t> {
                 self.applied(machine_index)?;
                 self.machines[machine_index].delivered.clear();
                 self.report.starts += 1;
+                self.begin_process(machine_index);
                 self.log_event(|it| format!("{} started", it.machines[machine_index].id));
                 self.plan(Duration::ZERO, Event::Alive { machine_index, incarnation });
                 if !self.is_byzantine(machine_index) {

@@ -25,7 +25,9 @@ impl Load {
         // The names of the extensions are stored, so one more would change the runs of recorded
         // seeds.
         let register: Register = match workload {
-            Workload::Keys | Workload::Slow | Workload::Database => |builder| builder,
+            Workload::Keys | Workload::Slow | Workload::Database | Workload::Forming => {
+                |builder| builder
+            }
             Workload::Locks | Workload::Events => {
                 |builder| builder.extension(LockExtension).extension(Events)
             }

@@ -44,7 +44,7 @@ pub(crate) enum Service {
 impl Service {
     pub(crate) fn new(workload: Workload, seed: u64) -> Option<Self> {
         match workload {
-            Workload::Keys | Workload::Slow | Workload::Database => None,
+            Workload::Keys | Workload::Slow | Workload::Database | Workload::Forming => None,
             Workload::Locks => Some(Self::Locks(Box::new(Replay::new(seed)), Observer::default())),
             Workload::Events => {
                 Some(Self::Events(Box::new(Replay::new(seed)), Consumer::new(seed)))

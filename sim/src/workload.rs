@@ -17,12 +17,21 @@ pub enum Workload {
     Slow,
     /// Like `Slow`, and the state machine keeps its state in a database on redb.
     Database,
+    /// Keys and values, in a Raft cluster that forms and heals itself instead of by an operator.
+    Forming,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: &[Self] =
-        &[Self::Keys, Self::Locks, Self::Events, Self::Types, Self::Slow, Self::Database];
+    pub const ALL: &[Self] = &[
+        Self::Keys,
+        Self::Locks,
+        Self::Events,
+        Self::Types,
+        Self::Slow,
+        Self::Database,
+        Self::Forming,
+    ];
 
     /// Returns whether the state machine works in jobs, whose durations the simulator draws.
     pub(crate) const fn has_jobs(self) -> bool {
@@ -38,6 +47,7 @@ impl Workload {
             Self::Types => "types",
             Self::Slow => "slow",
             Self::Database => "database",
+            Self::Forming => "forming",
         }
     }
 }

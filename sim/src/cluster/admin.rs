@@ -47,7 +47,7 @@ impl Cluster<'_> {
             && self.operator.unsettled.is_none()
             && voters.len() >= 3
             && voters.contains(&node)
-            && learners.is_empty()
+            && (learners.is_empty() || self.forming.is_some())
             && self.invariants.newest > 0
             && self.machines.iter().all(|machine| !machine.wiped && !machine.is_damaged())
     }
@@ -70,6 +70,7 @@ impl Cluster<'_> {
                 let target = voters.get(self.rng.usize(..voters.len().max(1)));
                 target.map(|target| Admin::Transfer(*target))
             }
+            _ if self.forming.is_some() => None,
             _ => self.next_change(&voters, &learners)?.map(Admin::Change),
         };
         let Some(admin) = admin else { return Ok(()) };

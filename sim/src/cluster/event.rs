@@ -87,6 +87,18 @@ pub(super) enum Event {
         incarnation: u32,
     },
     Operator,
+    /// A node of a cluster that forms itself introduces itself to the others.
+    Introduce {
+        machine_index: usize,
+        incarnation: u32,
+    },
+    /// It acts on their answers.
+    Introduced {
+        machine_index: usize,
+        incarnation: u32,
+    },
+    /// A founder loses its disk before the cluster has decided anything.
+    EarlyWipe(usize),
     Poll,
 }
 
@@ -105,6 +117,8 @@ impl Event {
             | Self::Installed { machine_index, .. }
             | Self::Subscribe { machine_index, .. }
             | Self::Handled { machine_index, .. }
+            | Self::Introduce { machine_index, .. }
+            | Self::Introduced { machine_index, .. }
             | Self::StreamOver { machine_index, .. } => Some(*machine_index),
             _ => None,
         }
@@ -135,6 +149,9 @@ impl Event {
             Self::QuickRestart { .. } => 19,
             Self::Handled { .. } => 20,
             Self::JobDone { .. } => 21,
+            Self::Introduce { .. } => 22,
+            Self::Introduced { .. } => 23,
+            Self::EarlyWipe(_) => 24,
         }
     }
 }

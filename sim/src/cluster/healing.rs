@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use quorate_replicator::{Frame, NodeId, Role, SessionId, ShardKey};
 
-use super::Cluster;
 use super::calls::Probe;
 use super::event::Event;
 use super::quorum::votes::Votes;
 use super::swarm::{CONVERGENCE_TIMEOUTS, MS};
+use super::{Cluster, forming};
 use crate::node::Node;
 use crate::state_dump::{dump_state, has_expiring_key};
 use crate::violation::{Checked, violation};
@@ -60,7 +60,7 @@ impl Cluster<'_> {
             machine.slow_until = self.now;
             let incarnation = machine.incarnation;
             // A power cut clears armed faults.
-            let used = machine.is_up() || incarnation > 0;
+            let used = machine.is_up() || incarnation > 0 || self.forming.is_some();
             if used && !machine.gone {
                 let keep = self.keep();
                 self.machines[machine_index].disk.cut_at(u64::MAX);
@@ -143,6 +143,7 @@ impl Cluster<'_> {
         if members.is_empty() {
             return Err("no member is running".to_owned());
         }
+        self.has_formed()?;
         let mut leader: Option<NodeId> = None;
         let mut applied = None;
         for machine_index in &members {
@@ -260,6 +261,9 @@ impl Cluster<'_> {
 
     /// Returns how long a healed cluster may take to converge.
     pub(super) fn convergence_time(&self) -> Duration {
+        if self.forming.is_some() {
+            return self.swarm.timeout * forming::CONVERGENCE_TIMEOUTS;
+        }
         let votes = self.votes.as_ref();
         self.swarm.timeout * votes.map_or(CONVERGENCE_TIMEOUTS, Votes::convergence_timeouts)
     }

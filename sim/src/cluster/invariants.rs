@@ -78,6 +78,11 @@ impl Invariants {
         Ok(true)
     }
 
+    /// Returns whether a leader of a term before `term` has decided `index`.
+    pub(super) fn was_decided_before(&self, index: Index, term: u64) -> bool {
+        self.decided.get(&index).is_some_and(|(_, leads)| leads.is_some_and(|it| it < term))
+    }
+
     /// Records the reading of the fastest clock when a batch is proposed.
     pub(super) fn placed(&mut self, placed: Placed, clock: LogTime) {
         self.placed.insert((placed.index, placed.tag), clock);

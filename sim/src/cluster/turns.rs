@@ -142,6 +142,10 @@ impl Cluster<'_> {
     /// Checks Raft 5.4.2: a leader counts replicas only for entries of its own term, which commit
     /// earlier entries indirectly.
     fn check_commit_term(&self, machine_index: usize, index: u64, term: u64) -> Checked {
+        // A candidate can learn of an earlier commit from the vote that elects it.
+        if self.invariants.was_decided_before(index, term) {
+            return Ok(());
+        }
         let machine = &self.machines[machine_index];
         let tag = machine.node.as_ref().and_then(|node| node.copies.tag(index));
         match tag.zip(self.term_of).and_then(|(tag, term_of)| term_of(tag)) {
@@ -191,6 +195,9 @@ impl Cluster<'_> {
     }
 
     pub(super) fn index_of(&self, node: NodeId) -> Option<usize> {
+        if let Some(forming) = &self.forming {
+            return forming.machine_of(node);
+        }
         usize::try_from(node.number()).ok()?.checked_sub(1).filter(|it| *it < self.machines.len())
     }
 

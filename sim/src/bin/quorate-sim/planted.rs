@@ -107,6 +107,7 @@ fn find(bug: Bug, subject: Subject) -> Found {
             Subject::Databases => {
                 run_cluster_with(&RaftSubject, Workload::Database, seed, None).err()
             }
+            Subject::Forming => run_cluster_with(&RaftSubject, Workload::Forming, seed, None).err(),
             Subject::Moves => quorate_sim::run_moves(seed, &mut |_| {}).err(),
             Subject::Validators(scenario) => {
                 run_cluster(&QuorumSubject::new(Some(scenario_of(scenario))), seed, None).err()
@@ -128,7 +129,7 @@ fn scenario_of(name: &str) -> Scenario {
 fn first_of(bug: Bug, subject: Subject) -> u64 {
     match subject {
         Subject::Local | Subject::Locks | Subject::Events | Subject::Moves => 0,
-        Subject::LocalDatabase | Subject::Databases => 0,
+        Subject::LocalDatabase | Subject::Databases | Subject::Forming => 0,
         Subject::Cluster if bug == Bug::DamageIsTornTail => 0,
         Subject::Cluster | Subject::Validators(_) => CLUSTERS_FROM,
     }
@@ -142,6 +143,7 @@ fn describe(subject: Subject) -> String {
         Subject::Events => "cluster, `events`".to_owned(),
         Subject::LocalDatabase => "one node, `database`".to_owned(),
         Subject::Databases => "cluster, `database`".to_owned(),
+        Subject::Forming => "cluster, `forming`".to_owned(),
         Subject::Moves => "moves".to_owned(),
         Subject::Validators(scenario) => format!("validators, `{scenario}`"),
     }
