@@ -1,5 +1,6 @@
 //! The public client.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 
 use crate::config::ClientConfig;
 use crate::error::ClientError;
+use crate::known_nodes::KnownNodes;
 use crate::link::Link;
 use crate::links::{Links, NoLink};
 use crate::remote::Remote;
@@ -55,7 +57,6 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// ```
 #[derive(Debug)]
 pub struct Client {
-    config: ClientConfig,
     network: Arc<Network>,
     remote: Arc<Remote>,
     kv: Kv,
@@ -112,8 +113,8 @@ impl Client {
         // A genesis identifies the history by itself, and its validators may lie about timelines.
         let timelines =
             if genesis.is_some() { Timelines::ignored() } else { Timelines::compared() };
-        let links =
-            Links::start(Arc::clone(&network), config.nodes.clone(), config.groups, timelines);
+        let nodes = KnownNodes::new(config.nodes.clone(), &config.seeds);
+        let links = Links::start(Arc::clone(&network), nodes, config.groups, timelines);
         let link = links.current(Instant::now() + config.connect_within).await;
         let link = match link {
             Ok(link) => link,
@@ -158,7 +159,7 @@ impl Client {
             database =
                 Some(Arc::new(database::Link { session, queries: Arc::clone(&remote) as _ }));
         }
-        Ok(Self { config, network, remote, kv, locks, event_store, database })
+        Ok(Self { network, remote, kv, locks, event_store, database })
     }
 
     /// Returns a replicator with the same contract as that of an embedded node.
@@ -242,18 +243,24 @@ impl Client {
         Session::new(self.replicator())
     }
 
-    /// Returns the status or the connection error of each configured node, ordered by node id.
+    /// Returns the addresses of the configured nodes, or with [seeds](ClientConfig::seeds), those
+    /// of the members.
+    pub fn nodes(&self) -> BTreeMap<NodeId, String> {
+        self.remote.links().addresses()
+    }
+
+    /// Returns the status or the connection error of [each node](Self::nodes), ordered by node id.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: it has no effect.
     pub async fn statuses(&self, within: Duration) -> Vec<(NodeId, Result<Status, String>)> {
         let mut asked = JoinSet::new();
-        for (node, address) in self.config.nodes.clone() {
+        for (node, address) in self.nodes() {
             let network = Arc::clone(&self.network);
             asked.spawn(async move {
                 let opening =
-                    Link::open(&network, node, &address, broadcast::Sender::<Event>::new(1));
+                    Link::open(&network, Some(node), &address, broadcast::Sender::<Event>::new(1));
                 let started = Instant::now();
                 let status = match tokio::time::timeout(within, opening).await {
                     Ok(Ok(link)) => {

@@ -67,6 +67,10 @@ pub struct ClientConfig {
     /// The `host:port` of each node, by node id. A subset is enough; other nodes are not contacted.
     #[serde(with = "peer_table")]
     pub nodes: BTreeMap<NodeId, String>,
+    /// The `host:port` of any nodes. The client asks them for the members, and then follows these
+    /// when they change or move. It does so only if it has seeds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub seeds: Vec<String>,
     /// Timeout for the initial connection.
     #[serde(with = "humantime_serde")]
     pub connect_within: Duration,
@@ -88,6 +92,7 @@ impl Default for ClientConfig {
             groups: None,
             transport: ClientTransport::default(),
             nodes: BTreeMap::new(),
+            seeds: Vec::new(),
             connect_within: Duration::from_secs(5),
             silence: Duration::from_secs(1),
         }
@@ -116,7 +121,7 @@ impl ClientConfig {
         let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
         let File { client: mut config } =
             toml::from_str(&text).map_err(|error| wrong(error.to_string().trim().to_owned()))?;
-        if config.nodes.is_empty() {
+        if config.nodes.is_empty() && config.seeds.is_empty() {
             let problem = "[client.nodes] is empty; add a node, as in `1 = \"host:7410\"`";
             return Err(wrong(problem.into()));
         }
@@ -141,6 +146,10 @@ impl ClientConfig {
             let problem = "this setting requires a genesis; set genesis_file";
             return Err(ClientError::config("known_changes", problem));
         };
+        if !self.seeds.is_empty() {
+            let problem = "a validator could hide the others; list them all in [client.nodes]";
+            return Err(ClientError::config("seeds", problem));
+        }
         let wrong = |problem: String| ClientError::config(file.display(), problem);
         let text = std::fs::read_to_string(file).map_err(|error| wrong(error.to_string()))?;
         let genesis = toml::from_str(&text);

@@ -39,6 +39,7 @@ mod feed;
 #[doc(hidden)]
 pub mod fuzzing;
 mod heights;
+mod known_nodes;
 mod link;
 mod links;
 mod long_polls;

@@ -1,5 +1,6 @@
 //! A connection to one node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ pub(crate) const RESERVED_LANES: usize = 3;
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) node: NodeId,
+    /// The address that was dialled.
+    pub(crate) address: String,
     /// Calls with short answers.
     pub(crate) calls: Calls,
     /// Calls with long answers, kept apart so that they do not delay short ones.
@@ -32,30 +35,38 @@ pub(crate) struct Link {
     pub(crate) has_custom_machine: bool,
     connection: ClientLink,
     status: watch::Receiver<Status>,
+    members: watch::Receiver<BTreeMap<NodeId, String>>,
     /// Set to the reason when a task of the link ends.
     lost: watch::Receiver<Option<String>>,
 }
 
 impl Link {
-    /// Connects to `address`, which must belong to `node`. Forwards the node's events to `events`.
+    /// Connects to `address`, which must belong to `expected`, if any. Forwards the node's events
+    /// to `events`.
     ///
     /// # Errors
     ///
     /// Returns a message for the user if the connection fails or another node answers.
     pub(crate) async fn open(
         network: &Network,
-        node: NodeId,
+        expected: Option<NodeId>,
         address: &str,
         events: broadcast::Sender<Event>,
     ) -> Result<Arc<Self>, String> {
-        let link = network.connect(address).await.map_err(|error| format!("{node}: {error}"))?;
-        if link.node() != node {
-            let found = link.node();
+        let link = network.connect(address).await.map_err(|error| match expected {
+            Some(node) => format!("{node}: {error}"),
+            None => error.to_string(),
+        })?;
+        let node = link.node();
+        if let Some(expected) = expected.filter(|expected| *expected != node) {
             link.close();
             return Err(format!(
-                "expected {node} at {address}, but found {found}; correct [client.nodes]"
+                "expected {expected} at {address}, but found {node}; correct [client.nodes]"
             ));
         }
+        let (learned, members) = watch::channel(BTreeMap::new());
+        let learn =
+            move |members: Vec<_>| drop(learned.send_replace(members.into_iter().collect()));
         let mut tasks = JoinSet::new();
         let lane = async || link.open_lane().await.map_err(|error| format!("{node}: {error}"));
         let calls = Calls::start(lane().await?, &mut tasks);
@@ -67,6 +78,7 @@ impl Link {
                 Notice::Status(status) => break in_timeline(*status, timeline),
                 Notice::Timeline(reported) => timeline = Some(reported),
                 Notice::CustomMachine => has_custom_machine = true,
+                Notice::Addresses(members) => learn(members),
                 Notice::Event(_) => {}
             }
         };
@@ -80,6 +92,7 @@ impl Link {
                     }
                     Ok(Notice::Timeline(reported)) => timeline = Some(reported),
                     Ok(Notice::CustomMachine) => {}
+                    Ok(Notice::Addresses(members)) => learn(members),
                     Ok(Notice::Event(event)) => {
                         // Fails only if there is no listener.
                         let _ = events.send(event);
@@ -105,6 +118,8 @@ impl Link {
         });
         Ok(Arc::new(Self {
             node,
+            address: address.into(),
+            members,
             calls,
             pages,
             knows_timelines,
@@ -145,6 +160,11 @@ impl Link {
     /// Returns the node's last reported status.
     pub(crate) fn status(&self) -> Status {
         self.status.borrow().clone()
+    }
+
+    /// Returns the members whose addresses the node has reported. A status follows each change.
+    pub(crate) fn members(&self) -> BTreeMap<NodeId, String> {
+        self.members.borrow().clone()
     }
 
     /// Returns a receiver for the node's status updates.

@@ -17,6 +17,7 @@ use tokio::sync::{broadcast, mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::known_nodes::KnownNodes;
 use crate::link::Link;
 use crate::timelines::Timelines;
 use crate::transport::Network;
@@ -77,7 +78,7 @@ impl Links {
     /// Spawns the task that connects and reconnects.
     pub(crate) fn start(
         network: Arc<Network>,
-        nodes: BTreeMap<NodeId, String>,
+        nodes: KnownNodes,
         groups: Option<u32>,
         timelines: Timelines,
     ) -> Arc<Self> {
@@ -148,12 +149,16 @@ impl Links {
         })
     }
 
-    /// Returns all configured nodes.
+    /// Returns all known nodes.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.dialler.nodes.keys().copied()
+        self.addresses().into_keys()
     }
 
-    /// Returns all configured nodes except `than`.
+    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, String> {
+        self.dialler.nodes.all()
+    }
+
+    /// Returns all known nodes except `than`.
     pub(crate) fn others(&self, than: NodeId) -> impl Iterator<Item = NodeId> {
         self.nodes().filter(move |node| *node != than)
     }
@@ -292,16 +297,24 @@ type Opening = Pin<Box<dyn Future<Output = Result<Arc<Link>, String>> + Send>>;
 
 impl LinkManager {
     async fn run(mut self) {
-        let mut backoff = BACKOFF;
+        let (mut backoff, mut has_failed) = (BACKOFF, false);
         loop {
             let now = Instant::now();
             self.shunned.retain(|_, until| *until > now);
             let last = self.shunned.keys().copied().collect();
             let is_first = self.reported.borrow().is_none();
-            let opened = match is_first && self.dialler.timelines.are_compared() {
+            let known = async || match is_first && self.dialler.timelines.are_compared() {
                 true => self.dialler.best().await,
                 false => self.dialler.any(self.leader, &last).await,
             };
+            // The seeds tell a new client where the nodes are, and an old one where they have gone.
+            let asks_seeds = !self.dialler.nodes.seeds.is_empty() && (is_first || has_failed);
+            let asked = if asks_seeds { self.dialler.ask_seeds().await } else { Ok(()) };
+            let opened = known().await.map_err(|problem| match asked {
+                Err(of_seeds) if problem.is_empty() => of_seeds,
+                _ => problem,
+            });
+            has_failed = opened.is_err();
             match opened {
                 Ok(link) => {
                     backoff.reset();
@@ -324,6 +337,7 @@ impl LinkManager {
             Ok(groups) => self.dialler.groups.get_or_init(|| groups),
             Err(problem) => return self.lost(&link, &problem),
         };
+        self.dialler.nodes.learn(&link);
         self.reported.send_replace(Some(first));
         self.set_state(ConnectionState::Linked(Arc::clone(&link)));
         let mut attempt: Option<(PreferredNode, Opening)> = None;
@@ -332,6 +346,7 @@ impl LinkManager {
             if let Err(problem) = self.dialler.check(&reported) {
                 return self.lost(&link, &problem);
             }
+            self.dialler.nodes.learn(&link);
             let preferred = self.preferred(&reported);
             self.reported.send_replace(Some(reported));
             if attempt.as_ref().map(|(preferred, _)| *preferred) != preferred {
@@ -390,7 +405,7 @@ impl LinkManager {
         let serving = (!serves(reported)).then_some(PreferredNode::Serving);
         let known = |leader: &NodeId| {
             let Dialler { nodes, distrusted, .. } = &self.dialler;
-            let is_other = *leader != reported.node && nodes.contains_key(leader);
+            let is_other = *leader != reported.node && nodes.address(*leader).is_some();
             // A removed node keeps reporting its last leader, which may be gone for good.
             let is_hopeless = serving.is_some() && self.shunned.contains_key(leader);
             is_other && !distrusted.contains(leader) && !is_hopeless
@@ -461,7 +476,7 @@ async fn outcome(
 #[derive(Clone, Debug)]
 struct Dialler {
     network: Arc<Network>,
-    nodes: BTreeMap<NodeId, String>,
+    nodes: KnownNodes,
     /// Nodes that reported a frame as accepted but could not prove it.
     distrusted: BTreeSet<NodeId>,
     /// The number of groups, from the configuration or the first connected node. It never changes,
@@ -502,7 +517,7 @@ impl Dialler {
     /// Dials all nodes, so that the client begins in the newest timeline of a split cluster. After
     /// the first answer, the other nodes get [`STAGGER`].
     async fn best(&self) -> Result<Arc<Link>, String> {
-        let dials = self.nodes.keys().map(|node| self.clone().one(*node));
+        let dials = self.nodes.all().into_keys().map(|node| self.clone().one(node));
         let mut attempts: JoinSet<_> = dials.collect();
         let (mut links, mut problems) = (Vec::new(), Vec::new());
         let mut deadline = Instant::now() + 2 * OPEN_TIMEOUT;
@@ -526,13 +541,38 @@ impl Dialler {
         best.ok_or_else(|| problems.join("; "))
     }
 
+    /// Learns the members from the first seed that knows any.
+    async fn ask_seeds(&self) -> Result<(), String> {
+        let seeds = self.nodes.seeds.iter().cloned();
+        let mut attempts: JoinSet<_> = seeds.map(|seed| self.clone().open(None, seed)).collect();
+        let mut problems = Vec::new();
+        while let Some(answered) = attempts.join_next().await {
+            match answered.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(link) => {
+                    self.nodes.learn(&link);
+                    if !link.members().is_empty() {
+                        return Ok(());
+                    }
+                }
+                Err(problem) => problems.push(problem),
+            }
+        }
+        problems.sort();
+        Err(problems.join("; "))
+    }
+
     async fn one(self, node: NodeId) -> Result<Arc<Link>, String> {
-        let opened = Link::open(&self.network, node, &self.nodes[&node], self.events.clone());
+        let address = self.nodes.address(node).ok_or_else(|| format!("{node} is no member"))?;
+        self.open(Some(node), address).await
+    }
+
+    async fn open(self, node: Option<NodeId>, address: String) -> Result<Arc<Link>, String> {
+        let opened = Link::open(&self.network, node, &address, self.events.clone());
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opened).await.unwrap_or_else(|_| {
-            let (address, within) = (&self.nodes[&node], OPEN_TIMEOUT.as_secs());
-            Err(format!("{node} at {address} sent no status within {within}s"))
+            let node = node.map_or_else(|| "the node".into(), |node| node.to_string());
+            Err(format!("{node} at {address} sent no status within {}s", OPEN_TIMEOUT.as_secs()))
         })?;
-        self.check(&opened.status()).map_err(|problem| format!("{node}: {problem}"))?;
+        self.check(&opened.status()).map_err(|problem| format!("{}: {problem}", opened.node))?;
         Ok(opened)
     }
 
@@ -544,7 +584,7 @@ impl Dialler {
         first: Option<NodeId>,
         last: &BTreeSet<NodeId>,
     ) -> Result<Arc<Link>, String> {
-        let mut order: Vec<_> = self.nodes.keys().copied().collect();
+        let mut order: Vec<_> = self.nodes.all().into_keys().collect();
         fastrand::shuffle(&mut order);
         let is_last = |node: &NodeId| last.contains(node) || self.distrusted.contains(node);
         order.sort_by_key(|node| (is_last(node), Some(*node) != first));

@@ -68,7 +68,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 pub(crate) const WITH_ADDED_GROUPS: u64 = 1;
 
 /// The timeout field of a [`Request::Watch`] whose client understands [`Notice::Timeline`] and
-/// [`Notice::CustomMachine`]. Released clients send 0, and released nodes ignore the field.
+/// the notices after it. Released clients send 0, and released nodes ignore the field.
 pub(crate) const WITH_NEW_NOTICES: Duration = Duration::from_millis(1);
 
 /// Upper bound of a call's timeout on the node.
@@ -214,6 +214,9 @@ pub(crate) enum Notice {
     Timeline(Timeline),
     /// The node has no namespaces. Sent before the first status.
     CustomMachine,
+    /// The members whose addresses the node knows. Sent before a status, if they have changed. A
+    /// node that is no member sends none.
+    Addresses(Vec<(NodeId, String)>),
 }
 
 /// A node's message on a [`Request::Subscribe`] lane, after a `Result<Cursor, SubscribeError>`.

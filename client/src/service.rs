@@ -1,16 +1,21 @@
 //! The node's side: serves client requests.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
-use quorate_replicator::{Accepted, Cursor, Handler, HandlerError, Replicator, Scope, Status};
+use quorate_replicator::{
+    Accepted, Cursor, Handler, HandlerError, NodeId, Replicator, Scope, Status,
+};
 use quorate_shard::Shards;
 use quorate_state::database::Queries;
-use quorate_transport_network::{ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender};
+use quorate_transport_network::protocol::Protocol;
+use quorate_transport_network::{
+    ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender, NetworkTransport,
+};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::authorizer::Authorizer;
@@ -33,7 +38,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const BATCHES_AHEAD: usize = 8;
 
 /// Serves clients on one node. Pass it to
-/// [`NetworkTransport::serve_clients`](quorate_transport_network::NetworkTransport::serve_clients).
+/// [`NetworkTransport::serve_clients`].
 ///
 /// A client has the rights that the access rules give to the name in its TLS certificate. Without
 /// a rule, that is full access, including membership changes.
@@ -46,6 +51,8 @@ pub struct Service {
     proofs: Arc<Proofs>,
     problems: Option<Arc<dyn ProblemSource>>,
     queries: Option<Arc<dyn Queries>>,
+    /// Knows the addresses of the members. It owns this service.
+    network: Option<Weak<NetworkTransport<dyn Protocol>>>,
     /// The remaining byte budget for requests in flight.
     capacity: Arc<Semaphore>,
 }
@@ -65,6 +72,7 @@ impl Service {
             proofs: Arc::new(Proofs::new(Arc::clone(&replicator))),
             problems: None,
             queries: None,
+            network: None,
             replicator,
             shards: None,
             access_staleness_max: Authorizer::STALENESS_MAX,
@@ -87,6 +95,27 @@ impl Service {
         self
     }
 
+    /// Tells clients the addresses at which `network` reaches the members.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn addresses(mut self, network: &Arc<NetworkTransport<dyn Protocol>>) -> Self {
+        self.network = Some(Arc::downgrade(network));
+        self
+    }
+
+    /// Returns the members whose addresses are known, or none if this node is no member.
+    fn member_addresses(&self) -> Vec<(NodeId, String)> {
+        let network = self.network.as_ref().and_then(Weak::upgrade);
+        // The status of the client's own view may hide the members.
+        let status = self.replicator.status();
+        let is_member = |node: &NodeId| {
+            let first = status.groups.first();
+            first.is_some_and(|it| it.members.contains(node) || it.learners.contains(node))
+        };
+        let addresses = network.filter(|_| is_member(&status.node)).map(|it| it.addresses());
+        addresses.into_iter().flatten().filter(|(node, _)| is_member(node)).collect()
+    }
+
     /// Limits the bytes of requests in flight across all clients. Further requests stay unread.
     ///
     /// The default is 256 MiB. A value below the maximum message size is raised to that size.
@@ -101,6 +130,60 @@ impl Service {
     pub fn access_staleness_max(mut self, staleness: Duration) -> Self {
         self.access_staleness_max = staleness;
         self
+    }
+
+    /// Streams the node's events and status changes, after the notice `first`.
+    async fn watch(
+        &self,
+        replicator: &dyn Replicator,
+        with_added_groups: bool,
+        with_timeline: bool,
+        mut first: Option<Notice>,
+        sender: &mut LaneSender,
+        receiver: &mut LaneReceiver,
+    ) -> Result<(), LaneEnd> {
+        let mut events = replicator.events();
+        let mut ticks = tokio::time::interval(STATUS_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut reported: Option<Status> = None;
+        let (mut more, mut addresses) = (true, Vec::new());
+        loop {
+            let mut messages = first.take().map_or_else(Vec::new, |it| protocol::answer(0, &it));
+            tokio::select! {
+                _ = ticks.tick() => {}
+                event = events.next(), if more => match event {
+                    Some(event) => messages.extend(protocol::answer(0, &Notice::Event(event))),
+                    // The status reports that the node is closing.
+                    None => more = false,
+                },
+                // The client sends nothing more on this lane, and only closes it.
+                ended = receiver.next() => return ended.map(drop).map_err(self::ended),
+            }
+            let mut status = replicator.status();
+            if !with_added_groups {
+                status.groups.truncate(status.home_groups().len());
+                status.added_groups = 0;
+            }
+            if with_timeline && reported.as_ref().map(Status::timeline) != Some(status.timeline()) {
+                let notice = Notice::Timeline(status.timeline().unwrap_or_default());
+                messages.extend(protocol::answer(0, &notice));
+            }
+            if with_timeline
+                && let now = self.member_addresses()
+                && now != addresses
+            {
+                messages.extend(protocol::answer(0, &Notice::Addresses(now.clone())));
+                (addresses, reported) = (now, None);
+            }
+            if reported.as_ref() != Some(&status) {
+                let notice = Notice::Status(Box::new(status.clone()));
+                messages.extend(protocol::answer(0, &notice));
+                reported = Some(status);
+            }
+            if !messages.is_empty() {
+                sender.send(messages).await.map_err(ended)?;
+            }
+        }
     }
 }
 
@@ -123,7 +206,8 @@ impl Clients for Service {
                 let first =
                     (with_timeline && authorizer.is_none()).then_some(Notice::CustomMachine);
                 let (sender, receiver) = (&mut sender, &mut receiver);
-                watch(&*replicator, with_added_groups, with_timeline, first, sender, receiver).await
+                self.watch(&*replicator, with_added_groups, with_timeline, first, sender, receiver)
+                    .await
             }
             Ok(Some(Call { number, request: Request::Subscribe { scope, from }, .. })) => {
                 let frames = FrameSender::new(number, sender, false);
@@ -160,52 +244,6 @@ impl Clients for Service {
         };
         if let Err(ended) = served {
             tracing::debug!(%client, "a lane has ended: {ended}");
-        }
-    }
-}
-
-/// Streams the node's events and status changes, after the notice `first`.
-async fn watch(
-    replicator: &dyn Replicator,
-    with_added_groups: bool,
-    with_timeline: bool,
-    mut first: Option<Notice>,
-    sender: &mut LaneSender,
-    receiver: &mut LaneReceiver,
-) -> Result<(), LaneEnd> {
-    let mut events = replicator.events();
-    let mut ticks = tokio::time::interval(STATUS_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut reported: Option<Status> = None;
-    let mut more = true;
-    loop {
-        let mut messages = first.take().map_or_else(Vec::new, |it| protocol::answer(0, &it));
-        tokio::select! {
-            _ = ticks.tick() => {}
-            event = events.next(), if more => match event {
-                Some(event) => messages.extend(protocol::answer(0, &Notice::Event(event))),
-                // The status reports that the node is closing.
-                None => more = false,
-            },
-            // The client sends nothing more on this lane, and only closes it.
-            ended = receiver.next() => return ended.map(drop).map_err(self::ended),
-        }
-        let mut status = replicator.status();
-        if !with_added_groups {
-            status.groups.truncate(status.home_groups().len());
-            status.added_groups = 0;
-        }
-        if with_timeline && reported.as_ref().map(Status::timeline) != Some(status.timeline()) {
-            let notice = Notice::Timeline(status.timeline().unwrap_or_default());
-            messages.extend(protocol::answer(0, &notice));
-        }
-        if reported.as_ref() != Some(&status) {
-            let notice = Notice::Status(Box::new(status.clone()));
-            messages.extend(protocol::answer(0, &notice));
-            reported = Some(status);
-        }
-        if !messages.is_empty() {
-            sender.send(messages).await.map_err(ended)?;
         }
     }
 }

@@ -1,0 +1,50 @@
+//! The nodes that a client dials: those of its configuration, and those that it learns.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_replicator::NodeId;
+
+use crate::link::Link;
+
+/// Clones share what they learn.
+#[derive(Clone, Debug)]
+pub(crate) struct KnownNodes {
+    /// Addresses of unknown nodes. A client without any learns nothing.
+    pub(crate) seeds: Arc<[String]>,
+    nodes: Arc<Mutex<BTreeMap<NodeId, String>>>,
+}
+
+impl KnownNodes {
+    pub(crate) fn new(nodes: BTreeMap<NodeId, String>, seeds: &[String]) -> Self {
+        Self { seeds: seeds.into(), nodes: Arc::new(Mutex::new(nodes)) }
+    }
+
+    pub(crate) fn all(&self) -> BTreeMap<NodeId, String> {
+        self.lock().clone()
+    }
+
+    pub(crate) fn address(&self, node: NodeId) -> Option<String> {
+        self.lock().get(&node).cloned()
+    }
+
+    /// Takes the members that the node of `link` reports. A node that is no member reports none.
+    pub(crate) fn learn(&self, link: &Link) {
+        if self.seeds.is_empty() {
+            return;
+        }
+        let (members, mut nodes) = (link.members(), self.lock());
+        if !members.is_empty() {
+            *nodes = members;
+        } else if !nodes.is_empty() {
+            return;
+        }
+        // This address works, also if it is that of a tunnel.
+        nodes.insert(link.node, link.address.clone());
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, String>> {
+        // A client can dial whatever the table holds, so poisoning is harmless.
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
