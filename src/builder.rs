@@ -14,6 +14,8 @@ use crate::cold::{self, Cooler};
 use crate::drivers::check_driver_names;
 use crate::node::{Opened, wait_for_replay};
 use crate::problems::Reports;
+#[cfg(feature = "quic")]
+use crate::revocations::Revocations;
 use crate::services::with_verifier;
 use crate::transports::{OpenParams, Transports};
 use crate::{Config, Drivers, Namespaces, Node, NodeError, builtin};
@@ -132,13 +134,8 @@ impl NodeBuilder {
                 problem: format!("a thread could not be started: {error}"),
             })?;
         let staleness = self.config.limits.access_staleness_max;
-        Node::with_services(
-            self.open_replicator(Box::new(machine)).await?,
-            shards,
-            cooler,
-            reports,
-            staleness,
-        )
+        let opened = self.open_replicator(Box::new(machine), Some(&shards), reports).await?;
+        Node::with_services(opened, shards, cooler, staleness)
     }
 
     /// Opens a node with a custom state machine.
@@ -168,11 +165,22 @@ impl NodeBuilder {
         mut machine: Box<dyn StateMachine>,
     ) -> Result<Node<()>, NodeError> {
         let readers = machine.own_disk().and_then(|database| database.readers());
-        Node::without_services(self.open_replicator(machine).await?, readers)
+        Node::without_services(self.open_replicator(machine, None, Arc::default()).await?, readers)
     }
 
-    async fn open_replicator(self, machine: Box<dyn StateMachine>) -> Result<Opened, NodeError> {
+    /// `shards` is the state of `machine`, unless that is a custom one.
+    #[cfg_attr(
+        not(feature = "quic"),
+        allow(unused_variables, reason = "only TLS keys are revoked")
+    )]
+    async fn open_replicator(
+        self,
+        machine: Box<dyn StateMachine>,
+        shards: Option<&Shards>,
+        reports: Arc<Reports>,
+    ) -> Result<Opened, NodeError> {
         let Self { mut config, drivers, registry, transports, transport, clock, .. } = self;
+        config.follow_secret();
         config.check()?;
         match &registry {
             Some(registry) => check_driver_names(&config, registry)?,
@@ -180,6 +188,19 @@ impl NodeBuilder {
         }
         transports.check_names(&config)?;
 
+        #[cfg(all(feature = "raft", feature = "quic"))]
+        let (forming, transport, mut renewer) = match (config.cluster.has_secret(), transport) {
+            (false, transport) => (None, transport, None),
+            (true, None) => {
+                let forming = crate::forming::Forming::open(&mut config).await?;
+                let transport = Arc::clone(&forming.transport);
+                (Some(forming), Some(transport), None)
+            }
+            (true, Some(_)) => {
+                let problem = "cannot be used with `NodeBuilder::transport`";
+                return Err(config.problem_with("cluster.secret_file", problem).into());
+            }
+        };
         let node = NodeId::new(config.node.id);
         let members = config.node.members();
         let transport = match transport {
@@ -190,6 +211,8 @@ impl NodeBuilder {
             if let Some(transport) = &transport {
                 reconcile_cluster(&mut config, transport)?;
             }
+            #[cfg(feature = "quic")]
+            let revocations = Revocations::load(&config, transport.as_ref(), shards, &reports);
             // The registry copies `node.cluster`, which the previous step may have set.
             let registry = registry.unwrap_or_else(|| drivers.registry(&config));
             let seed = SessionId::random().map_err(NodeError::Random)?.bytes();
@@ -208,10 +231,23 @@ impl NodeBuilder {
                 }
                 (error, _) => config.problem_with("driver.kind", error.to_string()).into(),
             })?;
+            #[cfg(feature = "quic")]
+            revocations.into_iter().for_each(Revocations::follow);
+            #[cfg(all(feature = "raft", feature = "quic"))]
+            if let Some(forming) = forming {
+                renewer = Some(forming.start(&replicator, &reports));
+            }
             ready_or_close(replicator, &*clock, config.node.open_within).await
         };
         match opened.await {
-            Ok(replicator) => Ok(Opened { replicator, transport, clock }),
+            Ok(replicator) => Ok(Opened {
+                replicator,
+                transport,
+                clock,
+                reports,
+                #[cfg(all(feature = "raft", feature = "quic"))]
+                renewer,
+            }),
             Err(error) => {
                 if let Some(transport) = transport {
                     transport.close().await;

@@ -77,7 +77,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
     check_names(config)?;
     drivers().check(config)?;
     #[cfg(feature = "quic")]
-    ["quic", "tcp"].into_iter().try_for_each(|name| network_table(config, name).map(drop))?;
+    ["quic", "tcp"].into_iter().try_for_each(|name| network::table(config, name).map(drop))?;
     Ok(())
 }
 
@@ -98,6 +98,8 @@ pub fn check_start(config: &Config) -> Result<(), NodeError> {
                            \"quic\", or list only this node";
             Err(config.problem_with("node.founders", problem).into())
         }
+        #[cfg(all(feature = "raft", feature = "quic"))]
+        _ if config.cluster.has_secret() => crate::forming::Settings::of(config).map(drop),
         #[cfg(feature = "quic")]
         kind @ ("quic" | "tcp") => {
             let (table, cluster) = (config.transport_table(), config.node.cluster_id());
@@ -291,7 +293,7 @@ pub fn validator(
 /// Returns the first problem in the table, with its location and the expected value.
 #[cfg(feature = "quic")]
 pub fn network(config: &Config) -> Result<crate::NetworkConfig, ConfigError> {
-    network_table(config, if config.transport_table() == "tcp" { "tcp" } else { "quic" })
+    network::settings(config)
 }
 
 /// Former name of [`network`](fn@network).
@@ -301,17 +303,28 @@ pub fn quic(config: &Config) -> Result<crate::NetworkConfig, ConfigError> {
     network(config)
 }
 
+/// Returns each `host:port` that may be the node's own: with a cluster's secret, the configuration
+/// does not tell which node it is.
+///
+/// # Errors
+///
+/// The transport's table or the secret is invalid.
 #[cfg(feature = "quic")]
-fn network_table(config: &Config, name: &str) -> Result<crate::NetworkConfig, ConfigError> {
-    let mut table = config.parse_table("transport", name)?;
-    if let Some(directory) = config.directory() {
-        network::resolve(&mut table, directory);
+#[doc(hidden)]
+pub fn own_addresses(config: &Config) -> Result<Vec<String>, NodeError> {
+    #[cfg(feature = "raft")]
+    if config.cluster.has_secret() {
+        let settings = crate::forming::Settings::of(config)?;
+        return Ok(settings.possible_addresses().cloned().collect());
     }
-    Ok(table)
+    Ok(network(config)?.peers.remove(&NodeId::new(config.node.id)).into_iter().collect())
 }
 
 /// Checks the common settings, and that this build knows every driver and transport they name.
 fn check_names(config: &Config) -> Result<(), ConfigError> {
+    let mut config = config.clone();
+    config.follow_secret();
+    let config = &config;
     config.check()?;
     check_driver_names(config, &registry(config))?;
     transports().check_names(config)

@@ -8,6 +8,7 @@
 mod backup;
 mod builder;
 mod check;
+mod cluster;
 mod cold;
 mod error;
 mod http;
@@ -28,6 +29,7 @@ use toml::Value;
 
 pub use backup::BackupConfig;
 pub use builder::ConfigBuilder;
+pub use cluster::{ClusterConfig, ClusterRole};
 pub use cold::ColdConfig;
 pub use error::ConfigError;
 pub use http::{HttpConfig, HttpTls};
@@ -68,6 +70,8 @@ pub struct Config {
     pub driver: DriverConfig,
     /// The transport between nodes.
     pub transport: TransportConfig,
+    /// The secret with which a cluster forms itself.
+    pub cluster: ClusterConfig,
     /// How namespaces are spread over consensus groups.
     pub shard: ShardConfig,
     /// Limits on pending work.
@@ -161,6 +165,24 @@ impl Config {
         self.origins.insert(format!("{section}.kind"), Origin::Code);
         self.tables.insert(key, table);
         Ok(())
+    }
+
+    /// Sets what a secret implies: the default driver and transport, and the id that is stored.
+    pub(crate) fn follow_secret(&mut self) {
+        if !self.cluster.has_secret() {
+            return;
+        }
+        if self.driver.kind == "local" && self.origin("driver.kind") == Origin::Default {
+            self.driver.kind = "raft".into();
+        }
+        if self.transport.kind == "none" && self.origin("transport.kind") == Origin::Default {
+            self.transport.kind = "quic".into();
+        }
+        // Opening the directory reports why it is unreadable.
+        #[cfg(feature = "hosted")]
+        if let Ok(Some(stored)) = quorate_host::data_dir_info(&self.node.data_dir) {
+            self.node.id = stored.node.number();
+        }
     }
 
     /// Returns the table `[section.name]`, if the program has set it.

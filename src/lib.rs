@@ -59,7 +59,7 @@
 //! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`], [`Position`], [`LogTime`] |
 //! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`], [`AcceptedStream`], [`Subscription`], [`SubscriptionEnd`], [`Scope`], [`Cursor`] |
 //! | configure | [`Config`], [`ConfigBuilder`], [`Origin`], [`Explained`], [`Durability`], [`LocalConfig`], [`RaftConfig`], [`QuorumConfig`], [`NetworkConfig`] |
-//! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`], [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`], [`HttpTls`] |
+//! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ClusterConfig`], [`ClusterRole`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`], [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`], [`HttpTls`] |
 //! | manage members | [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`], [`MemberChange`], [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |
 //! | observe | [`Status`], [`GroupStatus`], [`PeerStatus`], [`NetworkStatus`], [`Health`], [`Role`], [`Voting`], [`Timeline`], [`TimelineId`], [`Problem`], [`ProblemKind`], [`Event`], [`EventStream`] |
 //! | measure | [`Metrics`], [`GroupMetrics`], [`PeerMetrics`], [`BackupMetrics`], [`Stages`], [`Histogram`] |
@@ -129,12 +129,18 @@ mod config;
 mod drivers;
 mod duration;
 mod error;
+#[cfg(all(feature = "raft", feature = "quic"))]
+mod forming;
 mod leadership;
 #[cfg(feature = "quic")]
 mod network;
 mod node;
+#[cfg(feature = "quic")]
+mod note_file;
 mod problem_kind;
 mod problems;
+#[cfg(feature = "quic")]
+mod revocations;
 mod services;
 mod transports;
 
@@ -142,8 +148,8 @@ mod transports;
 #[cfg(feature = "quic")]
 pub mod tls {
     pub use quorate_transport_network::{
-        Authority, CertificateInfo, CredentialError, Expiry, Identity, Issued, Secret, Subject,
-        SubjectError, Validity,
+        Authority, CertificateInfo, ClusterSecret, CredentialError, Expiry, Identity, Issued,
+        Secret, Subject, SubjectError, Validity,
     };
 }
 
@@ -167,9 +173,10 @@ pub mod certificates {
 pub use builder::NodeBuilder;
 pub use close::CloseReport;
 pub use config::{
-    BackupConfig, CheckpointConfig, ColdConfig, Config, ConfigBuilder, ConfigError, DriverConfig,
-    DriverSettings, Explained, HttpConfig, HttpTls, LimitsConfig, LogConfig, NodeConfig, Origin,
-    RetainConfig, ShardConfig, SnapshotConfig, TransportConfig, TransportSettings,
+    BackupConfig, CheckpointConfig, ClusterConfig, ClusterRole, ColdConfig, Config, ConfigBuilder,
+    ConfigError, DriverConfig, DriverSettings, Explained, HttpConfig, HttpTls, LimitsConfig,
+    LogConfig, NodeConfig, Origin, RetainConfig, ShardConfig, SnapshotConfig, TransportConfig,
+    TransportSettings,
 };
 pub use drivers::Drivers;
 pub use error::NodeError;
@@ -216,6 +223,8 @@ mod readme {}
 mod manual {
     #[doc = include_str!("../docs/access.md")]
     mod access {}
+    #[doc = include_str!("../docs/cluster.md")]
+    mod cluster {}
     #[doc = include_str!("../docs/database.md")]
     mod database {}
     #[doc = include_str!("../docs/embedding.md")]

@@ -13,7 +13,7 @@ use quorate_transport_network::{Identity, NetworkConfig, NetworkTransport};
 use quorate_transport_quic::{Quic, QuicTransport};
 use quorate_transport_tcp::{Tcp, TcpTransport};
 
-use crate::TransportKind;
+use crate::{Config, ConfigError, TransportKind};
 
 /// A network transport over either protocol.
 pub(crate) type Network = NetworkTransport<dyn Protocol>;
@@ -66,8 +66,22 @@ impl Named for Tcp {
     const NAME: &'static str = "tcp";
 }
 
+/// Returns the table that the configured network transport reads.
+pub(crate) fn settings(config: &Config) -> Result<NetworkConfig, ConfigError> {
+    table(config, if config.transport_table() == "tcp" { "tcp" } else { "quic" })
+}
+
+/// Returns the table `[transport.name]` with its paths resolved, or the defaults.
+pub(crate) fn table(config: &Config, name: &str) -> Result<NetworkConfig, ConfigError> {
+    let mut table = config.parse_table("transport", name)?;
+    if let Some(directory) = config.directory() {
+        resolve(&mut table, directory);
+    }
+    Ok(table)
+}
+
 /// Resolves the relative paths in `config` against `directory`.
-pub(crate) fn resolve(config: &mut NetworkConfig, directory: &Path) {
+fn resolve(config: &mut NetworkConfig, directory: &Path) {
     let NetworkConfig { authority_file, certificate_file, key_file, .. } = config;
     for file in [authority_file, certificate_file, key_file] {
         // Joining leaves an absolute path as it is.
@@ -128,7 +142,7 @@ fn check_addresses(
 
 /// Returns a number that increases with each start. If the clock was set back, peers refuse the
 /// node until they notice that its previous incarnation has ended, which takes one idle timeout.
-fn incarnation() -> u64 {
+pub(crate) fn incarnation() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }

@@ -63,6 +63,9 @@ pub struct Node<S: ?Sized = Namespaces> {
     /// `None` unless the state machine has a database.
     database: Option<Arc<database::Link>>,
     problems: Arc<Problems>,
+    /// `None` unless the node has a cluster's secret.
+    #[cfg(all(feature = "raft", feature = "quic"))]
+    renewer: Option<Arc<crate::forming::Renewer>>,
     #[cfg_attr(not(feature = "quic"), allow(dead_code, reason = "only servers have principals"))]
     access_staleness_max: Duration,
     state: S,
@@ -82,14 +85,18 @@ pub(crate) struct Opened {
     pub(crate) replicator: Arc<dyn Replicator>,
     pub(crate) transport: Option<Arc<dyn Transport>>,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) reports: Arc<Reports>,
+    #[cfg(all(feature = "raft", feature = "quic"))]
+    pub(crate) renewer: Option<Arc<crate::forming::Renewer>>,
 }
 
 impl Node<()> {
     /// `readers` are those of the state machine's databases.
     pub(crate) fn without_services(
-        Opened { replicator, transport, clock }: Opened,
+        opened: Opened,
         readers: Option<Arc<dyn Readers>>,
     ) -> Result<Self, NodeError> {
+        let Opened { replicator, transport, clock, reports, .. } = opened;
         let mut database = None;
         if let Some(readers) = readers {
             let session = Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?;
@@ -100,7 +107,7 @@ impl Node<()> {
             replicator: Arc::clone(&replicator),
             transport: transport.clone(),
             shards: None,
-            reports: Arc::default(),
+            reports,
         });
         Ok(Self {
             replicator,
@@ -111,6 +118,8 @@ impl Node<()> {
             cooler: None,
             activator: None,
             problems,
+            #[cfg(all(feature = "raft", feature = "quic"))]
+            renewer: opened.renewer,
             access_staleness_max: Duration::ZERO,
             state: (),
         })
@@ -129,10 +138,9 @@ impl Node<Namespaces> {
         opened: Opened,
         shards: Shards,
         cooler: Option<Cooler>,
-        reports: Arc<Reports>,
         access_staleness_max: Duration,
     ) -> Result<Self, NodeError> {
-        let Opened { replicator, transport, clock } = opened;
+        let Opened { replicator, transport, clock, reports, .. } = opened;
         let replicator: Arc<dyn Replicator> = Arc::new(Caller::embedded(replicator, &shards));
         let session = Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?;
         let kv = Kv::new(Arc::new(session), &shards);
@@ -162,6 +170,8 @@ impl Node<Namespaces> {
             activator,
             database: None,
             problems,
+            #[cfg(all(feature = "raft", feature = "quic"))]
+            renewer: opened.renewer,
             access_staleness_max,
             state,
         })
@@ -259,7 +269,9 @@ impl<S: ?Sized> Node<S> {
             None => Service::for_custom_machine(replicator)
                 .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries))),
         };
-        self.network()?.serve_clients(Arc::new(service.problems(Arc::clone(&self.problems) as _)));
+        let network = self.network()?;
+        let service = service.problems(Arc::clone(&self.problems) as _).addresses(&network);
+        network.serve_clients(Arc::new(service));
         Ok(())
     }
 
@@ -365,7 +377,8 @@ impl<S: ?Sized> Node<S> {
         LeadershipWatch::new(&self.replicator, group)
     }
 
-    /// Reloads the configured TLS certificate files. Only new connections use the new certificates.
+    /// Reloads the configured TLS certificate files, or the cluster's secret. Only new connections
+    /// use the new certificates.
     ///
     /// # Errors
     ///
@@ -374,6 +387,12 @@ impl<S: ?Sized> Node<S> {
     #[cfg(feature = "quic")]
     pub fn reload_certificates(&self) -> Result<(), NodeError> {
         let network = self.network()?;
+        #[cfg(feature = "raft")]
+        if let Some(renewer) = &self.renewer {
+            let checked = renewer.check(std::time::SystemTime::now());
+            return checked
+                .map_err(|problem| NodeError::Transport { kind: network.kind().into(), problem });
+        }
         let reloaded = network.reload();
         let failure = reloaded.as_ref().err();
         let message = failure.map(|error| format!("cannot reload the TLS certificates: {error}"));
@@ -392,6 +411,13 @@ impl<S: ?Sized> Node<S> {
     #[cfg(feature = "quic")]
     pub fn network_status(&self) -> Result<crate::NetworkStatus, NodeError> {
         Ok(self.network()?.status())
+    }
+
+    /// Returns the TLS identity of the node and each later one, if it has a network transport.
+    #[cfg(feature = "quic")]
+    #[doc(hidden)]
+    pub fn identities(&self) -> Option<tokio::sync::watch::Receiver<Arc<crate::tls::Identity>>> {
+        Some(self.network().ok()?.identities())
     }
 
     /// Former name of [`Self::network_status`].

@@ -36,6 +36,10 @@ pub enum ProblemKind {
     HttpReloadFailed,
     /// A group does not use a version or command of a [replicated type](crate::state) yet.
     TypeNotActive,
+    /// A node with the cluster's secret does not get the role that it asks for.
+    JoinFailing,
+    /// The revoked TLS keys cannot be written to the data directory.
+    RevocationNotStored,
 }
 
 impl ProblemKind {
@@ -56,6 +60,8 @@ impl ProblemKind {
         Self::CertificateReloadFailed,
         Self::HttpReloadFailed,
         Self::TypeNotActive,
+        Self::JoinFailing,
+        Self::RevocationNotStored,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -76,6 +82,8 @@ impl ProblemKind {
             Self::CertificateReloadFailed => "certificate_reload_failed",
             Self::HttpReloadFailed => "http_reload_failed",
             Self::TypeNotActive => "type_not_active",
+            Self::JoinFailing => "join_failing",
+            Self::RevocationNotStored => "revocation_not_stored",
         }
     }
 
@@ -120,7 +128,7 @@ impl ProblemKind {
             }
             Self::CertificateExpiring => {
                 "Run `quorate certs renew`, copy the files to the node, and send it SIGHUP. To \
-                 replace the authority, see docs/transport.md."
+                 replace the authority or a secret, run `quorate certs rotate`."
             }
             Self::CertificateReloadFailed | Self::HttpReloadFailed => {
                 "The previous contents stay in use, but the node would not start again. Correct \
@@ -129,6 +137,14 @@ impl ProblemKind {
             Self::TypeNotActive => {
                 "The group keeps the previous version until all members run the same program. If \
                  one stays away, or nodes cannot write, see `quorate type activate --help`."
+            }
+            Self::JoinFailing => {
+                "The nodes keep trying. Check that the leader reaches the address of the new node, \
+                 and that no two nodes advertise the same one."
+            }
+            Self::RevocationNotStored => {
+                "After a restart, the node accepts these keys until it has replayed its log. Check \
+                 the disk; the node tries again."
             }
         }
     }

@@ -2,10 +2,10 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quorate::tls::Identity;
-use quorate::{Config, HttpConfig, HttpTls, NetworkConfig, ProblemKind, builtin};
+use quorate::{Config, HttpConfig, HttpTls, NetworkConfig, NodeError, ProblemKind, builtin};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -19,6 +19,10 @@ use crate::tokens::Tokens;
 pub(crate) struct Credentials {
     /// The settings that name the files; `None` if the server does not authenticate.
     sources: Option<(HttpConfig, NetworkConfig)>,
+    /// Whether the node issues its own TLS certificate, so that no file has it.
+    has_secret: bool,
+    /// The identity of the node, with the keys that it refuses. It is set when the server starts.
+    node: OnceLock<watch::Receiver<Arc<Identity>>>,
     /// The TLS side of the server, and the identity that lists the trusted authorities.
     tls: watch::Sender<Option<(TlsAcceptor, Identity)>>,
     tokens: watch::Sender<Tokens>,
@@ -27,7 +31,8 @@ pub(crate) struct Credentials {
 impl Credentials {
     pub(crate) fn load(config: &Config) -> Result<Self, ServerError> {
         let sources = Some((config.http.clone(), builtin::network(config)?));
-        let credentials = Self { sources, ..Self::default() };
+        let credentials =
+            Self { sources, has_secret: config.cluster.has_secret(), ..Self::default() };
         credentials.reload()?;
         Ok(credentials)
     }
@@ -77,13 +82,65 @@ impl Credentials {
         if http.tls != HttpTls::On {
             return Ok(());
         }
-        let node =
-            Identity::load(&network.authority_file, &network.certificate_file, &network.key_file)?;
+        let node = match (self.has_secret, self.of_node()) {
+            (true, Some(node)) => (*node).clone(),
+            // `follow` comes before the first connection.
+            (true, None) => return Ok(()),
+            (false, node) => {
+                let NetworkConfig { authority_file, certificate_file, key_file, .. } = network;
+                let revoked = node.map(|node| node.revoked().clone()).unwrap_or_default();
+                Identity::load(authority_file, certificate_file, key_file)?.refusing(revoked)
+            }
+        };
         let mut tls =
             node.https_config(if_set(&http.certificate_file).zip(if_set(&http.key_file)))?;
         tls.alpn_protocols = vec![b"http/1.1".into(), b"http/1.0".into()];
         self.tls.send_replace(Some((Arc::new(tls).into(), node)));
         Ok(())
+    }
+
+    fn of_node(&self) -> Option<Arc<Identity>> {
+        self.node.get().map(|identities| Arc::clone(&identities.borrow()))
+    }
+
+    /// Takes the revoked keys of `node`, and with a cluster's secret its TLS certificate. Returns
+    /// the task that takes the later ones.
+    pub(crate) fn follow(
+        self: &Arc<Self>,
+        node: &Arc<AnyNode>,
+    ) -> Result<impl Future<Output = ()> + use<>, ServerError> {
+        let identities = node.identities().map(|it| self.node.get_or_init(|| it).clone());
+        if self.has_secret && identities.is_none() {
+            let problem = "the node was opened without the cluster's secret".into();
+            return Err(NodeError::Transport { kind: "none".into(), problem }.into());
+        }
+        self.take_identity()?;
+        let (credentials, node) = (Arc::clone(self), Arc::downgrade(node));
+        Ok(async move {
+            let Some(mut identities) = identities else { return };
+            while identities.changed().await.is_ok() {
+                if let (Err(error), Some(node)) = (credentials.take_identity(), node.upgrade()) {
+                    let message = format!("the HTTP server cannot reload: {error}");
+                    node.report_problem(ProblemKind::HttpReloadFailed, Some(message));
+                }
+            }
+        })
+    }
+
+    fn take_identity(&self) -> Result<(), ServerError> {
+        let (Some((http, network)), Some(node)) = (&self.sources, self.of_node()) else {
+            return Ok(());
+        };
+        // This ends the connections of a revoked key, even if a file cannot be read below.
+        let has_revoked = self.tls.send_if_modified(|tls| {
+            let Some((_, own)) = tls.as_mut().filter(|(_, it)| it.revoked() != node.revoked())
+            else {
+                return false;
+            };
+            *own = own.clone().refusing(node.revoked().clone());
+            true
+        });
+        if has_revoked || self.has_secret { self.reload_tls(http, network) } else { Ok(()) }
     }
 
     /// Returns the TLS side of the server, or `None` if it speaks plain HTTP.

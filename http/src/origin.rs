@@ -10,7 +10,7 @@ use axum::extract::Request;
 use axum::http::Method;
 use axum::http::header::{HOST, ORIGIN};
 use axum::http::uri::Authority;
-use quorate::{Config, ConfigError, NodeId, builtin};
+use quorate::{Config, NodeError, builtin};
 
 use crate::error::{ApiError, Code};
 
@@ -20,9 +20,9 @@ pub(crate) struct AllowedHosts(Vec<String>);
 
 impl AllowedHosts {
     /// Returns `localhost`, the name at which peers reach the node, and `http.allowed_hosts`.
-    pub(crate) fn of(config: &Config) -> Result<Self, ConfigError> {
-        let peers = builtin::network(config)?.peers;
-        let own = peers.get(&NodeId::new(config.node.id)).map(|address| without_port(address));
+    pub(crate) fn of(config: &Config) -> Result<Self, NodeError> {
+        let own = builtin::own_addresses(config)?;
+        let own = own.iter().map(|address| without_port(address));
         let listed = config.http.allowed_hosts.iter().map(String::as_str);
         let names = listed.chain(own).chain(["localhost"]);
         Ok(Self(names.map(|name| name.trim_end_matches('.').into()).collect()))

@@ -109,6 +109,7 @@ impl Listener {
         let scheme = if config.tls == HttpTls::On { "https" } else { "http" };
         let (closing, is_closing) = watch::channel(false);
         let credentials = Arc::new(credentials);
+        tokio::spawn(credentials.follow(&served.node)?);
         let node = Arc::downgrade(&served.node);
         let state = ServerState::new(served, config, is_closing);
         let gate = Gate::new(Routers::new(state.clone()), hosts, Arc::clone(&credentials));

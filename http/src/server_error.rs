@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use quorate::ConfigError;
 use quorate::tls::CredentialError;
+use quorate::{ConfigError, NodeError};
 
 /// Why the server could not start, or could not reload its credentials.
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +20,9 @@ pub enum ServerError {
     /// A TLS certificate or key is unusable.
     #[error("http: {0}")]
     Tls(#[from] CredentialError),
+    /// The cluster's secret is unusable.
+    #[error(transparent)]
+    Secret(NodeError),
     /// The tokens file is unusable.
     #[error("http.tokens_file {}: {problem}", path.display())]
     Tokens {
@@ -39,4 +42,13 @@ pub enum ServerError {
     /// The server's threads cannot be started.
     #[error("cannot start the HTTP server: {0}")]
     Runtime(io::Error),
+}
+
+impl From<NodeError> for ServerError {
+    fn from(error: NodeError) -> Self {
+        match error {
+            NodeError::Config(error) => Self::Config(error),
+            error => Self::Secret(error),
+        }
+    }
 }

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use toml::Value;
 use toml::de::{DeTable, DeValue};
 
+use super::cluster::SecretText;
 use super::source::{PLUGGED, Source};
 use super::{Config, ConfigError, Origin, leaves, table, variables};
 
@@ -23,6 +24,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub struct ConfigBuilder {
     source: Option<Source>,
     settings: Vec<Setting>,
+    secret: Option<SecretText>,
 }
 
 #[derive(Clone, Debug)]
@@ -85,7 +87,8 @@ impl ConfigBuilder {
 
     /// Reads the `QUORATE_*` settings from `variables`, typically [`std::env::vars_os`].
     ///
-    /// For example, `QUORATE_NODE_DATA_DIR` sets `data_dir` in `[node]`.
+    /// For example, `QUORATE_NODE_DATA_DIR` sets `data_dir` in `[node]`. `QUORATE_SECRET` holds the
+    /// text of the [cluster's secret](crate::ClusterConfig).
     ///
     /// # Errors
     ///
@@ -98,6 +101,9 @@ impl ConfigBuilder {
         let keys: Vec<_> = leaves(&Config::default()).into_keys().collect();
         for (variable, value) in variables {
             let Some(variable) = variable.to_str() else { continue };
+            if variable == variables::SECRET_VARIABLE {
+                self.secret = Some(SecretText(value.to_string_lossy().into()));
+            }
             let Some(key) = variables::key_of(variable, &keys)? else { continue };
             let origin = Origin::Environment { variable: variable.into() };
             let Some(value) = value.to_str() else {
@@ -135,6 +141,8 @@ impl ConfigBuilder {
         for setting in self.settings {
             config = setting.apply(config)?;
         }
+        config.cluster.secret = self.secret;
+        config.follow_secret();
         config.check()?;
         Ok(config)
     }
@@ -175,6 +183,9 @@ fn read(source: Source) -> Result<Config, ConfigError> {
     if let Some(directory) = &source.directory {
         config.http.resolve(directory);
         config.backup.resolve(directory);
+        if config.cluster.has_secret() {
+            config.cluster.secret_file = directory.join(&config.cluster.secret_file);
+        }
     }
     config.origins = origins;
     config.source = Some(source);

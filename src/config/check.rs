@@ -92,7 +92,24 @@ impl Config {
         if sorted.len() != founders.len() || founders.contains(&0) {
             return Err(self.problem_with("node.founders", "must be distinct ids of 1 or more"));
         }
+        if self.cluster.has_secret() {
+            self.check_secret()?;
+        }
         let problem = self.http.problem().or_else(|| self.backup.problem());
+        let problem = problem.or_else(|| self.cluster.problem());
         problem.map_or(Ok(()), |(key, problem)| Err(self.problem_with(key, problem)))
+    }
+
+    fn check_secret(&self) -> Result<(), ConfigError> {
+        let (key, problem) = if !cfg!(all(feature = "raft", feature = "quic")) {
+            ("cluster.secret_file", "needs a program built with `--features raft,quic`")
+        } else if self.driver.kind != "raft" {
+            ("driver.kind", "must be raft with a cluster's secret; validators need approvals")
+        } else if !["quic", "tcp"].contains(&self.transport.kind.as_str()) {
+            ("transport.kind", "must be quic or tcp with a cluster's secret")
+        } else {
+            return Ok(());
+        };
+        Err(self.problem_with(key, problem))
     }
 }

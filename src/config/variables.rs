@@ -6,8 +6,12 @@ use super::source::PLUGGED;
 /// The prefix of environment variables that override settings.
 const VARIABLE_PREFIX: &str = "QUORATE_";
 
-/// Variables with that prefix that are not settings: they name the binary's configuration files.
-const FILE_VARIABLES: [&str; 2] = ["QUORATE_CONFIG", "QUORATE_CONNECT"];
+/// The variable with the text of the cluster's secret. It is no setting, so nothing prints it.
+pub(super) const SECRET_VARIABLE: &str = "QUORATE_SECRET";
+
+/// Variables with that prefix that are not settings. Most name files of the binary.
+const OTHER_VARIABLES: [&str; 4] =
+    ["QUORATE_CONFIG", "QUORATE_CONNECT", "QUORATE_CREDENTIAL", SECRET_VARIABLE];
 
 /// The prefix of variables reserved for test suites.
 const TEST_PREFIX: &str = "QUORATE_TEST_";
@@ -20,7 +24,7 @@ pub(super) fn key_of<'a>(
     keys: &'a [String],
 ) -> Result<Option<&'a str>, ConfigError> {
     if !variable.starts_with(VARIABLE_PREFIX)
-        || FILE_VARIABLES.contains(&variable)
+        || OTHER_VARIABLES.contains(&variable)
         || variable.starts_with(TEST_PREFIX)
     {
         return Ok(None);
@@ -56,7 +60,7 @@ fn resembles(variable: &str, key: &str) -> bool {
     let Some((section, field)) = key.split_once('.') else { return false };
     let is_plugged = PLUGGED.contains(&section) && name.split('_').next() == Some(section);
     // Scripts may have their own variables with names as common as `QUORATE_LISTEN`.
-    let omits_section = !["backup", "cold", "http"].contains(&section) && is_near(field);
+    let omits_section = !["backup", "cluster", "cold", "http"].contains(&section) && is_near(field);
     is_plugged || omits_section || is_near(&format!("{section}_{field}"))
 }
 

@@ -11,6 +11,8 @@ mod custom_driver;
 mod deprecated;
 mod driver_switch;
 mod error_kinds;
+#[cfg(all(feature = "raft", feature = "quic"))]
+mod forming;
 mod moves;
 mod open;
 mod problems;

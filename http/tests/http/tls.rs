@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
-use quorate::tls::{Authority, Issued, Subject, Validity};
+use quorate::tls::{Authority, CertificateInfo, ClusterSecret, Issued, Subject, Validity};
 use quorate::{ClusterId, Config, HttpTls, NodeId};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -117,6 +117,36 @@ async fn removing_an_authority_ends_the_streams_of_its_clients() {
     assert_eq!(watch.status(), 200);
     trust(&[&new]);
     assert_eq!(rest_of(Body::new(watch.into_body())).await, None);
+}
+
+#[tokio::test]
+async fn node_with_a_secret_serves_its_own_certificate_and_ends_the_streams_of_a_revoked_key() {
+    let (dir, ours) = (TempDir::new().unwrap(), authority());
+    // No other test gets a port below the ephemeral range while the node binds it anew.
+    let mut addresses =
+        (9_500 + std::process::id() % 400..).map(|port| format!("127.0.0.1:{port}"));
+    let address = addresses.find(|it| std::net::UdpSocket::bind(it).is_ok()).unwrap();
+    let secret =
+        ClusterSecret::generate(CLUSTER, &[&ours], std::slice::from_ref(&address)).unwrap();
+    let secret = secret.permit_founding(SystemTime::now() + Duration::from_secs(600));
+    write_secret(&dir.path().join("secret.key"), secret.text().expose());
+    let keys =
+        format!("threads = 1 }}\ncluster = {{ secret_file = 'secret.key', listen = '{address}'");
+    let served = serve(&dir, &ours, &keys).await;
+    let (identity, server) = (client(&ours, CLUSTER), (&ours, "localhost"));
+    let mut connection = connect(&served, server, Some(&identity)).await.unwrap();
+    let watch = request("GET", "/v1/ns/o/n/watch", &[("authorization", "")], "");
+    let watch = connection.begin(watch).await.unwrap();
+    assert_eq!(watch.status(), 200);
+
+    let der = CertificateDer::from_pem_slice(identity.certificate_pem().as_bytes()).unwrap();
+    let key_id = CertificateInfo::from_der(&der).unwrap().key_id;
+    let (access, within) = (served.node.access(), Duration::from_secs(60));
+    access.change(|policy| policy.revoke_key(&key_id, "ops"), within).await.unwrap();
+    assert_eq!(rest_of(Body::new(watch.into_body())).await, None);
+    assert_eq!(status(&served, server, Some(&identity), &[]).await, None);
+    let renewed = client(&ours, CLUSTER);
+    assert_eq!(status(&served, server, Some(&renewed), &[("authorization", "")]).await, Some(200));
 }
 
 #[tokio::test]

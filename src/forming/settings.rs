@@ -1,0 +1,150 @@
+//! What the configuration and the secret tell a node that forms a cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_driver_raft::forming::{Introduction, Wish};
+use quorate_replicator::{NodeId, Transport, join_unordered};
+use quorate_transport_network::{
+    ClusterSecret, CredentialError, Identity, NetworkConfig, NetworkError, Secret, Validity,
+};
+use quorate_transport_quic::QuicTransport;
+use quorate_transport_tcp::TcpTransport;
+
+use crate::network::{self, Network};
+use crate::{ClusterConfig, ClusterRole, Config, NodeError};
+
+/// The validity of a node's TLS certificate. Its connections end with it.
+pub(super) const VALIDITY_DAYS: u32 = 90;
+
+/// How long an introduction may take, with its handshake.
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The answer or the error of each address that a node has dialled.
+pub(super) type Answers = BTreeMap<String, Result<Introduction, String>>;
+
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(super) cluster: ClusterConfig,
+    /// The secret at the start.
+    pub(super) secret: ClusterSecret,
+    pub(super) network: NetworkConfig,
+    /// The names for HTTP clients in the node's TLS certificate, besides that of its address.
+    pub(super) hosts: Vec<String>,
+    /// The part of the node's introductions that never changes.
+    pub(super) own: Introduction,
+    kind: String,
+}
+
+impl Settings {
+    /// Reads and checks the secret.
+    pub(crate) fn of(config: &Config) -> Result<Self, NodeError> {
+        let (cluster, kind) = (config.cluster.clone(), config.transport.kind.clone());
+        let failed = |problem| NodeError::Transport { kind: kind.clone(), problem };
+        let secret = read_secret(&cluster).and_then(|text| ClusterSecret::parse(&text));
+        let secret = secret.map_err(|error| failed(error.to_string()))?;
+        network::check_cluster(config.node.cluster_id(), secret.cluster()).map_err(failed)?;
+        let mut network = network::settings(config)?;
+        if let Ok(listen) = cluster.listen.parse() {
+            network.listen = listen;
+        } else if network.listen == NetworkConfig::default().listen {
+            let mut addresses = [&cluster.advertise].into_iter().chain(secret.founders());
+            if let Some((host, port)) = addresses.find_map(|address| address.rsplit_once(':')) {
+                let ip = if host.starts_with('[') {
+                    Ipv6Addr::UNSPECIFIED.into()
+                } else {
+                    network.listen.ip()
+                };
+                network.listen =
+                    SocketAddr::new(ip, port.parse().expect("the address was checked"));
+            }
+        }
+        let wish = match cluster.role {
+            ClusterRole::Voter => Wish::Voter,
+            ClusterRole::Learner => Wish::Learner,
+            ClusterRole::Spare => Wish::Spare(cluster.replace_after),
+        };
+        let groups = (config.shard.groups, config.shard.added_groups);
+        let process = quorate_replicator::SessionId::random().map_err(NodeError::Random)?.bytes();
+        let process = u64::from_le_bytes(*process.first_chunk().expect("an id has 16 bytes"));
+        let own = Introduction { process, wish, groups, ..Introduction::default() };
+        let hosts = config.http.allowed_hosts.clone();
+        Ok(Self { cluster, secret, network, hosts, own, kind })
+    }
+
+    /// Returns the addresses that may turn out to be this node's, as far as the settings tell.
+    pub(crate) fn possible_addresses(&self) -> impl Iterator<Item = &String> {
+        let advertised = [&self.cluster.advertise].into_iter().filter(|it| !it.is_empty());
+        advertised.chain(self.secret.founders()).chain(self.network.peers.values())
+    }
+
+    /// Returns the configured addresses at which the node looks for its cluster.
+    pub(super) fn seeds(&self) -> BTreeSet<String> {
+        let listed = self.secret.founders().iter().chain(&self.cluster.join);
+        listed.chain(self.network.peers.values()).cloned().collect()
+    }
+
+    /// Opens the transport of `node`, with a new TLS certificate.
+    pub(super) fn bind(
+        &self,
+        node: NodeId,
+        peers: BTreeMap<NodeId, String>,
+    ) -> Result<(Arc<dyn Transport>, Arc<Network>), NodeError> {
+        let bind = || -> Result<Arc<dyn Transport>, NetworkError> {
+            let identity = identity(&self.secret, node, &self.hosts, peers.get(&node))?;
+            let (mut config, incarnation) = (self.network.clone(), network::incarnation());
+            config.peers = peers;
+            Ok(match self.kind.as_str() {
+                "tcp" => Arc::new(TcpTransport::bind(identity, incarnation, config)?),
+                _ => Arc::new(QuicTransport::bind(identity, incarnation, config)?),
+            })
+        };
+        let transport = bind().map_err(|error| NodeError::Transport {
+            kind: self.kind.clone(),
+            problem: error
+                .to_string()
+                .replace(&format!("transport.{}.listen", self.kind), "cluster.listen"),
+        })?;
+        let network = network::transport(&transport).expect("it is a network transport");
+        Ok((transport, network))
+    }
+}
+
+pub(super) fn read_secret(cluster: &ClusterConfig) -> Result<Secret, CredentialError> {
+    match &cluster.secret {
+        Some(text) if cluster.secret_file.as_os_str().is_empty() => Ok(Secret::new(&*text.0)),
+        _ => ClusterSecret::read(&cluster.secret_file),
+    }
+}
+
+/// Issues the identity of `node`, which HTTP clients may reach at `hosts` and at its `address`.
+pub(super) fn identity(
+    secret: &ClusterSecret,
+    node: NodeId,
+    hosts: &[String],
+    address: Option<&String>,
+) -> Result<Identity, CredentialError> {
+    let own = address.and_then(|it| it.rsplit_once(':')).map(|(it, _)| it.trim_matches(['[', ']']));
+    let hosts = hosts.iter().map(String::as_str).chain(own).chain(["localhost", "127.0.0.1"]);
+    let hosts: Vec<_> = hosts.collect::<BTreeSet<_>>().into_iter().collect();
+    secret.identity(node, &hosts, Validity::days(VALIDITY_DAYS))
+}
+
+/// Sends `own` to all `addresses` at once.
+pub(super) async fn introduce(
+    network: &Network,
+    own: &Introduction,
+    addresses: BTreeSet<String>,
+) -> Answers {
+    let message = &own.encode();
+    let ask = |address: String| async move {
+        let answer = network.introduce(&address, message, INTRODUCTION_TIMEOUT).await;
+        let decode =
+            |it: &[u8]| Introduction::decode(it).map_err(|error| format!("{address}: {error}"));
+        let answer = answer.and_then(|answer| decode(&answer));
+        (address, answer)
+    };
+    join_unordered(addresses.into_iter().map(ask).collect()).await.into_iter().collect()
+}
