@@ -1,13 +1,11 @@
 //! The command line.
 
-use std::num::{NonZeroU64, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use quorate::certificate::Tip;
-use quorate::certificate::{FaultModel, Scheme};
+use quorate::certificate::{Scheme, Tip};
 use quorate::watch::{WatchCursor, WatchOptions};
 use quorate::{Config, ConfigError, NodeId, Origin, ShardKey};
 
@@ -20,6 +18,8 @@ use crate::machine::Machine;
 use crate::nodes::address::NodeAt;
 use crate::operating::access::arguments::{ACCESS_HELP, AccessCommand};
 use crate::operating::namespace_args::{NAMESPACE_HELP, NamespaceCommand};
+use crate::running::serve_args::ServeArgs;
+use crate::setup::arguments::{CertsCommand, InitClusterArgs, InitNodeArgs};
 use crate::stored_data::backup::arguments::{
     BACKUP_HELP, BackupArgs, RECOVER_HELP, RESTORE_HELP, RecoverArgs, RestoreArgs,
 };
@@ -41,9 +41,13 @@ pub(crate) struct Global {
     /// Configuration file of the node; without one, the defaults apply
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CONFIG")]
     pub(crate) config: Option<PathBuf>,
-    /// Connect to a cluster with this client configuration instead of opening a local node
+    /// Connect to a cluster instead of opening a local node: with this client configuration, or at
+    /// HOST:PORT of any node with --credential
     #[arg(long, global = true, value_name = "FILE", env = "QUORATE_CONNECT")]
     pub(crate) connect: Option<PathBuf>,
+    /// With --connect HOST:PORT: the directory of a client, or its configuration
+    #[arg(long, global = true, value_name = "PATH", env = "QUORATE_CREDENTIAL")]
+    pub(crate) credential: Option<PathBuf>,
     /// Data directory of the node [default: ./quorate-data] [env: QUORATE_NODE_DATA_DIR]
     #[arg(long, global = true, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
@@ -95,6 +99,14 @@ impl Global {
 
     /// Merges the configuration file, the environment and the flags.
     pub(crate) fn config(&self) -> Result<Config, ConfigError> {
+        self.config_with(Vec::new())
+    }
+
+    /// Like [`config`](Self::config), with the keys and values that further flags set.
+    pub(crate) fn config_with(
+        &self,
+        flags: Vec<(&str, &str, String)>,
+    ) -> Result<Config, ConfigError> {
         let mut builder = Config::builder();
         if let Some(file) = &self.config {
             builder = builder.file(file)?;
@@ -120,6 +132,9 @@ impl Global {
         }
         if self.no_create {
             builder = builder.set("node.create_if_missing", "false", flag("--no-create"));
+        }
+        for (name, key, value) in flags {
+            builder = builder.set(key, value, flag(name));
         }
         builder.build()
     }
@@ -264,9 +279,6 @@ Examples:
   quorate dev                       one node, driver local
   quorate dev --nodes 3             three nodes, driver raft
   quorate dev kill-leader           measure a failover of the running cluster";
-
-/// The default transport.
-pub(crate) const QUIC: &str = "quic";
 
 const INIT_CLUSTER_HELP: &str = "\
 Example:
@@ -577,106 +589,6 @@ pub(crate) enum DevCommand {
         #[arg(long, value_name = "DIR", default_value = "quorate-dev")]
         dir: PathBuf,
     },
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ServeArgs {
-    /// Threads for connections and requests [default: half of the cores, from 1 to 4]
-    #[arg(long, value_name = "N")]
-    pub(crate) threads: Option<NonZeroUsize>,
-    /// Also shut down when standard input closes, as it does when the parent process exits
-    #[arg(long, hide = true)]
-    pub(crate) until_stdin_ends: bool,
-    /// Serve HTTP on this port of 127.0.0.1 without authentication, as a node of `quorate dev`
-    #[arg(long, hide = true, requires = "until_stdin_ends")]
-    pub(crate) dev_http_port: Option<u16>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct InitClusterArgs {
-    /// The id of each node, and the address at which its peers reach it
-    #[arg(long, required = true, value_delimiter = ',', value_name = "n1=HOST:PORT,..")]
-    pub(crate) nodes: Vec<NodeAt>,
-    /// The directory to create; if it exists, it must be empty
-    #[arg(long, value_name = "DIR")]
-    pub(crate) out: PathBuf,
-    /// Grow the cluster from the data of a single node, which must be in --nodes; the others join
-    /// it
-    #[arg(long, value_name = "DATA_DIR")]
-    pub(crate) from: Option<PathBuf>,
-    /// Validity of the TLS certificates of nodes and clients
-    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
-    pub(crate) validity_days: u32,
-    /// Driver quorum: the faults to tolerate, byzantine or crash [default: byzantine]
-    #[arg(long, value_name = "WORD")]
-    pub(crate) fault_model: Option<FaultModel>,
-    /// Driver quorum: signature scheme, ed25519, ml-dsa-65 or hybrid [default: ed25519]
-    #[arg(long, value_name = "WORD")]
-    pub(crate) scheme: Option<Scheme>,
-    /// Driver quorum: clients must sign their calls, so that no validator can forge or alter one
-    #[arg(long)]
-    pub(crate) signed_frames: bool,
-    /// Driver quorum: rotate even a healthy proposer after this many heights [default: 1000]
-    #[arg(long, value_name = "HEIGHTS")]
-    pub(crate) rotate_every: Option<NonZeroU64>,
-    /// How nodes and clients connect
-    #[arg(long, value_name = "WORD", default_value = QUIC, value_parser = [QUIC, "tcp"])]
-    pub(crate) transport: String,
-    /// Names of the clients; each gets its own directory
-    #[arg(long, value_delimiter = ',', value_name = "NAME,..", default_value = "client")]
-    pub(crate) clients: Vec<String>,
-    /// Further names under which HTTP clients reach every node, such as that of a load balancer
-    #[arg(long, value_delimiter = ',', value_name = "HOST,..", value_parser = crate::nodes::address::host_name)]
-    pub(crate) http_hosts: Vec<String>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct InitNodeArgs {
-    /// An id that the cluster has never used, and the address at which peers reach the node
-    #[arg(value_name = "n4=HOST:PORT")]
-    pub(crate) node: NodeAt,
-    /// The output directory of init-cluster, which holds the certificate authority
-    #[arg(long, value_name = "DIR")]
-    pub(crate) authority: PathBuf,
-    /// Validity of the node's TLS certificate
-    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
-    pub(crate) validity_days: u32,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum CertsCommand {
-    /// Print subject, issuer and validity of the TLS certificates of --connect or --config
-    Show {
-        /// PEM files to show instead of the configured ones
-        #[arg(value_name = "FILE")]
-        files: Vec<PathBuf>,
-    },
-    /// Replace the TLS certificate and key of a node or client
-    Renew(RenewArgs),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct RenewArgs {
-    /// The output directory of init-cluster, which holds the certificate authority
-    #[arg(long, value_name = "DIR")]
-    pub(crate) authority: PathBuf,
-    /// The node
-    #[arg(long, value_name = "n2", required_unless_present = "client")]
-    pub(crate) node: Option<NodeId>,
-    /// The client; a new client gets a new directory
-    #[arg(long, value_name = "NAME", conflicts_with = "node")]
-    pub(crate) client: Option<String>,
-    /// The directory with the old certificate [default: the node's or client's under --authority]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) out: Option<PathBuf>,
-    /// Validity of the new TLS certificate
-    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
-    pub(crate) validity_days: u32,
-}
-
-/// Limits the validity to that of a new certificate authority.
-fn validity_days() -> clap::builder::RangedI64ValueParser<u32> {
-    clap::value_parser!(u32).range(1..=3650)
 }
 
 #[derive(Debug, Args)]

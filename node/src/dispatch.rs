@@ -7,8 +7,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::cli::{
-    CertsCommand, Command, DevArgs, DevCommand, DriverCommand, Global, KvCommand, MemberCommand,
-    ValidatorCommand,
+    Command, DevArgs, DevCommand, DriverCommand, Global, KvCommand, MemberCommand, ValidatorCommand,
 };
 use crate::exit::{Exit, Failure};
 use crate::help::manual;
@@ -22,7 +21,8 @@ use crate::process::runtime::{in_node_runtime, in_runtime};
 use crate::process::signals;
 use crate::quorum::{audit, validator};
 use crate::running::{config_command, dev, kill_leader, serve};
-use crate::setup::{certs, init_cluster};
+use crate::setup::arguments::CertsCommand;
+use crate::setup::{certs, init_cluster, revoke, rotate};
 use crate::stored_data::{backup, driver_command, recover, rehearse, restore, verify};
 use crate::tasks::Task;
 use crate::terminal::progress::Progress;
@@ -145,7 +145,9 @@ pub(crate) fn run(
         Command::Type(command) => in_runtime(types::run(spec()?, command, within, output)),
         Command::Bench(arguments) => in_runtime(bench::run(spec()?, arguments, within, output)),
         Command::Serve(arguments) => {
-            in_node_runtime(arguments.threads, serve::run(config()?, machine, tasks, arguments))
+            global.refuse_connect()?;
+            let config = global.config_with(arguments.settings()).map_err(Failure::usage)?;
+            in_node_runtime(arguments.threads, serve::run(config, machine, tasks, arguments))
         }
         Command::Dev(DevArgs { command: Some(DevCommand::KillLeader { dir }), .. }) => {
             in_runtime(kill_leader::run(dir, within, output))
@@ -157,6 +159,11 @@ pub(crate) fn run(
         Command::InitNode(arguments) => init_cluster::node(arguments, output),
         Command::Certs(CertsCommand::Show { files }) => certs::show(global, files),
         Command::Certs(CertsCommand::Renew(arguments)) => certs::renew(arguments, output),
+        Command::Certs(CertsCommand::NewSecret(of)) => rotate::secret(&of.authority, output),
+        Command::Certs(CertsCommand::Rotate(arguments)) => rotate::authority(arguments, output),
+        Command::Certs(CertsCommand::Revoke(arguments)) => {
+            in_runtime(revoke::run(spec()?, arguments, within, output))
+        }
         Command::Completions { shell } => manual::completions(definition, *shell),
         Command::Man(arguments) => manual::man(definition, arguments),
     }

@@ -5,4 +5,5 @@ pub(crate) mod dev;
 pub(crate) mod http;
 pub(crate) mod kill_leader;
 pub(crate) mod serve;
+pub(crate) mod serve_args;
 pub(crate) mod supervisor;

@@ -1,5 +1,6 @@
 //! The target of a command: a node opened in this process, or a remote cluster.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,7 +11,9 @@ use quorate::{Client, ClientConfig, ClientError, Config, Kv, Replicator};
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
+use crate::nodes::address::Address;
 use crate::nodes::open::{self, Opened};
+use crate::setup::cluster::configs::CLIENT_FILE;
 
 /// The configuration of a target that is not open yet.
 #[derive(Debug)]
@@ -43,16 +46,25 @@ impl TargetSpec {
                 "{flag} cannot be used with --connect (or QUORATE_CONNECT); omit one of them"
             )));
         }
-        if is_address(file) && !file.exists() {
+        if !is_address(file) || file.exists() {
+            return Ok(Self::Remote(Box::new(ClientConfig::from_file(file).map_err(failure)?)));
+        }
+        let Some(credential) = &global.credential else {
             return Err(Failure::usage(format!(
-                "--connect takes a client's configuration file, not an address such as {}; the \
-                 file names the nodes and the client's TLS certificate. `quorate init-cluster` \
+                "--connect {} needs a client's TLS certificate: name its directory with \
+                 --credential, or give --connect its configuration file. `quorate init-cluster` \
                  creates it as DIR/client/client.toml, and `quorate dev` as \
                  quorate-dev/client/client.toml",
                 file.display()
             )));
-        }
-        Ok(Self::Remote(Box::new(ClientConfig::from_file(file).map_err(failure)?)))
+        };
+        let seeds = file.to_string_lossy();
+        let seeds = seeds.split(',').map(|seed| seed.parse().map(|it: Address| it.to_string()));
+        let seeds = seeds.collect::<Result<_, _>>().map_err(Failure::usage)?;
+        let file = if credential.is_dir() { &credential.join(CLIENT_FILE) } else { credential };
+        let mut config = ClientConfig::from_file(file).map_err(failure)?;
+        (config.nodes, config.seeds) = (BTreeMap::new(), seeds);
+        Ok(Self::Remote(Box::new(config)))
     }
 
     /// Opens the node, or connects to the cluster, for a command that needs [`Target::kv`].
@@ -119,6 +131,16 @@ fn is_address(file: &Path) -> bool {
 /// Connects to a cluster.
 pub(crate) async fn connect(config: ClientConfig) -> Result<Client, Failure> {
     Client::connect(config).await.map_err(failure)
+}
+
+/// Replaces the seeds of `config` with the present members, for a command that selects nodes.
+pub(crate) async fn list_members(config: &mut ClientConfig) -> Result<(), Failure> {
+    if !config.seeds.is_empty() {
+        let client = connect(config.clone()).await?;
+        (config.nodes, config.seeds) = (client.nodes(), Vec::new());
+        client.close().await;
+    }
+    Ok(())
 }
 
 /// Maps a client error to its exit code.

@@ -146,7 +146,7 @@ fn keygen(file: &Path, scheme: Scheme, output: Output) -> Result<Exit, Failure> 
     Ok(Exit::Done)
 }
 
-fn failure(kv: &Kv, error: AccessError) -> Failure {
+pub(crate) fn failure(kv: &Kv, error: AccessError) -> Failure {
     if let Some(denial) = error.denial().filter(|it| it.kind == DenialKind::UnsafeChange) {
         return Failure::usage(format!("{denial}; see `quorate access --help`"));
     }

@@ -15,7 +15,7 @@ use crate::cli::{MemberArgs, MemberCommand, Output};
 use crate::exit::{Exit, Failure, is_forbidden};
 use crate::nodes::address::NodeAt;
 use crate::nodes::cluster_status::{NOT_ASKED, STATUS_TIMEOUT, members, newest};
-use crate::nodes::target::{TargetSpec, connect};
+use crate::nodes::target::{TargetSpec, connect, list_members};
 use crate::nodes::within::Within;
 use crate::quorum::{change_file, voting_power};
 use crate::setup::founding::QUORUM;
@@ -38,6 +38,7 @@ pub(crate) async fn run(
              CLIENT.toml; `quorate init-cluster` creates that file",
         ));
     };
+    list_members(&mut config).await?;
     let approved = match &arguments.command {
         MemberCommand::Approve { files } => Some(change_file::read_all(files)?),
         MemberCommand::Power { node, power } => {

@@ -146,7 +146,7 @@ fn cluster(global: &Global, arguments: &DevArgs) -> Result<Cluster, Failure> {
         named.push(at.map_err(Failure::usage)?);
     }
     let cluster = creation::describe(&named, driver, GenesisOptions::default())?;
-    creation::create(&cluster, dir, &[CLIENT.to_owned()], VALIDITY_DAYS)?;
+    creation::create(&cluster, dir, &[CLIENT.to_owned()], VALIDITY_DAYS, None)?;
     Ok(cluster)
 }
 

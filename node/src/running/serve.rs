@@ -23,10 +23,10 @@ use quorate_backup::Schedule;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 
-use crate::cli::ServeArgs;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::open::{self, AnyNode, Opened};
+use crate::running::serve_args::ServeArgs;
 use crate::running::{http, supervisor};
 use crate::setup::certs;
 use crate::setup::founding::QUORUM;
@@ -53,12 +53,16 @@ pub(crate) async fn run(
         other => {
             return Err(Failure::usage(format!(
                 "transport.kind is {other}, so no client could reach the node; `quorate \
-                 init-cluster` writes a configuration for `quorate serve`, or set transport.kind \
-                 to \"quic\" or \"tcp\""
+                 init-cluster` writes a secret or a configuration for `quorate serve`, or set \
+                 transport.kind to \"quic\" or \"tcp\""
             )));
         }
     };
-    let founds_alone = config.node.founders.iter().all(|founder| *founder == config.node.id);
+    let has_secret = config.cluster.has_secret();
+    // With a secret, the node has no certificate files, and renews by itself.
+    let network_config = Some(network_config).filter(|_| !has_secret);
+    let founds_alone =
+        !has_secret && config.node.founders.iter().all(|founder| *founder == config.node.id);
     // A validator needs a one-time permission to found a cluster alone.
     let may_found_alone = founds_alone && config.driver.kind != QUORUM;
     // Accept connections during replay. A log line reports when the node is ready.
@@ -72,10 +76,17 @@ pub(crate) async fn run(
     let backups = config.backup.clone();
     Schedule::check(&backups).map_err(backup::failure)?;
     let listener = http::bind(&config, arguments.dev_http_port)?;
+    if has_secret && matches!(builtin::data_dir_info(&config.node.data_dir), Ok(None)) {
+        builtin::check_start(&config).map_err(open::failure)?;
+        // Opening waits for the other founders, which the supervisor may have yet to start.
+        supervisor::started();
+        supervisor::status("looks for its cluster");
+    }
     let opened = tokio::select! {
         opened = Opened::new(config, machine) => opened.map_err(open::failure)?,
         _ = shutdown.next() => return Ok(Exit::Done),
     };
+    let network_config = network_config.as_ref();
     let node = opened.any();
     let network = node.serve_clients().and_then(|()| node.network_status());
     let network = match network {
@@ -108,7 +119,7 @@ pub(crate) async fn run(
         status_log.log(&format!("backs up to {} every {interval}", backups.url));
     }
     status_log.changed(&node);
-    check_certificates(&status_log, &network_config);
+    check_certificates(&status_log, network_config);
     supervisor::started();
 
     let mut events = Some(node.events());
@@ -122,7 +133,7 @@ pub(crate) async fn run(
                 break ("a failed task", Err(Failure::service(format!("a task failed: {cause}"))));
             }
             _ = reload.recv() => {
-                reload_certificates(&node, &status_log, &network_config);
+                reload_certificates(&node, &status_log, network_config);
                 if let Some(server) = &server {
                     reload_http(server, &status_log);
                 }
@@ -142,7 +153,7 @@ pub(crate) async fn run(
         }
         if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
             certificates_at = Instant::now();
-            check_certificates(&status_log, &network_config);
+            check_certificates(&status_log, network_config);
         }
     };
     supervisor::stopping();
@@ -155,7 +166,7 @@ pub(crate) async fn run(
     }
 }
 
-fn reload_certificates(node: &AnyNode, status_log: &StatusLog, network: &NetworkConfig) {
+fn reload_certificates(node: &AnyNode, status_log: &StatusLog, network: Option<&NetworkConfig>) {
     match node.reload_certificates() {
         Ok(()) => {
             status_log.log("reloaded its certificates; new connections use them");
@@ -319,8 +330,8 @@ fn leaders(status: &Status) -> Option<String> {
 }
 
 /// Warns when a certificate should be renewed.
-fn check_certificates(status_log: &StatusLog, network: &NetworkConfig) {
-    let now = SystemTime::now();
+fn check_certificates(status_log: &StatusLog, network: Option<&NetworkConfig>) {
+    let (Some(network), now) = (network, SystemTime::now()) else { return };
     for file in [&network.certificate_file, &network.authority_file] {
         // The next reload reports unreadable files.
         for info in CertificateInfo::read(file).into_iter().flatten() {

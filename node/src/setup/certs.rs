@@ -8,9 +8,10 @@ use quorate::builtin;
 use quorate::tls::{CertificateInfo, Subject};
 use serde_json::json;
 
-use crate::cli::{Global, Output, RenewArgs};
+use crate::cli::{Global, Output};
 use crate::exit::{Exit, Failure};
 use crate::nodes::target::TargetSpec;
+use crate::setup::arguments::RenewArgs;
 use crate::setup::cluster::Cluster;
 use crate::setup::cluster::issuer::Issuer;
 use crate::setup::init_cluster::check_clients;
@@ -127,6 +128,9 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
 /// Returns the TLS certificate files that a command with these options would use.
 fn configured(global: &Global) -> Result<Vec<PathBuf>, Failure> {
     Ok(match TargetSpec::of(global)? {
+        TargetSpec::Local(config, _) if !config.cluster.secret_file.as_os_str().is_empty() => {
+            vec![config.cluster.secret_file]
+        }
         TargetSpec::Local(config, _) => {
             let network = builtin::network(&config).map_err(Failure::usage)?;
             vec![network.certificate_file, network.authority_file]
@@ -141,6 +145,7 @@ fn as_json(file: &str, info: &CertificateInfo, now: SystemTime) -> serde_json::V
         "name": info.common_name,
         "subject": info.subject.as_ref().map(ToString::to_string),
         "issuer": info.issuer,
+        "key_id": info.key_id,
         "not_before": moment(info.not_before),
         "not_after": moment(info.not_after),
         "left_s": info.left(now).as_secs(),

@@ -3,6 +3,8 @@
 //! ```text
 //! DIR/cluster.toml        describes the cluster, for issuing more TLS certificates
 //! DIR/authority.pem,.key  the certificate authority; keep its key off the nodes
+//! DIR/node/               node.toml, secret.key: for all nodes, if they share a secret
+//! DIR/retired.pem         the replaced secrets and authorities that are not revoked yet
 //! DIR/genesis.toml        with driver quorum: the genesis, for auditors
 //! DIR/n1/                 node.toml, node.pem, node.key, authority.pem;
 //!                         with driver quorum also genesis.toml, validator.key
@@ -26,9 +28,9 @@ use std::{fs, io};
 use quorate::{ClusterId, IdError, NodeId};
 use serde::Deserialize;
 
-use crate::cli::QUIC;
 use crate::exit::Failure;
 use crate::nodes::address::{Address, NodeAt};
+use crate::setup::arguments::QUIC;
 use crate::setup::founding::{Founding, GENESIS_FILE, QUORUM, read_genesis};
 use crate::terminal::output_file;
 
@@ -37,6 +39,15 @@ const CLUSTER_FILE: &str = "cluster.toml";
 
 /// The TLS certificate of the authority, also in the directory of each node and client.
 const AUTHORITY_FILE: &str = "authority.pem";
+
+/// The directory that all nodes share, if they have a secret.
+pub(crate) const SHARED_DIRECTORY: &str = "node";
+
+/// The secret of the nodes, in that directory.
+pub(crate) const SECRET_FILE: &str = "node/secret.key";
+
+/// The TLS certificates of replaced secrets and authorities.
+pub(crate) const RETIRED_FILE: &str = "retired.pem";
 
 /// A cluster, as its directory describes it.
 #[derive(Clone, Debug)]
@@ -59,6 +70,8 @@ pub(crate) struct Cluster {
     pub(crate) needs_switch: bool,
     /// The genesis and keys of a new cluster of driver quorum.
     pub(crate) founding: Option<Founding>,
+    /// Whether the nodes share a secret, so that they may change and move by themselves.
+    pub(crate) has_secret: bool,
 }
 
 /// The format of `cluster.toml`. The field names are stored and must not change.
@@ -142,6 +155,7 @@ impl Cluster {
             from: None,
             needs_switch: false,
             founding: None,
+            has_secret: directory.join(SECRET_FILE).exists(),
         })
     }
 
@@ -203,6 +217,11 @@ impl Cluster {
     /// Returns whether a single validator founds the cluster with an empty data directory.
     pub(crate) fn begins_alone(&self) -> bool {
         self.founding.is_some() && self.founders.len() == 1 && self.from.is_none()
+    }
+
+    /// Returns the addresses of the nodes, in the order of their ids.
+    fn addresses(&self) -> Vec<String> {
+        self.nodes.values().map(ToString::to_string).collect()
     }
 
     fn founder_numbers(&self) -> Vec<u64> {

@@ -2,21 +2,23 @@
 //! for nodes and clients.
 
 use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use quorate::NodeId;
-use quorate::builtin::shell_word;
+use quorate::builtin::{self, shell_word};
 use quorate::certificate::{FaultModel, hex};
 use serde_json::json;
 
-use crate::cli::{InitClusterArgs, InitNodeArgs, Output};
+use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::address::NodeAt;
 use crate::program;
 use crate::quorum::change_file::JOIN_FILE;
+use crate::setup::arguments::{InitClusterArgs, InitNodeArgs};
 use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE};
 use crate::setup::cluster::issuer::Issuer;
-use crate::setup::cluster::{Cluster, creation};
+use crate::setup::cluster::{Cluster, RETIRED_FILE, SECRET_FILE, SHARED_DIRECTORY, creation};
 use crate::setup::founding::{Founding, GENESIS_FILE, GenesisOptions, QUORUM};
 use crate::setup::tolerance;
 use crate::terminal::output::print_done;
@@ -24,14 +26,19 @@ use crate::terminal::output::print_done;
 /// The default driver, because a cluster usually has several nodes.
 const DRIVER: &str = "raft";
 
+/// No secret is valid for longer.
+const FOUND_WITHIN_MAX: Duration = Duration::from_secs(3650 * 24 * 60 * 60);
+
 pub(crate) fn cluster(
     arguments: &InitClusterArgs,
     driver: Option<&str>,
     machine: &Machine,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let InitClusterArgs { nodes, out, from, validity_days, clients, .. } = arguments;
+    let InitClusterArgs { founders, out, from, validity_days, clients, .. } = arguments;
     let driver = driver.unwrap_or(DRIVER);
+    let nodes =
+        &if founders.is_empty() { arguments.nodes.clone() } else { numbered(arguments, driver)? };
     let choice = choice(arguments, driver)?;
     let mut cluster = match from {
         Some(directory) => creation::describe_grown(nodes, driver, directory, choice, machine)?,
@@ -40,7 +47,16 @@ pub(crate) fn cluster(
     cluster.http_hosts.clone_from(&arguments.http_hosts);
     cluster.transport.clone_from(&arguments.transport);
     check_clients(clients)?;
-    creation::create(&cluster, out, clients, *validity_days)?;
+    if !founders.is_empty() && clients.iter().any(|client| client == SHARED_DIRECTORY) {
+        return Err(Failure::usage(format!(
+            "the nodes get the directory {SHARED_DIRECTORY:?}; give the client another name"
+        )));
+    }
+    cluster.has_secret = !founders.is_empty();
+    // A cluster that grows from a node is founded already.
+    let found_until =
+        from.is_none().then(|| SystemTime::now() + arguments.found_within.min(FOUND_WITHIN_MAX));
+    creation::create(&cluster, out, clients, *validity_days, found_until)?;
     match driver {
         QUORUM => tolerance::warn_if_none(nodes.len(), choice.fault_model),
         DRIVER => tolerance::warn_if_none(nodes.len(), FaultModel::Crash),
@@ -52,7 +68,8 @@ pub(crate) fn cluster(
             json!({
                 "cluster": cluster.id.to_string(),
                 "directory": out.display().to_string(),
-                "nodes": cluster.nodes.keys().map(|node| {
+                "secret": cluster.has_secret.then(|| out.join(SECRET_FILE).display().to_string()),
+                "nodes": cluster.nodes.keys().filter(|_| !cluster.has_secret).map(|node| {
                     out.join(node.to_string()).join(NODE_FILE).display().to_string()
                 }).collect::<Vec<_>>(),
                 "clients": clients.iter().map(|client| {
@@ -60,9 +77,23 @@ pub(crate) fn cluster(
                 }).collect::<Vec<_>>(),
             })
         },
-        || next_steps(&cluster, out, clients),
+        || match cluster.has_secret {
+            true => next_steps_with_secret(&cluster, arguments),
+            false => next_steps(&cluster, out, clients),
+        },
     );
     Ok(Exit::Done)
+}
+
+/// Gives the founders their ids. The first is that of the node that the cluster grows from.
+fn numbered(arguments: &InitClusterArgs, driver: &str) -> Result<Vec<NodeAt>, Failure> {
+    if driver != DRIVER {
+        return Err(Failure::usage(format!("--founders needs driver {DRIVER}; use --nodes")));
+    }
+    let stored = arguments.from.as_deref().map(builtin::data_dir_info).transpose();
+    let first = stored.map_err(Failure::data)?.flatten().map_or(1, |it| it.node.number());
+    let at = |(number, address)| NodeAt { node: NodeId::new(number), address };
+    Ok((first..).zip(arguments.founders.iter().cloned()).map(at).collect())
 }
 
 /// Returns the genesis options, and refuses them for any driver but quorum.
@@ -151,7 +182,8 @@ pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Fai
 pub(crate) fn check_clients(clients: &[String]) -> Result<(), Failure> {
     for (at, client) in clients.iter().enumerate() {
         let taken = client.parse::<NodeId>().is_ok()
-            || ["authority.pem", "authority.key", "cluster.toml", ".", ".."].contains(&&client[..]);
+            || ["authority.pem", "authority.key"].contains(&client.trim_end_matches(".retired"))
+            || ["cluster.toml", RETIRED_FILE, ".", ".."].contains(&&client[..]);
         if taken || clients[..at].contains(client) {
             return Err(Failure::usage(format!(
                 "client {client:?} collides with another name in the cluster directory; give it \
@@ -160,6 +192,42 @@ pub(crate) fn check_clients(clients: &[String]) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+fn next_steps_with_secret(cluster: &Cluster, arguments: &InitClusterArgs) -> String {
+    let (program, out) = (program::name(), &arguments.out);
+    let mut text = format!("made {} for cluster {}, driver {DRIVER}\n", out.display(), cluster.id);
+    let when = match &cluster.from {
+        Some((node, directory)) => {
+            if cluster.needs_switch {
+                text += &format!(
+                    "\n0. stop {node}, and switch its data to the new driver:\n   \
+                     {program} --data-dir {} driver switch --to {DRIVER}",
+                    shell_word(directory)
+                );
+            }
+            format!("{node} needs its data in {SHARED_DIRECTORY}/data")
+        }
+        None => {
+            let within = humantime::format_duration(arguments.found_within);
+            format!("all founders within {within}")
+        }
+    };
+    text += &format!(
+        "\n1. copy {} to each machine, and start it there ({when}):\n   \
+         {program} serve --config {SHARED_DIRECTORY}/{NODE_FILE}\n   \
+         Further machines join in the same way. Anyone who has the directory can see all data.",
+        out.join(SHARED_DIRECTORY).display()
+    );
+    if let Some(client) = arguments.clients.first() {
+        let client = shell_word(out.join(client).join(CLIENT_FILE));
+        text += &format!(
+            "\n2. use the cluster from any machine that has {client} and the files beside it:\n   \
+             {program} --connect {client} status"
+        );
+    }
+    let key = out.join("authority.key");
+    text + &format!("\n3. keep {} off the nodes: this key makes clients and secrets", key.display())
 }
 
 fn next_steps(cluster: &Cluster, out: &Path, clients: &[String]) -> String {

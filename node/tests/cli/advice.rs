@@ -256,7 +256,7 @@ fn address_in_place_of_the_client_file_is_explained() {
     let place = TestDir::new();
     for address in ["127.0.0.1:7410", "localhost", "http://localhost/"] {
         let status = place.run_bare(&["--connect", address, "status"]);
-        refused(&status, 2, &["not an address", "client/client.toml"]);
+        refused(&status, 2, &["--credential", "client/client.toml"]);
     }
 }
 

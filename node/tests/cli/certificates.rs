@@ -4,7 +4,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use crate::common::process::Cluster;
+use rustix::process::Signal;
+
+use crate::common::process::{Cluster, wait_until};
 use crate::common::{self, Ended, TestDir};
 
 #[track_caller]
@@ -247,4 +249,29 @@ fn name_of_a_client_leads_to_no_other_directory() {
         common::refused(&place.run_bare(&renew), 2, &["give it another name"]);
     }
     assert!(!place.path("client.key").exists());
+}
+
+#[test]
+fn validators_with_their_own_certificates_rotate_the_authority_one_by_one() {
+    let cluster = Cluster::with(2, "quorum", &["--clients", "client,app"]).with_patient_client();
+    let (place, mut nodes) = (&cluster.place, cluster.serve_all());
+    // This client keeps its old files.
+    fs::rename(place.path("cluster/app"), place.path("app")).unwrap();
+    let old = |line: &str| {
+        let words: Vec<_> = line.split(' ').collect();
+        Ended::of(cluster.command_of(&place.path("app/client.toml"), &words))
+    };
+    let revoke = ["certs", "revoke", "--retired", "--authority", "cluster"];
+    place.ok("certs rotate --authority cluster");
+    refused(&place.run_bare(&["certs", "rotate", "--authority", "cluster"]), "is unfinished");
+    for node in &mut nodes {
+        node.signal(Signal::HUP);
+        node.wait_for("reloaded its certificates");
+        assert_eq!(old("kv put a/b k v --within 60s").code, 0);
+    }
+    cluster.ok(&revoke);
+    wait_until(|| old("kv get a/b k --within 1s").err.matches("which is revoked").count() == 2);
+    cluster.ok(&["kv", "put", "a/b", "k", "w"]);
+    assert!(!place.path("cluster/authority.key.retired").exists());
+    cluster.close(nodes);
 }

@@ -16,6 +16,7 @@ mod dev;
 mod docs;
 mod driver_switch;
 mod events;
+mod forming;
 mod frame_trace;
 #[cfg(feature = "http")]
 mod http;

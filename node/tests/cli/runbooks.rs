@@ -9,14 +9,15 @@ use std::process::{Child, Command, Stdio};
 use quorate::{Health, Status};
 use rustix::process::Signal;
 
-use self::Step::{Block, Dev, Members, Shell};
+use self::Step::{Block, Dev, Members, Shell, Voters};
 use crate::common::process::{PATIENCE, Process, free_addresses, through};
 use crate::common::writer::Observer;
 use crate::common::{TestDir, UNICODE};
 
-const PAGES: [&str; 3] = [
+const PAGES: [&str; 4] = [
     include_str!("../../../README.md"),
     include_str!("../../../docs/operating.md"),
+    include_str!("../../../docs/by-hand.md"),
     include_str!("../../../docs/backup.md"),
 ];
 const STAND_INS: &str = include_str!("runbooks.sh");
@@ -34,8 +35,11 @@ enum Step {
     Shell(&'static str),
     /// Lists these nodes in the client's file, and waits until they are the members, and ready.
     Members(&'static [u64]),
+    /// Waits until a cluster with a secret has this many voters, all ready, and no learner.
+    Voters(usize),
 }
 
+const ON_FIRST_MACHINE: Step = Shell("ln -s host1/state state");
 const WRITE: Step = Shell("quorate kv put app/greeting hello world");
 const READ: Step = Shell(r#"test "$(quorate kv get app/greeting hello)" = world"#);
 
@@ -56,10 +60,11 @@ scenarios! {
         Dev("The server", 0),
         Block("The server", 1),
     ],
-    nodes_are_added_replaced_and_removed: [
-        Block("Set up a cluster", 0),
+    nodes_are_added_replaced_and_removed_by_hand: [
+        Block("Set up nodes", 0),
         WRITE,
-        Block("Add a node", 0),
+        Block("Renew a node's certificate", 0),
+        Block("Add a node", 1),
         Members(&[1, 2, 3, 4]),
         Shell("ssh root@10.0.0.2 systemctl stop quorate@n2"),
         Block("Replace a node", 0),
@@ -68,8 +73,6 @@ scenarios! {
         Shell("quorate member transfer n4"),
         Block("Replace a node", 1),
         Members(&[1, 3, 4, 5]),
-        Block("Remove a node", 0),
-        Members(&[1, 3, 5]),
         READ,
     ],
     cluster_is_maintained_and_recovers_from_lost_quorum: [
@@ -77,29 +80,49 @@ scenarios! {
         WRITE,
         Block("Monitor", 0),
         Block("Certificates", 0),
+        Block("Certificates", 1),
         Block("Make a backup", 0),
         Block("Copy a stopped node", 0),
-        Members(&[1, 2, 3]),
+        Voters(3),
         Block("Lost quorum", 0),
-        Members(&[1]),
+        Voters(1),
         Block("Add a node", 0),
-        Members(&[1, 4]),
+        Voters(2),
         READ,
     ],
     single_node_grows_into_a_cluster: [
+        ON_FIRST_MACHINE,
         Block("Grow from one node", 0),
-        Block("Grow from one node", 1),
+        Shell("export QUORATE_CONNECT=cluster/client/client.toml"),
+        Voters(3),
+        READ,
+    ],
+    node_is_removed_and_stays_out: [
+        Block("Set up a cluster", 0),
+        Block("Remove a node", 0),
+        Shell("ssh root@10.0.0.3 systemctl start quorate@node"),
+        Block("Add a node", 0),
+        Voters(3),
+        Shell("if quorate member list | grep '^n3 '; then false; fi"),
+    ],
+    cluster_that_grew_by_hand_turns_on_a_secret: [
+        Block("Grow a single node", 0),
+        Block("Grow a single node", 1),
         Members(&[1, 2, 3]),
+        Block("Turn on a secret", 0),
+        Block("Add a node", 0),
+        Shell("until [ $(quorate member list | grep -c 'voter\\|leader') = 4 ]; do sleep 1; done"),
         READ,
     ],
     backup_is_restored_to_a_new_cluster: [
         WRITE,
         Shell("quorate backup /backup/shop"),
+        ON_FIRST_MACHINE,
         Block("Restore", 0),
         Block("Restore", 1),
-        Members(&[1, 2, 3]),
+        Voters(3),
         READ,
-        Shell("for n in 2 3; do ssh root@10.0.0.$n systemctl stop quorate@n$n; done"),
+        Shell("for n in 2 3; do ssh root@10.0.0.$n systemctl stop quorate@node; done"),
         Shell("if quorate backup /backup/survivor --within 3s; then false; fi"),
         Shell("quorate backup /backup/survivor --local"),
     ],
@@ -120,7 +143,7 @@ scenarios! {
 fn every_block_belongs_to_a_scenario() {
     let covered = SCENARIOS.iter().copied().flatten().filter_map(|step| match *step {
         Block(heading, index) | Dev(heading, index) => Some((heading, index)),
-        Shell(_) | Members(_) => None,
+        Shell(_) | Members(_) | Voters(_) => None,
     });
     assert_eq!(covered.collect::<BTreeSet<_>>(), blocks().into_keys().collect());
 }
@@ -175,11 +198,12 @@ struct Workstation {
 
 impl Workstation {
     fn new() -> Self {
-        let place = TestDir::new();
-        for host in 1..=HOSTS {
+        let (place, addresses) = (TestDir::new(), free_addresses(HOSTS));
+        for (host, address) in (1..).zip(&addresses) {
             for directory in ["state", "backups"] {
                 fs::create_dir_all(place.path(&format!("host{host}/{directory}"))).unwrap();
             }
+            place.write(&format!("host{host}/address"), address);
         }
         // The ASCII range is enough; the tests of `import` use the whole file.
         let unicode = fs::read_to_string(UNICODE).unwrap();
@@ -190,7 +214,7 @@ impl Workstation {
         let mut reaper = Command::new("sh");
         reaper.args(["-c", "read -r _; kill -s KILL -- -$$"]).stdin(Stdio::piped());
         let reaper = reaper.process_group(0).spawn().unwrap();
-        Self { place, addresses: free_addresses(HOSTS), reaper }
+        Self { place, addresses, reaper }
     }
 
     fn follow(&self, steps: &[Step]) {
@@ -203,6 +227,7 @@ impl Workstation {
                 Dev(heading, index) => dev = Some(self.start_dev(blocks[&(heading, index)])),
                 Shell(script) => self.run(script),
                 Members(members) => self.await_members(members),
+                Voters(count) => Observer::new(&self.place.path(CLIENT)).voters(count),
             }
             self.extend_connect_timeouts();
         }
@@ -250,11 +275,11 @@ impl Workstation {
     /// Gives the clients enough time for their first contact on an overloaded machine.
     fn extend_connect_timeouts(&self) {
         for client in [CLIENT, DEV_CLIENT] {
-            let patient = format!("connect_within = \"{PATIENCE:?}\"\n[client.nodes]\n");
+            let patient = format!("[client]\nconnect_within = \"{PATIENCE:?}\"\n");
             if let Ok(config) = fs::read_to_string(self.place.path(client))
                 && !config.contains(&patient)
             {
-                self.place.write(client, config.replace("[client.nodes]\n", &patient));
+                self.place.write(client, config.replace("[client]\n", &patient));
             }
         }
     }

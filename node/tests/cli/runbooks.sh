@@ -47,6 +47,8 @@ start_unit() {
     (
         exec >>journal 2>&1
         set +ex
+        # All machines share the loopback interface, so each needs its own port.
+        [ -e "state/$unit/secret.key" ] && export QUORATE_CLUSTER_LISTEN="$(cat address)"
         "$BINARY" serve --config "state/$unit/node.toml" &
         echo $! >"$unit.pid"
         echo >"$unit.started"

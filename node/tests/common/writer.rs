@@ -80,6 +80,24 @@ impl Observer {
         })
     }
 
+    /// Waits until `count` nodes answer, and each is ready, and has exactly these as the members of
+    /// all groups, and as voters.
+    #[track_caller]
+    pub(crate) fn voters(&self, count: usize) {
+        self.wait_for("the expected voters", |told| {
+            let agrees = |status: &Status| {
+                status.health == Health::Ready
+                    && status.groups.iter().all(|group| {
+                        let votes = |it: &Status| group.members.contains(&it.node);
+                        group.members.len() == count
+                            && group.learners.is_empty()
+                            && told.iter().all(votes)
+                    })
+            };
+            (told.len() == count && told.iter().all(agrees)).then_some(())
+        });
+    }
+
     /// Waits until `nodes` nodes have applied the same index, and compares their history hashes.
     #[track_caller]
     pub(crate) fn same_history(&self, nodes: usize) {

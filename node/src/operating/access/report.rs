@@ -19,17 +19,19 @@ pub(super) fn json(policy: &Policy, differing: &[usize]) -> Value {
         })
     });
     let keys = policy.keys().map(|(name, key)| json!({ "principal": name, "public_key": key }));
+    let revoked = policy.revoked_keys().map(|(id, name)| json!({ "key_id": id, "name": name }));
     json!({
         "version": policy.version(),
         "enforced": policy.is_enforced(),
         "rules": Value::from_iter(rules),
         "limits": Value::from_iter(limits),
         "keys": Value::from_iter(keys),
+        "revoked": Value::from_iter(revoked),
         "differing_groups": differing,
     })
 }
 
-/// Returns the summary, and a line for each rule, limit and key.
+/// Returns the summary, and a line for each rule, limit, key and revocation.
 pub(super) fn text(policy: &Policy) -> String {
     let mut rows = Vec::new();
     for rule in policy.rules() {
@@ -48,6 +50,7 @@ pub(super) fn text(policy: &Policy) -> String {
         rows.iter().map(|[kind, a, b, c]| format!("{kind:5}  {a:first$}  {b:second$}  {c}")),
     );
     lines.extend(policy.keys().map(|(name, key)| format!("key    {name:first$}  {key}")));
+    lines.extend(policy.revoked_keys().map(|(id, name)| format!("revoked  {id}  {name}")));
     lines.join("\n")
 }
 

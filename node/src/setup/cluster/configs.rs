@@ -61,6 +61,32 @@ pub(super) fn node_toml(cluster: &Cluster, at: &NodeAt) -> String {
     text
 }
 
+/// The configuration that all nodes with a secret share.
+pub(super) fn shared_toml(cluster: &Cluster) -> String {
+    let mut text = format!(
+        "# Any node of cluster {}. Always start it with `{program} serve --config {NODE_FILE}`.\n\
+         # Paths are relative to this file. \
+         All keys: docs/config.md, or `{program} config explain`.\n\n\
+         [node]\n\
+         data_dir = \"data\"\n\n\
+         [cluster]\n\
+         secret_file = \"secret.key\"\n\n\
+         [shard]\n\
+         groups = {}\n{}\n\
+         [transport]\n\
+         kind = \"{}\"\n",
+        cluster.id,
+        cluster.groups,
+        cluster.added_groups_line(),
+        cluster.transport,
+        program = program::name(),
+    );
+    if !cluster.http_hosts.is_empty() {
+        text += &format!("\n[http]\n{}", cluster.http_hosts_line("allowed_hosts"));
+    }
+    text
+}
+
 /// Returns the driver's table for the configuration of a node.
 fn driver_toml(cluster: &Cluster) -> String {
     match &*cluster.driver {
@@ -87,12 +113,15 @@ pub(super) fn client_toml(cluster: &Cluster, name: &str) -> String {
          certificate_file = \"client.pem\"\n\
          key_file         = \"client.key\"\n\
          groups           = {}\n\
-         {genesis}{}\n\
-         [client.nodes]\n",
+         {genesis}{}",
         cluster.id,
         cluster.groups,
         cluster.transport_line()
     );
+    if cluster.has_secret {
+        return format!("{text}seeds            = {:?}\n", cluster.addresses());
+    }
+    text += "\n[client.nodes]\n";
     write_nodes(cluster, &mut text);
     text
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::time::SystemTime;
 
 use quorate::{ClusterId, Config, SessionId, builtin};
 
@@ -33,10 +34,11 @@ pub(crate) fn describe(
         added_groups: 0,
         nodes: BTreeMap::new(),
         http_hosts: Vec::new(),
-        transport: crate::cli::QUIC.into(),
+        transport: crate::setup::arguments::QUIC.into(),
         from: None,
         needs_switch: false,
         founding: None,
+        has_secret: false,
     };
     for node in nodes {
         cluster.add(node)?;
@@ -85,10 +87,11 @@ pub(crate) fn describe_grown(
         added_groups: dir_info.added_groups,
         nodes: BTreeMap::new(),
         http_hosts: Vec::new(),
-        transport: crate::cli::QUIC.into(),
+        transport: crate::setup::arguments::QUIC.into(),
         from: Some((dir_info.node, absolute)),
         needs_switch: dir_info.driver != driver,
         founding: None,
+        has_secret: false,
     };
     for node in nodes {
         cluster.add(node)?;
@@ -120,7 +123,7 @@ fn checked(cluster: Cluster, nodes: &[NodeAt]) -> Result<Cluster, Failure> {
     Ok(cluster)
 }
 
-/// Creates the cluster directory with all its files.
+/// Creates the cluster directory with all its files. `found_until` is for its secret, if any.
 ///
 /// # Errors
 ///
@@ -130,6 +133,7 @@ pub(crate) fn create(
     directory: &Path,
     clients: &[String],
     days: u32,
+    found_until: Option<SystemTime>,
 ) -> Result<(), Failure> {
     if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Failure::usage(format!(
@@ -144,7 +148,10 @@ pub(crate) fn create(
         if let Some(founding) = &cluster.founding {
             founding.write_genesis(directory)?;
         }
-        for (node, address) in &cluster.nodes {
+        if cluster.has_secret {
+            issuer.new_secret(directory, found_until)?;
+        }
+        for (node, address) in cluster.nodes.iter().filter(|_| !cluster.has_secret) {
             let node = NodeAt { node: *node, address: address.clone() };
             issuer.node(&directory.join(node.node.to_string()), &node, days)?;
         }

@@ -5,10 +5,10 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use quorate::tls::{Authority, CertificateInfo, Issued, Subject, Validity};
+use quorate::tls::{Authority, CertificateInfo, ClusterSecret, Issued, Subject, Validity};
 
-use super::configs::{client_toml, node_toml};
-use super::{AUTHORITY_FILE, Cluster, replace};
+use super::configs::{NODE_FILE, client_toml, node_toml, shared_toml};
+use super::{AUTHORITY_FILE, Cluster, RETIRED_FILE, SECRET_FILE, SHARED_DIRECTORY, replace};
 use crate::exit::Failure;
 use crate::nodes::address::NodeAt;
 use crate::setup::founding;
@@ -21,6 +21,9 @@ const AUTHORITY_DAYS: u32 = 3650;
 /// The key of the authority. Existing clusters rely on this name.
 const AUTHORITY_KEY_FILE: &str = "authority.key";
 
+/// The number of TLS certificates that a PEM file may have.
+const RETIRED_MAX: usize = 8;
+
 /// Keeps the private keys in a directory out of git, also the `.old` and `.next` ones.
 const GIT_IGNORE: &str = "# Private keys.\n*.key\n*.key.*\n";
 
@@ -28,6 +31,8 @@ const GIT_IGNORE: &str = "# Private keys.\n*.key\n*.key.*\n";
 #[derive(Debug)]
 pub(crate) struct Issuer<'a> {
     authority: Authority,
+    /// The authority that was replaced, until it is revoked.
+    previous: Option<Authority>,
     cluster: &'a Cluster,
     /// When the authority expires; `None` for a new authority.
     until: Option<SystemTime>,
@@ -40,7 +45,7 @@ impl<'a> Issuer<'a> {
             .map_err(Failure::service)?;
         let [certificate, key] = authority_files(directory);
         authority.save(&certificate, &key).map_err(Failure::usage)?;
-        Ok(Self { authority, cluster, until: None })
+        Ok(Self { authority, previous: None, cluster, until: None })
     }
 
     /// Loads the certificate authority from the cluster directory.
@@ -53,7 +58,100 @@ impl<'a> Issuer<'a> {
         let authority = Authority::load(&certificate, &key).map_err(Failure::usage)?;
         let info = CertificateInfo::read(&certificate).map_err(Failure::usage)?;
         let until = info.iter().map(|info| info.not_after).max();
-        Ok(Self { authority, cluster, until })
+        let [certificate, key] = previous_files(directory);
+        let previous = key.exists().then(|| Authority::load(&certificate, &key));
+        Ok(Self {
+            authority,
+            previous: previous.transpose().map_err(Failure::usage)?,
+            cluster,
+            until,
+        })
+    }
+
+    /// Replaces the authority in the cluster directory. The old one stays, as the previous one.
+    ///
+    /// # Errors
+    ///
+    /// The last rotation is unfinished, or a file cannot be written.
+    pub(crate) fn rotate(self, directory: &Path) -> Result<Self, Failure> {
+        if self.previous.is_some() {
+            return Err(Failure::usage(format!(
+                "the last rotation is unfinished; end it with `quorate certs revoke --retired \
+                 --authority {}`",
+                directory.display()
+            )));
+        }
+        let today = humantime::format_rfc3339(SystemTime::now()).to_string();
+        let name = format!("{} {}", self.cluster.id, &today[..10]);
+        let next =
+            Authority::create(&name, Validity::days(AUTHORITY_DAYS)).map_err(Failure::service)?;
+        retire(directory, self.authority.certificate_pem())?;
+        let ([certificate, key], [old_certificate, old_key]) =
+            (authority_files(directory), previous_files(directory));
+        replace(&old_certificate, self.authority.certificate_pem())?;
+        replace_secret(&old_key, self.authority.key_pem().expose())?;
+        replace_secret(&key, next.key_pem().expose())?;
+        replace(&certificate, next.certificate_pem())?;
+        Self::load(self.cluster, directory)
+    }
+
+    /// Removes the previous authority and the list of what was retired, once that is revoked.
+    pub(crate) fn forget_retired(directory: &Path) -> Result<(), Failure> {
+        let [certificate, key] = previous_files(directory);
+        let files = [key, certificate, directory.join(RETIRED_FILE)];
+        let mut present = files.iter().filter(|file| file.exists());
+        present.try_for_each(|file| fs::remove_file(file).map_err(|it| Failure::file(file, &it)))
+    }
+
+    /// Writes a new secret into the cluster directory, and retires the old one.
+    pub(crate) fn new_secret(
+        &self,
+        directory: &Path,
+        found_until: Option<SystemTime>,
+    ) -> Result<(), Failure> {
+        let (file, mut secret) = (directory.join(SECRET_FILE), self.generate_secret()?);
+        let shared = directory.join(SHARED_DIRECTORY);
+        if !shared.exists() {
+            create_atomically(&shared, |it| {
+                replace(&it.join(NODE_FILE), shared_toml(self.cluster))
+            })?;
+        } else if file.exists() {
+            let old = ClusterSecret::read(&file).map_err(Failure::usage)?;
+            // The certificate of the node issuer comes first. It may have expired.
+            certificates(old.expose()).take(1).try_for_each(|issuer| retire(directory, issuer))?;
+        }
+        if let Some(until) = found_until {
+            secret = secret.permit_founding(until);
+        }
+        replace_secret(&file, secret.text().expose())
+    }
+
+    fn generate_secret(&self) -> Result<ClusterSecret, Failure> {
+        let authorities: Vec<_> = [&self.authority].into_iter().chain(&self.previous).collect();
+        let secret =
+            ClusterSecret::generate(self.cluster.id, &authorities, &self.cluster.addresses());
+        secret.map_err(Failure::usage)
+    }
+
+    /// Returns the authorities that a holder should trust. Nodes also serve the clients of the
+    /// previous one.
+    fn trusted_by(&self, kind: &str) -> String {
+        let previous = self.previous.iter().filter(|_| kind == "node");
+        [&self.authority].into_iter().chain(previous).map(Authority::certificate_pem).collect()
+    }
+
+    /// Renews the node or client in `directory`, and replaces the authorities that it trusts.
+    /// Returns `false` if the directory has neither.
+    pub(crate) fn take_over(&self, directory: &Path, days: u32) -> Result<bool, Failure> {
+        let has = |kind: &&str| directory.join(format!("{kind}.pem")).exists();
+        let Some(kind) = ["node", "client"].into_iter().find(has) else { return Ok(false) };
+        let old = CertificateInfo::read(&directory.join(format!("{kind}.pem")));
+        let subject = old.map_err(Failure::usage)?.swap_remove(0).subject;
+        let Some(subject) = subject.filter(|it| it.cluster() == self.cluster.id) else {
+            return Ok(false);
+        };
+        replace(&directory.join(AUTHORITY_FILE), self.trusted_by(kind))?;
+        self.renew(directory, &subject, days).map(|()| true)
     }
 
     /// Makes the directory of a node.
@@ -145,7 +243,14 @@ impl<'a> Issuer<'a> {
         // Peers refuse a TLS certificate once its authority has expired.
         validity.not_after = self.until.map_or(validity.not_after, |at| validity.not_after.min(at));
         let hosts = self.hosts_of(subject);
-        self.authority.issue_for_hosts(subject, &hosts, validity).map_err(Failure::service)
+        let issued = match (subject, &self.previous) {
+            // Through a node issuer that both authorities sign, the holders of either accept it.
+            (Subject::Node { node, .. }, Some(_)) => {
+                self.generate_secret()?.issue(*node, &hosts, validity)
+            }
+            _ => self.authority.issue_for_hosts(subject, &hosts, validity),
+        };
+        issued.map_err(Failure::service)
     }
 
     /// Returns the hosts under which HTTP clients reach a node, directly, through a tunnel or
@@ -171,7 +276,7 @@ impl<'a> Issuer<'a> {
             more(directory)?;
             let at = |ending: &str| directory.join(format!("{kind}.{ending}"));
             issued.save(&at("pem"), &at("key")).map_err(Failure::usage)?;
-            replace(&directory.join(AUTHORITY_FILE), self.authority.certificate_pem())?;
+            replace(&directory.join(AUTHORITY_FILE), self.trusted_by(kind))?;
             replace(&at("toml"), config)
         })
     }
@@ -186,6 +291,34 @@ fn certificates(pem: &str) -> impl Iterator<Item = &str> {
 /// Returns the paths of the authority's TLS certificate and key.
 fn authority_files(directory: &Path) -> [PathBuf; 2] {
     [AUTHORITY_FILE, AUTHORITY_KEY_FILE].map(|file| directory.join(file))
+}
+
+/// Like [`authority_files`], for the previous authority.
+fn previous_files(directory: &Path) -> [PathBuf; 2] {
+    authority_files(directory).map(|file| file.with_added_extension("retired"))
+}
+
+/// Adds a TLS certificate to those that `certs revoke --retired` revokes.
+fn retire(directory: &Path, certificate: &str) -> Result<(), Failure> {
+    let file = directory.join(RETIRED_FILE);
+    let retired = match fs::read_to_string(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        read => read.map_err(|error| Failure::file(&file, &error))?,
+    };
+    if certificates(&retired).count() >= RETIRED_MAX {
+        return Err(Failure::usage(format!(
+            "{} is full; run `quorate certs revoke --retired` first",
+            file.display()
+        )));
+    }
+    replace(&file, format!("{retired}{}\n", certificate.trim_end()))
+}
+
+fn replace_secret(path: &Path, text: &str) -> Result<(), Failure> {
+    let output = OutputFile::create(path, Access::Secret);
+    let written =
+        output.and_then(|it| it.file().write_all(text.as_bytes()).and_then(|()| it.commit()));
+    written.map_err(|error| Failure::file(path, &error))
 }
 
 /// Writes `.gitignore`, unless the operator has one in the directory.

@@ -1,0 +1,160 @@
+//! The options of the commands that create clusters, secrets and TLS certificates.
+
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use quorate::NodeId;
+use quorate::certificate::{FaultModel, Scheme};
+
+use crate::nodes::address::{Address, NodeAt, host_name};
+
+/// The default transport.
+pub(crate) const QUIC: &str = "quic";
+
+#[derive(Debug, Args)]
+pub(crate) struct InitClusterArgs {
+    /// Driver raft: the first nodes of a cluster that forms and heals itself; all share one secret
+    #[arg(
+        long,
+        required_unless_present = "nodes",
+        value_delimiter = ',',
+        value_name = "HOST:PORT,.."
+    )]
+    pub(crate) founders: Vec<Address>,
+    /// The id and the address of each node of a cluster without a secret; each gets a directory
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_name = "n1=HOST:PORT,..",
+        conflicts_with = "founders"
+    )]
+    pub(crate) nodes: Vec<NodeAt>,
+    /// With --founders: how long they may found the cluster
+    #[arg(long, value_name = "TIME", default_value = "1day", conflicts_with_all = ["nodes", "from"])]
+    #[arg(value_parser = humantime::parse_duration)]
+    pub(crate) found_within: Duration,
+    /// The directory to create; if it exists, it must be empty
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: PathBuf,
+    /// Grow the cluster from the data of a single node, which must be in --nodes, or the first of
+    /// --founders; the others join it
+    #[arg(long, value_name = "DATA_DIR")]
+    pub(crate) from: Option<PathBuf>,
+    /// Validity of the TLS certificates of nodes and clients
+    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
+    pub(crate) validity_days: u32,
+    /// Driver quorum: the faults to tolerate, byzantine or crash [default: byzantine]
+    #[arg(long, value_name = "WORD")]
+    pub(crate) fault_model: Option<FaultModel>,
+    /// Driver quorum: signature scheme, ed25519, ml-dsa-65 or hybrid [default: ed25519]
+    #[arg(long, value_name = "WORD")]
+    pub(crate) scheme: Option<Scheme>,
+    /// Driver quorum: clients must sign their calls, so that no validator can forge or alter one
+    #[arg(long)]
+    pub(crate) signed_frames: bool,
+    /// Driver quorum: rotate even a healthy proposer after this many heights [default: 1000]
+    #[arg(long, value_name = "HEIGHTS")]
+    pub(crate) rotate_every: Option<NonZeroU64>,
+    /// How nodes and clients connect
+    #[arg(long, value_name = "WORD", default_value = QUIC, value_parser = [QUIC, "tcp"])]
+    pub(crate) transport: String,
+    /// Names of the clients; each gets its own directory
+    #[arg(long, value_delimiter = ',', value_name = "NAME,..", default_value = "client")]
+    pub(crate) clients: Vec<String>,
+    /// Further names under which HTTP clients reach every node, such as that of a load balancer
+    #[arg(long, value_delimiter = ',', value_name = "HOST,..", value_parser = host_name)]
+    pub(crate) http_hosts: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InitNodeArgs {
+    /// An id that the cluster has never used, and the address at which peers reach the node
+    #[arg(value_name = "n4=HOST:PORT")]
+    pub(crate) node: NodeAt,
+    /// The output directory of init-cluster, which holds the certificate authority
+    #[arg(long, value_name = "DIR")]
+    pub(crate) authority: PathBuf,
+    /// Validity of the node's TLS certificate
+    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
+    pub(crate) validity_days: u32,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum CertsCommand {
+    /// Print subject, issuer and validity of the TLS certificates of --connect or --config
+    Show {
+        /// PEM files to show instead of the configured ones
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
+    },
+    /// Replace the TLS certificate and key of a node or client
+    Renew(RenewArgs),
+    /// Make a new secret for the nodes, or the first one of an existing cluster
+    NewSecret(AuthorityArgs),
+    /// Replace the authority, the secret and all TLS certificates; the old ones stay valid
+    Rotate(RotateArgs),
+    /// Revoke a TLS certificate or a secret for good, and end its connections on all nodes
+    Revoke(RevokeArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AuthorityArgs {
+    /// The output directory of init-cluster, which holds the certificate authority
+    #[arg(long, value_name = "DIR")]
+    pub(crate) authority: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RotateArgs {
+    #[command(flatten)]
+    pub(crate) of: AuthorityArgs,
+    /// Validity of the new TLS certificates of nodes and clients
+    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
+    pub(crate) validity_days: u32,
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("what").required(true))]
+pub(crate) struct RevokeArgs {
+    /// A PEM file, whose first certificate is revoked
+    #[arg(value_name = "FILE", group = "what")]
+    pub(crate) file: Option<PathBuf>,
+    /// Remove this node, and revoke its certificate; if it had the secret, make a new one
+    #[arg(long, value_name = "n2", group = "what", requires = "authority")]
+    pub(crate) node: Option<NodeId>,
+    /// Revoke the secrets and authorities that `certs new-secret` and `certs rotate` have replaced
+    #[arg(long, group = "what", requires = "authority")]
+    pub(crate) retired: bool,
+    /// The output directory of init-cluster, which holds the certificate authority
+    #[arg(long, value_name = "DIR")]
+    pub(crate) authority: Option<PathBuf>,
+    /// Do not wait until no member depends on it; such members are cut off
+    #[arg(long)]
+    pub(crate) force: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RenewArgs {
+    /// The output directory of init-cluster, which holds the certificate authority
+    #[arg(long, value_name = "DIR")]
+    pub(crate) authority: PathBuf,
+    /// The node
+    #[arg(long, value_name = "n2", required_unless_present = "client")]
+    pub(crate) node: Option<NodeId>,
+    /// The client; a new client gets a new directory
+    #[arg(long, value_name = "NAME", conflicts_with = "node")]
+    pub(crate) client: Option<String>,
+    /// The directory with the old certificate [default: the node's or client's under --authority]
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: Option<PathBuf>,
+    /// Validity of the new TLS certificate
+    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
+    pub(crate) validity_days: u32,
+}
+
+/// Limits the validity to that of a new certificate authority.
+fn validity_days() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(1..=3650)
+}
