@@ -1,5 +1,5 @@
-# A Raft cluster of three nodes. Pod quorate-N runs node nN. docs/deploy.md shows how to create the
-# Secret `quorate` from the output of `quorate init-cluster`.
+# A Raft cluster that forms and heals itself. It needs the Secret `quorate`, with the files of
+# `quorate init-cluster --founders`: see docs/deploy.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -16,6 +16,9 @@ spec:
     - name: quic
       port: 7410
       protocol: UDP
+    - name: tcp
+      port: 7410
+      protocol: TCP
     - name: https
       port: 7480
       protocol: TCP
@@ -86,13 +89,17 @@ spec:
           image: quorate:local
           args:
             - serve
-            - --config=/etc/quorate/n$(NODE)/node.toml
+            - --config=/etc/quorate/node.toml
             - --data-dir=/var/lib/quorate/data
+            # The name outlives the pod's volume and its IP address.
+            - --advertise=$(POD).quorate.$(NAMESPACE).svc:7410
           env:
-            - name: NODE
+            - name: POD
               valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+                fieldRef: { fieldPath: metadata.name }
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: { fieldPath: metadata.namespace }
             - name: QUORATE_HTTP_LISTEN
               value: 0.0.0.0:7480
           # The credentials of S3, and other variables.
@@ -102,10 +109,13 @@ spec:
             - name: quic
               containerPort: 7410
               protocol: UDP
+            - name: tcp
+              containerPort: 7410
+              protocol: TCP
             - name: https
               containerPort: 7480
               protocol: TCP
-          # Restoring a large checkpoint may take up to an hour.
+          # Waiting for the founders, or restoring a large checkpoint, may take up to an hour.
           startupProbe:
             httpGet: { path: /healthz, port: https, scheme: HTTPS }
             periodSeconds: 2
@@ -140,19 +150,6 @@ spec:
             secretName: quorate
             # 0440: the node refuses a key that all users can read.
             defaultMode: 288
-            items:
-              - { key: authority.pem, path: n1/authority.pem }
-              - { key: n1.toml, path: n1/node.toml }
-              - { key: n1.pem, path: n1/node.pem }
-              - { key: n1.key, path: n1/node.key }
-              - { key: authority.pem, path: n2/authority.pem }
-              - { key: n2.toml, path: n2/node.toml }
-              - { key: n2.pem, path: n2/node.pem }
-              - { key: n2.key, path: n2/node.key }
-              - { key: authority.pem, path: n3/authority.pem }
-              - { key: n3.toml, path: n3/node.toml }
-              - { key: n3.pem, path: n3/node.pem }
-              - { key: n3.key, path: n3/node.key }
   volumeClaimTemplates:
     - metadata:
         name: data

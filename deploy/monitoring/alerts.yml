@@ -69,8 +69,19 @@ groups:
           summary: "A version or a command of a type is not active in {{ $labels.job }}."
           description: "The status page names the members that it waits for. Finish the upgrade."
 
+      - alert: QuorateJoinFailing
+        expr: max by (job) (quorate_problem{kind="join_failing"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A new node of {{ $labels.job }} does not get its role."
+          description: "The status pages of the leader and of that node name the reason."
+
       - alert: QuorateReloadFailed
-        expr: quorate_problem{kind=~"certificate_reload_failed|http_reload_failed"} == 1
+        expr: |
+          quorate_problem{
+            kind=~"certificate_reload_failed|http_reload_failed|revocation_not_stored"
+          } == 1
         for: 5m
         labels: { severity: warning }
         annotations:

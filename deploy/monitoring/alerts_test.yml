@@ -240,6 +240,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateTypeNotActive"}', value: 1 }
 
+  - name: a node that cannot join
+    interval: 1m
+    input_series:
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="join_failing"}'
+        values: 1x120
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2h
+        exp_samples:
+          - { labels: '{alertname="QuorateJoinFailing"}', value: 1 }
+
   - name: a full disk
     interval: 1m
     input_series:

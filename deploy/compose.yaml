@@ -1,0 +1,26 @@
+# A Raft cluster of three nodes on one machine. docs/deploy.md shows how to make its secret.
+name: quorate
+
+x-node: &node
+  image: quorate:local
+  build: { context: .., dockerfile: deploy/Containerfile }
+  command: [serve, --data-dir, /var/lib/quorate/data]
+  environment:
+    QUORATE_SECRET: ${QUORATE_SECRET:?set it to the text of cluster/node/secret.key}
+  restart: unless-stopped
+
+services:
+  one:
+    <<: *node
+    volumes: ["one:/var/lib/quorate"]
+  two:
+    <<: *node
+    volumes: ["two:/var/lib/quorate"]
+  three:
+    <<: *node
+    volumes: ["three:/var/lib/quorate"]
+
+volumes:
+  one:
+  two:
+  three:
