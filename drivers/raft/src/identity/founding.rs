@@ -234,7 +234,7 @@ impl NonMember {
         if self.waits_to_be_added {
             return format!(
                 "{node} is not a member of the group; it waits to be added: `quorate member add \
-                 {node}=HOST:PORT`",
+                 {node}=HOST:PORT` (with a secret, the leader adds it)",
                 node = self.local.node
             );
         }
