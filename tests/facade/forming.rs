@@ -36,6 +36,21 @@ async fn founder_waits_for_the_others_and_a_node_joins_the_one_that_was_reopened
     let error = Node::open(impatient).await.unwrap_err();
     assert!(matches!(error, NodeError::NotReady { .. }), "{error}");
 
+    // A cancelled wait leaves no directory, and releases the port.
+    let other_founder = tokio::net::UdpSocket::bind(&addresses[1]).await.unwrap();
+    tokio::select! {
+        opened = Node::open(config(2, 0)) => panic!("{:?}", opened.map(drop)),
+        asked = other_founder.peek_sender() => assert_eq!(asked.unwrap().to_string(), addresses[0]),
+    }
+    drop(other_founder);
+    let released = async {
+        while UdpSocket::bind(&addresses[0]).is_err() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), released).await.unwrap();
+    assert!(!dir.path().join("0").exists());
+
     let shard = ShardKey::new("a", "b").unwrap();
     let first = Node::open(config(1, 0)).await.unwrap();
     first.kv().put(&shard, b"k", b"v", PutOptions::default()).await.unwrap();

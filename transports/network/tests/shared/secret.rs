@@ -106,7 +106,8 @@ async fn old_and_new_keys_work_together_until_the_old_ones_are_revoked() {
     one.revoke([key_id(old.text().expose())]);
     refused(&one, "the secret that made n2's certificate is revoked").await;
     one.revoke([key_id(cluster.authority.certificate_pem())]);
-    assert!(link.closed().await.contains("which is revoked"));
+    let reason = tokio::time::timeout(TIMEOUT, link.closed()).await.unwrap();
+    assert!(reason.contains("which is revoked"), "{reason}");
     one.reload_identity(new.identity(one.local_id(), &[], Validity::days(1)).unwrap()).unwrap();
     assert!(client.connect(&at).await.is_err());
     assert!(!kept.is_closed());
