@@ -1,9 +1,8 @@
 //! Runs the rules of [`quorate_driver_raft::forming`] on a node that has the cluster's secret.
 //!
 //! ```text
-//!   empty directory --enrol--> id --+--> transport --> driver --+--> Tender: introductions,
-//!   changes directory with data ------------'                           '--> Renewer: TLS
-//!   certificate
+//!   empty directory --enrol--> id --+--> transport --> driver --+--> Tender: introductions
+//!   directory with data ------------'                           '--> Renewer: TLS certificate
 //! ```
 
 mod enrol;
