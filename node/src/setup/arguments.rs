@@ -32,8 +32,8 @@ pub(crate) struct InitClusterArgs {
     )]
     pub(crate) nodes: Vec<NodeAt>,
     /// With --founders: how long they may found the cluster
-    #[arg(long, value_name = "TIME", default_value = "1day", conflicts_with_all = ["nodes", "from"])]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "1day")]
+    #[arg(conflicts_with_all = ["nodes", "from"], value_parser = humantime::parse_duration)]
     pub(crate) found_within: Duration,
     /// The directory to create; if it exists, it must be empty
     #[arg(long, value_name = "DIR")]
