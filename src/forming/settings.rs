@@ -5,7 +5,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_driver_raft::forming::{Introduction, Wish};
+use quorate_driver_raft::forming::{Introduction, RequestedRole};
 use quorate_replicator::{NodeId, Transport, join_unordered};
 use quorate_transport_network::{
     ClusterSecret, CredentialError, Identity, NetworkConfig, NetworkError, Secret, Validity,
@@ -61,15 +61,15 @@ impl Settings {
                     SocketAddr::new(ip, port.parse().expect("the address was checked"));
             }
         }
-        let wish = match cluster.role {
-            ClusterRole::Voter => Wish::Voter,
-            ClusterRole::Learner => Wish::Learner,
-            ClusterRole::Spare => Wish::Spare(cluster.replace_after),
+        let role = match cluster.role {
+            ClusterRole::Voter => RequestedRole::Voter,
+            ClusterRole::Learner => RequestedRole::Learner,
+            ClusterRole::Spare => RequestedRole::Spare(cluster.replace_after),
         };
         let groups = (config.shard.groups, config.shard.added_groups);
         let process = quorate_replicator::SessionId::random().map_err(NodeError::Random)?.bytes();
         let process = u64::from_le_bytes(*process.first_chunk().expect("an id has 16 bytes"));
-        let own = Introduction { process, wish, groups, ..Introduction::default() };
+        let own = Introduction { process, role, groups, ..Introduction::default() };
         let hosts = config.http.allowed_hosts.clone();
         Ok(Self { cluster, secret, network, hosts, own, kind })
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, Wish};
+use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, RequestedRole};
 use quorate_replicator::{Bytes, GroupStatus, NodeId, PeerState, Replicator};
 use quorate_transport_network::Introductions;
 use tokio::time::{Instant, sleep};
@@ -189,7 +189,7 @@ impl Tender {
 
     /// Returns whether the node has its role and a leader, and reaches all members.
     fn is_settled(&self, Observed { groups, connected, .. }: &Observed) -> bool {
-        let may_learn = self.settings.own.wish != Wish::Voter;
+        let may_learn = self.settings.own.role != RequestedRole::Voter;
         groups.iter().all(|group| {
             let mut members = group.members.iter().chain(&group.learners);
             let has_role = group.members.contains(&self.node)

@@ -18,5 +18,5 @@ mod newcomer;
 
 pub use addresses::AddressBook;
 pub use healer::Healer;
-pub use introduction::{Introduction, Wish};
+pub use introduction::{Introduction, RequestedRole};
 pub use newcomer::{Enrolment, Newcomer, founder_ids};

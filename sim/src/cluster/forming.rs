@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, Newcomer, Wish};
+use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, Newcomer, RequestedRole};
 use quorate_engine::engine::Admin;
 use quorate_replicator::{MemberChange, NodeId};
 use quorate_storage::DataDir;
@@ -89,8 +89,8 @@ impl Cluster<'_> {
         let (site, machine) =
             (&mut forming.sites[machine_index], &mut self.machines[machine_index]);
         let node = machine.is_up().then_some(machine.id);
-        let (process, wish, incarnation) = (self.rng.u64(..), site.wish, machine.incarnation);
-        let own = Introduction { process, node, wish, groups: (1, 0), ..Introduction::default() };
+        let (process, role, incarnation) = (self.rng.u64(..), site.role, machine.incarnation);
+        let own = Introduction { process, node, role, groups: (1, 0), ..Introduction::default() };
         let founders = (0..self.swarm.founders).map(address).collect();
         let newcomer = node.is_none().then(|| Newcomer::new(own.clone(), founders));
         if let Some(node) = node {
@@ -274,7 +274,7 @@ impl Cluster<'_> {
         let (voters, learners) = self.view();
         for (index, (machine, site)) in self.machines.iter().zip(&forming.sites).enumerate() {
             let id = &machine.id;
-            let may_learn = site.wish != Wish::Voter && learners.contains(id);
+            let may_learn = site.role != RequestedRole::Voter && learners.contains(id);
             let has_role = voters.contains(id) || may_learn || forming.given_up.contains(id);
             if machine.wiped || !machine.is_up() || !has_role {
                 return Err(format!(

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, Newcomer, Wish};
+use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, Newcomer, RequestedRole};
 use quorate_replicator::NodeId;
 
 use super::swarm::{Kind, Swarm};
@@ -22,7 +22,7 @@ pub(super) struct Forming {
 /// One machine.
 #[derive(Debug)]
 pub(super) struct Site {
-    pub(super) wish: Wish,
+    pub(super) role: RequestedRole,
     /// Lost with the disk.
     pub(super) book: AddressBook,
     /// Whether the next start follows an enrolment.
@@ -54,11 +54,14 @@ impl Forming {
         let wipes = 1 + swarm.kinds.len() / 6;
         swarm.kinds.extend(std::iter::repeat_n(Kind::Wipe, wipes));
         swarm.kinds.push(Kind::Absence);
-        let spare = Wish::Spare(swarm.timeout * 3);
+        let spare = RequestedRole::Spare(swarm.timeout * 3);
         let site = |index| Site {
-            wish: match index < swarm.founders {
-                true => Wish::Voter,
-                false => [Wish::Voter, Wish::Voter, spare, Wish::Learner][rng.usize(..4)],
+            role: match index < swarm.founders {
+                true => RequestedRole::Voter,
+                false => {
+                    [RequestedRole::Voter, RequestedRole::Voter, spare, RequestedRole::Learner]
+                        [rng.usize(..4)]
+                }
             },
             book: AddressBook::default(),
             is_enrolled: false,

@@ -15,7 +15,7 @@ use quorate_driver_api::Now;
 use quorate_replicator::{GroupStatus, MemberChange, MemberRole, NodeId, Role, planted};
 
 use super::addresses::AddressBook;
-use super::introduction::{Introduction, Wish, members};
+use super::introduction::{Introduction, RequestedRole, members};
 use crate::membership::MEMBERS_MAX;
 
 /// The batches that a learner may lack. The engine waits for the rest before it lets it vote.
@@ -38,7 +38,7 @@ pub struct Healer {
 #[derive(Debug, Default)]
 struct Applicant {
     heard_at: Now,
-    wish: Wish,
+    role: RequestedRole,
     is_waiting: bool,
     address: String,
     /// Applicants take turns, so that one whose change fails delays no other for good.
@@ -63,7 +63,7 @@ impl Healer {
         if let Some(address) = theirs.address().filter(|_| has_room) {
             let applicant = self.applicants.entry(node).or_default();
             (applicant.heard_at, applicant.address) = (now, address.into());
-            (applicant.wish, applicant.is_waiting) = (theirs.wish, theirs.is_waiting);
+            (applicant.role, applicant.is_waiting) = (theirs.role, theirs.is_waiting);
         }
     }
 
@@ -171,17 +171,17 @@ impl View<'_> {
         }
         let lag = first.peers.iter().find(|peer| peer.node == node).and_then(|peer| peer.lag);
         let is_ready = self.connected.contains(&node) && lag.is_some_and(|lag| lag <= LAG_MAX);
-        if !votes_first(node) && (!is_ready || applicant.wish == Wish::Learner) {
+        if !votes_first(node) && (!is_ready || applicant.role == RequestedRole::Learner) {
             return Ok(None);
         }
         let replace = |old| MemberChange::Replace { old, new: node, address: listed };
         let old_self = voters.into_iter().find(|old| !(votes_first(*old) && votes_first(node)));
-        match (old_self, applicant.wish) {
+        match (old_self, applicant.role) {
             (Some(old), _) if self.is_silent(old) => Ok(Some(replace(old))),
             (Some(old), _) => Err(format!(
                 "{old} has the same address, {address}, and is replaced only if it stays silent"
             )),
-            (None, Wish::Spare(after)) if !votes_first(node) => {
+            (None, RequestedRole::Spare(after)) if !votes_first(node) => {
                 let is_lost = |it: &NodeId| self.is_silent(*it) && self.silent_for(*it) >= after;
                 Ok(first.members.iter().copied().find(is_lost).map(replace))
             }
@@ -214,7 +214,7 @@ mod tests {
 
     impl Leader {
         /// Each group has its voters and its learners.
-        fn new(groups: &[(&[u64], &[u64])], address: &str, wish: Wish) -> Self {
+        fn new(groups: &[(&[u64], &[u64])], address: &str, role: RequestedRole) -> Self {
             let group = |(voters, learners): &(&[u64], &[u64])| {
                 let mut group = GroupStatus::new(GroupId::new(0), Role::Leader);
                 group.members = voters.iter().copied().map(node).collect();
@@ -224,7 +224,7 @@ mod tests {
                 group
             };
             let addresses = AddressBook::parse(&format!("n9 1 {address}"));
-            let nine = Introduction { node: Some(node(9)), wish, addresses, ..Default::default() };
+            let nine = Introduction { node: Some(node(9)), role, addresses, ..Default::default() };
             let (healer, groups) =
                 (Healer::new(Duration::from_secs(SILENCE)), groups.iter().map(group).collect());
             Self { healer, now: 0, groups, connected: vec![1, 2, 9], nine }
@@ -247,22 +247,24 @@ mod tests {
 
     #[test]
     fn a_node_is_added_as_a_learner_and_votes_when_it_has_caught_up() {
-        let mut leader = Leader::new(&[(&[1, 2, 3], &[])], "d:1", Wish::Voter);
+        let mut leader = Leader::new(&[(&[1, 2, 3], &[])], "d:1", RequestedRole::Voter);
         assert_eq!(leader.run(99), None, "a removed node does not wait");
         leader.nine.is_waiting = true;
         assert_eq!(leader.run(1).unwrap(), "add n9 as a learner");
-        let mut leader = Leader::new(&[WITH_LEARNER], "d:1", Wish::Voter);
+        let mut leader = Leader::new(&[WITH_LEARNER], "d:1", RequestedRole::Voter);
         leader.groups[0].peers[0].lag = Some(LAG_MAX + 1);
         assert_eq!(leader.run(99), None);
         leader.groups[0].peers[0].lag = Some(LAG_MAX);
         assert_eq!(leader.run(1).unwrap(), "promote n9");
-        assert_eq!(Leader::new(&[WITH_LEARNER], "c:1", Wish::Learner).run(99), None);
+        assert_eq!(Leader::new(&[WITH_LEARNER], "c:1", RequestedRole::Learner).run(99), None);
     }
 
     #[test]
     fn a_member_that_any_node_reaches_is_never_replaced() {
-        for (address, wish) in [("c:1", Wish::Voter), ("d:1", Wish::Spare(Duration::ZERO))] {
-            let mut leader = Leader::new(&[WITH_LEARNER], address, wish);
+        for (address, role) in
+            [("c:1", RequestedRole::Voter), ("d:1", RequestedRole::Spare(Duration::ZERO))]
+        {
+            let mut leader = Leader::new(&[WITH_LEARNER], address, role);
             leader.connected.push(3);
             assert_eq!(leader.run(99), None);
             leader.connected.pop();
@@ -276,7 +278,7 @@ mod tests {
 
     #[test]
     fn a_spare_waits_for_its_time_within_one_term() {
-        let spare = Wish::Spare(Duration::from_secs(60));
+        let spare = RequestedRole::Spare(Duration::from_secs(60));
         let mut leader = Leader::new(&[WITH_LEARNER], "d:1", spare);
         assert_eq!(leader.run(59), None);
         leader.groups[0].term += 1;
@@ -287,13 +289,16 @@ mod tests {
     #[test]
     fn interrupted_changes_are_completed() {
         let (replaced, spare): ((&[u64], &[u64]), _) =
-            ((&[1, 2, 9], &[]), Wish::Spare(Duration::MAX));
+            ((&[1, 2, 9], &[]), RequestedRole::Spare(Duration::MAX));
         let next =
-            |groups: &[_], address, wish| Leader::new(groups, address, wish).run(99).unwrap();
-        assert_eq!(next(&[replaced, WITH_LEARNER], "c:1", Wish::Voter), "replace n3 by n9");
+            |groups: &[_], address, role| Leader::new(groups, address, role).run(99).unwrap();
+        assert_eq!(
+            next(&[replaced, WITH_LEARNER], "c:1", RequestedRole::Voter),
+            "replace n3 by n9"
+        );
         assert_eq!(next(&[replaced, WITH_LEARNER], "d:1", spare), "promote n9");
         assert_eq!(next(&[replaced, (&[1, 2, 3, 9], &[])], "d:1", spare), "remove n3");
         // The disk was lost again before n8 could replace n3.
-        assert_eq!(next(&[(&[1, 2, 3], &[8, 9])], "c:1", Wish::Voter), "remove n8");
+        assert_eq!(next(&[(&[1, 2, 3], &[8, 9])], "c:1", RequestedRole::Voter), "remove n8");
     }
 }

@@ -25,7 +25,7 @@ pub struct Introduction {
     /// The node's id, or `None` while its data directory is empty.
     pub node: Option<NodeId>,
     /// The role that the node asks for.
-    pub wish: Wish,
+    pub role: RequestedRole,
     /// The configured numbers of home groups and of added groups.
     pub groups: (u32, u32),
     /// Whether some group has yet to admit the node.
@@ -42,7 +42,7 @@ pub struct Introduction {
 
 /// The role that a node asks for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Wish {
+pub enum RequestedRole {
     /// It votes.
     #[default]
     Voter,
@@ -88,10 +88,10 @@ impl Introduction {
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::with_capacity(256);
         writer.u8(VERSION).u64(self.process).u64(self.node.map_or(0, NodeId::number));
-        match self.wish {
-            Wish::Voter => writer.u8(0),
-            Wish::Learner => writer.u8(1),
-            Wish::Spare(after) => {
+        match self.role {
+            RequestedRole::Voter => writer.u8(0),
+            RequestedRole::Learner => writer.u8(1),
+            RequestedRole::Spare(after) => {
                 writer.u8(2).u64(after.as_millis().try_into().unwrap_or(u64::MAX))
             }
         };
@@ -120,10 +120,10 @@ impl Introduction {
         Ok(Self {
             process: reader.u64()?,
             node: Some(reader.u64()?).filter(|number| *number != 0).map(NodeId::new),
-            wish: match reader.u8()? {
-                0 => Wish::Voter,
-                1 => Wish::Learner,
-                2 => Wish::Spare(Duration::from_millis(reader.u64()?)),
+            role: match reader.u8()? {
+                0 => RequestedRole::Voter,
+                1 => RequestedRole::Learner,
+                2 => RequestedRole::Spare(Duration::from_millis(reader.u64()?)),
                 _ => return Err(Malformed("unknown role")),
             },
             groups: (reader.u32()?, reader.u32()?),
