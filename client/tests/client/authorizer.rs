@@ -124,7 +124,7 @@ async fn listings(client: &Client) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn principal_learns_nothing_of_a_forbidden_namespace() {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let root = served.client_named(ROOT, patient(), &[0]).await;
     put(root.kv(), "acme/m1").await;
     put(root.kv(), "acme/m2").await;
@@ -166,7 +166,7 @@ async fn principal_learns_nothing_of_a_forbidden_namespace() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocation_ends_a_running_watch_and_subscription() {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let root = served.client_named(ROOT, patient(), &[0]).await;
     grant(root.kv(), "ann", "acme/*", &[Right::Watch]).await;
     let ann = served.client_named("ann", patient(), &[0]).await;

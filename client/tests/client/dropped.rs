@@ -19,7 +19,7 @@ fn shard() -> ShardKey {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dropped_session_ends() {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let client = served.client(&[0]).await;
     let sessions = || served.cluster.node(NodeId::new(1)).status().groups[0].sessions;
     let session = client.session().unwrap();
@@ -35,7 +35,7 @@ async fn dropped_session_ends() {
 fn client_reports_the_end_of_its_runtime() {
     let runtime = || Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let lasting = runtime();
-    let served = lasting.block_on(Served::open_kv(RaftCluster::new, 1));
+    let served = lasting.block_on(Served::open_kv(RaftCluster::patient, 1));
     let client = runtime().block_on(served.client(&[0]));
     lasting.block_on(async {
         let options = PutOptions::default().within(WITHIN);

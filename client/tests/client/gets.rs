@@ -58,7 +58,7 @@ fn shard() -> ShardKey {
 }
 
 async fn serve() -> (Served<RaftDriver>, Client, mpsc::UnboundedReceiver<Gate>) {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let (barriers, gates) = mpsc::unbounded_channel();
     served.close_endpoint(0).await;
     let inner = served.cluster.node(NodeId::new(1));

@@ -79,7 +79,7 @@ async fn keys_and_values_are_those_of_an_embedded_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn calls_waiting_for_capacity_do_not_block_admitted_calls() {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let client = Arc::new(served.client(&[0]).await);
     let mut puts = tokio::task::JoinSet::new();
     for number in 0..12 {
@@ -232,7 +232,7 @@ async fn subscription_resumes_on_another_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_subscription_too_many_is_refused_and_disturbs_no_other() {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let client = served.client(&[0]).await;
     let replicator = client.replicator();
     let subscribe = async || {
@@ -266,7 +266,7 @@ async fn a_subscription_too_many_is_refused_and_disturbs_no_other() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreachable_cluster_error_names_each_node() {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let client = served.client(&[0]).await;
     served.close_endpoint(0).await;
     until(
@@ -434,7 +434,7 @@ impl Handler for Replies {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscriber_gets_the_replies_to_frames_that_it_does_not_read_from_the_log() {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let client = served.client(&[0]).await;
     let (kv, shard) = (client.kv(), shard());
     kv.put(&shard, b"key", b"old", put()).await.unwrap();

@@ -50,7 +50,7 @@ async fn next_change(watch: &mut Watch) -> Result<u64, WatchError> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn watch_outlasts_its_node_and_ends_with_its_client() {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let client = served.client(&[0]).await;
     let mut watch = client.watch(&shard(), options()).await.unwrap();
     assert_eq!(tokio::join!(next_change(&mut watch), put(&client, b"1")), (Ok(1), 1));
@@ -101,7 +101,7 @@ async fn changes_that_the_connected_node_lacks_come_from_another() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn long_polls_are_limited_and_block_no_other_call() {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let client = served.client_with(patient(), &[0]).await;
     put(&client, b"1").await;
     let (reads, shard) = (client.kv().reads(), shard());
@@ -123,7 +123,7 @@ async fn long_polls_are_limited_and_block_no_other_call() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cancelled_long_polls_free_their_slots() {
-    let served = Served::open_kv(RaftCluster::new, 1).await;
+    let served = Served::open_kv(RaftCluster::patient, 1).await;
     let client = served.client_with(patient(), &[0]).await;
     let (reads, shard) = (client.kv().reads(), shard());
     let options = ReadOptions::local().within(WITHIN);

@@ -24,4 +24,11 @@ impl RaftCluster {
     pub(crate) fn new(count: u64, durability: Durability, machine: Maker) -> Self {
         Self::with_driver((RaftDriver, raft_config()), count, durability, machine)
     }
+
+    /// Like `new`, for a single node. A slow flush does not make it step down and begin a new term.
+    pub(crate) fn patient(count: u64, durability: Durability, machine: Maker) -> Self {
+        let mut config = raft_config();
+        config.election_timeout = Duration::from_secs(60);
+        Self::with_driver((RaftDriver, config), count, durability, machine)
+    }
 }
