@@ -5,6 +5,7 @@
 //! [`Fingerprint`] is therefore either the content itself or its hash. Both give the same answer.
 
 use quorate_replicator::Frame;
+use quorate_storage::hash_joined;
 
 /// Hash of a frame's shard, payload and expiry. Distinguishes a retry from a different frame that
 /// reuses the id.
@@ -16,9 +17,6 @@ const FRONT_BYTES: usize = 17;
 
 /// Contents up to this many bytes are small: they may serve as their own fingerprint.
 const SMALL_BYTES_MAX: usize = 256;
-
-/// Contents up to this many bytes are hashed in one piece.
-const GATHERED_BYTES_MAX: usize = 512;
 
 impl PayloadHash {
     /// Stands for a hash that is computed on demand. A real hash with this value is merely computed
@@ -127,27 +125,7 @@ impl<'a> Content<'a> {
         if self.hash != PayloadHash::DEFERRED {
             return self.hash;
         }
-        let parts = [&self.front(), self.shard(), &self.frame.payload];
-        let mut gathered = [0; GATHERED_BYTES_MAX];
-        let hash = match gathered.get_mut(..self.len()) {
-            // For small frames, hashing one buffer is twice as fast as three hasher updates.
-            Some(gathered) => {
-                let (first, rest) = gathered.split_at_mut(FRONT_BYTES);
-                let (second, third) = rest.split_at_mut(parts[1].len());
-                first.copy_from_slice(parts[0]);
-                second.copy_from_slice(parts[1]);
-                third.copy_from_slice(parts[2]);
-                blake3::hash(gathered)
-            }
-            None => {
-                let mut hasher = blake3::Hasher::new();
-                for part in parts {
-                    hasher.update(part);
-                }
-                hasher.finalize()
-            }
-        };
-        PayloadHash::truncated(hash)
+        PayloadHash::truncated(hash_joined([&self.front(), self.shard(), &self.frame.payload]))
     }
 
     fn front(self) -> [u8; FRONT_BYTES] {

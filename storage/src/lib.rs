@@ -19,6 +19,7 @@ mod checkpoint;
 mod data_dir;
 mod deprecated;
 mod disk;
+mod hash;
 mod log;
 mod record;
 mod shell;
@@ -33,6 +34,8 @@ pub use data_dir::{CHECKPOINT_DIR, DataDir, DataDirError, DataMode, EmptyDir, He
 pub use disk::{Disk, DiskFile, MemoryDisk, OpenMode, RealDisk, SECTOR_BYTES};
 #[cfg(feature = "sim-disk")]
 pub use disk::{Fault, Keep, SimDisk, is_power_cut};
+#[doc(hidden)]
+pub use hash::hash_joined;
 #[doc(hidden)]
 pub use log::fuzzing;
 pub use log::{

@@ -1,7 +1,6 @@
 //! An incremental digest of a set of pairs.
 
-/// A pair up to this size is copied and hashed in one call, which is cheaper than three updates.
-const GATHERED_BYTES_MAX: usize = 256;
+use crate::hash_joined;
 
 /// The sum of the hashes of all pairs in a table, modulo 2^256. Order does not matter and removed
 /// pairs are subtracted, so an update hashes only the changed pairs.
@@ -55,17 +54,7 @@ impl Digest {
 /// The length of the key comes first, so that no two pairs hash the same bytes.
 fn pair(key: &[u8], value: &[u8]) -> Digest {
     let length = (key.len() as u64).to_le_bytes();
-    let (key_end, end) = (length.len() + key.len(), length.len() + key.len() + value.len());
-    let hash = if end <= GATHERED_BYTES_MAX {
-        let mut bytes = [0; GATHERED_BYTES_MAX];
-        bytes[..length.len()].copy_from_slice(&length);
-        bytes[length.len()..key_end].copy_from_slice(key);
-        bytes[key_end..end].copy_from_slice(value);
-        blake3::hash(&bytes[..end])
-    } else {
-        blake3::Hasher::new().update(&length).update(key).update(value).finalize()
-    };
-    Digest::from_bytes(*hash.as_bytes())
+    Digest::from_bytes(hash_joined([&length, key, value]).into())
 }
 
 #[cfg(test)]
@@ -91,7 +80,7 @@ mod tests {
 
     #[test]
     fn small_and_large_pairs_are_hashed_alike() {
-        for length in 0..2 * GATHERED_BYTES_MAX {
+        for length in [0, 100, 20_000] {
             let value = vec![7; length];
             let whole = [&3_u64.to_le_bytes()[..], b"key", &value].concat();
             assert_eq!(pair(b"key", &value).to_bytes(), *blake3::hash(&whole).as_bytes());
