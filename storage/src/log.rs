@@ -18,6 +18,7 @@
 //!    if they fit. The oldest segments can thus be released once no group needs their records. They
 //!    are released only after a durable block names a later segment as the oldest one needed.
 
+mod cache;
 mod config;
 mod error;
 mod format;
@@ -38,8 +39,6 @@ use std::collections::VecDeque;
 use std::collections::btree_map::{BTreeMap, OccupiedEntry};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-
-use bytes::Bytes;
 
 pub use config::LogConfig;
 pub use error::LogError;
@@ -474,8 +473,7 @@ impl Log {
         }
         assert!(locs.is_empty(), "every written record was pending");
         state.durable_lsn = block.header.lsn;
-        let bytes = Bytes::from(block.bytes);
-        let free = state.cache.push(self.active.segment, block.header.offset, bytes);
+        let free = state.cache.push(self.active.segment, block.header.offset, block.bytes);
         self.free = free.unwrap_or_default();
         self.pending_bytes -= block.records_bytes;
         if self.pending.is_empty() {
@@ -575,7 +573,7 @@ impl Log {
             }
         }
         state.durable_lsn = block.header.lsn;
-        state.cache.push(self.active.segment, block.header.offset, Bytes::from(block.bytes));
+        state.cache.push(self.active.segment, block.header.offset, block.bytes);
         Ok(())
     }
 
@@ -827,7 +825,7 @@ impl Log {
             log.apply_item(item, loc);
         }
         state.durable_lsn = block.header.lsn;
-        state.cache.push(self.active.segment, block.header.offset, Bytes::from(block.bytes));
+        state.cache.push(self.active.segment, block.header.offset, block.bytes);
         Ok(true)
     }
 

@@ -479,6 +479,11 @@ fn apply(change: &NameChange, names: &mut BTreeMap<String, u64>, dirs: &mut BTre
 }
 
 impl Disk for SimDisk {
+    /// With a capacity, the disk fills up without a warning.
+    fn free_bytes(&self) -> Option<u64> {
+        self.sim().capacity.is_none().then_some(u64::MAX)
+    }
+
     fn create_dir_all(&self, dir: &str) -> io::Result<()> {
         let mut sim = self.sim();
         if let Some(fault) = sim.count()? {

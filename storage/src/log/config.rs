@@ -11,7 +11,8 @@ pub struct LogConfig {
     /// The size of a segment file: a multiple of 512 from 16 KiB to 1 GiB. It limits the record
     /// size. Larger segments rotate less often and hold more dead records. Defaults to 64 MiB.
     pub segment_bytes: u64,
-    /// The size of the cache of recent records. Older ones are read from disk. Defaults to 32 MiB.
+    /// The largest size of the cache of recent records, which fills only while the log has readers.
+    /// Older records are read from disk. Defaults to 32 MiB.
     pub tail_cache_bytes: usize,
     /// The approximate limit on the bytes written per sync. A larger record gets its own block.
     /// Defaults to 8 MiB.
@@ -30,6 +31,9 @@ pub struct LogConfig {
     /// How long a write and its flush may take before the disk counts as
     /// [stalled](super::StallDetector). Defaults to 1 s.
     pub stall_timeout: Duration,
+    /// How often a [`LogThread`](super::LogThread) frees what is unused. It is longer than the
+    /// usual time between two checkpoints.
+    pub(super) release_interval: Duration,
 }
 
 impl Default for LogConfig {
@@ -43,6 +47,7 @@ impl Default for LogConfig {
             pinned_bytes_max: 1 << 30,
             queue_bytes_max: 64 << 20,
             stall_timeout: Duration::from_secs(1),
+            release_interval: Duration::from_secs(60),
         }
     }
 }

@@ -153,7 +153,7 @@ impl LogReader {
 
     fn run(&self, group: Group, loc: Loc) -> Result<Bytes, LogError> {
         let source = {
-            let state = self.shared.state();
+            let mut state = self.shared.state();
             match (state.cache.run(loc), state.files.get(&loc.segment)) {
                 (Some(run), _) => Source::Memory(run),
                 (None, Some(file)) => Source::Disk(Arc::clone(file)),

@@ -16,13 +16,13 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 
+use super::cache::Cache;
 use super::format::{
     BLOCK_HEADER, BlockHeader, BlockKind, HeaderError, Item, Loc, RUN_HEADER, RecordHeader,
     Records, SECTOR, SEGMENT_BYTES_MAX, SegmentHeader, VERSION, check_runs, run_len, seed,
 };
 use super::group_log::{GAP_MAX, GroupLog};
 use super::paths::{LOG_DIR, segment_name};
-use super::shared::Cache;
 use super::{LogConfig, LogError, LogMode, Opening};
 use crate::{Disk, DiskFile, Entry, Group, Index, OpenMode, Record, Recovered, Tag};
 
@@ -807,7 +807,7 @@ impl<'a> Window<'a> {
         if self.valid_to > self.valid_from {
             let (from, to) = (self.valid_from - self.from, self.valid_to - self.from);
             let bytes = bytes.slice(from as usize..to as usize);
-            fold.cache.push(self.scan.segment, self.valid_from as u32, bytes);
+            fold.cache.push_recovered(self.scan.segment, self.valid_from as u32, bytes);
             self.valid_from = self.valid_to;
         }
     }

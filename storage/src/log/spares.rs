@@ -3,6 +3,9 @@
 //! A new segment is filled with zeros and synced, so that commits change no file system metadata.
 //! Filling runs in slices alongside commits, and is the only step that fails on a full disk. The
 //! remaining spares then form a reserve for votes and trims, while proposals are refused.
+//!
+//! A checkpoint frees many segments at once, and a busy log soon needs as many again. Freed
+//! segments thus stay as *surplus* spares while the disk has ample space and the log uses them.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,6 +21,9 @@ static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 /// Space is low when fewer segments than this would fit beside the spares: one for the log that is
 /// written until a trim takes effect, and one for the checkpoint that the trim needs.
 const HEADROOM_SEGMENTS: u64 = 2;
+
+/// The log keeps surplus spares only while the free space is this many times their size.
+const FREE_PER_SURPLUS: u64 = 4;
 
 /// A preallocated segment. Its file stays open, so that it is usable at the open file limit.
 #[derive(Debug)]
@@ -48,6 +54,8 @@ struct List {
     /// ready, because a partial one is useless.
     full: bool,
     next: u64,
+    /// The fewest spares that were ready since the last call of `remove_unused`.
+    fewest: usize,
 }
 
 impl List {
@@ -81,7 +89,7 @@ impl Spares {
             fill_bytes: config.fill_bytes,
             wanted: config.spares,
             preparing: Arc::default(),
-            list: Arc::new(Mutex::new(List { ready, full: false, next })),
+            list: Arc::new(Mutex::new(List { ready, full: false, next, fewest: 0 })),
         }
     }
 
@@ -128,6 +136,7 @@ impl Spares {
             {
                 let mut list = self.list();
                 if let Some(spare) = list.ready.pop() {
+                    list.fewest = list.fewest.min(list.ready.len());
                     return Ok(spare);
                 }
                 // Leave retries to the filler, which backs off. Filling the disk on every call
@@ -217,13 +226,13 @@ impl Spares {
         list.next - 1
     }
 
-    /// Keeps a released segment as a spare if one is wanted and its size matches, or removes it.
+    /// Keeps a released segment as a spare if there is a use for it, or removes it.
     pub(super) fn recycle(&self, old: Spare) -> Result<(), LogError> {
         let len = old
             .file
             .len()
             .map_err(|error| self.fault("read the size of an old segment", &error))?;
-        if !self.wants_more() || len != self.segment_bytes {
+        if len != self.segment_bytes || !(self.wants_more() || self.has_room_for_surplus()) {
             return self.remove(&old.name);
         }
         let name = spare_name(self.next_number());
@@ -235,11 +244,94 @@ impl Spares {
         Ok(())
     }
 
+    fn has_room_for_surplus(&self) -> bool {
+        let segments = FREE_PER_SURPLUS * (self.ready().0 as u64 + HEADROOM_SEGMENTS);
+        self.disk.free_bytes().is_some_and(|free| free / self.segment_bytes >= segments)
+    }
+
+    /// Removes the surplus that the log has not needed since the last call, or all of it if the
+    /// disk has filled up.
+    pub(super) fn remove_unused(&self) -> Result<(), LogError> {
+        let has_room = self.has_room_for_surplus();
+        let unused: Vec<_> = {
+            let mut list = self.list();
+            let idle = if has_room { list.fewest } else { list.ready.len() };
+            let unused = list.ready.drain(..idle.saturating_sub(self.wanted)).collect();
+            list.fewest = list.ready.len();
+            unused
+        };
+        unused.into_iter().try_for_each(|spare| self.remove(&spare.name))
+    }
+
     /// Removes a file durably.
     pub(super) fn remove(&self, name: &str) -> Result<(), LogError> {
         self.disk
             .remove(name)
             .and_then(|()| self.disk.sync_dir(LOG_DIR))
             .map_err(|error| self.fault("remove an old segment", &error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::{Body, Entry, Group, Log, LogMode, Opening, Record, SimDisk, Tag};
+
+    fn open(disk: &SimDisk) -> Log {
+        let floors = Default::default();
+        let opening = Opening { store: [7; 16], durable_lsn: 0, floors, mode: LogMode::Create };
+        Log::open(Arc::new(disk.clone()), LogConfig::small(), &opening).unwrap().0
+    }
+
+    /// Fills `count` segments, and then trims the whole log.
+    fn fill_and_trim(log: &mut Log, count: u32) {
+        let (group, end) = (Group::new(0), log.active.segment + count);
+        loop {
+            let index = log.reader().last(group) + 1;
+            let (is_done, body) = (log.active.segment == end, Body::Frames(vec![7; 4000].into()));
+            let record = match is_done {
+                true => Record::Trim { below: index },
+                false => Record::Put(Entry { index, tag: Tag([0; 32]), head: Bytes::new(), body }),
+            };
+            log.submit(group, vec![(log.next_lsn, true, record)]).unwrap();
+            log.commit().unwrap();
+            while log.maintain().unwrap() {}
+            if is_done {
+                return;
+            }
+        }
+    }
+
+    #[test]
+    fn freed_segments_are_reused_until_they_go_unused() {
+        let disk = SimDisk::new(1);
+        let mut log = open(&disk);
+        let files = || disk.list(LOG_DIR).unwrap().len();
+        let after = |log: &mut Log, segments| {
+            fill_and_trim(log, segments);
+            log.spares.remove_unused().unwrap();
+            files()
+        };
+        // One segment is active, and two spares are always kept.
+        assert_eq!([10, 10, 4, 0].map(|segments| after(&mut log, segments)), [13, 13, 7, 3]);
+
+        fill_and_trim(&mut log, 10);
+        let before = log.spares.list().next;
+        fill_and_trim(&mut log, 10);
+        assert_eq!(log.spares.list().next - before, 10, "ten are renamed, and none is created");
+    }
+
+    #[test]
+    fn surplus_needs_ample_space() {
+        let disk = SimDisk::new(1);
+        let mut log = open(&disk);
+        fill_and_trim(&mut log, 10);
+        disk.set_capacity(Some(2 * disk.used()));
+        log.spares.remove_unused().unwrap();
+        assert_eq!(log.spares.ready(), (2, false));
+        fill_and_trim(&mut log, 10);
+        assert_eq!(log.spares.ready(), (2, false));
     }
 }

@@ -3,12 +3,12 @@
 //! ```text
 //!   submit --> queue (bounded) --> writer thread: drain, commit --> durable(group, seq)
 //!                                                    |
-//!                                    filler thread: prepares the next segment
+//!                                    filler thread: prepares segments, frees what is unused
 //! ```
 //!
 //! Whenever the writer is free, it takes all queued writes. Batches thus grow with the disk's
 //! latency, and no write waits for a timer. Writes that request no flush do not wake the writer:
-//! they go to the disk with the next write that does.
+//! they go to the disk with the next write that does, or within a minute.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,7 +16,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::{Health, Log, LogError, LogFeed, LogQueue, LogReader, StallDetector};
+use super::{Health, Log, LogError, LogFeed, LogQueue, LogReader, Shared, Spares, StallDetector};
 use crate::{Group, Record, Seq};
 
 /// The fault cause after a panic. Completes the phrase "could not".
@@ -62,6 +62,7 @@ struct Queue {
     /// Wakes the filler for a missing spare or shutdown.
     fill: Condvar,
     stall: StallDetector,
+    release_interval: Duration,
 }
 
 #[derive(Debug)]
@@ -71,6 +72,8 @@ struct State {
     writer_sleeps: bool,
     closing: bool,
     wants_fill: bool,
+    /// Whether the writer should also commit the writes that requested no flush.
+    wants_flush: bool,
     low_space: bool,
     health: Health,
     /// The writer's result, once it has exited.
@@ -111,6 +114,7 @@ impl LogThread {
                 writer_sleeps: false,
                 closing: false,
                 wants_fill: true,
+                wants_flush: false,
                 low_space: false,
                 health: log.health(),
                 ended: None,
@@ -118,13 +122,14 @@ impl LogThread {
             work: Condvar::new(),
             fill: Condvar::new(),
             stall: StallDetector::new(log.config.stall_timeout),
+            release_interval: log.config.release_interval,
         });
         let (reader, flush_latency) = (log.reader(), log.flush_latency());
-        let spares = log.spares.clone();
+        let (spares, log_state) = (log.spares.clone(), Arc::clone(&log.shared));
         let queue = Arc::clone(&shared);
         let filler = std::thread::Builder::new()
             .name("quorate-log-fill".to_owned())
-            .spawn(move || fill(&queue, &spares))?;
+            .spawn(move || fill(&queue, &spares, &log_state))?;
         let queue = Arc::clone(&shared);
         let writer = std::thread::Builder::new()
             .name("quorate-log".to_owned())
@@ -296,6 +301,7 @@ impl Writer {
         let mut state = self.queue.state();
         while state.waiting.is_idle()
             && !state.closing
+            && !state.wants_flush
             && self.feed.is_empty()
             && !self.more
             && !self.log.wants_commit()
@@ -306,6 +312,9 @@ impl Writer {
         }
         state.writer_sleeps = false;
         self.feed.take(&mut state.waiting);
+        if std::mem::take(&mut state.wants_flush) {
+            self.log.wants_flush |= !self.feed.is_empty() || self.log.has_pending();
+        }
         state.closing
     }
 
@@ -353,17 +362,28 @@ impl Writer {
     }
 }
 
-/// Prepares spare segments until the log closes.
-fn fill(queue: &Queue, spares: &super::Spares) {
+/// Prepares spare segments, and frees what is unused, until the log closes.
+fn fill(queue: &Queue, spares: &Spares, log: &Shared) {
     let mut state = queue.state();
-    let mut retry = FULL_RETRY;
+    let (mut retry, mut released_at) = (FULL_RETRY, Instant::now());
     while !state.closing {
-        if !state.wants_fill {
-            state = queue.fill.wait(state).unwrap_or_else(PoisonError::into_inner);
+        let pause = queue.release_interval.saturating_sub(released_at.elapsed());
+        if !state.wants_fill && !pause.is_zero() {
+            state = queue.fill.wait_timeout(state, pause).unwrap_or_else(PoisonError::into_inner).0;
             continue;
         }
+        if pause.is_zero() {
+            // An idle log ends with a trim, which frees segments only once it is durable.
+            state.wants_flush = true;
+            queue.work.notify_one();
+        }
         drop(state);
-        let more = spares.prepare();
+        let mut released = Ok(());
+        if pause.is_zero() {
+            log.state().cache.release_if_unread();
+            (released, released_at) = (spares.remove_unused(), Instant::now());
+        }
+        let more = released.and_then(|()| spares.prepare());
         state = queue.state();
         match more {
             // Commits have priority for the disk and the CPU.
@@ -405,7 +425,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::{LogConfig, LogMode, Opening, RealDisk, SimDisk};
+    use crate::{
+        Body, Disk as _, Entry, LOG_DIR, LogConfig, LogMode, Opening, RealDisk, SimDisk, Tag,
+    };
 
     fn opening() -> Opening {
         let floors = Default::default();
@@ -429,12 +451,19 @@ mod tests {
             writer_sleeps: false,
             closing: false,
             wants_fill,
+            wants_flush: false,
             low_space: false,
             health: Health::Ok,
             ended: None,
         };
         let stall = StallDetector::new(log.config.stall_timeout);
-        Queue { state: Mutex::new(state), work: Condvar::new(), fill: Condvar::new(), stall }
+        Queue {
+            state: Mutex::new(state),
+            work: Condvar::new(),
+            fill: Condvar::new(),
+            stall,
+            release_interval: Duration::from_secs(60),
+        }
     }
 
     #[test]
@@ -454,6 +483,30 @@ mod tests {
     }
 
     #[test]
+    fn idle_log_gives_back_its_segments_and_its_cache() {
+        let (disk, group) = (SimDisk::new(1), Group::new(0));
+        let config = LogConfig { release_interval: Duration::from_millis(5), ..LogConfig::small() };
+        let (log, _) = Log::open(Arc::new(disk.clone()), config, &opening()).unwrap();
+        let (sender, durable) = std::sync::mpsc::channel();
+        let thread = LogThread::start(log, Box::new(move |_| sender.send(()).unwrap())).unwrap();
+        let (reader, body) = (thread.reader(), Body::Frames(vec![7; 4000].into()));
+        for index in 1..=100 {
+            let entry = Entry { index, tag: Tag([0; 32]), head: Bytes::new(), body: body.clone() };
+            thread.submit(group, vec![(index, true, Record::Put(entry))]).unwrap();
+            durable.recv().unwrap();
+            reader.read(group, index..index + 1, 1).unwrap();
+        }
+        thread.submit(group, vec![(101, false, Record::Trim { below: 101 })]).unwrap();
+        let began = Instant::now();
+        // One segment is active, and two spares are always kept.
+        while (disk.list(LOG_DIR).unwrap().len(), reader.cache_bytes()) != (3, 0) {
+            assert!(began.elapsed() < Duration::from_secs(60), "{:?}", disk.list(LOG_DIR));
+            std::thread::yield_now();
+        }
+        thread.close().unwrap();
+    }
+
+    #[test]
     fn filler_clears_a_stale_disk_full_state() {
         let (disk, mut log) = full();
         let queue = queue(&log, true);
@@ -468,7 +521,7 @@ mod tests {
         };
         assert!(matches!(submit(10_000), Err(LogError::Full)));
         std::thread::scope(|threads| {
-            threads.spawn(|| fill(&queue, &log.spares));
+            threads.spawn(|| fill(&queue, &log.spares, &log.shared));
             while queue.state().wants_fill {
                 std::thread::yield_now();
             }

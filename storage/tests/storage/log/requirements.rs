@@ -225,10 +225,10 @@ fn must_03_stale_bytes_of_a_recycled_segment_are_never_valid() {
     for index in 1..400 {
         let trim = Record::Trim { below: index };
         progress.submit(&mut log, Group::new(1), &[put(index, 0, 700), trim], true).unwrap();
+        let before = segments(&disk);
         progress.commit(&mut log).unwrap();
-        let spares = disk.files().keys().filter(|path| path.contains("spare")).count();
         while log.maintain().unwrap() {}
-        recycled += usize::from(spares < 2);
+        recycled += usize::from(segments(&disk)[0] != before[0]);
         for keep in KEEPS {
             let (_, found) = open(&disk.fork(keep)).unwrap();
             assert!(is_whole(&progress, &found), "index {index}, {keep:?}");
