@@ -10,8 +10,10 @@
 //!    multiple of a power of two. Nodes therefore choose the same indexes without coordination,
 //!    even across restarts. A slow node takes fewer checkpoints but still shares many with the
 //!    others, so several nodes can attest to a snapshot.
-//! 2. An idle group has a checkpoint at its last index.
-//! 3. A requested checkpoint is at an index of its own. It moves none of the boundaries.
+//! 2. A larger state has a larger power of two, so that checkpoints write a bounded share of what
+//!    the log writes. The size of the state is replicated, too.
+//! 3. An idle group has a checkpoint at its last index.
+//! 4. A requested checkpoint is at an index of its own. It moves none of the boundaries.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -36,9 +38,14 @@ const PIECES: u64 = 512;
 /// be trimmed.
 const ENTRY_BYTES: u64 = 256;
 
+/// The log between two checkpoints is at least this many times as large as the state.
+const LOG_PER_STATE: u64 = 8;
+
 #[derive(Debug)]
 pub(crate) struct Compaction {
     policy: CheckpointPolicy,
+    /// The largest step that the size of the state can cause.
+    log_bytes_max: u64,
     retain: Retain,
     /// The newest stored checkpoint.
     stored: Index,
@@ -49,7 +56,8 @@ pub(crate) struct Compaction {
     /// The weight applied since the last checkpoint began, and whether it included frames.
     weight_since: u64,
     frames_since: bool,
-    /// A checkpoint is due when the total weight of all batches crosses a multiple of this.
+    /// A checkpoint is due when the total weight of all batches crosses a multiple of this, or of
+    /// the step for the size of the state if that is larger.
     step: u64,
     /// A checkpoint is also due when the log time in milliseconds crosses a multiple of this.
     time_step: u64,
@@ -83,6 +91,8 @@ pub(crate) struct Extent {
     /// Total size of all batches.
     pub(crate) bytes: u64,
     pub(crate) log_time: LogTime,
+    /// The size of the state that the batches have produced.
+    pub(crate) state_bytes: u64,
 }
 
 impl Extent {
@@ -143,6 +153,7 @@ impl Compaction {
     ) -> Self {
         Self {
             policy,
+            log_bytes_max: 0,
             retain,
             stored,
             running: None,
@@ -164,6 +175,11 @@ impl Compaction {
         }
     }
 
+    /// Lets a large state raise the log between two checkpoints up to `log_bytes_max`.
+    pub(crate) fn growing_to(self, log_bytes_max: u64) -> Self {
+        Self { log_bytes_max, ..self }
+    }
+
     /// Returns the index of the newest stored checkpoint, or 0 if there is none.
     pub(crate) const fn stored(&self) -> Index {
         self.stored
@@ -180,7 +196,9 @@ impl Compaction {
         let is_time = passes(from.log_time.as_ms(), to.log_time.as_ms(), self.time_step)
             && now.saturating_sub(self.begun_at) >= self.policy.interval / 2;
         let (from_weight, to_weight) = (from.weight(index - 1), to.weight(index));
-        self.is_at_step = is_time || passes(from_weight, to_weight, self.step);
+        let for_state = to.state_bytes.saturating_mul(LOG_PER_STATE).min(self.log_bytes_max);
+        let step = self.step.max(power_of_two(for_state));
+        self.is_at_step = is_time || passes(from_weight, to_weight, step);
         self.applied_at = now;
         let bytes = to_weight - from_weight;
         self.weight_since += bytes;
@@ -353,6 +371,8 @@ mod tests {
 
     use super::*;
 
+    const EMPTY: Extent = Extent { bytes: 0, log_time: LogTime::ZERO, state_bytes: 0 };
+
     fn checkpoints(log_bytes: u64, takes: u64, restarts: bool) -> Vec<Index> {
         checkpoints_of(100..1000, log_bytes, takes, restarts, 0)
     }
@@ -370,7 +390,7 @@ mod tests {
         let policy = CheckpointPolicy { log_bytes, interval, stored: true };
         let new = |stored| Compaction::new(policy, Retain::default(), stored, Vec::new(), now);
         let (mut compaction, mut random) = (new(away), fastrand::Rng::with_seed(1));
-        let mut extent = Extent { bytes: 0, log_time: LogTime::ZERO };
+        let mut extent = EMPTY;
         let mut made = Vec::new();
         for index in 1..=20_000_000 / sizes.end {
             let from = extent;
@@ -408,6 +428,27 @@ mod tests {
         assert!(2 * both >= slow[1].len(), "{slow:?}");
     }
 
+    #[test]
+    fn larger_state_has_fewer_checkpoints_at_the_same_boundaries() {
+        let due = |state_bytes| {
+            let policy = CheckpointPolicy { log_bytes: 1 << 20, ..CheckpointPolicy::default() };
+            let now = Duration::ZERO;
+            let mut compaction =
+                Compaction::new(policy, Retain::default(), 0, Vec::new(), now).growing_to(8 << 20);
+            // Each batch weighs 1 MiB.
+            let at =
+                |index| Extent { bytes: ((1 << 20) - ENTRY_BYTES) * index, state_bytes, ..EMPTY };
+            let is_due = |index: &Index| {
+                compaction.applied(*index, at(index - 1), at(*index), now);
+                compaction.is_due(*index, now)
+            };
+            (1..=8).filter(is_due).collect::<Vec<_>>()
+        };
+        assert_eq!(due(128 << 10), [1, 2, 3, 4, 5, 6, 7, 8]);
+        assert_eq!(due(300 << 10), [4, 8]);
+        assert_eq!(due(u64::MAX), [8]);
+    }
+
     /// The per-entry overhead dominates the weight of small batches.
     #[test]
     fn slow_nodes_share_checkpoints_with_small_batches() {
@@ -422,7 +463,7 @@ mod tests {
         let policy = CheckpointPolicy::default();
         let new = Compaction::new;
         let mut compaction = new(policy, Retain::default(), 0, Vec::new(), Duration::ZERO);
-        let nothing = Extent { bytes: 0, log_time: LogTime::ZERO };
+        let nothing = EMPTY;
         compaction.applied(1, nothing, nothing, Duration::from_secs(1));
         assert_eq!(compaction.wake_at(1), None, "no frames were applied");
         let some = Extent { bytes: 10, ..nothing };
@@ -437,7 +478,7 @@ mod tests {
     fn a_log_of_entries_without_frames_is_trimmed() {
         let (policy, retain) = (CheckpointPolicy::default(), Retain::default());
         let mut compaction = Compaction::new(policy, retain, 0, Vec::new(), Duration::ZERO);
-        let nothing = Extent { bytes: 0, log_time: LogTime::ZERO };
+        let nothing = EMPTY;
         let mut trimmed = 0;
         for index in 1..1_000_000 {
             compaction.applied(index, nothing, nothing, Duration::ZERO);
@@ -458,8 +499,11 @@ mod tests {
         for run in 0..runs {
             let second = |index: Index| Duration::from_secs(index - 100 * run);
             let mut compaction = Compaction::new(policy, retain, 100 * run, pieces, Duration::ZERO);
-            let extent =
-                |index| Extent { bytes: 50_000 * index, log_time: LogTime::from_ms(1000 * index) };
+            let extent = |index| Extent {
+                bytes: 50_000 * index,
+                log_time: LogTime::from_ms(1000 * index),
+                ..EMPTY
+            };
             let last = 100 * (run + 1);
             for index in 100 * run + 1..=last {
                 compaction.applied(index, extent(index - 1), extent(index), second(index));

@@ -34,6 +34,9 @@ pub struct CoreConfig {
     pub sessions: SessionLimits,
     /// When to make checkpoints.
     pub checkpoint: CheckpointPolicy,
+    /// How far a [large state](quorate_replicator::StateMachine::checkpoint_bytes) may raise the
+    /// policy's `log_bytes`, to eight times its size. With the default of 0, it does not.
+    pub checkpoint_log_bytes_max: u64,
     /// How much log to keep for subscribers after a checkpoint has made it unnecessary.
     pub retain: Retain,
     /// How far ahead of this node's own estimate the log time of another proposer's batch may be.
@@ -66,6 +69,7 @@ impl CoreConfig {
             subscriptions_max: 1024,
             sessions: SessionLimits::default(),
             checkpoint: CheckpointPolicy::default(),
+            checkpoint_log_bytes_max: 0,
             retain: Retain::default(),
             log_time_drift_max: Duration::from_millis(500),
             witness_after: Duration::from_millis(100),

@@ -460,8 +460,9 @@ impl GroupState {
     }
 
     /// Returns how much the group has decided.
-    pub(crate) const fn extent(&self) -> Extent {
-        Extent { bytes: self.bytes, log_time: self.log_time }
+    pub(crate) fn extent(&self) -> Extent {
+        let state_bytes = self.machine.checkpoint_bytes();
+        Extent { bytes: self.bytes, log_time: self.log_time, state_bytes }
     }
 
     /// Starts a checkpoint of the current state. Takes constant time, plus one step per changed

@@ -48,6 +48,8 @@ pub struct HostConfig {
     pub subscriptions_max: usize,
     /// When to make checkpoints.
     pub checkpoint: CheckpointPolicy,
+    /// See [`CoreConfig::checkpoint_log_bytes_max`].
+    pub checkpoint_log_bytes_max: u64,
     /// How much log to keep for subscribers.
     pub retain: Retain,
     /// Whether to trim retained log when the disk is nearly full. With `false`, the node keeps it
@@ -87,6 +89,7 @@ impl Default for HostConfig {
             reads_max: core.reads_max,
             subscriptions_max: core.subscriptions_max,
             checkpoint: core.checkpoint,
+            checkpoint_log_bytes_max: core.checkpoint_log_bytes_max,
             retain: core.retain,
             trim_on_low_space: true,
             log_time_drift_max: core.log_time_drift_max,
@@ -113,6 +116,8 @@ impl HostConfig {
         core.reads_max = self.reads_max;
         core.subscriptions_max = self.subscriptions_max;
         core.checkpoint = CheckpointPolicy { stored: !volatile, ..self.checkpoint };
+        // Without a disk, the log is in memory, and a checkpoint costs nothing.
+        core.checkpoint_log_bytes_max = if volatile { 0 } else { self.checkpoint_log_bytes_max };
         core.retain = self.retain;
         core.log_time_drift_max = self.log_time_drift_max;
         core.forward = self.forward;

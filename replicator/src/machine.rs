@@ -135,6 +135,15 @@ pub trait StateMachine: std::fmt::Debug + Send + 'static {
     /// start.
     fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError>;
 
+    /// Returns roughly how many bytes a checkpoint of the whole state has. Called after each batch.
+    ///
+    /// A node makes fewer checkpoints of a large state. The result must follow from the
+    /// replicated state alone, so that all nodes choose the same indexes. With the default of 0,
+    /// only the configuration counts.
+    fn checkpoint_bytes(&self) -> u64 {
+        0
+    }
+
     /// Called between two batches, when a restore or a recovery begins a new [`Timeline`].
     ///
     /// The lost timeline may have issued ids, tokens or versions that this state does not know. A

@@ -6,6 +6,7 @@ use crate::access::{AccessState, Verifier};
 use crate::cold::cooling::Cooling;
 use crate::core::Core;
 use crate::extensions::Extensions;
+use crate::history_budget::HistoryBudget;
 use crate::kv::KvExtension;
 use crate::retention::Retention;
 use crate::rules::{RuleBook, Rules};
@@ -88,7 +89,8 @@ impl ShardsBuilder {
     }
 
     /// Sets how many bytes of changes each group keeps in memory, beyond the replicated
-    /// [change lists](Limits::changes_max). Defaults to none.
+    /// [change lists](Limits::changes_max). Defaults to none. All groups together keep at most
+    /// four times as much.
     ///
     /// This history belongs to one node, and starts over when the node restores a checkpoint. Nodes
     /// may therefore use different values. `NodeBuilder` sets it to `retain.history_bytes`.
@@ -132,7 +134,7 @@ impl ShardsBuilder {
             self.cold.map(|(file, limits)| Cooling::new(file, limits, Arc::clone(&extensions)));
         let shards = Shards::new(Arc::clone(&extensions), cooling);
         let mut core = Core::new(self.limits);
-        core.retention = Retention::new(self.history_bytes);
+        core.retention = Retention::new(HistoryBudget::new(self.history_bytes));
         core.access = AccessState::new(self.verifier);
         (ShardMachine::new(shards.clone(), core, extensions), shards)
     }

@@ -149,6 +149,7 @@ mod fingerprint;
 mod fork;
 mod group_query;
 mod histories;
+mod history_budget;
 mod idempotency;
 mod image;
 mod journal;

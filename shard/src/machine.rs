@@ -391,7 +391,7 @@ impl StateMachine for ShardMachine {
         // Readers keep seeing the old state until the new one is complete.
         let cooling = self.shards.group_cooling();
         let (mut core, world) = restore(reader, self.core.limits, &self.extensions, cooling)?;
-        core.retention = Retention::new(self.core.retention.bytes_max());
+        core.retention = Retention::new(self.core.retention.budget().successor());
         core.access.set_verifier(self.core.access.verifier())?;
         self.shards.policies.set(self.world_index, core.access.policy());
         let world = Arc::new(world);
@@ -400,6 +400,10 @@ impl StateMachine for ShardMachine {
         self.shards.replace(self.world_index, Arc::clone(&world));
         std::mem::replace(&mut self.world, world).waiters.close();
         Ok(())
+    }
+
+    fn checkpoint_bytes(&self) -> u64 {
+        self.core.bytes
     }
 
     fn begin_timeline(&mut self, timeline: &Timeline) {
@@ -412,7 +416,7 @@ impl StateMachine for ShardMachine {
 
     fn sibling(&mut self, group: GroupId) -> Option<Box<dyn StateMachine>> {
         let mut core = Core::new(self.core.limits);
-        core.retention = Retention::new(self.core.retention.bytes_max());
+        core.retention = Retention::new(self.core.retention.budget().sibling());
         core.access = AccessState::new(self.core.access.verifier());
         let sibling = Self::new(self.shards.clone(), core, Arc::clone(&self.extensions));
         assert_eq!(

@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError};
 
 use crate::Table;
 use crate::changes::Write;
+use crate::history_budget::HistoryBudget;
 use crate::retained::{Retained, Version};
 use crate::row::Row;
 use crate::shard::{Shard, State};
@@ -16,19 +17,19 @@ const REPLACED_PART: u64 = 16;
 /// The order and total size of the versions that the shards of a group retain.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
-    bytes_max: u64,
+    budget: HistoryBudget,
     bytes: u64,
     /// Runs of consecutive versions of one shard with their bytes, oldest first.
     runs: VecDeque<(Arc<Shard>, u64)>,
 }
 
 impl Retention {
-    pub(crate) fn new(bytes_max: u64) -> Self {
-        Self { bytes_max, ..Self::default() }
+    pub(crate) fn new(budget: HistoryBudget) -> Self {
+        Self { budget, ..Self::default() }
     }
 
-    pub(crate) fn bytes_max(&self) -> u64 {
-        self.bytes_max
+    pub(crate) fn budget(&self) -> &HistoryBudget {
+        &self.budget
     }
 
     /// Retains the writes of a shard's newest revision to watched tables, and takes their `before`.
@@ -39,12 +40,13 @@ impl Retention {
         tables: &[Table],
         writes: &mut [Write],
     ) {
-        if self.bytes_max == 0 {
+        let bytes_max = self.budget.group_bytes_max();
+        if bytes_max == 0 {
             return;
         }
         let revision = state.revision;
         let replaced: usize = writes.iter().flat_map(|write| &write.before).map(Row::len).sum();
-        let keeps_replaced = replaced as u64 <= self.bytes_max / REPLACED_PART;
+        let keeps_replaced = replaced as u64 <= bytes_max / REPLACED_PART;
         if !keeps_replaced {
             state.retained.cannot_undo(revision);
         }
@@ -71,10 +73,11 @@ impl Retention {
 
     /// Drops the oldest versions that exceed the limit. The caller must not hold a shard lock.
     pub(crate) fn trim(&mut self) {
-        while self.bytes > self.bytes_max {
+        let bytes_max = self.budget.claim(self.bytes);
+        while self.bytes > bytes_max {
             let (shard, run_bytes) = self.runs.front_mut().expect("each version is in a run");
             let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
-            let freed = state.retained.drop_oldest((self.bytes - self.bytes_max).min(*run_bytes));
+            let freed = state.retained.drop_oldest((self.bytes - bytes_max).min(*run_bytes));
             drop(state);
             *run_bytes -= freed;
             self.bytes -= freed;

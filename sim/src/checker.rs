@@ -204,6 +204,11 @@ impl StateMachine for CheckedMachine {
         self.machine.validate(frame)
     }
 
+    fn checkpoint_bytes(&self) -> u64 {
+        // The simulated steps are so small that nearly every state would raise them to the limit.
+        self.machine.checkpoint_bytes() / 32
+    }
+
     fn begin_timeline(&mut self, timeline: &quorate_replicator::Timeline) {
         self.machine.begin_timeline(timeline);
     }

@@ -280,6 +280,7 @@ impl Node {
             interval: Duration::from_secs(5),
             stored: true,
         };
+        core_config.checkpoint_log_bytes_max = 8 * settings.checkpoint_bytes;
         core_config.retain = Retain { bytes: settings.retain_bytes, age: Duration::ZERO };
         core_config.protocol_max = start_params.protocol_max;
         core_config.forward = settings.forward;

@@ -214,6 +214,10 @@ pub struct CheckpointConfig {
     /// The value is rounded up to a power of two. A checkpoint is due whenever the total size of
     /// all decided batches crosses a multiple of it.
     pub log_bytes: u64,
+    /// How far a large state may raise `log_bytes`, to eight times its size.
+    ///
+    /// The default of 0 means 512 MiB, unless `log_bytes` was changed, which then always holds.
+    pub log_bytes_max: u64,
     /// Approximate time between checkpoints, if anything was applied since the last one.
     #[serde(with = "crate::duration")]
     pub interval: Duration,
@@ -221,7 +225,14 @@ pub struct CheckpointConfig {
 
 impl Default for CheckpointConfig {
     fn default() -> Self {
-        Self { log_bytes: 64 << 20, interval: Duration::from_secs(30) }
+        Self { log_bytes: 64 << 20, log_bytes_max: 0, interval: Duration::from_secs(30) }
+    }
+}
+
+impl CheckpointConfig {
+    pub(crate) fn effective_log_bytes_max(&self) -> u64 {
+        let is_default = self.log_bytes == Self::default().log_bytes;
+        if is_default && self.log_bytes_max == 0 { 512 << 20 } else { self.log_bytes_max }
     }
 }
 
@@ -260,7 +271,8 @@ pub struct LogConfig {
     /// hold more obsolete records. The segment size also limits the size of a record; the largest
     /// batch is 2.1 MiB.
     pub segment_bytes: u64,
-    /// Size of the cache of recent records, in bytes. Older records are read from disk.
+    /// Largest size of the cache of recent records, in bytes. It fills only while the log has
+    /// readers. Older records are read from disk.
     pub tail_cache_bytes: u64,
     /// Approximate maximum number of bytes per disk flush, capped at half a segment. Further
     /// records wait for the next flush.
@@ -304,7 +316,8 @@ pub struct RetainConfig {
     /// Whether to trim retained log when the disk is nearly full. With `false`, the node keeps it
     /// and refuses writes once the disk is full.
     pub trim_on_low_space: bool,
-    /// Bytes of the latest changes of keys that each group keeps in memory for watches.
+    /// Bytes of the latest changes of keys that each group keeps in memory for watches. All groups
+    /// together keep at most four times as much.
     ///
     /// Nodes may use different values. The replicated change list of each namespace is kept anyway.
     pub history_bytes: u64,

@@ -27,6 +27,7 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
         interval: checkpoint.interval,
         ..CheckpointPolicy::default()
     };
+    host.checkpoint_log_bytes_max = checkpoint.effective_log_bytes_max();
     host.snapshots.bytes_per_second = Some(snapshot.bytes_per_second).filter(|bytes| *bytes > 0);
     host.snapshots.sends_max = count(snapshot.sends_max);
     host.snapshots.bytes_max = snapshot.bytes_max;
@@ -51,4 +52,21 @@ fn log_config(log: &crate::LogConfig) -> LogConfig {
 /// Converts a limit to `usize`, saturating: a larger limit is unreachable on this machine.
 fn count(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changed_log_bytes_holds_for_every_state_unless_a_maximum_is_set() {
+        let maximum = |log_bytes, log_bytes_max| {
+            let mut config = Config::default();
+            config.checkpoint.log_bytes = log_bytes;
+            config.checkpoint.log_bytes_max = log_bytes_max;
+            host_config(&config).checkpoint_log_bytes_max
+        };
+        let found = [maximum(64 << 20, 0), maximum(1 << 20, 0), maximum(1 << 20, 4 << 20)];
+        assert_eq!(found, [512 << 20, 0, 4 << 20]);
+    }
 }

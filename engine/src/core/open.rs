@@ -62,7 +62,8 @@ impl<C: Responders> HostCore<C> {
         }
         let mark = known.as_ref().map_or_else(Bytes::new, |known| known.mark.clone());
         let schedule =
-            Compaction::new(config.checkpoint, config.retain, state.applied(), pieces, now);
+            Compaction::new(config.checkpoint, config.retain, state.applied(), pieces, now)
+                .growing_to(config.checkpoint_log_bytes_max);
 
         let mut out = Output::default();
         let opening = Opening { group, node, members, incarnation, seed, checkpoint: known, log };

@@ -78,6 +78,10 @@ impl StateMachine for Recorded {
         Some(Arc::clone(&self.machines.router))
     }
 
+    fn checkpoint_bytes(&self) -> u64 {
+        self.machines.of(self.group).checkpoint_bytes()
+    }
+
     fn checkpoint_may_block(&self) -> bool {
         false
     }
