@@ -80,6 +80,11 @@ impl Cluster {
         &mut self.0[id as usize - 1].0
     }
 
+    /// Stops the member with the highest id.
+    pub(crate) fn stop_last(&mut self) {
+        self.0.pop();
+    }
+
     /// Commits a membership change, and returns its index.
     pub(crate) fn commit(&mut self, change: Change) -> Index {
         assert!(self.core(1).propose_change(change));

@@ -78,10 +78,14 @@ impl Core {
         }
     }
 
-    /// Evicts cached entries down to the configured size.
+    /// Evicts cached entries down to the configured size, and most of those that no follower lacks.
     pub(super) fn evict(&mut self) {
         let (bytes, evictable) = (self.config.cache_bytes as u64, self.last_evictable());
+        let followers = self.raw.raft.prs().iter().filter(|_| self.is_leader());
+        let everywhere = followers.map(|(_, progress)| progress.matched).fold(evictable, u64::min);
         self.raw.mut_store().evict(bytes, evictable);
+        // The rest serves the slower followers of a new leader.
+        self.raw.mut_store().evict(bytes / 8, everywhere);
     }
 
     /// Frees the memory that only a busy group needs.
@@ -94,5 +98,29 @@ impl Core {
     /// An entry must stay in memory until it is both applied and durable.
     fn last_evictable(&self) -> Index {
         self.applied.min(self.raw.raft.raft_log.persisted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_storage::Body;
+
+    use crate::RaftConfig;
+    use crate::core::fixture::Cluster;
+
+    #[test]
+    fn cache_fills_only_for_a_follower_that_lacks_entries() {
+        let config = RaftConfig { cache_bytes: 80_000, ..RaftConfig::default() };
+        let mut cluster = Cluster::elected_with(3, &config);
+        let cached_after_load = |cluster: &mut Cluster| {
+            for _ in 0..100 {
+                cluster.core(1).propose(Body::Frames(vec![7; 1000].into()));
+                cluster.stabilize();
+            }
+            [1, 2].map(|id| cluster.core(id).store().bytes_after(0).div_ceil(10_000))
+        };
+        assert_eq!(cached_after_load(&mut cluster), [1, 1]);
+        cluster.stop_last();
+        assert_eq!(cached_after_load(&mut cluster), [8, 1]);
     }
 }
