@@ -18,7 +18,7 @@ use quorate_transport_network::{Identity, Limits};
 use crate::connection::{QuicConnection, lost};
 use crate::handshake_limit::LimitedServer;
 use crate::runtime::OwnedRuntime;
-use crate::{socket, windows};
+use crate::{datagrams, socket, windows};
 
 /// The maximum number of buffered bytes for one connection that awaits admission.
 const INCOMING_BYTES_MAX: u64 = 64 << 10;
@@ -46,15 +46,7 @@ impl Protocol for Quic {
         limits: &Limits,
         tasks: Arc<TaskSet>,
     ) -> io::Result<Arc<dyn Endpoint>> {
-        let socket = socket::bind(address)?;
-        let local_addr = socket.local_addr()?;
-        let (config, server) = match identity.node() {
-            Some(_) => (endpoint_config(identity), Some(server_config(identity, limits))),
-            None => (EndpointConfig::default(), None),
-        };
-        let endpoint = quinn::Endpoint::new(config, server, socket, Arc::new(OwnedRuntime(tasks)))?;
-        let dials = Mutex::new(dial_config(identity, limits));
-        Ok(Arc::new(QuicEndpoint { endpoint, local_addr, limits: limits.clone(), dials }))
+        Ok(Arc::new(QuicEndpoint::bind(address, identity, limits, tasks)?))
     }
 }
 
@@ -64,6 +56,26 @@ struct QuicEndpoint {
     local_addr: SocketAddr,
     limits: Limits,
     dials: Mutex<quinn::ClientConfig>,
+}
+
+impl QuicEndpoint {
+    fn bind(
+        address: SocketAddr,
+        identity: &Identity,
+        limits: &Limits,
+        tasks: Arc<TaskSet>,
+    ) -> io::Result<Self> {
+        let socket = socket::bind(address)?;
+        let local_addr = socket.local_addr()?;
+        let (mut config, server) = match identity.node() {
+            Some(_) => (endpoint_config(identity), Some(server_config(identity, limits))),
+            None => (EndpointConfig::default(), None),
+        };
+        config.max_udp_payload_size(datagrams::BYTES_MAX).expect("QUIC allows this size");
+        let endpoint = quinn::Endpoint::new(config, server, socket, Arc::new(OwnedRuntime(tasks)))?;
+        let dials = Mutex::new(dial_config(identity, limits));
+        Ok(Self { endpoint, local_addr, limits: limits.clone(), dials })
+    }
 }
 
 #[async_trait]
@@ -171,3 +183,48 @@ fn dial_config(identity: &Identity, limits: &Limits) -> quinn::ClientConfig {
 }
 
 const HAS_INITIAL_SUITE: &str = "the provider has the cipher suite of QUIC's first packets";
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use quorate_replicator::{ClusterId, NodeId};
+    use quorate_transport_network::{Authority, Subject, Validity};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn large_datagrams_are_found_and_arrive() {
+        let authority = Authority::create("test", Validity::days(1)).unwrap();
+        let subject = Subject::node(ClusterId::new([7; 16]), NodeId::new(1));
+        let issued = authority.issue(&subject, Validity::days(1)).unwrap();
+        let identity = issued.identity().unwrap();
+        let (limits, address) = (Limits::default(), SocketAddr::from(([127, 0, 0, 1], 0)));
+        let bind = || QuicEndpoint::bind(address, &identity, &limits, Arc::default()).unwrap();
+        let (dialler, listener) = (bind(), bind());
+        let config = dial_config(&identity, &limits);
+        let dialling = dialler.endpoint.connect_with(config, listener.local_addr, SERVER_NAME);
+        let accepting = async { listener.endpoint.accept().await.unwrap().await };
+        let (dialled, accepted) = tokio::join!(dialling.unwrap(), accepting);
+        let (sender, receiver) = (dialled.unwrap(), accepted.unwrap());
+        windows::open_to_peer(&limits, &receiver);
+
+        // The kernel would drop pieces that are too large, and quinn would return to small packets.
+        let (bytes, mut large_in_a_row) = (vec![7; 256 << 10], 0);
+        let (mut sent, mut received) = (sender.open_uni().await.unwrap(), None);
+        let exchange = async {
+            while large_in_a_row < 20 {
+                let read = async {
+                    if received.is_none() {
+                        received = Some(receiver.accept_uni().await.unwrap());
+                    }
+                    received.as_mut().unwrap().read_exact(&mut bytes.clone()).await.unwrap();
+                };
+                tokio::join!(sent.write_all(&bytes), read).0.unwrap();
+                let is_large = sender.stats().path.current_mtu > 6000;
+                large_in_a_row = if is_large { large_in_a_row + 1 } else { 0 };
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), exchange).await.unwrap();
+    }
+}

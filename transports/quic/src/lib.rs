@@ -23,6 +23,7 @@
 
 mod congestion;
 mod connection;
+mod datagrams;
 mod endpoint;
 mod handshake_limit;
 #[cfg(target_os = "linux")]

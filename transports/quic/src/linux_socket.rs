@@ -20,6 +20,8 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::net::unix::pipe;
 use tokio::time::Sleep;
 
+use crate::datagrams;
+
 /// How long a sender waits for a full send buffer if it cannot watch the socket.
 const SEND_PAUSE: Duration = Duration::from_millis(1);
 
@@ -83,11 +85,11 @@ impl AsyncUdpSocket for LinuxSocket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.state.max_gso_segments()
+        self.state.max_gso_segments().min(datagrams::SENT_TOGETHER)
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.state.gro_segments()
+        self.state.gro_segments().min(datagrams::RECEIVED_TOGETHER)
     }
 
     fn may_fragment(&self) -> bool {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use quinn::{AckFrequencyConfig, IdleTimeout, VarInt};
+use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, VarInt};
 use quorate_transport_network::Limits;
 use quorate_transport_network::protocol::{
     HELLO_STREAMS, MESSAGE_STREAMS, STREAM_WINDOW_BYTES_MAX,
 };
 
-use crate::congestion;
+use crate::{congestion, datagrams};
 
 /// The connection's receive window until the hello exchange completes. It only needs to fit hellos.
 const HELLO_WINDOW_BYTES: u32 = 4 << 10;
@@ -47,8 +47,11 @@ pub(crate) fn of_client(limits: &Limits) -> quinn::TransportConfig {
 fn common(limits: &Limits) -> quinn::TransportConfig {
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(PACKETS_PER_ACK.into());
+    let mut probes = MtuDiscoveryConfig::default();
+    probes.upper_bound(datagrams::BYTES_MAX);
     let mut config = quinn::TransportConfig::default();
     config
+        .mtu_discovery_config(Some(probes))
         .stream_receive_window(limits.stream_window().into())
         .max_idle_timeout(IdleTimeout::try_from(limits.idle_timeout).ok())
         .keep_alive_interval(Some(limits.keep_alive))
