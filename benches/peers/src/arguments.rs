@@ -21,7 +21,7 @@ pub(crate) struct Arguments {
     /// The length of a turn.
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     pub(crate) time: Duration,
-    /// The number of keys in the rows over the network.
+    /// The number of keys in the rows "network", and the smallest in the rows "scale".
     #[arg(long, default_value = "10000")]
     pub(crate) keys: NonZeroU64,
     /// The number of keys in the rows that open a node.

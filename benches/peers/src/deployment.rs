@@ -1,6 +1,7 @@
 //! Sets up and runs quorate nodes with the commands that an operator uses.
 
-use std::net::{Ipv4Addr, UdpSocket};
+use std::io;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -17,17 +18,26 @@ pub(crate) struct Deployment {
 }
 
 impl Deployment {
-    /// Creates the files of `nodes` nodes below `parent`.
-    pub(crate) fn create(program: &Path, parent: &Path, driver: &str, nodes: u64) -> Result<Self> {
+    /// Creates the files of `nodes` nodes below `parent`. `options` are those of `init-cluster`.
+    pub(crate) fn create(
+        program: &Path,
+        parent: &Path,
+        options: &[&str],
+        nodes: u64,
+    ) -> Result<Self> {
         // Keep all sockets open until the last one is bound, so that the ports differ.
-        let bind = |_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0));
-        let sockets: Vec<_> = (0..nodes).map(bind).collect::<Result<_, _>>()?;
+        let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
+        let has_udp = |tcp: &io::Result<TcpListener>| {
+            !tcp.as_ref().is_ok_and(|tcp| tcp.local_addr().and_then(UdpSocket::bind).is_err())
+        };
+        let sockets = (0..).map(bind).filter(has_udp).take(nodes as usize);
+        let sockets: Vec<_> = sockets.collect::<Result<_, _>>()?;
         let entry =
-            |(node, socket): (u64, &UdpSocket)| Ok(format!("n{node}={}", socket.local_addr()?));
+            |(node, socket): (u64, &TcpListener)| Ok(format!("n{node}={}", socket.local_addr()?));
         let entries: Vec<_> = (1..).zip(&sockets).map(entry).collect::<Result<_>>()?;
         let directory = parent.join("quorate");
         let mut command = server::command(program);
-        command.args(["init-cluster", "--driver", driver, "--nodes", &entries.join(",")]);
+        command.args(["init-cluster", "--nodes", &entries.join(",")]).args(options);
         Server::start(command.arg("--out").arg(&directory), parent.join("init.log"))?.finish()?;
         Ok(Self { program: program.into(), directory })
     }

@@ -1,32 +1,28 @@
-//! The rows in which clients call three server processes: quorate, and etcd if there is one.
+//! The rows in which clients call server processes: quorate, and etcd if there is one.
 
 mod etcd;
 mod grpc;
 mod load;
 mod quorate;
 mod results;
+mod rows;
 mod store;
+mod tls;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use tokio::runtime::Runtime;
 
 use crate::bench::Bench;
-use crate::common::keys::BYTES;
 use crate::common::meter::Meter;
 use crate::interrupt;
 use crate::server::Server;
-use load::{Operation, Pace, Work};
+use load::Work;
 use results::{Measured, Turn};
+use rows::{Row, Setup, System};
 use store::Store;
-
-/// The numbers of clients in a closed loop.
-const CLIENTS: [usize; 5] = [1, 16, 64, 256, 1024];
-
-/// The requests per second in an open loop.
-const RATES: [u32; 3] = [1000, 5000, 20_000];
 
 /// Clients share at most this many connections.
 const CONNECTIONS_MAX: usize = 16;
@@ -36,50 +32,62 @@ pub(crate) fn measure(bench: &mut Bench) -> Result<()> {
     let workers = std::thread::available_parallelism()?.get().div_ceil(2);
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(workers).enable_all().build()?;
-    let keys = bench.arguments.keys.get();
-    let closed = CLIENTS.map(|clients| Pace::Closed { clients });
-    let open = RATES.map(|rate| Pace::Open { rate });
-    for paces in [&closed[..], &open[..]] {
-        for operation in [Operation::Put, Operation::Get] {
-            for &pace in paces {
-                let id = format!("network {operation} {pace} durability=disk bytes={BYTES}");
-                let work = Work { operation, pace, keys };
-                bench.row(&id, |bench, directory| row(bench, &runtime, &id, work, directory))?;
-            }
-        }
+    for row in rows::all(bench.arguments.keys.get()) {
+        bench.row(&row.id, |bench, directory| measure_row(bench, &runtime, &row, directory))?;
     }
     Ok(())
 }
 
-/// Measures `work` on new clusters, so that no row depends on those before it.
-fn row(bench: &mut Bench, runtime: &Runtime, id: &str, work: Work, directory: &Path) -> Result<()> {
-    let connections = work.pace.clients().min(CONNECTIONS_MAX);
-    let program = bench.programs.quorate()?;
-    let mut stores = vec![quorate::start(runtime, &program, directory, connections)?];
-    for (number, other) in bench.programs.compared.iter().enumerate() {
-        let directory = directory.join(format!("compared-{number}"));
-        std::fs::create_dir(&directory)?;
-        let store = quorate::start(runtime, &other.path, &directory, connections)?;
-        stores.push(Store { name: other.path.display().to_string(), ..store });
-    }
-    if let Some(program) = &bench.programs.etcd {
-        stores.push(etcd::start(runtime, &program.path, directory, connections)?);
+/// Measures a row on new clusters, so that it does not depend on those before it.
+fn measure_row(bench: &mut Bench, runtime: &Runtime, row: &Row, directory: &Path) -> Result<()> {
+    let (mut stores, mut systems) = (Vec::new(), Vec::new());
+    for setup in &row.setups {
+        for (name, program) in programs(bench, setup)? {
+            let directory = directory.join(stores.len().to_string());
+            std::fs::create_dir(&directory)?;
+            let connections = setup.work.pace.clients().min(CONNECTIONS_MAX);
+            stores.push(match setup.system {
+                System::Quorate(cluster) => {
+                    quorate::start(runtime, &program, &directory, cluster, connections)?
+                }
+                System::Etcd { has_tls } => {
+                    etcd::start(runtime, &program, &directory, has_tls, connections)?
+                }
+            });
+            systems.push(Measured::new(name, setup.work));
+        }
     }
     let time = bench.arguments.time;
-    for store in &stores {
-        runtime.block_on(load::fill(&store.connections, work.keys))?;
+    for (store, measured) in stores.iter().zip(&systems) {
+        runtime.block_on(load::fill(&store.connections, measured.work))?;
         // An unmeasured turn warms up caches, heaps and congestion windows.
-        load::run(runtime, &store.connections, work, time / 2);
+        load::run(runtime, &store.connections, measured.work, time / 2);
     }
-    let mut systems: Vec<_> = stores.iter().map(|store| Measured::new(&store.name)).collect();
     for _ in 0..bench.arguments.turns.get() {
         for (store, measured) in stores.iter_mut().zip(&mut systems) {
             interrupt::check()?;
-            measured.turns.push(turn(runtime, store, work, time)?);
+            measured.turns.push(turn(runtime, store, measured.work, time)?);
         }
     }
-    results::report(&mut bench.report, id, work, &systems);
-    stores.iter().try_for_each(|store| runtime.block_on(store.check_leader()))
+    results::report(&mut bench.report, row, &systems);
+    for (store, Measured { name, .. }) in stores.iter().zip(&systems) {
+        // A follower's figures would be worse.
+        let leads = runtime.block_on(store.connections[0].leads())?;
+        ensure!(leads, "the leader of {name} changed; measure the row again");
+    }
+    Ok(())
+}
+
+/// Returns the programs that run a setup, each with the name of its line.
+fn programs(bench: &mut Bench, setup: &Setup) -> Result<Vec<(String, PathBuf)>> {
+    let name = &setup.name;
+    if let System::Etcd { .. } = setup.system {
+        return Ok(bench.programs.etcd.iter().map(|it| (name.clone(), it.path.clone())).collect());
+    }
+    let mut programs = vec![(name.clone(), bench.programs.quorate()?)];
+    let compared = bench.programs.compared.iter().map(|it| it.path.clone());
+    programs.extend(compared.map(|path| (format!("{name} ({})", path.display()), path)));
+    Ok(programs)
 }
 
 fn turn(runtime: &Runtime, store: &mut Store, work: Work, time: Duration) -> Result<Turn> {

@@ -62,7 +62,8 @@ pub(crate) fn measure(bench: &mut Bench) -> Result<()> {
     for (state, is_checkpointed) in [("imported", false), ("checkpointed", true)] {
         let id = format!("opening state={state} keys={keys} durability=disk bytes={bytes}");
         bench.row(&id, |bench, directory| {
-            let deployment = Deployment::create(&bench.programs.quorate()?, directory, "local", 1)?;
+            let deployment =
+                Deployment::create(&bench.programs.quorate()?, directory, &["--driver=local"], 1)?;
             let (_, empty) = open(&deployment)?;
             import(&deployment, &directory.join("keys.ndjson"), keys)?;
             if is_checkpointed {

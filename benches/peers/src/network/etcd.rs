@@ -13,6 +13,7 @@ use tokio::runtime::Runtime;
 
 use super::grpc::Channel;
 use super::store::{Connection, Store};
+use super::tls::Tls;
 use crate::common::cluster::NODES;
 use crate::server::{self, Server};
 
@@ -24,11 +25,15 @@ pub(super) fn start(
     runtime: &Runtime,
     program: &Path,
     directory: &Path,
+    has_tls: bool,
     connections: usize,
 ) -> Result<Store> {
+    let tls = has_tls.then(|| Tls::create(directory)).transpose()?;
+    let (tls, scheme) = (tls.as_ref(), if has_tls { "https" } else { "http" });
     let addresses = free_addresses(2 * NODES)?;
     let (clients, peers) = addresses.split_at(NODES as usize);
-    let members: Vec<_> = (1..).zip(peers).map(|(n, peer)| format!("e{n}=http://{peer}")).collect();
+    let members: Vec<_> =
+        (1..).zip(peers).map(|(n, peer)| format!("e{n}={scheme}://{peer}")).collect();
     let mut servers = Vec::new();
     for (n, (client, peer)) in (1..).zip(clients.iter().zip(peers)) {
         let mut command = server::command(program);
@@ -36,20 +41,21 @@ pub(super) fn start(
             .arg(format!("--name=e{n}"))
             .arg("--data-dir")
             .arg(directory.join(format!("e{n}")))
-            .arg(format!("--listen-client-urls=http://{client}"))
-            .arg(format!("--advertise-client-urls=http://{client}"))
-            .arg(format!("--listen-peer-urls=http://{peer}"))
-            .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
+            .arg(format!("--listen-client-urls={scheme}://{client}"))
+            .arg(format!("--advertise-client-urls={scheme}://{client}"))
+            .arg(format!("--listen-peer-urls={scheme}://{peer}"))
+            .arg(format!("--initial-advertise-peer-urls={scheme}://{peer}"))
             .arg(format!("--initial-cluster={}", members.join(",")))
+            .args(tls.iter().flat_map(|tls| tls.arguments()))
             // Under load, etcd would spend time on a warning for each slow request.
             .arg("--log-level=error");
         servers.push(Server::start(&mut command, directory.join(format!("e{n}.log")))?);
     }
     let pause = Duration::from_millis(100);
-    let leader = server::wait_for(&mut servers, pause, |_| runtime.block_on(leader(clients)))?;
-    let connect = |_| Ok(Arc::new(runtime.block_on(Channel::connect(leader))?) as _);
+    let leader = server::wait_for(&mut servers, pause, |_| runtime.block_on(leader(clients, tls)))?;
+    let connect = |_| Ok(Arc::new(runtime.block_on(Channel::connect(leader, tls))?) as _);
     let connections = (0..connections).map(connect).collect::<Result<_>>()?;
-    Ok(Store { name: "etcd".into(), connections, servers })
+    Ok(Store { connections, servers })
 }
 
 fn free_addresses(count: u64) -> Result<Vec<SocketAddr>> {
@@ -60,10 +66,10 @@ fn free_addresses(count: u64) -> Result<Vec<SocketAddr>> {
 }
 
 /// Returns the address of the leader, if all members answer.
-async fn leader(addresses: &[SocketAddr]) -> Result<SocketAddr> {
+async fn leader(addresses: &[SocketAddr], tls: Option<&Tls>) -> Result<SocketAddr> {
     let mut leader = None;
     for &address in addresses {
-        if Channel::connect(address).await?.leads().await? {
+        if Channel::connect(address, tls).await?.leads().await? {
             leader = Some(address);
         }
     }

@@ -10,7 +10,10 @@ use h2::client::SendRequest;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Uri, header};
 use prost::Message;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+
+use super::tls::Tls;
 
 /// A message follows a flag for compression and its length.
 const PREFIX_BYTES: usize = 5;
@@ -21,20 +24,22 @@ const WINDOW_BYTES: u32 = 16 << 20;
 /// One HTTP/2 connection.
 pub(super) struct Channel {
     sender: SendRequest<Bytes>,
+    scheme: Scheme,
     authority: Authority,
 }
 
 impl Channel {
-    pub(super) async fn connect(address: SocketAddr) -> Result<Self> {
+    pub(super) async fn connect(address: SocketAddr, tls: Option<&Tls>) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        let (sender, connection) = h2::client::Builder::new()
-            .initial_connection_window_size(WINDOW_BYTES)
-            .handshake(stream)
-            .await?;
-        // An error of the connection also fails its calls.
-        tokio::spawn(connection);
-        Ok(Self { sender, authority: address.to_string().parse()? })
+        let (sender, scheme) = match tls {
+            Some(tls) => {
+                let stream = tls.connector.connect(address.ip().into(), stream).await?;
+                (handshake(stream).await?, Scheme::HTTPS)
+            }
+            None => (handshake(stream).await?, Scheme::HTTP),
+        };
+        Ok(Self { sender, scheme, authority: address.to_string().parse()? })
     }
 
     pub(super) async fn call<R: Message + Default>(
@@ -43,7 +48,7 @@ impl Channel {
         message: impl Message,
     ) -> Result<R> {
         let uri = Uri::builder()
-            .scheme(Scheme::HTTP)
+            .scheme(self.scheme.clone())
             .authority(self.authority.clone())
             .path_and_query(PathAndQuery::from_static(method));
         let request = Request::post(uri.build()?)
@@ -69,6 +74,19 @@ impl Channel {
         ensure!(body.len() >= PREFIX_BYTES, "the answer to {method} has no message");
         Ok(R::decode(body.freeze().split_off(PREFIX_BYTES))?)
     }
+}
+
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> Result<SendRequest<Bytes>> {
+    let (sender, connection) = h2::client::Builder::new()
+        .initial_connection_window_size(WINDOW_BYTES)
+        .initial_window_size(WINDOW_BYTES)
+        .handshake(stream)
+        .await?;
+    // An error of the connection also fails its calls.
+    tokio::spawn(connection);
+    Ok(sender)
 }
 
 fn check_status(headers: &HeaderMap) -> Result<()> {

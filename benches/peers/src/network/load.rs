@@ -11,7 +11,6 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::store::Connection;
-use crate::common::keys::BYTES;
 
 /// A request fails if it has no answer this long after its intended start.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -22,10 +21,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// The clients of an open loop. Further requests wait, and the wait counts as latency.
 const OPEN_CLIENTS: usize = 1024;
 
-/// The clients that put all keys before a row.
+/// The most clients that put all keys before a row, and the most bytes that they have in flight.
 const FILLING_CLIENTS: usize = 256;
+const FILLING_BYTES: usize = 4 << 20;
 
-const VALUE: Bytes = Bytes::from_static(&[7; BYTES]);
+/// Every value is a prefix of this.
+static VALUE: [u8; 256 << 10] = [7; _];
 
 /// A workload.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +35,8 @@ pub(super) struct Work {
     pub(super) pace: Pace,
     /// Each request picks one of this many keys at random.
     pub(super) keys: u64,
+    /// The length of each value.
+    pub(super) bytes: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -82,13 +85,15 @@ impl fmt::Display for Pace {
 pub(super) type Answers = Vec<Result<Duration>>;
 
 /// Puts every key, so that all measured requests find their key.
-pub(super) async fn fill(connections: &[Arc<dyn Connection>], keys: u64) -> Result<()> {
+pub(super) async fn fill(connections: &[Arc<dyn Connection>], work: Work) -> Result<()> {
+    let work = Work { operation: Operation::Put, ..work };
+    let count = FILLING_CLIENTS.min(FILLING_BYTES / work.bytes);
     let mut clients = JoinSet::new();
-    for (first, connection) in (0..).zip(connections.iter().cycle().take(FILLING_CLIENTS)) {
+    for (first, connection) in (0..).zip(connections.iter().cycle().take(count)) {
         let connection = Arc::clone(connection);
         clients.spawn(async move {
-            for key in (first..keys).step_by(FILLING_CLIENTS) {
-                request(&*connection, Operation::Put, key, Instant::now()).await?;
+            for key in (first..work.keys).step_by(count) {
+                request(&*connection, work, key, Instant::now()).await?;
             }
             anyhow::Ok(())
         });
@@ -115,7 +120,7 @@ pub(super) fn run(
 /// Runs one client on each of `connections`.
 async fn closed_loop(
     connections: impl Iterator<Item = Arc<dyn Connection>>,
-    Work { operation, keys, .. }: Work,
+    work: Work,
     time: Duration,
 ) -> Answers {
     let end = Instant::now() + time;
@@ -124,7 +129,7 @@ async fn closed_loop(
         clients.spawn(async move {
             let mut answers = Answers::new();
             while let Some(start) = Some(Instant::now()).filter(|now| *now < end) {
-                let answer = request(&*connection, operation, fastrand::u64(..keys), start).await;
+                let answer = request(&*connection, work, fastrand::u64(..work.keys), start).await;
                 if answer.is_err() {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
@@ -140,7 +145,7 @@ async fn closed_loop(
 fn open_loop(
     runtime: &Runtime,
     connections: impl Iterator<Item = Arc<dyn Connection>>,
-    Work { operation, keys, .. }: Work,
+    work: Work,
     rate: u32,
     time: Duration,
 ) -> Answers {
@@ -152,7 +157,7 @@ fn open_loop(
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         let send = async move {
             let _client = clients.acquire().await?;
-            request(&*connection, operation, fastrand::u64(..keys), due).await
+            request(&*connection, work, fastrand::u64(..work.keys), due).await
         };
         requests.spawn_on(send, runtime.handle());
     }
@@ -162,17 +167,18 @@ fn open_loop(
 /// Sends one request, and returns the time from its intended `start` to its answer.
 async fn request(
     connection: &dyn Connection,
-    operation: Operation,
+    work: Work,
     key: u64,
     start: Instant,
 ) -> Result<Duration> {
     let key = Bytes::from(format!("{key:012}"));
+    let value = Bytes::from_static(&VALUE[..work.bytes]);
     let call = async {
-        match operation {
-            Operation::Put => connection.put(key, VALUE).await?,
+        match work.operation {
+            Operation::Put => connection.put(key, value).await?,
             Operation::Get => {
-                let value = connection.get(key).await?;
-                ensure!(value == Some(VALUE), "a get returned {value:?}, which was never put");
+                let is_found = connection.get(key).await? == Some(value);
+                ensure!(is_found, "a get did not return the value that was put");
             }
         }
         Ok(start.elapsed())
@@ -184,6 +190,9 @@ async fn request(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const GETS: Work =
+        Work { operation: Operation::Get, pace: Pace::Open { rate: 5000 }, keys: 1, bytes: 1 };
 
     /// A store that forgets all values.
     struct Forgetful;
@@ -205,16 +214,16 @@ mod tests {
 
     #[test]
     fn open_loop_sends_every_due_request_and_counts_wrong_values_as_errors() {
-        let work = Work { operation: Operation::Get, pace: Pace::Open { rate: 5000 }, keys: 1 };
         let time = Duration::from_millis(10);
-        let answers = run(&Runtime::new().unwrap(), &[Arc::new(Forgetful)], work, time);
+        let answers = run(&Runtime::new().unwrap(), &[Arc::new(Forgetful)], GETS, time);
         assert_eq!(answers.iter().filter(|answer| answer.is_err()).count(), 50);
     }
 
     #[test]
     fn latency_counts_from_the_intended_start() {
         let late = Duration::from_secs(1);
-        let put = request(&Forgetful, Operation::Put, 0, Instant::now() - late);
+        let work = Work { operation: Operation::Put, ..GETS };
+        let put = request(&Forgetful, work, 0, Instant::now() - late);
         assert!(Runtime::new().unwrap().block_on(put).unwrap() >= late);
     }
 }

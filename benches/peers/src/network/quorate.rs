@@ -1,4 +1,4 @@
-//! Three `quorate serve` processes, and quorate's own client.
+//! `quorate serve` processes, and quorate's own client.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,35 +12,40 @@ use quorate_replicator::{Durability, Health, NodeId, ShardKey};
 use quorate_shard::kv::{PutOptions, ReadOptions};
 use tokio::runtime::Runtime;
 
+use super::rows::Cluster;
 use super::store::{Connection, Store};
-use crate::common::cluster::NODES;
 use crate::deployment::Deployment;
 use crate::server;
 
 /// How long a node may take to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Starts a cluster in `directory`, and opens `connections` to its leader.
+/// Starts a cluster in `directory`, and opens `connections` to the leader of its first group.
 pub(super) fn start(
     runtime: &Runtime,
     program: &Path,
     directory: &Path,
+    cluster: Cluster,
     connections: usize,
 ) -> Result<Store> {
-    let deployment = Deployment::create(program, directory, "raft", NODES)?;
-    let mut servers: Vec<_> = (1..=NODES).map(|n| deployment.serve(n)).collect::<Result<_>>()?;
+    let options = ["--driver", "raft", "--transport", cluster.transport];
+    let deployment = Deployment::create(program, directory, &options, cluster.nodes)?;
+    let groups = cluster.groups.to_string();
+    let serve = |n| deployment.start(n, |it| it.arg("serve").env("QUORATE_SHARD_GROUPS", &groups));
+    let mut servers: Vec<_> = (1..=cluster.nodes).map(serve).collect::<Result<_>>()?;
     let mut config = deployment.client_config()?;
     // Each attempt opens connections, and a node limits their rate.
     let pause = Duration::from_millis(250);
     let leader = server::wait_for(&mut servers, pause, |_| runtime.block_on(leader(&config)))?;
     config.nodes.retain(|node, _| *node == leader);
-    let shard = ShardKey::new("quorate", "bench")?;
+    let shard = |number| ShardKey::new("quorate", &format!("bench{number}"));
+    let shards: Vec<_> = (0..cluster.namespaces).map(shard).collect::<Result<_, _>>()?;
     let connect = |_| {
         let client = runtime.block_on(Client::connect(config.clone()))?;
-        Ok(Arc::new(Link { client, shard: shard.clone() }) as _)
+        Ok(Arc::new(Link { client, shards: shards.clone() }) as _)
     };
     let connections = (0..connections).map(connect).collect::<Result<_>>()?;
-    Ok(Store { name: "quorate".into(), connections, servers })
+    Ok(Store { connections, servers })
 }
 
 /// Returns the leader, if all nodes are ready.
@@ -57,7 +62,7 @@ async fn leader_among_nodes_of(client: &Client) -> Result<Option<NodeId>> {
         let status = status.map_err(|problem| anyhow!(problem))?;
         ensure!(status.health == Health::Ready, "{node} is {}", status.health);
         ensure!(status.durability == Durability::Disk, "{node} is not durable");
-        if status.groups.iter().all(|group| group.leader == Some(node)) {
+        if status.groups[0].leader == Some(node) {
             leader = Some(node);
         }
     }
@@ -67,18 +72,26 @@ async fn leader_among_nodes_of(client: &Client) -> Result<Option<NodeId>> {
 /// A client that knows only one node.
 struct Link {
     client: Client,
-    shard: ShardKey,
+    shards: Vec<ShardKey>,
+}
+
+impl Link {
+    /// Returns the namespace of a key, which is a decimal number.
+    fn shard(&self, key: &[u8]) -> &ShardKey {
+        let number = key.iter().fold(0, |number, digit| 10 * number + usize::from(digit - b'0'));
+        &self.shards[number % self.shards.len()]
+    }
 }
 
 #[async_trait]
 impl Connection for Link {
     async fn put(&self, key: Bytes, value: Bytes) -> Result<()> {
-        self.client.kv().put(&self.shard, &key, &value, PutOptions::default()).await?;
+        self.client.kv().put(self.shard(&key), &key, &value, PutOptions::default()).await?;
         Ok(())
     }
 
     async fn get(&self, key: Bytes) -> Result<Option<Bytes>> {
-        let got = self.client.kv().get(&self.shard, &key, ReadOptions::default()).await?;
+        let got = self.client.kv().get(self.shard(&key), &key, ReadOptions::default()).await?;
         Ok(got.entry.map(|entry| entry.value))
     }
 

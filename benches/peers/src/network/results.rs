@@ -5,25 +5,30 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 
 use super::load::{Answers, Operation, Pace, Work};
+use super::rows::{Row, Varies};
 use crate::common::median::median;
 use crate::common::meter::Metered;
 use crate::report::cells::{figure, ratio, spread, whole};
 use crate::report::{Axes, Heading, Report};
 
 const HEADING: Heading = Heading {
-    title: "Three processes over the network",
+    title: "Processes over the network",
     method: &[
         "Each row starts three new servers of each system on the loopback interface, with default \
          settings, and puts all keys. Both systems answer a put once a majority has synced it to \
-         disk, and gets are linearizable. quorate uses QUIC with mutual TLS; etcd uses gRPC \
-         without TLS. The other systems are idle during a turn. A ratio is to the last system of \
-         its row.",
+         disk, and gets are linearizable. Unless a line says otherwise, quorate uses QUIC with \
+         mutual TLS, and etcd uses gRPC without TLS. The other systems are idle during a turn. A \
+         ratio is to the last system of its row.",
+        "The rows \"sizes\" have 2,000 keys, or 200 with the largest values. In the rows \
+         \"scale\", clusters of quorate with different numbers of keys, groups or nodes take \
+         turns. The groups share 1,000 namespaces, and the leader of the first one forwards to \
+         the others.",
         "One generator drives both systems. All clients call the leader, over at most 16 \
          connections, with one request in flight each. Keys are uniformly random. In a closed \
          loop, a client sends its next request when it has its answer. In an open loop, requests \
          are due at a fixed rate, 1,024 clients send them, and latency counts from the time at \
          which a request was due. A turn ends with its last answer.",
-        "CPU time and resident memory are sums over the three servers. Percentiles come from an \
+        "CPU time and resident memory are sums over the servers. Percentiles come from an \
          HDR histogram of each turn. The maximum and the errors cover all turns; a failed request \
          counts for neither rate nor latency.",
     ],
@@ -50,7 +55,8 @@ const PERCENTILES: [f64; 7] = [10.0, 50.0, 75.0, 90.0, 99.0, 99.9, 100.0];
 
 /// The turns of one system in one row.
 pub(super) struct Measured {
-    name: String,
+    pub(super) name: String,
+    pub(super) work: Work,
     pub(super) turns: Vec<Turn>,
 }
 
@@ -96,8 +102,8 @@ impl Turn {
 }
 
 impl Measured {
-    pub(super) fn new(name: &str) -> Self {
-        Self { name: name.into(), turns: Vec::new() }
+    pub(super) fn new(name: String, work: Work) -> Self {
+        Self { name, work, turns: Vec::new() }
     }
 
     fn median(&self, what: impl Fn(&Turn) -> f64) -> f64 {
@@ -118,13 +124,14 @@ impl Measured {
 }
 
 /// Reports a row. The last system is the baseline of the others.
-pub(super) fn report(report: &mut Report, id: &str, work: Work, systems: &[Measured]) {
+pub(super) fn report(report: &mut Report, row: &Row, systems: &[Measured]) {
+    let id = &row.id;
     for (index, system) in systems.iter().enumerate() {
         let baseline = systems[index + 1..].last().map(Measured::rates);
         let max_us = system.turns.iter().map(|turn| turn.latency_us.max()).max().unwrap_or(0);
         let errors: Vec<_> = system.turns.iter().flat_map(|turn| &turn.errors).collect();
         let cells = vec![
-            id.into(),
+            id.clone(),
             system.name.clone(),
             figure(system.median(Turn::rate)),
             ratio(&system.rates(), baseline.as_deref()),
@@ -145,11 +152,32 @@ pub(super) fn report(report: &mut Report, id: &str, work: Work, systems: &[Measu
             report
                 .problem(format!("{id}: {count} requests to {name} failed; the first: {first:#}"));
         }
-        plot(report, work, system);
+    }
+    match row.varies {
+        Varies::Pace => systems.iter().for_each(|system| plot_pace(report, system)),
+        Varies::Bytes => systems.iter().for_each(|system| plot_bytes(report, system)),
+        Varies::Scale(quantity) => {
+            let axes = Axes { title: "Puts: server CPU", x: quantity, y: "µs" };
+            for system in systems.iter().rev() {
+                report.point(&HEADING, axes, "quorate", &system.name, system.server_cpu_us());
+            }
+        }
     }
 }
 
-fn plot(report: &mut Report, work: Work, system: &Measured) {
+fn plot_bytes(report: &mut Report, system: &Measured) {
+    let title = match system.work.operation {
+        Operation::Put => "Puts by size",
+        Operation::Get => "Gets by size",
+    };
+    let bytes = system.work.bytes as f64;
+    let axes = Axes { title, x: "bytes of a value", y: "MB/s" };
+    let megabytes = system.median(Turn::rate) * bytes / 1e6;
+    report.point(&HEADING, axes, &system.name, &whole(bytes), megabytes);
+}
+
+fn plot_pace(report: &mut Report, system: &Measured) {
+    let work = system.work;
     let mut point = |title, (x, at): (&'static str, &str), y, value| {
         report.point(&HEADING, Axes { title, x, y }, &system.name, at, value);
     };

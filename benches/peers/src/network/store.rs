@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use async_trait::async_trait;
 use bytes::Bytes;
 
@@ -23,16 +23,6 @@ pub(super) trait Connection: Send + Sync {
 
 /// A running cluster, and connections to its leader.
 pub(super) struct Store {
-    pub(super) name: String,
     pub(super) connections: Vec<Arc<dyn Connection>>,
     pub(super) servers: Vec<Server>,
-}
-
-impl Store {
-    /// Fails if the leader has changed, because a follower's figures would be worse.
-    pub(super) async fn check_leader(&self) -> Result<()> {
-        let leads = self.connections[0].leads().await?;
-        ensure!(leads, "the leader of {} changed; measure the row again", self.name);
-        Ok(())
-    }
 }

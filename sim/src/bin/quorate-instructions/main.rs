@@ -20,7 +20,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The number of keys in the store. The workloads overwrite them.
 const KEYS: u64 = 1000;
 
-const VALUE: [u8; 64] = [7; 64];
+/// The size of a value, and that in the workload `large`.
+const VALUE_BYTES: usize = 64;
+const LARGE_VALUE_BYTES: usize = 16 << 10;
 
 /// Runs a workload, and prints its number of operations.
 #[derive(Debug, Parser)]
@@ -45,6 +47,8 @@ enum Workload {
     Put,
     /// A put in a round of 1,000.
     Frame,
+    /// A put of 16 KiB in a round of 16.
+    Large,
 }
 
 fn main() {
@@ -54,14 +58,15 @@ fn main() {
         Driver::Raft => Cores::open(&RaftDriver, &RaftConfig::default(), 3),
     };
     let mut client = Client::open(&mut cores);
-    cores.decide(client.puts(KEYS));
+    cores.decide(client.puts(KEYS, VALUE_BYTES));
     cores.catch_up();
-    let (rounds, frames) = match workload {
-        Workload::Idle => (1000, 0),
-        Workload::Put => (1000, 1),
-        Workload::Frame => (10, 1000),
+    let (rounds, frames, bytes) = match workload {
+        Workload::Idle => (1000, 0, 0),
+        Workload::Put => (1000, 1, VALUE_BYTES),
+        Workload::Frame => (10, 1000, VALUE_BYTES),
+        Workload::Large => (10, 16, LARGE_VALUE_BYTES),
     };
-    counted(&mut cores, (0..rounds).map(|_| client.puts(frames)).collect());
+    counted(&mut cores, (0..rounds).map(|_| client.puts(frames, bytes)).collect());
     println!("{}", rounds * frames.max(1));
 }
 
@@ -90,14 +95,14 @@ impl Client {
         Self { shard, session, serial: 1 }
     }
 
-    /// Returns the next `count` puts, which settle all earlier ones.
-    fn puts(&mut self, count: u64) -> Vec<Frame> {
-        let settled = self.serial;
+    /// Returns the next `count` puts of `bytes` each, which settle all earlier ones.
+    fn puts(&mut self, count: u64, bytes: usize) -> Vec<Frame> {
+        let (settled, value) = (self.serial, vec![7; bytes]);
         self.serial += count;
         let put = |serial| {
             let id = FrameId { session: self.session, serial };
             let key = format!("{:012}", serial % KEYS);
-            let payload = Op::put(key.as_bytes(), &VALUE).encode();
+            let payload = Op::put(key.as_bytes(), &value).encode();
             Frame { settled, ..Frame::new(id, self.shard.clone(), payload) }
         };
         (settled..self.serial).map(put).collect()
