@@ -43,8 +43,8 @@ pub struct RaftConfig {
     pub append_bytes_max: usize,
     /// Maximum bytes of entries that a group caches for lagging followers.
     ///
-    /// Unapplied entries always stay in memory. Older entries are read from the log. A sleeping
-    /// group caches nothing.
+    /// Unapplied entries always stay in memory. Older entries are read from the log. A group
+    /// caches an eighth of this while no follower lags, and nothing while it sleeps.
     pub cache_bytes: usize,
     /// Bytes of log retained below a checkpoint, so that lagging followers need no snapshot.
     pub catch_up_bytes: u64,

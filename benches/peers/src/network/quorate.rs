@@ -34,6 +34,7 @@ pub(super) fn start(
     let serve = |n| deployment.start(n, |it| it.arg("serve").env("QUORATE_SHARD_GROUPS", &groups));
     let mut servers: Vec<_> = (1..=cluster.nodes).map(serve).collect::<Result<_>>()?;
     let mut config = deployment.client_config()?;
+    config.groups = Some(cluster.groups.try_into()?);
     // Each attempt opens connections, and a node limits their rate.
     let pause = Duration::from_millis(250);
     let leader = server::wait_for(&mut servers, pause, |_| runtime.block_on(leader(&config)))?;
