@@ -28,6 +28,9 @@ const BACKUPS_MAX: usize = 2;
 const CUTS_MAX: u32 = 100;
 const CUT_PAUSE: Duration = Duration::from_millis(20);
 
+/// How many exports a backup requests if checkpoints replace them before it can pin one.
+const EXPORTS_MAX: u32 = 10;
+
 /// Starts the backups of a node.
 #[derive(Debug)]
 pub(crate) struct Backups {
@@ -98,19 +101,30 @@ impl Backups {
             return pins.await.map_err(BackupSourceError::new)?;
         }
         let mut pins = Vec::new();
-        for (group, store) in self.checkpoints.iter().cloned().enumerate() {
-            let export = |responder| Command::Group(group, ForGroup::Export(responder));
-            self.request(export).await?.map_err(BackupSourceError::new)?;
-            let pin =
-                spawn_blocking(move || pin(&store)).await.map_err(BackupSourceError::new)??;
-            if pin.as_ref().is_some_and(|pin| !holds_export(&pin.summary())) {
-                let problem =
-                    format!("a checkpoint has replaced the export of g{group}; try again");
-                return Err(BackupSourceError::new(problem));
-            }
-            pins.push(pin);
+        for (group, store) in self.checkpoints.iter().enumerate() {
+            pins.push(self.pin_export(group, store).await?);
         }
         Ok(pins)
+    }
+
+    /// Makes a database export its content, and pins that before the next checkpoint replaces it.
+    async fn pin_export(
+        &self,
+        group: usize,
+        store: &Weak<CheckpointStore>,
+    ) -> Result<Option<Pin>, BackupSourceError> {
+        for _ in 0..EXPORTS_MAX {
+            let export = |responder| Command::Group(group, ForGroup::Export(responder));
+            self.request(export).await?.map_err(BackupSourceError::new)?;
+            let store = store.clone();
+            let pin =
+                spawn_blocking(move || pin(&store)).await.map_err(BackupSourceError::new)??;
+            if pin.as_ref().is_none_or(|pin| holds_export(&pin.summary())) {
+                return Ok(pin);
+            }
+        }
+        let problem = format!("checkpoints keep replacing the export of g{group}; try again");
+        Err(BackupSourceError::new(problem))
     }
 
     /// Cuts when the groups agree on where each namespace is. They apply the steps of a move

@@ -4,12 +4,13 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
+use std::task::{self, Waker};
 use std::time::Duration;
 
 use quorate::database::{Context, Database, Handle, Machine, Pair, Result, Snapshot};
 use quorate::{
-    Bytes, Client, ClientConfig, Config, Consistency, ErrorKind, Health, Node, NodeError,
-    ReplicatorExt as _, ShardKey,
+    BackupRequest, Bytes, Client, ClientConfig, Config, Consistency, ErrorKind, Health, Node,
+    NodeError, ReplicatorExt as _, ShardKey,
 };
 use quorate_backup::{BackupOptions, Repository, RestoreOptions};
 use quorate_conformance::database::{Redb, RedbCommand, RedbQuery};
@@ -338,6 +339,27 @@ async fn quorum_refuses_a_database_whose_snapshots_cannot_be_compared() {
     let cluster = Cluster::new(4, "quorum");
     let message = Node::open_with(config_of(&cluster, 1), machine).await.unwrap_err().to_string();
     assert!(message.contains("HAS_CANONICAL_SNAPSHOTS"), "{message}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_exports_again_if_a_checkpoint_overtakes_it() {
+    let place = TestDir::new();
+    let node = open(config_in(&place.data())).await;
+    store(&node).propose(append()).await.unwrap();
+    let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
+    let mut backup = node.replicator().backup(request, PATIENCE);
+    // The backup requests its export, and is not polled again once that is stored.
+    let is_exported = || {
+        node.status().groups[0].checkpoint > 0
+            || backup.as_mut().poll(&mut task::Context::from_waker(Waker::noop())).is_ready()
+    };
+    until("the export is stored", PATIENCE, is_exported, |it| *it).await;
+    for _ in 0..3 {
+        store(&node).propose(append()).await.unwrap();
+        node.replicator().checkpoint(PATIENCE).await.unwrap();
+    }
+    drop(backup.await.unwrap());
+    node.close().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
