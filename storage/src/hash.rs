@@ -9,7 +9,7 @@ const WIDE_BYTES: usize = 8 << 10;
 /// Returns the hash of the concatenation of `parts`, of which only the last may be long.
 ///
 /// After a short part, a `Hasher` works through single chunks until it reaches a multiple of
-/// [`WIDE_BYTES`]. Copying that much into one piece takes a fraction of the time.
+/// 8 KiB. Copying that much into one piece takes a fraction of the time.
 pub fn hash_joined(parts: [&[u8]; 3]) -> blake3::Hash {
     let [first, second, last] = parts;
     let (front, bytes) = (first.len() + second.len(), parts.iter().map(|part| part.len()).sum());
