@@ -254,7 +254,7 @@ fn regression_seeds_pass_and_still_find_their_bugs() {
     let seeds: [(&str, Run<'_>); _] = [
         // A duplicate opening frame revived a session, whose frames were applied again.
         ("applied-twice", &|| local(19)),
-        ("applied-twice", &|| raft(13)),
+        ("applied-twice", &|| raft(600)),
         ("applied-twice", &|| quorum(Scenario::Withhold, 56)),
         // A subscriber read rejected frames of a log whose trimming was lost with the power.
         ("skips-forgotten", &|| local(7267)),
