@@ -116,7 +116,7 @@ impl Backups {
         for _ in 0..EXPORTS_MAX {
             let export = |responder| Command::Group(group, ForGroup::Export(responder));
             self.request(export).await?.map_err(BackupSourceError::new)?;
-            let store = store.clone();
+            let store = Weak::clone(store);
             let pin =
                 spawn_blocking(move || pin(&store)).await.map_err(BackupSourceError::new)??;
             if pin.as_ref().is_none_or(|pin| holds_export(&pin.summary())) {
