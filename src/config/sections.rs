@@ -229,13 +229,6 @@ impl Default for CheckpointConfig {
     }
 }
 
-impl CheckpointConfig {
-    pub(crate) fn effective_log_bytes_max(&self) -> u64 {
-        let is_default = self.log_bytes == Self::default().log_bytes;
-        if is_default && self.log_bytes_max == 0 { 512 << 20 } else { self.log_bytes_max }
-    }
-}
-
 /// `[snapshot]`: limits on sending checkpoints to new or lagging nodes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -2,7 +2,7 @@
 
 use quorate_host::{CheckpointPolicy, HostConfig, LogConfig, ProtocolVersion, Retain};
 
-use crate::Config;
+use crate::{CheckpointConfig, Config};
 
 pub(crate) fn host_config(config: &Config) -> HostConfig {
     let Config { node, shard, limits, checkpoint, snapshot, log, retain, .. } = config;
@@ -27,7 +27,7 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
         interval: checkpoint.interval,
         ..CheckpointPolicy::default()
     };
-    host.checkpoint_log_bytes_max = checkpoint.effective_log_bytes_max();
+    host.checkpoint_log_bytes_max = log_bytes_max(checkpoint);
     host.snapshots.bytes_per_second = Some(snapshot.bytes_per_second).filter(|bytes| *bytes > 0);
     host.snapshots.sends_max = count(snapshot.sends_max);
     host.snapshots.bytes_max = snapshot.bytes_max;
@@ -35,6 +35,12 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
     host.trim_on_low_space = retain.trim_on_low_space;
     host.log = log_config(log);
     host
+}
+
+/// Only the default of `log_bytes` grows by itself: an operator who changes it wants that bound.
+fn log_bytes_max(config: &CheckpointConfig) -> u64 {
+    let is_default = config.log_bytes == CheckpointConfig::default().log_bytes;
+    if is_default && config.log_bytes_max == 0 { 512 << 20 } else { config.log_bytes_max }
 }
 
 fn log_config(log: &crate::LogConfig) -> LogConfig {
