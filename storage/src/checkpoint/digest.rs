@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn small_and_large_pairs_are_hashed_alike() {
-        for length in [0, 100, 20_000] {
+        for length in (0..1024).chain([20_000]) {
             let value = vec![7; length];
             let whole = [&3_u64.to_le_bytes()[..], b"key", &value].concat();
             assert_eq!(pair(b"key", &value).to_bytes(), *blake3::hash(&whole).as_bytes());
