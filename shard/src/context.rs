@@ -14,7 +14,7 @@ use crate::limits::{ANSWER_BYTES_FREE, BATCH_REPLY_BYTES_MAX, KEY_BYTES_MAX, NAM
 use crate::mark::Mark;
 use crate::row::{HEADER_BYTES, Row, RowView};
 use crate::rows::Cell;
-use crate::shard::{Shard, State, row_cost};
+use crate::shard::{Shard, ShardView, State, row_cost};
 use crate::{Refusal, Table};
 
 /// One operation on one shard: reads and writes of the extension's own tables.
@@ -30,6 +30,10 @@ pub struct ShardContext<'a> {
     log_time: LogTime,
     /// The state limit to restore on rollback, since the operation may change it.
     state_bytes_max: u64,
+    /// The most bytes that the access rules allow for the shard's rows.
+    stored_bytes_max: u64,
+    /// The growth by [`put_beyond_limits`](Self::put_beyond_limits).
+    exempt_bytes: u64,
 }
 
 impl<'a> ShardContext<'a> {
@@ -42,7 +46,17 @@ impl<'a> ShardContext<'a> {
     ) -> Self {
         assert!(core.writes.is_empty(), "the previous operation must have ended");
         let (log_time, state_bytes_max) = (state.time(log_time), core.limits.state_bytes_max);
-        Self { core, shard, state, tables, log_time, state_bytes_max }
+        let (stored_bytes_max, exempt_bytes) = (u64::MAX, 0);
+        Self {
+            core,
+            shard,
+            state,
+            tables,
+            log_time,
+            state_bytes_max,
+            stored_bytes_max,
+            exempt_bytes,
+        }
     }
 
     /// Returns the shard's key.
@@ -72,14 +86,27 @@ impl<'a> ShardContext<'a> {
         if self.core.writes.is_empty() { self.state.revision } else { self.revision() }
     }
 
-    /// See [`ShardView::revision_floor`](crate::ShardView::revision_floor).
+    /// See [`ShardView::revision_floor`].
     pub fn revision_floor(&self) -> u64 {
         self.state.jumps.floor()
     }
 
-    /// See [`ShardView::has_skipped`](crate::ShardView::has_skipped).
+    /// See [`ShardView::has_skipped`].
     pub fn has_skipped(&self, revision: u64) -> bool {
         self.state.jumps.skips(revision)
+    }
+
+    /// Returns the shard with this operation's writes, for code that queries use, too.
+    pub fn view(&self) -> ShardView<'_> {
+        ShardView { state: self.state }
+    }
+
+    /// Returns how many more bytes the namespace may take: the least that the group's state limit
+    /// and the size limits of the [access rules](crate::access) leave.
+    ///
+    /// In [`Extension::due`](crate::Extension::due), only the group's limit counts.
+    pub fn room(&self) -> u64 {
+        self.core.room().min(self.stored_bytes_max.saturating_sub(self.stored_bytes()))
     }
 
     /// Returns a row from one of the extension's tables.
@@ -120,6 +147,29 @@ impl<'a> ShardContext<'a> {
             parts.iter().for_each(|part| row.append(part));
             Ok(Update::Put)
         })
+    }
+
+    /// Like [`put`](Self::put), but succeeds without [room](Self::room).
+    ///
+    /// Use it for rows that lead to the removal of data, such as tombstones. The extension must
+    /// bound their size by that of its other rows.
+    ///
+    /// # Errors
+    ///
+    /// The key is too long.
+    pub fn put_beyond_limits(
+        &mut self,
+        table: u8,
+        key: &[u8],
+        deadline: Option<LogTime>,
+        parts: &[&[u8]],
+    ) -> Result<(), Refusal> {
+        let before = self.state.bytes;
+        let limit = std::mem::replace(&mut self.core.limits.state_bytes_max, u64::MAX);
+        let written = self.put(table, key, deadline, parts);
+        self.core.limits.state_bytes_max = limit;
+        self.exempt_bytes += self.state.bytes.saturating_sub(before);
+        written
     }
 
     /// Removes a row. Returns `false` if it did not exist.
@@ -227,6 +277,16 @@ impl<'a> ShardContext<'a> {
     /// Returns the bytes charged for the shard's rows.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.state.bytes - self.state.changes.bytes() - NAMESPACE_BYTES
+    }
+
+    /// Returns the bytes of the shard's rows that count against a size limit in this operation.
+    pub(crate) fn limited_bytes(&self) -> u64 {
+        self.stored_bytes().saturating_sub(self.exempt_bytes)
+    }
+
+    /// Sets the size limit that [`room`](Self::room) reports. The caller enforces it.
+    pub(crate) const fn set_stored_bytes_max(&mut self, bytes: u64) {
+        self.stored_bytes_max = bytes;
     }
 
     /// Returns the group's state size and its limit.

@@ -36,8 +36,17 @@ pub trait Extension: fmt::Debug + Send + Sync + 'static {
     /// Returns the extension's name, which must never change.
     ///
     /// The name appears in messages and in data directories. A directory can only be opened with
-    /// all the extensions that it was written with.
+    /// all the extensions that it was written with, except the [optional](Self::is_optional) ones.
     fn name(&self) -> &'static str;
+
+    /// Returns whether data directories omit the extension's name. Defaults to `false`.
+    ///
+    /// A program without an optional extension opens the directory until the extension's first
+    /// use, so adding one does not prevent a rollback. After that use, the program stops at the
+    /// first row or operation that it does not know.
+    fn is_optional(&self) -> bool {
+        false
+    }
 
     /// Returns the range of operation and query kinds that the extension owns, including spares for
     /// future use.

@@ -50,9 +50,10 @@ impl Extensions {
         Self { list, rules, types: TypesExtension::default() }
     }
 
-    /// Returns the joined names of all extensions and types, which form the machine's name.
+    /// Returns the machine's name: the joined names of its required extensions and its types.
     pub(crate) fn names(&self) -> String {
-        let names = self.list.iter().map(|extension| extension.name().to_owned());
+        let required = self.list.iter().filter(|extension| !extension.is_optional());
+        let names = required.map(|extension| extension.name().to_owned());
         names.chain(self.types.0.components()).collect::<Vec<_>>().join("+")
     }
 
@@ -91,7 +92,7 @@ impl Extensions {
 }
 
 /// The built-in services, which may use reserved numbers. The stored names must not change.
-const BUILT_IN: [&str; 5] = ["kv", "state limit", "rules", "locks", "events"];
+const BUILT_IN: [&str; 6] = ["kv", "state limit", "rules", "locks", "events", "etcd"];
 
 /// Returns whether an extension that is not built in uses reserved kinds or tables.
 fn uses_reserved_numbers(extension: &dyn Extension) -> bool {

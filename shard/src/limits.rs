@@ -88,8 +88,8 @@ pub struct Limits {
     /// Maximum bytes charged for all shards together. Defaults to 2 GiB.
     ///
     /// An operation that would exceed the limit is refused with
-    /// [`StateFull`](crate::Refusal::StateFull), so the machine never holds more. Deletes still
-    /// succeed.
+    /// [`StateFull`](crate::Refusal::StateFull). Deletes still succeed, and only their
+    /// [tombstones](crate::ShardContext::put_beyond_limits) can exceed the limit.
     ///
     /// This is a group's initial limit. [`Kv::set_state_limit`](crate::Kv::set_state_limit) changes
     /// it, and the new limit is stored with the state.

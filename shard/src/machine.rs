@@ -260,6 +260,7 @@ impl ShardMachine {
         }
         let applied = transact(core, shard, state, extension.tables(), now, outcomes, |context| {
             let (answer, stored) = (answer.begin(), context.stored_bytes());
+            context.set_stored_bytes_max(limits.stored_bytes_max(stored));
             let apply = |context: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
                 extension.apply(kind, body, context, answer)
             };

@@ -85,10 +85,17 @@ impl Totals {
 }
 
 impl SizeLimits {
+    /// Returns the most bytes for the rows of a namespace that has `before` bytes of them.
+    #[inline]
+    pub(crate) fn stored_bytes_max(&self, before: u64) -> u64 {
+        let of_total = |room: &Room| before.saturating_add(room.left.saturating_sub(room.creation));
+        self.stored_bytes_max.unwrap_or(u64::MAX).min(self.room.as_ref().map_or(u64::MAX, of_total))
+    }
+
     /// Checks a namespace whose rows had `before` bytes before the operation. It may always shrink.
     #[inline]
     pub(crate) fn check(&self, before: u64, context: &ShardContext<'_>) -> Result<(), Refusal> {
-        let after = context.stored_bytes();
+        let after = context.limited_bytes();
         // These texts are hashed into the history and must not change.
         let detail = match (self.stored_bytes_max, &self.room) {
             (Some(limit), _) if after > limit.max(before) => {

@@ -483,9 +483,18 @@ impl Kv {
         wire::decode(&encoded).map_err(|problem| KvReadError::Answer { problem })
     }
 
-    /// For the handles of types: returns whether the members of the group of `shard` all support
-    /// protocol `version`. An idle group needs a write to find out, which this makes.
-    #[doc(hidden)]
+    /// Returns whether the members of the group of `shard` all support protocol `version`.
+    ///
+    /// A service calls this before it proposes operations that older members would stop at. An
+    /// idle group needs a write to find out, which this makes.
+    ///
+    /// # Errors
+    ///
+    /// That write failed.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the write changes no data.
     pub async fn supports_protocol(
         &self,
         shard: &ShardKey,
