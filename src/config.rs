@@ -11,6 +11,7 @@ mod check;
 mod cluster;
 mod cold;
 mod error;
+mod etcd;
 mod http;
 mod located;
 mod origin;
@@ -32,6 +33,7 @@ pub use builder::ConfigBuilder;
 pub use cluster::{ClusterConfig, ClusterRole};
 pub use cold::ColdConfig;
 pub use error::ConfigError;
+pub use etcd::EtcdConfig;
 pub use http::{HttpConfig, HttpTls};
 use located::{ErrorLocation, Located};
 use origin::format_value;
@@ -88,6 +90,8 @@ pub struct Config {
     pub cold: ColdConfig,
     /// The HTTP server.
     pub http: HttpConfig,
+    /// The etcd API.
+    pub etcd: EtcdConfig,
     /// Scheduled backups.
     pub backup: BackupConfig,
     /// The text that the configuration was read from, which also holds the tables of drivers and

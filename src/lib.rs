@@ -54,15 +54,15 @@
 //! |---|---|
 //! | run a node | [`Node`], [`NodeBuilder`], [`Namespaces`], [`CloseReport`], [`builtin`] |
 //! | connect to a cluster | [`Client`], [`ClientConfig`], [`ClientTransport`], [`read_signing_key`], [`tls`] |
-//! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`], [`access`], [`moves`], [`ndjson`] |
+//! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`], [`etcd`], [`access`], [`moves`], [`ndjson`] |
 //! | propose | [`Replicator`], [`ReplicatorExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`], [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
 //! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`], [`Position`], [`LogTime`] |
 //! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`], [`AcceptedStream`], [`Subscription`], [`SubscriptionEnd`], [`Scope`], [`Cursor`] |
 //! | configure | [`Config`], [`ConfigBuilder`], [`Origin`], [`Explained`], [`Durability`], [`LocalConfig`], [`RaftConfig`], [`QuorumConfig`], [`NetworkConfig`] |
-//! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ClusterConfig`], [`ClusterRole`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`], [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`], [`HttpTls`] |
+//! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ClusterConfig`], [`ClusterRole`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`], [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`], [`HttpTls`], [`EtcdConfig`] |
 //! | manage members | [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`], [`MemberChange`], [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |
 //! | observe | [`Status`], [`GroupStatus`], [`PeerStatus`], [`NetworkStatus`], [`Health`], [`Role`], [`Voting`], [`Timeline`], [`TimelineId`], [`Problem`], [`ProblemKind`], [`Event`], [`EventStream`] |
-//! | measure | [`Metrics`], [`GroupMetrics`], [`PeerMetrics`], [`BackupMetrics`], [`Stages`], [`Histogram`] |
+//! | measure | [`Metrics`], [`GroupMetrics`], [`PeerMetrics`], [`BackupMetrics`], [`Stages`], [`Histogram`], [`Measurement`] |
 //! | verify decisions | [`Proof`], [`DecidedBatch`], [`audit`], [`certificate`] |
 //! | test | [`testing`], [`Clock`], [`MonotonicClock`] |
 //! | handle any error | [`Error`], [`ErrorKind`] |
@@ -132,6 +132,7 @@ mod error;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod forming;
 mod leadership;
+mod measurement;
 #[cfg(feature = "quic")]
 mod network;
 mod node;
@@ -174,13 +175,14 @@ pub use builder::NodeBuilder;
 pub use close::CloseReport;
 pub use config::{
     BackupConfig, CheckpointConfig, ClusterConfig, ClusterRole, ColdConfig, Config, ConfigBuilder,
-    ConfigError, DriverConfig, DriverSettings, Explained, HttpConfig, HttpTls, LimitsConfig,
-    LogConfig, NodeConfig, Origin, RetainConfig, ShardConfig, SnapshotConfig, TransportConfig,
-    TransportSettings,
+    ConfigError, DriverConfig, DriverSettings, EtcdConfig, Explained, HttpConfig, HttpTls,
+    LimitsConfig, LogConfig, NodeConfig, Origin, RetainConfig, ShardConfig, SnapshotConfig,
+    TransportConfig, TransportSettings,
 };
 pub use drivers::Drivers;
 pub use error::NodeError;
 pub use leadership::{Leadership, LeadershipWatch};
+pub use measurement::Measurement;
 pub use node::{Namespaces, Node};
 pub use problem_kind::ProblemKind;
 /// Signing keys, vote certificates, and their verification.
@@ -197,6 +199,8 @@ pub use quorate_driver_local::LocalConfig;
 pub use quorate_driver_quorum::QuorumConfig;
 #[cfg(feature = "raft")]
 pub use quorate_driver_raft::RaftConfig;
+#[doc(inline)]
+pub use quorate_etcd as etcd;
 #[doc(inline)]
 pub use quorate_events as events;
 #[doc(inline)]

@@ -25,7 +25,7 @@ use quorate_watch::{Watch, WatchError, WatchOptions};
 use crate::cold::Cooler;
 use crate::problem_kind::ProblemKind;
 use crate::problems::{Problems, Reports};
-use crate::{CloseReport, LeadershipWatch, NodeError, close};
+use crate::{CloseReport, LeadershipWatch, Measurement, NodeError, close};
 
 /// A node embedded in this program. It replicates, stores and applies frames, and serves reads.
 ///
@@ -351,6 +351,21 @@ impl<S: ?Sized> Node<S> {
         let mut metrics = self.replicator.metrics();
         metrics.backups = self.problems.reports.backups();
         metrics
+    }
+
+    /// Adds the numbers of `service` to `/metrics` and the status page, in place of its earlier
+    /// ones. Each request for those calls `source`, which must not own the node.
+    pub fn measure(
+        &self,
+        service: &'static str,
+        source: impl Fn() -> Vec<Measurement> + Send + Sync + 'static,
+    ) {
+        self.problems.reports.measurements.set(service, Arc::new(source));
+    }
+
+    /// Returns the present numbers of all services that [`measure`](Self::measure), by name.
+    pub fn measurements(&self) -> Vec<Measurement> {
+        self.problems.reports.measurements.read()
     }
 
     /// Sets [`Metrics::backups`]. A schedule of backups calls this.

@@ -16,6 +16,7 @@ use quorate_replicator::limits::SESSIONS_MAX;
 use quorate_replicator::{BackupMetrics, Metrics, Problem, Replicator, Status, Transport};
 use quorate_shard::{Shards, StateLimit};
 
+use crate::measurement::Sources;
 use crate::problem_kind::ProblemKind;
 
 const DISK_FREE_BYTES_MIN: u64 = 1 << 30;
@@ -35,6 +36,7 @@ pub(crate) struct Reports {
     failures: Mutex<BTreeMap<ProblemKind, String>>,
     /// The measurements of the schedule, and when it first reported.
     backups: Mutex<Option<(BackupMetrics, SystemTime)>>,
+    pub(crate) measurements: Sources,
 }
 
 impl Reports {

@@ -1,15 +1,16 @@
 //! The standard state machine.
 
+use quorate_etcd::Etcd;
 use quorate_events::Events;
 use quorate_lock::LockExtension;
 use quorate_shard::{Shards, ShardsBuilder};
 
 use crate::{Config, cold};
 
-/// Returns a builder with the standard services: the key-value store, [locks](quorate_lock) and the
-/// [event store](quorate_events).
+/// Returns a builder with the standard services: the key-value store, [locks](quorate_lock), the
+/// [event store](quorate_events), and the key spaces of the [etcd API](quorate_etcd).
 pub fn shards() -> ShardsBuilder {
-    with_verifier(Shards::builder().extension(LockExtension).extension(Events))
+    with_verifier(Shards::builder().extension(LockExtension).extension(Events).extension(Etcd))
 }
 
 /// Lets the machine verify the signatures of principals.

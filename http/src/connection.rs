@@ -1,30 +1,24 @@
-//! Accepts connections, and speaks TLS and HTTP/1.1 on each.
+//! Accepts connections, and speaks TLS on each. A [`Front`] speaks HTTP over that.
 
-use std::convert::Infallible;
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
-use hyper::Request;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate::tls::CertificateInfo;
+use quorate::tls::{CertificateInfo, Subject};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::gate::{Gate, Handshake};
-use crate::slots::Slot;
+use crate::auth::Principal;
+use crate::credentials::Credentials;
+use crate::slots::{Slot, Slots};
 use crate::stall::StallGuard;
-use crate::state::ServerState;
 
 /// The largest request line with its headers. Three percent-encoded keys of maximum size fit.
-const HEAD_BYTES_MAX: usize = 64 << 10;
+pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// How long requests in flight may take once the server closes.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
@@ -35,15 +29,69 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 /// The first byte of a TLS handshake. No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 22;
 
+/// The answer to [`Handshake::Omitted`].
+pub(crate) const USE_TLS: &str = "this port uses TLS; write https:// instead of http://";
+
 /// A connection with or without TLS. Boxing it compiles the HTTP server only once.
-trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 
+/// What the start of a connection has shown about its client.
+#[derive(Debug)]
+pub(crate) enum Handshake {
+    /// The client has no TLS certificate, or the server has no TLS.
+    Anonymous,
+    /// The client has a TLS certificate of the cluster.
+    Certified { subject: Option<Subject>, der: Vec<u8> },
+    /// The client speaks plain HTTP to a server with TLS.
+    Omitted,
+    /// The connection belongs to an application, which may have authenticated the request.
+    Mounted(Option<Principal>),
+}
+
+/// What all connections of a port share.
+#[derive(Debug)]
+pub(crate) struct Acceptor {
+    pub(crate) credentials: Arc<Credentials>,
+    pub(crate) slots: Arc<Slots>,
+    pub(crate) client_timeout: Duration,
+    pub(crate) is_closing: watch::Receiver<bool>,
+}
+
+/// A connection after its handshake.
+#[derive(Debug)]
+pub(crate) struct Accepted {
+    pub(crate) acceptor: Arc<Acceptor>,
+    pub(crate) handshake: Handshake,
+    pub(crate) slot: Arc<Slot>,
+}
+
+/// Answers the requests of a connection. Once the server closes, it finishes those in flight.
+pub(crate) type Front = Arc<dyn Fn(Box<dyn Socket>, Arc<Accepted>) -> Serving + Send + Sync>;
+
+type Serving = Pin<Box<dyn Future<Output = io::Result<()>> + Send>>;
+
+impl Acceptor {
+    /// Completes when the server begins to close.
+    pub(crate) fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
+        closing(&self.is_closing)
+    }
+}
+
+/// Completes when the server of `is_closing` begins to close.
+pub(crate) fn closing(is_closing: &watch::Receiver<bool>) -> impl Future<Output = ()> + use<> {
+    let mut is_closing = is_closing.clone();
+    async move {
+        // An error means that the server was dropped.
+        let _ = is_closing.wait_for(|is_closing| *is_closing).await;
+    }
+}
+
 /// Serves connections until the server closes, and returns when all of them have ended.
-pub(crate) async fn accept(listener: TcpListener, gate: Arc<Gate>, state: ServerState) {
+pub(crate) async fn accept(listener: TcpListener, acceptor: Arc<Acceptor>, front: Front) {
     let mut connections = JoinSet::new();
-    let mut closing = pin!(state.closing());
+    let mut closing = pin!(acceptor.closing());
     loop {
         tokio::select! {
             biased;
@@ -51,8 +99,8 @@ pub(crate) async fn accept(listener: TcpListener, gate: Arc<Gate>, state: Server
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    let slot = state.slots().admit();
-                    connections.spawn(run(stream, slot, Arc::clone(&gate), state.clone()));
+                    let slot = Arc::new(acceptor.slots.admit());
+                    connections.spawn(run(stream, slot, Arc::clone(&acceptor), Arc::clone(&front)));
                 }
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                 Err(error) => {
@@ -69,61 +117,49 @@ pub(crate) async fn accept(listener: TcpListener, gate: Arc<Gate>, state: Server
     }
 }
 
-async fn run(stream: TcpStream, slot: Slot, gate: Arc<Gate>, state: ServerState) {
+async fn run(stream: TcpStream, slot: Arc<Slot>, acceptor: Arc<Acceptor>, front: Front) {
     let client = stream.peer_addr().ok();
     tokio::select! {
         () = slot.evicted() => {}
-        served = serve(stream, &slot, &gate, &state) => if let Err(error) = served {
+        served = serve(stream, Arc::clone(&slot), acceptor, front) => if let Err(error) = served {
             // Any stranger can cause this, so it is no warning.
             tracing::debug!(?client, "an HTTP connection failed: {error}");
         }
     }
 }
 
-async fn serve(stream: TcpStream, slot: &Slot, gate: &Gate, state: &ServerState) -> io::Result<()> {
-    let client_timeout = state.config().client_timeout;
-    let mut closing = pin!(state.closing());
+async fn serve(
+    stream: TcpStream,
+    slot: Arc<Slot>,
+    acceptor: Arc<Acceptor>,
+    front: Front,
+) -> io::Result<()> {
     let (socket, handshake) = tokio::select! {
-        opened = timeout(client_timeout, open(stream, gate, client_timeout)) => opened??,
-        () = &mut closing => return Ok(()),
+        opened = timeout(acceptor.client_timeout, open(stream, &acceptor)) => opened??,
+        () = acceptor.closing() => return Ok(()),
     };
-    let handshake = &handshake;
-    let service = service_fn(|request: Request<Incoming>| async move {
-        Ok::<_, Infallible>(gate.answer(request.map(Body::new), handshake, slot).await)
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        // This also ends a connection that is idle between requests.
-        .header_read_timeout(client_timeout)
-        .max_buf_size(HEAD_BYTES_MAX)
-        .serve_connection(TokioIo::new(socket), service);
-    let mut connection = pin!(connection);
+    let accepted = Arc::new(Accepted { acceptor, handshake, slot });
     tokio::select! {
         // A client that is no longer trusted must get no further byte.
         biased;
-        reason = distrust(gate, handshake) => return Err(io::Error::other(reason)),
-        () = closing => connection.as_mut().graceful_shutdown(),
-        ended = &mut connection => return ended.map_err(io::Error::other),
+        reason = distrust(&accepted) => Err(io::Error::other(reason)),
+        ended = front(socket, Arc::clone(&accepted)) => ended,
     }
-    connection.await.map_err(io::Error::other)
 }
 
 /// Completes when the client's certificate is no longer trusted, if it has one.
-async fn distrust(gate: &Gate, handshake: &Handshake) -> String {
-    match handshake {
-        Handshake::Certified { der, .. } => gate.credentials().distrust(der).await,
+async fn distrust(accepted: &Accepted) -> String {
+    match &accepted.handshake {
+        Handshake::Certified { der, .. } => accepted.acceptor.credentials.distrust(der).await,
         _ => std::future::pending().await,
     }
 }
 
 /// Performs the TLS handshake, if the server has TLS.
-async fn open(
-    stream: TcpStream,
-    gate: &Gate,
-    stall_timeout: Duration,
-) -> io::Result<(Box<dyn Socket>, Handshake)> {
+async fn open(stream: TcpStream, acceptor: &Acceptor) -> io::Result<(Box<dyn Socket>, Handshake)> {
+    let stall_timeout = acceptor.client_timeout;
     stream.set_nodelay(true)?;
-    let Some(tls) = gate.credentials().tls() else {
+    let Some(tls) = acceptor.credentials.tls() else {
         return Ok((Box::new(StallGuard::new(stream, stall_timeout)), Handshake::Anonymous));
     };
     let mut first = [0];

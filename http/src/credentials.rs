@@ -21,6 +21,8 @@ pub(crate) struct Credentials {
     sources: Option<(HttpConfig, NetworkConfig)>,
     /// Whether the node issues its own TLS certificate, so that no file has it.
     has_secret: bool,
+    /// Whether the TLS handshake offers HTTP/2.
+    has_http2: bool,
     /// The identity of the node, with the keys that it refuses. It is set when the server starts.
     node: OnceLock<watch::Receiver<Arc<Identity>>>,
     /// The TLS side of the server, and the identity that lists the trusted authorities.
@@ -30,9 +32,19 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     pub(crate) fn load(config: &Config) -> Result<Self, ServerError> {
-        let sources = Some((config.http.clone(), builtin::network(config)?));
-        let credentials =
-            Self { sources, has_secret: config.cluster.has_secret(), ..Self::default() };
+        let has_secret = config.cluster.has_secret();
+        Self::load_from(&config.http, builtin::network(config)?, has_secret, false)
+    }
+
+    /// `network` names the files of the server's own identity, unless it `has_secret`.
+    pub(crate) fn load_from(
+        http: &HttpConfig,
+        network: NetworkConfig,
+        has_secret: bool,
+        has_http2: bool,
+    ) -> Result<Self, ServerError> {
+        let sources = Some((http.clone(), network));
+        let credentials = Self { sources, has_secret, has_http2, ..Self::default() };
         credentials.reload()?;
         Ok(credentials)
     }
@@ -94,7 +106,8 @@ impl Credentials {
         };
         let mut tls =
             node.https_config(if_set(&http.certificate_file).zip(if_set(&http.key_file)))?;
-        tls.alpn_protocols = vec![b"http/1.1".into(), b"http/1.0".into()];
+        let protocols = self.has_http2.then_some("h2").into_iter().chain(["http/1.1", "http/1.0"]);
+        tls.alpn_protocols = protocols.map(Vec::from).collect();
         self.tls.send_replace(Some((Arc::new(tls).into(), node)));
         Ok(())
     }
@@ -169,19 +182,34 @@ impl Credentials {
 }
 
 /// The token of a request, which was valid when the request began.
-pub(crate) struct ValidToken {
+pub struct ValidToken {
     pub(crate) name: Arc<str>,
     secret: Vec<u8>,
     tokens: watch::Receiver<Tokens>,
 }
 
 impl ValidToken {
+    /// Returns the principal that the token names.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
     /// Completes when a reload removes the token, or gives it another name.
-    pub(crate) async fn removed(&mut self) {
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn removed(&mut self) {
         while self.tokens.changed().await.is_ok()
             && self.tokens.borrow_and_update().name_of(&self.secret).as_ref() == Some(&self.name)
         {
         }
+    }
+}
+
+impl fmt::Debug for ValidToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ValidToken").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

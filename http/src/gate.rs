@@ -1,20 +1,28 @@
 //! The checks that every request passes before it reaches a route.
 
+use std::convert::Infallible;
+use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse as _, Response};
-use hyper::service::Service as _;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate::access::ROOT;
 use quorate::tls::Subject;
 
 use crate::auth::{self, Principal};
+use crate::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};
 use crate::credentials::{Credentials, ValidToken};
 use crate::error::{ApiError, Code};
 use crate::origin::AllowedHosts;
@@ -25,19 +33,6 @@ use crate::v1::{conditions, idempotency, path, sse};
 
 /// Lets a browser run nothing from a response. A page sets its own policy.
 const DEFAULT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
-
-/// What the start of a connection has shown about its client.
-#[derive(Debug)]
-pub(crate) enum Handshake {
-    /// The client has no TLS certificate, or the server has no TLS.
-    Anonymous,
-    /// The client has a TLS certificate of the cluster.
-    Certified { subject: Option<Subject>, der: Vec<u8> },
-    /// The client speaks plain HTTP to a server with TLS.
-    Omitted,
-    /// The connection belongs to an application, which may have authenticated the request.
-    Mounted(Option<Principal>),
-}
 
 #[derive(Debug)]
 pub(crate) struct Gate {
@@ -57,6 +52,31 @@ impl Gate {
 
     pub(crate) fn credentials(&self) -> &Credentials {
         &self.credentials
+    }
+
+    /// Speaks HTTP/1.1 on a connection.
+    pub(crate) async fn serve(
+        self: Arc<Self>,
+        socket: Box<dyn Socket>,
+        accepted: Arc<Accepted>,
+    ) -> io::Result<()> {
+        let (gate, Accepted { acceptor, handshake, slot }) = (&*self, &*accepted);
+        let service = service_fn(|request: Request<Incoming>| async move {
+            Ok::<_, Infallible>(gate.answer(request.map(Body::new), handshake, slot).await)
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            // This also ends a connection that is idle between requests.
+            .header_read_timeout(acceptor.client_timeout)
+            .max_buf_size(HEAD_BYTES_MAX)
+            .serve_connection(TokioIo::new(socket), service);
+        let mut connection = pin!(connection);
+        tokio::select! {
+            biased;
+            () = acceptor.closing() => connection.as_mut().graceful_shutdown(),
+            ended = &mut connection => return ended.map_err(io::Error::other),
+        }
+        connection.await.map_err(io::Error::other)
     }
 
     pub(crate) async fn answer(
@@ -89,14 +109,14 @@ impl Gate {
         slot: &Slot,
     ) -> Result<(Router, Option<ValidToken>), ApiError> {
         if matches!(handshake, Handshake::Omitted) {
-            return Err(ApiError::invalid("this port uses TLS; write https:// instead of http://"));
+            return Err(ApiError::invalid(USE_TLS));
         }
         let (method, path, headers) = (request.method(), request.uri().path(), request.headers());
         // Load balancers probe with names of their own in `Host`, and these routes have no secret.
         if routes::is_public(path) {
             return Ok((self.routers.public(), None));
         }
-        self.hosts.check(request)?;
+        self.hosts.check(request).map_err(|problem| ApiError::new(Code::Forbidden, problem))?;
         let (principal, token) = self
             .authenticate(headers, handshake)
             .map_err(|problem| ApiError::new(Code::Unauthenticated, problem))?;

@@ -10,7 +10,8 @@
 //! 3. Connections, request sizes and the time to send a request are bounded.
 //! 4. A connection or a request ends when its credentials are no longer valid.
 //!
-//! An application with a server of its own uses [`Mount`] in place of [`Listener`].
+//! An application with a server of its own uses [`Mount`] in place of [`Listener`]. One with a
+//! protocol of its own, such as gRPC, gets the same TLS, tokens and limits from a [`Port`].
 //!
 //! ```
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -45,6 +46,7 @@ mod mount;
 mod observation;
 mod origin;
 mod page;
+mod port;
 mod routes;
 mod served;
 mod server;
@@ -57,9 +59,11 @@ mod tokens;
 mod v1;
 
 pub use auth::Principal;
-/// The version of axum that [`Mount::router`] uses.
+/// The version of axum that [`Mount::router`] and [`Port::serve`] use.
 pub use axum;
+pub use credentials::ValidToken;
 pub use mount::Mount;
+pub use port::{Connection, Port};
 pub use server::{Listener, Server};
 pub use server_error::ServerError;
 

@@ -4,6 +4,7 @@
 
 mod connections;
 mod families;
+mod services;
 mod types;
 mod writer;
 
@@ -18,6 +19,7 @@ use crate::error::ApiError;
 use crate::observation::Observation;
 use crate::state::Monitor;
 use families::Scrape;
+use services::Services;
 use types::Types;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -34,6 +36,7 @@ pub(crate) async fn scrape(
         registry.register_collector(Box::new(Scrape { observed, started }));
         registry.register_collector(Box::new(Types(server.served().types())));
         registry.register_collector(Box::new(server.slots().usage()));
+        registry.register_collector(Box::new(Services(server.node().measurements())));
         let mut text = String::new();
         encode(&mut text, &registry).expect("every value can be encoded");
         text

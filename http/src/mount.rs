@@ -10,13 +10,15 @@ use axum::routing::any;
 use quorate::{Config, Node, builtin};
 use tokio::sync::watch;
 
+use crate::connection::Handshake;
 use crate::credentials::Credentials;
 use crate::error::{ApiError, Code};
-use crate::gate::{self, Gate, Handshake};
+use crate::gate::{self, Gate};
 use crate::location::Location;
 use crate::origin::AllowedHosts;
 use crate::routes::{self, Routers};
 use crate::served::Served;
+use crate::slots::Slots;
 use crate::state::ServerState;
 use crate::v1::{path, sse};
 use crate::{Principal, ServerError};
@@ -68,7 +70,8 @@ impl Mount {
         builtin::check(config)?;
         let (hosts, credentials) = (AllowedHosts::of(config)?, Credentials::load_tokens(config)?);
         let (closing, is_closing) = watch::channel(false);
-        let state = ServerState::new(Served::new(node), config.http.clone(), is_closing);
+        let slots = Slots::new(config.http.connections_max as usize);
+        let state = ServerState::new(Served::new(node), config.http.clone(), slots, is_closing);
         let gate = Gate::new(Routers::new(state.clone()), hosts, Arc::new(credentials));
         Ok(Self(Arc::new(Mounted { state, gate, closing })))
     }

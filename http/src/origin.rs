@@ -12,8 +12,6 @@ use axum::http::header::{HOST, ORIGIN};
 use axum::http::uri::Authority;
 use quorate::{Config, NodeError, builtin};
 
-use crate::error::{ApiError, Code};
-
 /// The host names under which the server answers, in addition to all IP addresses.
 #[derive(Debug)]
 pub(crate) struct AllowedHosts(Vec<String>);
@@ -29,13 +27,12 @@ impl AllowedHosts {
     }
 
     /// Refuses a request that a foreign web page may have caused.
-    pub(crate) fn check(&self, request: &Request) -> Result<(), ApiError> {
+    pub(crate) fn check(&self, request: &Request) -> Result<(), String> {
         let (method, text) = (request.method(), |name| header(request, name));
         // Browsers always name the host. Some health checkers do not.
         let host = host(request);
         if let Some(name) = host.map(without_port).filter(|name| !self.allows(name)) {
-            let message = format!("unknown host {name:?}; add it to http.allowed_hosts");
-            return Err(ApiError::new(Code::Forbidden, message));
+            return Err(format!("unknown host {name:?}; add it to http.allowed_hosts"));
         }
         let is_foreign_origin = text(ORIGIN.as_str()).is_some_and(|origin| {
             let pair = origin.split_once("://").zip(host);
@@ -45,7 +42,7 @@ impl AllowedHosts {
         let follows_link = method == Method::GET && text("sec-fetch-dest") == Some("document");
         let is_foreign_site = matches!(text("sec-fetch-site"), Some("cross-site" | "same-site"));
         if is_foreign_origin || (is_foreign_site && !follows_link) {
-            return Err(ApiError::new(Code::Forbidden, "requests of other web pages are refused"));
+            return Err("requests of other web pages are refused".into());
         }
         Ok(())
     }

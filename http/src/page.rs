@@ -17,6 +17,7 @@ mod namespaces;
 mod performance;
 mod plot;
 mod samples;
+mod services;
 mod text;
 mod timeline;
 mod types;
@@ -82,8 +83,19 @@ fn render(
         (&server.served().types(), &mounted.map(Location::link_base).unwrap_or_default());
     let (recorded, uptime, observed) = &history.observe(server.served());
     let (links, now) = (Links::new(server.config(), mounted, observed), SystemTime::now());
-    let page =
-        Page { observed, recorded, largest, types, links, base, uptime: *uptime, now, is_paused };
+    let services = &server.node().measurements();
+    let page = Page {
+        observed,
+        recorded,
+        largest,
+        types,
+        services,
+        links,
+        base,
+        uptime: *uptime,
+        now,
+        is_paused,
+    };
     page.render().into_string()
 }
 

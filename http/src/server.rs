@@ -11,11 +11,13 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::connection::{Acceptor, Front};
 use crate::credentials::Credentials;
 use crate::gate::Gate;
 use crate::origin::AllowedHosts;
 use crate::routes::Routers;
 use crate::served::{AnyNode, Served};
+use crate::slots::Slots;
 use crate::state::ServerState;
 use crate::{ServerError, connection};
 
@@ -69,7 +71,7 @@ impl Listener {
         Credentials::load(config).map(drop)
     }
 
-    fn new(
+    pub(crate) fn new(
         config: &Config,
         address: SocketAddr,
         credentials: Credentials,
@@ -95,11 +97,26 @@ impl Listener {
         self,
         node: Arc<Node<S>>,
     ) -> Result<Server, ServerError> {
-        self.start(Served::new(node))
+        self.serve_routes(Served::new(node))
     }
 
     /// Not generic, so that it is compiled once.
-    fn start(self, served: Served) -> Result<Server, ServerError> {
+    fn serve_routes(self, served: Served) -> Result<Server, ServerError> {
+        let (node, config) = (Arc::clone(&served.node), self.config.clone());
+        self.start(Some(&node), |acceptor, hosts| {
+            let (slots, is_closing) = (Arc::clone(&acceptor.slots), acceptor.is_closing.clone());
+            let routers = Routers::new(ServerState::new(served, config, slots, is_closing));
+            let gate = Arc::new(Gate::new(routers, hosts, Arc::clone(&acceptor.credentials)));
+            Arc::new(move |socket, accepted| Box::pin(Arc::clone(&gate).serve(socket, accepted)))
+        })
+    }
+
+    /// Starts the threads, and calls `front` in their runtime.
+    pub(crate) fn start(
+        self,
+        node: Option<&Arc<AnyNode>>,
+        front: impl FnOnce(&Acceptor, AllowedHosts) -> Front,
+    ) -> Result<Server, ServerError> {
         let Self { socket, address, config, hosts, credentials } = self;
         let threads = Threads::start(config.threads).map_err(ServerError::Runtime)?;
         // The socket and all tasks belong to the server's threads.
@@ -109,12 +126,18 @@ impl Listener {
         let scheme = if config.tls == HttpTls::On { "https" } else { "http" };
         let (closing, is_closing) = watch::channel(false);
         let credentials = Arc::new(credentials);
-        tokio::spawn(credentials.follow(&served.node)?);
-        let node = Arc::downgrade(&served.node);
-        let state = ServerState::new(served, config, is_closing);
-        let gate = Gate::new(Routers::new(state.clone()), hosts, Arc::clone(&credentials));
-        let accepting = tokio::spawn(connection::accept(socket, Arc::new(gate), state));
-        let url = format!("{scheme}://{address}");
+        if let Some(node) = node {
+            tokio::spawn(credentials.follow(node)?);
+        }
+        let acceptor = Arc::new(Acceptor {
+            credentials: Arc::clone(&credentials),
+            slots: Slots::new(config.connections_max as usize),
+            client_timeout: config.client_timeout,
+            is_closing,
+        });
+        let front = front(&acceptor, hosts);
+        let accepting = tokio::spawn(connection::accept(socket, acceptor, front));
+        let (node, url) = (node.map(Arc::downgrade), format!("{scheme}://{address}"));
         Ok(Server { node, url, address, credentials, closing, accepting, _threads: threads })
     }
 }
@@ -130,7 +153,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
 /// A running HTTP server. Dropping it ends all connections at once.
 #[derive(Debug)]
 pub struct Server {
-    node: Weak<AnyNode>,
+    node: Option<Weak<AnyNode>>,
     url: String,
     address: SocketAddr,
     credentials: Arc<Credentials>,
@@ -160,7 +183,7 @@ impl Server {
     /// A file is unusable, and its previous contents stay in use. Unusable certificates do not keep
     /// the tokens from being reloaded, nor the reverse.
     pub fn reload(&self) -> Result<(), ServerError> {
-        self.credentials.reload_and_report(self.node.upgrade().as_deref())
+        self.credentials.reload_and_report(self.node.as_ref().and_then(Weak::upgrade).as_deref())
     }
 
     /// Stops accepting, ends streams, and gives requests in flight two seconds to finish.

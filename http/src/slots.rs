@@ -183,7 +183,12 @@ impl Slot {
         }
     }
 
-    /// Completes when the connection must end to make room.
+    /// Ends the connection.
+    pub(crate) fn evict(&self) {
+        self.eviction.notify_one();
+    }
+
+    /// Completes when the connection must end.
     pub(crate) async fn evicted(&self) {
         self.eviction.notified().await;
     }

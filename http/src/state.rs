@@ -9,6 +9,7 @@ use quorate::state::Codecs;
 use quorate::{Authorizer, HttpConfig, Node};
 use tokio::sync::watch;
 
+use crate::connection;
 use crate::error::ApiError;
 use crate::served::{AnyNode, Served};
 use crate::services::Services;
@@ -30,9 +31,9 @@ impl ServerState {
     pub(crate) fn new(
         served: Served,
         config: HttpConfig,
+        slots: Arc<Slots>,
         is_closing: watch::Receiver<bool>,
     ) -> Self {
-        let slots = Slots::new(config.connections_max as usize);
         Self(Arc::new(Shared { served, config, slots, is_closing }))
     }
 
@@ -54,11 +55,7 @@ impl ServerState {
 
     /// Completes when the server begins to close. Streams and background tasks must end then.
     pub(crate) fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut is_closing = self.0.is_closing.clone();
-        async move {
-            // An error means that the server was dropped.
-            let _ = is_closing.wait_for(|is_closing| *is_closing).await;
-        }
+        connection::closing(&self.0.is_closing)
     }
 }
 

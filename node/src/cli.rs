@@ -18,6 +18,7 @@ use crate::machine::Machine;
 use crate::nodes::address::NodeAt;
 use crate::operating::access::arguments::{ACCESS_HELP, AccessCommand};
 use crate::operating::namespace_args::{NAMESPACE_HELP, NamespaceCommand};
+use crate::running::etcd_args::EtcdGatewayArgs;
 use crate::running::serve_args::ServeArgs;
 use crate::setup::arguments::{CertsCommand, InitClusterArgs, InitNodeArgs};
 use crate::stored_data::backup::arguments::{
@@ -228,6 +229,8 @@ pub(crate) enum Command {
     /// Run a cluster on this machine for experiments; data and certificates stay in its directory
     #[command(after_help = DEV_HELP, args_conflicts_with_subcommands = true)]
     Dev(DevArgs),
+    /// Serve the etcd API beside a client of a cluster, with that client's rights and signing key
+    EtcdGateway(EtcdGatewayArgs),
     /// Create a new cluster: a directory with configuration and TLS certificate per node and client
     #[command(after_help = INIT_CLUSTER_HELP)]
     InitCluster(InitClusterArgs),

@@ -20,7 +20,7 @@ use crate::operating::{access, member, namespace, status, types};
 use crate::process::runtime::{in_node_runtime, in_runtime};
 use crate::process::signals;
 use crate::quorum::{audit, validator};
-use crate::running::{config_command, dev, kill_leader, serve};
+use crate::running::{config_command, dev, etcd, kill_leader, serve};
 use crate::setup::arguments::CertsCommand;
 use crate::setup::{certs, init_cluster, revoke, rotate};
 use crate::stored_data::{backup, driver_command, recover, rehearse, restore, verify};
@@ -50,7 +50,10 @@ pub(crate) fn in_process(
     if !runs_command || global.connect.is_none() {
         raise_open_file_limit();
     }
-    let log = stderr::log_layer(global.verbose, matches!(stock, Some(Command::Serve(_))));
+    let log = stderr::log_layer(
+        global.verbose,
+        matches!(stock, Some(Command::Serve(_) | Command::EtcdGateway(_))),
+    );
     let subscriber = tracing_subscriber::registry().with(log);
     #[cfg(feature = "opentelemetry")]
     let exporter = crate::process::otlp::Exporter::from_env();
@@ -153,6 +156,7 @@ pub(crate) fn run(
             in_runtime(kill_leader::run(dir, within, output))
         }
         Command::Dev(arguments) => in_runtime(dev::run(global, arguments)),
+        Command::EtcdGateway(arguments) => in_runtime(etcd::run(global, arguments)),
         Command::InitCluster(arguments) => {
             init_cluster::cluster(arguments, global.driver.as_deref(), machine, output)
         }

@@ -34,5 +34,7 @@ pub use clap;
 pub use invocation::Invocation;
 pub use quorate;
 pub use quorate_backup;
+#[cfg(feature = "etcd")]
+pub use quorate_etcd_gateway;
 #[cfg(feature = "http")]
 pub use quorate_http;

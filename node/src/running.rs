@@ -2,6 +2,8 @@
 
 pub(crate) mod config_command;
 pub(crate) mod dev;
+pub(crate) mod etcd;
+pub(crate) mod etcd_args;
 pub(crate) mod http;
 pub(crate) mod kill_leader;
 pub(crate) mod serve;

@@ -97,6 +97,7 @@ impl Config {
         }
         let problem = self.http.problem().or_else(|| self.backup.problem());
         let problem = problem.or_else(|| self.cluster.problem());
+        let problem = problem.or_else(|| self.etcd.problem(&self.http));
         problem.map_or(Ok(()), |(key, problem)| Err(self.problem_with(key, problem)))
     }
 

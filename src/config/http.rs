@@ -104,19 +104,32 @@ impl HttpConfig {
         }
     }
 
+    pub(super) fn has_tokens(&self) -> bool {
+        is_set(&self.tokens_file)
+    }
+
+    /// Returns the problem of `tls`, if the tokens would reach a port at `address` unprotected.
+    pub(super) fn exposes_tokens(
+        &self,
+        tls: HttpTls,
+        address: Option<SocketAddr>,
+    ) -> Option<String> {
+        let is_exposed = address.is_some_and(|at| !at.ip().to_canonical().is_loopback());
+        let problem = "would let tokens cross the network in clear text; use \"on\", listen on \
+                       127.0.0.1, or use \"proxy\" if a proxy terminates TLS";
+        (tls == HttpTls::Off && is_exposed && self.has_tokens()).then(|| problem.into())
+    }
+
     /// Returns the first invalid key and its problem.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
-        let is_exposed = self.address().is_some_and(|at| !at.ip().to_canonical().is_loopback());
         let is_name = |name: &String| {
             let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
             !name.is_empty() && name.bytes().all(is_plain)
         };
         Some(if !self.listen.is_empty() && self.address().is_none() {
             ("http.listen", "must be an IP address and a port, as in \"0.0.0.0:7480\"".into())
-        } else if self.tls == HttpTls::Off && is_exposed && is_set(&self.tokens_file) {
-            let problem = "would let tokens cross the network in clear text; use \"on\", listen on \
-                           127.0.0.1, or use \"proxy\" if a proxy terminates TLS";
-            ("http.tls", problem.into())
+        } else if let Some(problem) = self.exposes_tokens(self.tls, self.address()) {
+            ("http.tls", problem)
         } else if is_set(&self.certificate_file) && !is_set(&self.key_file) {
             ("http.certificate_file", "needs http.key_file".into())
         } else if is_set(&self.key_file) && !is_set(&self.certificate_file) {

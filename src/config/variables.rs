@@ -60,7 +60,8 @@ fn resembles(variable: &str, key: &str) -> bool {
     let Some((section, field)) = key.split_once('.') else { return false };
     let is_plugged = PLUGGED.contains(&section) && name.split('_').next() == Some(section);
     // Scripts may have their own variables with names as common as `QUORATE_LISTEN`.
-    let omits_section = !["backup", "cluster", "cold", "http"].contains(&section) && is_near(field);
+    let omits_section =
+        !["backup", "cluster", "cold", "etcd", "http"].contains(&section) && is_near(field);
     is_plugged || omits_section || is_near(&format!("{section}_{field}"))
 }
 

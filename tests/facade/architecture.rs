@@ -35,7 +35,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         }
         "quorate-shard" => allowed.push("quorate-replicator"),
         // Services of the namespaces.
-        "quorate-lock" | "quorate-events" | "quorate-state" | "quorate-watch" => {
+        "quorate-lock" | "quorate-etcd" | "quorate-events" | "quorate-state" | "quorate-watch" => {
             allowed.extend(["quorate-replicator", "quorate-shard"]);
         }
         "quorate-client" => {
@@ -54,6 +54,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-host",
                 "quorate-shard",
                 "quorate-lock",
+                "quorate-etcd",
                 "quorate-events",
                 "quorate-state",
                 "quorate-watch",
@@ -69,10 +70,11 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         }
         "quorate-json" => allowed.push("quorate"),
         "quorate-http" => allowed.extend(["quorate", "quorate-json"]),
+        "quorate-etcd-gateway" => allowed.extend(["quorate", "quorate-http"]),
         "quorate-backup" => allowed.extend(["quorate", "quorate-objects"]),
         "quorate-node" => {
             allowed.extend(["quorate", "quorate-backup", "quorate-http", "quorate-json"]);
-            allowed.push("quorate-objects");
+            allowed.extend(["quorate-etcd-gateway", "quorate-objects"]);
         }
         // Development tools may use the crates below the facade.
         "quorate-sim" | "quorate-conformance" => {
@@ -82,6 +84,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-host",
                 "quorate-shard",
                 "quorate-lock",
+                "quorate-etcd",
                 "quorate-events",
                 "quorate-state",
                 "quorate-certificate",
@@ -104,6 +107,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
                 "quorate-engine",
                 "quorate-shard",
                 "quorate-client",
+                "quorate-etcd-gateway",
                 "quorate-driver-quorum",
                 "quorate-driver-raft",
             ]);

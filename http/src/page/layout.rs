@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
+use quorate::Measurement;
 use quorate::state::TypeStatus;
 
 use super::attention::{self, Severity};
@@ -11,7 +12,7 @@ use super::links::Links;
 use super::namespaces::{INSPECTED_MAX, Namespace};
 use super::timeline::Kind;
 use super::verdict::Verdict;
-use super::{cluster, performance, text, types};
+use super::{cluster, performance, services, text, types};
 use crate::observation::Observation;
 
 pub(super) const STYLE: &str = include_str!("style.css");
@@ -29,6 +30,7 @@ pub(super) struct Page<'a> {
     pub(super) recorded: &'a Recorded,
     pub(super) largest: &'a [Namespace],
     pub(super) types: &'a [TypeStatus],
+    pub(super) services: &'a [Measurement],
     pub(super) links: Option<Links<'a>>,
     /// The start of a link to another route of this node.
     pub(super) base: &'a str,
@@ -69,6 +71,7 @@ impl Page<'_> {
                         }
                         (cluster::groups(self.observed))
                         (types::types(self.types))
+                        (services::services(self.services))
                         (self.namespaces())
                     }
                     footer.note {

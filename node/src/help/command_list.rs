@@ -4,7 +4,10 @@ use clap::Command;
 
 /// The headings, each with its stock commands in the order in which a new user needs them.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Run nodes", &["dev", "serve", "init-cluster", "init-node", "config", "certs"]),
+    (
+        "Run nodes",
+        &["dev", "serve", "init-cluster", "init-node", "config", "certs", "etcd-gateway"],
+    ),
     (
         "Use the data",
         &["kv", "txn", "watch", "import", "export", "events", "lock", "lease", "elect"],

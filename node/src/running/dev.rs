@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
+use quorate::access::ROOT;
 use quorate::builtin::shell_word;
 use quorate::{Backoff, NodeId};
 use rustix::process::{Pid, Signal, kill_process};
@@ -25,6 +26,7 @@ use tokio::task::JoinSet;
 
 use crate::cli::{DevArgs, Global};
 use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
 use crate::nodes::address::NodeAt;
 use crate::program;
 use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE};
@@ -40,6 +42,9 @@ const PROCESS_FILE: &str = "process";
 
 /// Name of the only client.
 const CLIENT: &str = "client";
+
+/// The etcd API of a node listens this far above its UDP port.
+const ETCD_OFFSET: u16 = 100;
 
 /// Validity of the TLS certificates.
 const VALIDITY_DAYS: u32 = 365;
@@ -61,8 +66,17 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
     let dir = &arguments.dir;
     let cluster = cluster(global, arguments)?;
     let _lock = lock(dir)?;
-    let http_ports = http_ports(&cluster).map_err(failed)?;
-    announce(&cluster, dir, &http_ports);
+    let has_etcd = cfg!(feature = "etcd") && matches!(global.machine, Machine::Shards(_));
+    // Keep all sockets open, so that the ports are distinct.
+    let mut sockets = Vec::new();
+    let mut ports = |is_wanted: bool, offset| match is_wanted {
+        true => tcp_ports(&cluster, offset, &mut sockets).map_err(failed),
+        false => Ok(BTreeMap::new()),
+    };
+    let (http_ports, etcd_ports) =
+        (ports(cfg!(feature = "http"), 0)?, ports(has_etcd, ETCD_OFFSET)?);
+    drop(sockets);
+    announce(&cluster, dir, &http_ports, &etcd_ports);
 
     let mut nodes = Vec::new();
     let mut supervisors = JoinSet::new();
@@ -74,6 +88,7 @@ pub(crate) async fn run(global: &Global, arguments: &DevArgs) -> Result<Exit, Fa
             durability: global.durability.clone(),
             no_create: global.no_create,
             http_port: http_ports.get(node).copied(),
+            etcd_variables: etcd_variables(*node, &etcd_ports),
         };
         let (end, ends) = oneshot::channel();
         nodes.push(end);
@@ -169,19 +184,33 @@ fn ports(count: u8, base: Option<u16>) -> Result<Vec<u16>, Failure> {
     ports.collect::<Result<_, _>>().map_err(Failure::service)
 }
 
-/// Returns the TCP port for each node's HTTP server: the number of its UDP port, which stays the
-/// same at each start, or a free port if that one is taken.
-fn http_ports(cluster: &Cluster) -> io::Result<BTreeMap<NodeId, u16>> {
-    if !cfg!(feature = "http") {
-        return Ok(BTreeMap::new());
-    }
+/// Returns a TCP port for each node: its UDP port plus `offset`, which stays the same at each start,
+/// or a free port if that one is taken. Adds the sockets that hold the ports to `sockets`.
+fn tcp_ports(
+    cluster: &Cluster,
+    offset: u16,
+    sockets: &mut Vec<TcpListener>,
+) -> io::Result<BTreeMap<NodeId, u16>> {
     let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
-    // Keep all sockets open, so that the ports are distinct.
-    let mut sockets = Vec::new();
+    let mut ports = BTreeMap::new();
     for (node, address) in &cluster.nodes {
-        sockets.push((*node, bind(address.port()).or_else(|_| bind(0))?));
+        let socket = bind(address.port().checked_add(offset).unwrap_or(0)).or_else(|_| bind(0))?;
+        ports.insert(*node, socket.local_addr()?.port());
+        sockets.push(socket);
     }
-    sockets.iter().map(|(node, socket)| Ok((*node, socket.local_addr()?.port()))).collect()
+    Ok(ports)
+}
+
+/// Returns the settings that open the etcd API of `node` to every user of the machine.
+fn etcd_variables(node: NodeId, ports: &BTreeMap<NodeId, u16>) -> Vec<(&'static str, String)> {
+    let Some(port) = ports.get(&node) else { return Vec::new() };
+    let urls = ports.iter().map(|(node, port)| format!("{node}=http://127.0.0.1:{port}"));
+    vec![
+        ("QUORATE_ETCD_LISTEN", format!("127.0.0.1:{port}")),
+        ("QUORATE_ETCD_TLS", "off".into()),
+        ("QUORATE_ETCD_ANONYMOUS_PRINCIPAL", ROOT.into()),
+        ("QUORATE_ETCD_CLIENT_URLS", format!("{:?}", urls.collect::<Vec<_>>())),
+    ]
 }
 
 /// Locks the directory against another `quorate dev` until the returned file is closed.
@@ -233,7 +262,12 @@ pub(crate) fn kill(dir: &Path, node: NodeId) -> Result<(), Failure> {
     kill_process(id, Signal::KILL).map_err(|error| failed(&error))
 }
 
-fn announce(cluster: &Cluster, dir: &Path, http_ports: &BTreeMap<NodeId, u16>) {
+fn announce(
+    cluster: &Cluster,
+    dir: &Path,
+    http_ports: &BTreeMap<NodeId, u16>,
+    etcd_ports: &BTreeMap<NodeId, u16>,
+) {
     let (nodes, program) = (count(cluster), program::name());
     let client = shell_word(client_file(dir));
     log(&format!(
@@ -247,6 +281,11 @@ fn announce(cluster: &Cluster, dir: &Path, http_ports: &BTreeMap<NodeId, u16>) {
     log(&format!("  {program} --connect {client} status --watch"));
     if cluster.nodes.len() > 1 {
         log(&format!("  {program} dev kill-leader --dir {}", shell_word(dir)));
+    }
+    if !etcd_ports.is_empty() {
+        let endpoints: Vec<_> =
+            etcd_ports.values().map(|port| format!("127.0.0.1:{port}")).collect();
+        log(&format!("  etcdctl --endpoints {} put hello world", endpoints.join(",")));
     }
     if let Some(port) = http_ports.values().next() {
         let url = format!("http://127.0.0.1:{port}/v1/ns/app/greeting/kv/hello");
@@ -280,6 +319,7 @@ struct Supervised {
     durability: Option<String>,
     no_create: bool,
     http_port: Option<u16>,
+    etcd_variables: Vec<(&'static str, String)>,
 }
 
 impl Supervised {
@@ -340,6 +380,7 @@ impl Supervised {
                 command.env_remove(&*name);
             }
         }
+        command.envs(self.etcd_variables.iter().cloned());
         command.stdin(Stdio::piped()).stdout(Stdio::null());
         // Only this process gets ^C; it then shuts the nodes down gracefully.
         command.process_group(0).kill_on_drop(true);

@@ -24,7 +24,16 @@ pub(crate) fn bind(config: &Config, dev_port: Option<u16>) -> Result<Option<List
 
 /// Checks the files that a configured server needs.
 pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
-    if config.http.listen.is_empty() { Ok(()) } else { Listener::check(config) }
+    // The etcd API uses the same files.
+    let mut ports =
+        [(&config.http.listen, config.http.tls), (&config.etcd.listen, config.etcd.tls)]
+            .into_iter()
+            .filter(|(listen, _)| !listen.is_empty());
+    ports.try_for_each(|(_, tls)| {
+        let mut config = config.clone();
+        config.http.tls = tls;
+        Listener::check(&config)
+    })
 }
 
 /// Stand-ins that cannot be created, so that `serve` needs no conditional code.

@@ -17,7 +17,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use quorate::tls::CertificateInfo;
 use quorate::{
-    Config, EventStream, Health, NetworkConfig, NodeId, PeerState, Problem, Status, builtin,
+    Config, EventStream, Health, NetworkConfig, NodeId, PeerState, Problem, ProblemKind, Status,
+    builtin,
 };
 use quorate_backup::Schedule;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -27,7 +28,7 @@ use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::open::{self, AnyNode, Opened};
 use crate::running::serve_args::ServeArgs;
-use crate::running::{http, supervisor};
+use crate::running::{etcd, http, supervisor};
 use crate::setup::certs;
 use crate::setup::founding::QUORUM;
 use crate::stored_data::backup;
@@ -76,6 +77,7 @@ pub(crate) async fn run(
     let backups = config.backup.clone();
     Schedule::check(&backups).map_err(backup::failure)?;
     let listener = http::bind(&config, arguments.dev_http_port)?;
+    let gateway = etcd::bind(&config, machine)?;
     if has_secret && matches!(builtin::data_dir_info(&config.node.data_dir), Ok(None)) {
         builtin::check_start(&config).map_err(open::failure)?;
         // Opening waits for the other founders, which the supervisor may have yet to start.
@@ -101,6 +103,10 @@ pub(crate) async fn run(
         Ok(server) => server,
         Err(error) => return open::close(&node, Err(Failure::usage(error))).await,
     };
+    let gateway = match gateway.map(|gateway| etcd::serve(gateway, &opened)).transpose() {
+        Ok(gateway) => gateway,
+        Err(failure) => return open::close(&node, Err(failure)).await,
+    };
     let schedule = match &opened {
         Opened::Standard(node) => Schedule::start(Arc::clone(node), &backups),
         Opened::Custom(node) => Schedule::start(Arc::clone(node), &backups),
@@ -114,6 +120,10 @@ pub(crate) async fn run(
     if let Some(server) = &server {
         status_log.log(&format!("serves {}", server.url()));
     }
+    if let Some(gateway) = &gateway {
+        status_log.log(&format!("serves the etcd API at {}", gateway.url()));
+    }
+    let servers: Vec<_> = server.into_iter().chain(gateway).collect();
     if schedule.is_some() {
         let interval = humantime::format_duration(backups.interval);
         status_log.log(&format!("backs up to {} every {interval}", backups.url));
@@ -134,8 +144,8 @@ pub(crate) async fn run(
             }
             _ = reload.recv() => {
                 reload_certificates(&node, &status_log, network_config);
-                if let Some(server) = &server {
-                    reload_http(server, &status_log);
+                if !servers.is_empty() {
+                    reload_http(&node, &servers, &status_log);
                 }
             }
             () = next_event(&mut events) => {}
@@ -145,7 +155,7 @@ pub(crate) async fn run(
             Health::Faulted { cause } => {
                 tasks.stop().await;
                 stop_backups(schedule).await;
-                close_http(server).await;
+                close_http(servers).await;
                 return open::close(&node, Err(Failure::service(cause))).await;
             }
             Health::Waiting { .. } => {}
@@ -159,7 +169,7 @@ pub(crate) async fn run(
     supervisor::stopping();
     status_log.log(&format!("shuts down because of {why}; another signal stops it immediately"));
     tokio::select! {
-        ended = end(&node, tasks, server, schedule, &status_log) => result.and(ended),
+        ended = end(&node, tasks, servers, schedule, &status_log) => result.and(ended),
         why = shutdown.next() => Err(Failure::service(format!(
             "stopped immediately because of {why}; no accepted frame is lost"
         ))),
@@ -177,17 +187,21 @@ fn reload_certificates(node: &AnyNode, status_log: &StatusLog, network: Option<&
     }
 }
 
-fn reload_http(server: &http::Server, status_log: &StatusLog) {
-    match server.reload() {
-        Ok(()) => status_log.log("reloaded the credentials of its HTTP server"),
-        Err(problem) => status_log.log(&format!(
-            "failed to reload a file of its HTTP server, and keeps the old contents: {problem}"
-        )),
-    }
+fn reload_http(node: &AnyNode, servers: &[http::Server], status_log: &StatusLog) {
+    let failures: Vec<_> = servers.iter().filter_map(|server| server.reload().err()).collect();
+    let Some(problem) = failures.first() else {
+        return status_log.log("reloaded the credentials of its HTTP server");
+    };
+    // Each server reports its own outcome, so the success of one may have hidden this failure.
+    let message = format!("the HTTP server cannot reload: {problem}");
+    node.report_problem(ProblemKind::HttpReloadFailed, Some(message));
+    status_log.log(&format!(
+        "failed to reload a file of its HTTP server, and keeps the old contents: {problem}"
+    ));
 }
 
-async fn close_http(server: Option<http::Server>) {
-    if let Some(server) = server {
+async fn close_http(servers: Vec<http::Server>) {
+    for server in servers {
         server.close().await;
     }
 }
@@ -202,14 +216,14 @@ async fn stop_backups(schedule: Option<Schedule>) {
 async fn end(
     node: &AnyNode,
     tasks: Tasks,
-    server: Option<http::Server>,
+    servers: Vec<http::Server>,
     schedule: Option<Schedule>,
     status_log: &StatusLog,
 ) -> Result<Exit, Failure> {
     tasks.stop().await;
     stop_backups(schedule).await;
     // Requests in flight need the node.
-    close_http(server).await;
+    close_http(servers).await;
     let report = node.close_with_report().await.map_err(Failure::service)?;
     let successors: Result<Vec<_>, _> = report.transfers.into_values().collect();
     match successors.as_deref() {

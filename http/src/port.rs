@@ -1,0 +1,216 @@
+//! A port for a protocol of the application, with the TLS, tokens and limits of `[http]`.
+
+use std::convert::Infallible;
+use std::fmt::Debug;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{StatusCode, Version};
+use axum::response::{IntoResponse as _, Response};
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Either, ready};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use quorate::tls::Subject;
+use quorate::{ClientConfig, Config, HttpTls, NetworkConfig, Node, builtin};
+
+use crate::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};
+use crate::credentials::{Credentials, ValidToken};
+use crate::origin::AllowedHosts;
+use crate::served::AnyNode;
+use crate::slots::{Activity, Claim};
+use crate::{Listener, Server, ServerError};
+
+/// The most requests in flight on one HTTP/2 connection. Further ones wait in the client.
+const STREAMS_MAX: u32 = 16 << 10;
+
+/// The most requests that a stranger may make on one HTTP/2 connection. Each answer that it leaves
+/// unread takes memory.
+const UNCLAIMED_REQUESTS_MAX: u32 = 256;
+
+type Handler = Arc<dyn Fn(Request, Connection) -> BoxFuture<'static, Response> + Send + Sync>;
+
+/// A bound address that speaks HTTP/1.1 and HTTP/2, and passes every request to a handler.
+///
+/// The port bounds connections and the heads of requests. The handler must authenticate each
+/// request through its [`Connection`], bound its body, and act with the principal's
+/// [rights](quorate::Node::authorizer).
+#[derive(Debug)]
+pub struct Port(Listener);
+
+impl Port {
+    /// Binds `address` for a node. `address` and `tls` replace `http.listen` and `http.tls`.
+    ///
+    /// # Errors
+    ///
+    /// A setting is invalid, a file is unusable, or the address cannot be bound.
+    pub fn bind(config: &Config, address: SocketAddr, tls: HttpTls) -> Result<Self, ServerError> {
+        builtin::check(config)?;
+        Self::new(config, address, tls, builtin::network(config)?, config.cluster.has_secret())
+    }
+
+    /// Like [`bind`](Self::bind), for a program that is a `client` of the cluster.
+    ///
+    /// With TLS, the port presents `http.certificate_file`, and trusts the client's authority.
+    ///
+    /// # Errors
+    ///
+    /// As [`bind`](Self::bind).
+    pub fn bind_for_client(
+        config: &Config,
+        address: SocketAddr,
+        tls: HttpTls,
+        client: &ClientConfig,
+    ) -> Result<Self, ServerError> {
+        builtin::check(config)?;
+        let mut network = NetworkConfig::default();
+        network.authority_file.clone_from(&client.authority_file);
+        network.certificate_file.clone_from(&client.certificate_file);
+        network.key_file.clone_from(&client.key_file);
+        Self::new(config, address, tls, network, false)
+    }
+
+    fn new(
+        config: &Config,
+        address: SocketAddr,
+        tls: HttpTls,
+        network: NetworkConfig,
+        has_secret: bool,
+    ) -> Result<Self, ServerError> {
+        let mut config = config.clone();
+        config.http.tls = tls;
+        let credentials = Credentials::load_from(&config.http, network, has_secret, true)?;
+        Listener::new(&config, address, credentials).map(Self)
+    }
+
+    /// Starts the port's threads, and answers requests with `handler`.
+    ///
+    /// The port takes revoked keys and renewed certificates from `node`, which a client lacks.
+    ///
+    /// # Errors
+    ///
+    /// As [`Listener::serve`].
+    pub fn serve<S, F>(
+        self,
+        node: Option<&Arc<Node<S>>>,
+        handler: impl Fn(Request, Connection) -> F + Send + Sync + 'static,
+    ) -> Result<Server, ServerError>
+    where
+        S: Debug + Send + Sync + 'static,
+        F: Future<Output = Response> + Send + 'static,
+    {
+        let node = node.map(|node| Arc::clone(node) as Arc<AnyNode>);
+        self.start(node, Arc::new(move |request, connection| handler(request, connection).boxed()))
+    }
+
+    /// Not generic, so that it is compiled once.
+    fn start(self, node: Option<Arc<AnyNode>>, handler: Handler) -> Result<Server, ServerError> {
+        self.0.start(node.as_ref(), |_, hosts| {
+            let hosts = Arc::new(hosts);
+            Arc::new(move |socket, accepted| {
+                let (hosts, is_claimed, requests) = (Arc::clone(&hosts), false.into(), 0.into());
+                let connection =
+                    Connection(Arc::new(Client { accepted, hosts, is_claimed, requests }));
+                Box::pin(speak(socket, connection, Arc::clone(&handler)))
+            })
+        })
+    }
+}
+
+async fn speak(socket: Box<dyn Socket>, client: Connection, handler: Handler) -> io::Result<()> {
+    let (closing, timeout) = (client.closing(), client.0.accepted.acceptor.client_timeout);
+    let service = service_fn(move |request: Request<Incoming>| {
+        let (client, is_http2) = (client.clone(), request.version() == Version::HTTP_2);
+        let response = match client.0.accepted.handshake {
+            Handshake::Omitted => {
+                Either::Left(ready((StatusCode::BAD_REQUEST, USE_TLS).into_response()))
+            }
+            _ => Either::Right(handler(request.map(Body::new), client.clone())),
+        };
+        response.map(move |response| {
+            let Client { accepted, is_claimed, requests, .. } = &*client.0;
+            let is_stranger = is_http2 && !is_claimed.load(Relaxed);
+            if is_stranger && requests.fetch_add(1, Relaxed) >= UNCLAIMED_REQUESTS_MAX {
+                accepted.slot.evict();
+            }
+            Ok::<_, Infallible>(response)
+        })
+    });
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(timeout);
+    builder.http1().max_buf_size(HEAD_BYTES_MAX);
+    // A ping finds the clients that have vanished, whose streams would otherwise last forever.
+    builder.http2().timer(TokioTimer::new()).keep_alive_interval(timeout);
+    // A client that shuts down cancels all its calls at once, which is no attack.
+    builder.http2().max_pending_accept_reset_streams(STREAMS_MAX as usize);
+    builder.http2().max_concurrent_streams(STREAMS_MAX);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
+    tokio::select! {
+        biased;
+        () = closing => connection.as_mut().graceful_shutdown(),
+        ended = &mut connection => return ended.map_err(io::Error::other),
+    }
+    connection.await.map_err(io::Error::other)
+}
+
+/// The connection on which a request has reached a [`Port`].
+#[derive(Clone, Debug)]
+pub struct Connection(Arc<Client>);
+
+#[derive(Debug)]
+struct Client {
+    accepted: Arc<Accepted>,
+    hosts: Arc<AllowedHosts>,
+    is_claimed: AtomicBool,
+    /// The number of requests before the first claim.
+    requests: AtomicU32,
+}
+
+impl Connection {
+    /// Returns the principal that the client's TLS certificate names. That of a node names none.
+    ///
+    /// The connection ends when the certificate is no longer trusted.
+    pub fn certified(&self) -> Option<&str> {
+        match &self.0.accepted.handshake {
+            Handshake::Certified { subject: Some(Subject::Client { name, .. }), .. } => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Looks `secret` up in `http.tokens_file`.
+    pub fn token(&self, secret: &[u8]) -> Option<ValidToken> {
+        self.0.accepted.acceptor.credentials.check_token(secret.into())
+    }
+
+    /// Refuses a request that a foreign web page may have made through the user's browser.
+    ///
+    /// # Errors
+    ///
+    /// The reason, for the client.
+    pub fn check_origin(&self, request: &Request) -> Result<(), String> {
+        self.0.hosts.check(request)
+    }
+
+    /// Counts the connection as one of `principal`, so that strangers cannot evict it. Returns
+    /// `false` if all connections are in use, and the principal has its share of them.
+    ///
+    /// An HTTP/2 connection without a claim ends after 256 requests.
+    pub fn claim(&self, principal: &str) -> bool {
+        let has_slot = self.0.accepted.slot.begin(principal, Claim::FairShare, Activity::Reading);
+        self.0.is_claimed.store(has_slot, Relaxed);
+        has_slot
+    }
+
+    /// Completes when the server begins to close. Streams must end then.
+    pub fn closing(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.0.accepted.acceptor.closing()
+    }
+}

@@ -1,0 +1,130 @@
+//! Binds and starts a gateway.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quorate::tls::{CertificateInfo, Subject};
+use quorate::{Client, ClientConfig, Config, HttpTls, Kv, Node, builtin};
+use quorate_http::{Port, Server, ServerError};
+
+use crate::front::Front;
+use crate::stats::Stats;
+use crate::tenant::Shared;
+
+/// The bound port of the etcd API. It refuses connections until it serves.
+///
+/// Binding comes before opening the node, so that a mistake in `[etcd]` is reported at once.
+#[derive(Debug)]
+pub struct Gateway {
+    port: Port,
+    config: Config,
+}
+
+/// Why a gateway could not start.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum GatewayError {
+    /// `etcd.listen` is not set.
+    #[error("etcd.listen is empty; set it to an address, such as \"127.0.0.1:2379\"")]
+    NoAddress,
+    /// The address cannot be bound.
+    #[error("cannot listen for etcd clients on {address}: {error}; check etcd.listen")]
+    Bind {
+        /// The address.
+        address: SocketAddr,
+        /// The error of the system.
+        error: io::Error,
+    },
+    /// A gateway beside a client has TLS, but no certificate of a server.
+    #[error(
+        "a client's TLS certificate cannot serve a port; set http.certificate_file and key_file"
+    )]
+    NoCertificate,
+    /// The TLS certificate of the client names no client.
+    #[error("the TLS certificate is not that of a client; use one from `quorate init-cluster`")]
+    NoClient,
+    /// A setting or a file is unusable, or the threads cannot be started.
+    #[error(transparent)]
+    Server(ServerError),
+}
+
+impl From<ServerError> for GatewayError {
+    fn from(error: ServerError) -> Self {
+        match error {
+            ServerError::Bind { address, error } => Self::Bind { address, error },
+            error => Self::Server(error),
+        }
+    }
+}
+
+impl Gateway {
+    /// Loads the credentials that `[http]` names, and binds `etcd.listen` for a node.
+    ///
+    /// # Errors
+    ///
+    /// A setting is invalid, a file is unusable, or the address cannot be bound.
+    pub fn bind(config: &Config) -> Result<Self, GatewayError> {
+        let port = Port::bind(config, address(config)?, config.etcd.tls)?;
+        Ok(Self { port, config: config.clone() })
+    }
+
+    /// Starts the gateway's threads, and answers requests with `node`.
+    ///
+    /// # Errors
+    ///
+    /// The system refuses to start the threads, or another program has begun to use the address.
+    pub fn serve(self, node: Arc<Node>) -> Result<Server, GatewayError> {
+        self.start(node.kv().clone(), Some(node), None)
+    }
+
+    /// Starts a gateway beside a client, which signs and verifies its writes under driver `quorum`.
+    ///
+    /// `client` was connected with `settings`. The gateway acts as the principal of that client,
+    /// and so refuses the requests of all others.
+    ///
+    /// # Errors
+    ///
+    /// As [`bind`](Self::bind) and [`serve`](Self::serve).
+    pub fn serve_client(
+        config: &Config,
+        settings: &ClientConfig,
+        client: &Client,
+    ) -> Result<Server, GatewayError> {
+        let address = address(config)?;
+        if config.etcd.tls == HttpTls::On && config.http.certificate_file.as_os_str().is_empty() {
+            return Err(GatewayError::NoCertificate);
+        }
+        let certificates =
+            CertificateInfo::read(&settings.certificate_file).map_err(ServerError::from)?;
+        let Some(Subject::Client { name, .. }) =
+            certificates.into_iter().next().and_then(|it| it.subject)
+        else {
+            return Err(GatewayError::NoClient);
+        };
+        let port = Port::bind_for_client(config, address, config.etcd.tls, settings)?;
+        Self { port, config: config.clone() }.start(client.kv().clone(), None, Some(name))
+    }
+
+    fn start(
+        self,
+        kv: Kv,
+        node: Option<Arc<Node>>,
+        client: Option<String>,
+    ) -> Result<Server, GatewayError> {
+        let stats = Arc::<Stats>::default();
+        if let Some(node) = &node {
+            let stats = Arc::clone(&stats);
+            node.measure("etcd", move || stats.measure());
+        }
+        let shared = Shared { config: self.config.etcd, stats, node: node.clone() };
+        let front = Arc::new(Front::new(shared, &self.config.http, kv, client));
+        let answer = move |request, client| Arc::clone(&front).answer(request, client);
+        Ok(self.port.serve(node.as_ref(), answer)?)
+    }
+}
+
+fn address(config: &Config) -> Result<SocketAddr, GatewayError> {
+    builtin::check(config).map_err(ServerError::from)?;
+    config.etcd.listen.parse().map_err(|_| GatewayError::NoAddress)
+}

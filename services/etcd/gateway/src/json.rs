@@ -1,0 +1,166 @@
+//! The JSON form of protobuf messages, as etcd's JSON gateway has it.
+
+use std::fmt::Write as _;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
+use bytes::Bytes;
+use serde_json::{Map, Value};
+
+/// The names of an enumeration's values, by number.
+pub(crate) type Names = &'static [&'static str];
+
+/// For a field that is no enumeration.
+pub(crate) const NO_NAMES: Names = &[];
+
+/// A message, or the type of a field.
+pub(crate) trait Json: Default + PartialEq {
+    fn write(&self, names: Names, out: &mut String);
+
+    /// The error says what was expected, and never quotes the input.
+    fn read(value: Value, names: Names) -> Result<Self, String>;
+}
+
+pub(crate) struct ObjectWriter<'a>(&'a mut String);
+
+impl<'a> ObjectWriter<'a> {
+    pub(crate) fn new(out: &'a mut String) -> Self {
+        out.push('{');
+        Self(out)
+    }
+
+    /// Omits a field that has its default value.
+    pub(crate) fn field<T: Json>(&mut self, name: &str, value: &T, names: Names) {
+        if *value != T::default() {
+            let comma = if self.0.ends_with('{') { "" } else { "," };
+            self.0.extend([comma, "\"", name, "\":"]);
+            value.write(names, self.0);
+        }
+    }
+
+    pub(crate) fn end(self) {
+        self.0.push('}');
+    }
+}
+
+/// The fields of an object. Unknown ones are ignored.
+pub(crate) struct ObjectReader(Map<String, Value>);
+
+impl ObjectReader {
+    pub(crate) fn new(value: Value) -> Result<Self, String> {
+        let Value::Object(fields) = value else { return Err("expected an object".into()) };
+        Ok(Self(fields))
+    }
+
+    /// Takes a field under its name, or under that name in camel case.
+    pub(crate) fn field<T: Json>(&mut self, name: &str, names: Names) -> Result<T, String> {
+        let camel_case = || {
+            let mut words = name.split('_');
+            let first = words.next().unwrap_or_default().to_owned();
+            words.fold(first, |all, word| all + &word[..1].to_uppercase() + &word[1..])
+        };
+        match self.0.remove(name).or_else(|| self.0.remove(&camel_case())) {
+            None | Some(Value::Null) => Ok(T::default()),
+            Some(value) => T::read(value, names).map_err(|problem| format!("{name}: {problem}")),
+        }
+    }
+}
+
+/// JSON numbers cannot hold 64 bits, so those are written as strings. Input may have either form.
+macro_rules! integers {
+    ($($type:ty => $format:literal),*) => {$(
+        impl Json for $type {
+            fn write(&self, _: Names, out: &mut String) {
+                write!(out, $format, self).expect("a string takes any text");
+            }
+
+            fn read(value: Value, _: Names) -> Result<Self, String> {
+                let number = match value {
+                    Value::String(text) => text.parse().ok(),
+                    Value::Number(number) => number.to_string().parse().ok(),
+                    _ => None,
+                };
+                number.ok_or_else(|| "expected an integer".into())
+            }
+        }
+    )*};
+}
+
+integers!(i64 => "\"{}\"", u64 => "\"{}\"", u32 => "{}");
+
+/// An enumeration.
+impl Json for i32 {
+    fn write(&self, names: Names, out: &mut String) {
+        match usize::try_from(*self).ok().and_then(|number| names.get(number)) {
+            Some(name) => out.extend(["\"", name, "\""]),
+            None => out.push_str(&self.to_string()),
+        }
+    }
+
+    fn read(value: Value, names: Names) -> Result<Self, String> {
+        let named = (0..).zip(names).find(|(_, name)| value == **name).map(|(number, _)| number);
+        let number = named.or_else(|| value.as_i64()?.try_into().ok());
+        number.ok_or_else(|| format!("expected one of {}", names.join(", ")))
+    }
+}
+
+impl Json for bool {
+    fn write(&self, _: Names, out: &mut String) {
+        out.push_str(if *self { "true" } else { "false" });
+    }
+
+    fn read(value: Value, _: Names) -> Result<Self, String> {
+        value.as_bool().ok_or_else(|| "expected true or false".into())
+    }
+}
+
+impl Json for String {
+    fn write(&self, _: Names, out: &mut String) {
+        out.push_str(&Value::from(self.as_str()).to_string());
+    }
+
+    fn read(value: Value, _: Names) -> Result<Self, String> {
+        value.as_str().map(Self::from).ok_or_else(|| "expected a string".into())
+    }
+}
+
+impl Json for Bytes {
+    fn write(&self, _: Names, out: &mut String) {
+        out.push('"');
+        STANDARD.encode_string(self, out);
+        out.push('"');
+    }
+
+    fn read(value: Value, _: Names) -> Result<Self, String> {
+        let text = value.as_str().map(|text| text.trim_end_matches('='));
+        let decode = |text| STANDARD_NO_PAD.decode(text).or_else(|_| URL_SAFE_NO_PAD.decode(text));
+        let bytes = text.and_then(|text| decode(text).ok());
+        bytes.map(Self::from).ok_or_else(|| "expected base64".into())
+    }
+}
+
+impl<T: Json> Json for Option<T> {
+    fn write(&self, names: Names, out: &mut String) {
+        self.iter().for_each(|message| message.write(names, out));
+    }
+
+    fn read(value: Value, names: Names) -> Result<Self, String> {
+        T::read(value, names).map(Some)
+    }
+}
+
+impl<T: Json> Json for Vec<T> {
+    fn write(&self, names: Names, out: &mut String) {
+        out.push('[');
+        for (index, item) in self.iter().enumerate() {
+            out.push_str(if index == 0 { "" } else { "," });
+            item.write(names, out);
+        }
+        out.push(']');
+    }
+
+    fn read(value: Value, names: Names) -> Result<Self, String> {
+        let Value::Array(items) = value else { return Err("expected a list".into()) };
+        items.into_iter().map(|item| T::read(item, names)).collect()
+    }
+}

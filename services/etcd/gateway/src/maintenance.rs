@@ -1,0 +1,127 @@
+//! The services Maintenance and Cluster, as far as clients need them to find and check a server.
+
+use bytes::Bytes;
+use quorate::{Consistency, GroupStatus, Health, Node, NodeId};
+use tonic::Status;
+
+use crate::errors;
+use crate::messages::{
+    AlarmRequest, AuthStatus, Empty, HashRequest, HashResponse, HeaderOnly, Member, MemberList,
+    MemberListRequest, RangeRequest, StatusResponse,
+};
+use crate::range::Pager;
+use crate::tenant::{Tenant, WITHIN};
+
+/// The release of etcd whose behaviour the gateway has. Clients select features by it, and some
+/// parse it as three numbers.
+pub(crate) const VERSION: &str = "3.7.0";
+
+/// Returns the node's status, and that of the key space's group.
+async fn group(tenant: &Tenant) -> Result<(quorate::Status, GroupStatus), Status> {
+    let own = tenant.kv.session().replicator();
+    let replicator = tenant.shared.node.as_deref().map_or(own, Node::replicator);
+    // The namespace may have moved away from its home group.
+    let position = replicator.read_barrier(&tenant.shard, Consistency::Local, WITHIN).await;
+    let (id, status) =
+        (position.map_err(|it| errors::of_read(it.into()))?.group, replicator.status());
+    let group = status.groups.iter().find(|it| it.group == id).or_else(|| status.groups.first());
+    let group = group.cloned().ok_or(errors::NO_LEADER)?;
+    Ok((status, group))
+}
+
+pub(crate) async fn status(tenant: &Tenant, _: Empty) -> Result<StatusResponse, Status> {
+    let (revision, summary) = tenant.summary(true).await?;
+    let (status, group) = group(tenant).await?;
+    let limits = tenant.shared.node.iter().flat_map(|node| node.shards().state_limits());
+    let quota =
+        limits.filter(|limit| limit.group == group.group).map(|limit| limit.bytes_max).next();
+    let problem = match status.health {
+        Health::Ready => None,
+        Health::Waiting { .. } => Some(errors::NO_LEADER),
+        Health::StorageFull => Some(errors::NO_SPACE),
+        _ => Some(errors::STOPPED),
+    };
+    Ok(StatusResponse {
+        header: tenant.header(revision),
+        version: VERSION.into(),
+        db_size: summary.bytes as i64,
+        leader: group.leader.map_or(0, NodeId::number),
+        raft_index: group.committed,
+        raft_term: 1,
+        raft_applied_index: group.applied,
+        errors: problem.into_iter().map(errors::EtcdError::text).collect(),
+        db_size_in_use: summary.bytes as i64,
+        is_learner: group.learners.contains(&status.node),
+        storage_version: VERSION.into(),
+        db_size_quota: quota.map_or(0, |bytes| bytes.try_into().unwrap_or(i64::MAX)),
+        downgrade_info: Some(Empty {}),
+    })
+}
+
+/// `own_url` is the one at which the client has reached this gateway.
+pub(crate) async fn members(
+    tenant: &Tenant,
+    request: MemberListRequest,
+    own_url: Option<String>,
+) -> Result<MemberList, Status> {
+    tenant.summary(!request.linearizable).await?;
+    let (_, group) = group(tenant).await?;
+    let header = tenant.header(0);
+    let own = header.as_ref().map_or(0, |header| header.member_id);
+    let urls = tenant.shared.config.urls().unwrap_or_default();
+    let member = |node: &NodeId| {
+        let url = urls.get(node).or_else(|| own_url.as_ref().filter(|_| node.number() == own));
+        Member {
+            id: node.number(),
+            name: node.to_string(),
+            client_urls: url.into_iter().cloned().collect(),
+            is_learner: group.learners.contains(node),
+        }
+    };
+    Ok(MemberList {
+        header,
+        members: group.members.iter().chain(&group.learners).map(member).collect(),
+    })
+}
+
+/// No alarm is ever raised: a full key space takes writes again as soon as it has room.
+pub(crate) async fn alarm(tenant: &Tenant, request: AlarmRequest) -> Result<HeaderOnly, Status> {
+    const ACTIVATE: i32 = 1;
+    if request.action == ACTIVATE {
+        return Err(Status::unimplemented("quorate has no alarms; see `quorate status`"));
+    }
+    defragment(tenant, Empty {}).await
+}
+
+/// Does nothing: compaction has freed the room already.
+pub(crate) async fn defragment(tenant: &Tenant, _: Empty) -> Result<HeaderOnly, Status> {
+    Ok(HeaderOnly { header: tenant.header(tenant.summary(true).await?.0) })
+}
+
+/// Hashes this node's keys at a revision. The result is comparable only among quorate's nodes.
+pub(crate) async fn hash(tenant: &Tenant, request: HashRequest) -> Result<HashResponse, Status> {
+    let (HashRequest { revision: at }, key) = (request, Bytes::from_static(&[0]));
+    let all = RangeRequest { range_end: key.clone(), key, revision: at, ..Default::default() };
+    let mut pager = Pager::new(RangeRequest { serializable: true, ..all });
+    let mut hasher = crc32fast::Hasher::new();
+    while let Some(pairs) = pager.next(tenant).await? {
+        for it in pairs {
+            let numbers = [it.key.len() as i64, it.created, it.modified, it.version, it.lease];
+            hasher.update(numbers.map(i64::to_be_bytes).as_flattened());
+            hasher.update(&it.key);
+            hasher.update(&it.value);
+        }
+    }
+    let revision = pager.revision.unwrap_or_default();
+    Ok(HashResponse {
+        header: tenant.header(revision),
+        hash: hasher.finalize(),
+        compact_revision: tenant.summary(true).await?.1.compacted,
+        hash_revision: if at > 0 { at } else { revision },
+    })
+}
+
+pub(crate) async fn auth_status(tenant: &Tenant, _: Empty) -> Result<AuthStatus, Status> {
+    let enabled = tenant.shared.config.anonymous_principal.is_empty();
+    Ok(AuthStatus { header: tenant.header(0), enabled })
+}

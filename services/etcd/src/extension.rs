@@ -1,0 +1,144 @@
+//! The key space as a shard extension.
+
+use std::ops::RangeInclusive;
+
+use quorate_shard::envelope::{Bounded, decode_body, write_body};
+use quorate_shard::limits::PAGE_BYTES_MAX;
+use quorate_shard::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
+use serde_bytes::Bytes as ByteString;
+
+use crate::head::{HEAD_KEY, Head, SWEEP_KEY};
+use crate::limits::RENEWALS_MAX;
+use crate::meter::Meter;
+use crate::protocol::{self, Follow, Range, Summary};
+use crate::rows::{ATTACHED, KEYS, LEASES, META, TABLES, VERSIONS, Version};
+use crate::{events, leases, parts, read, sweep, txn};
+
+/// The extension that keeps key spaces. The standard state machine has it.
+#[derive(Clone, Copy, Debug, Default)]
+#[allow(clippy::exhaustive_structs, reason = "the extension is stateless")]
+pub struct Etcd;
+
+impl Extension for Etcd {
+    fn name(&self) -> &'static str {
+        "etcd"
+    }
+
+    fn is_optional(&self) -> bool {
+        true
+    }
+
+    fn kinds(&self) -> RangeInclusive<u16> {
+        240..=259
+    }
+
+    fn knows(&self, kind: u16) -> bool {
+        (protocol::TXN..=protocol::KEEP_ALIVE).contains(&kind)
+    }
+
+    fn tables(&self) -> &'static [Table] {
+        TABLES
+    }
+
+    fn apply(
+        &self,
+        kind: u16,
+        body: &[u8],
+        context: &mut ShardContext<'_>,
+        answer: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let revision = |context: &ShardContext<'_>| Head::load(context.view()).revision;
+        match kind {
+            protocol::TXN => write_body(answer, &txn::apply(body, context)?),
+            protocol::STAGE => {
+                let (id, part): (u64, &ByteString) = decode_body(body)?;
+                write_body(answer, &(revision(context), parts::stage(context, id, part)?));
+            }
+            protocol::STAGED_TXN => {
+                let (id, rest): (u64, &ByteString) = decode_body(body)?;
+                write_body(answer, &txn::apply(&parts::join(context, id, rest)?, context)?);
+            }
+            protocol::COMPACT => {
+                write_body(answer, &(sweep::compact(context, decode_body(body)?)?, ()));
+            }
+            protocol::GRANT => {
+                let (id, ttl) = decode_body(body)?;
+                write_body(answer, &(revision(context), leases::grant(context, id, ttl)?));
+            }
+            protocol::REVOKE => {
+                write_body(answer, &(leases::end(context, decode_body(body)?)?, ()));
+            }
+            protocol::KEEP_ALIVE => {
+                let Bounded::<i64, RENEWALS_MAX>(ids) = decode_body(body)?;
+                let ttls = ids.into_iter().map(|id| leases::renew(context, id));
+                let ttls = ttls.collect::<Result<Vec<_>, _>>()?;
+                write_body(answer, &(revision(context), ttls));
+            }
+            kind => return Err(Refusal::UnknownKind { kind }),
+        }
+        Ok(())
+    }
+
+    fn query(
+        &self,
+        kind: u16,
+        body: &[u8],
+        view: ShardView<'_>,
+        answer: &mut Vec<u8>,
+    ) -> Result<(), Refusal> {
+        let head = &Head::load(view);
+        let Head { revision, compacted, history_bytes, .. } = *head;
+        match kind {
+            protocol::SUMMARY => {
+                let (swept, bytes) = (head.cursor.revision - 1, view.state_bytes());
+                write_body(answer, &(revision, Summary { compacted, swept, bytes, history_bytes }));
+            }
+            protocol::PAGE => {
+                let range: Range<'_> = decode_body(body)?;
+                let at = range.revision.unwrap_or(revision);
+                head.check_readable(at)?;
+                let page = read::scan(view, &range, at, PAGE_BYTES_MAX, &mut Meter::page());
+                write_body(answer, &(revision, page));
+            }
+            protocol::READ => write_body(answer, &(revision, txn::read(body, view, head)?)),
+            protocol::EVENTS => {
+                write_body(answer, &(revision, events::page(view, head, &decode_body(body)?)));
+            }
+            protocol::LEASE => {
+                let (id, with_keys) = decode_body(body)?;
+                write_body(answer, &(revision, leases::describe(view, id, with_keys)?));
+            }
+            protocol::LEASES => write_body(answer, &(revision, leases::list(view)?)),
+            kind => return Err(Refusal::UnknownKind { kind }),
+        }
+        Ok(())
+    }
+
+    fn awaited(&self, kind: u16, body: &[u8], view: ShardView<'_>) -> Option<Awaited> {
+        let follow: Follow<'_> = decode_body(body).ok().filter(|_| kind == protocol::EVENTS)?;
+        (follow.from.revision > Head::load(view).revision).then(|| Awaited::new(VERSIONS, []))
+    }
+
+    fn due(&self, table: u8, key: &[u8], context: &mut ShardContext<'_>) {
+        let done = match (table, key.try_into()) {
+            (META, _) => sweep::step(context),
+            (LEASES, Ok(id)) => leases::end(context, i64::from_be_bytes(id)).map(drop),
+            _ => Ok(()),
+        };
+        // Neither needs room, so only the rows of a corrupt checkpoint can make them fail.
+        drop(done);
+    }
+
+    fn check_row(&self, table: u8, key: &[u8], row: &[u8]) -> Result<(), String> {
+        let is_valid = match table {
+            META => (key == HEAD_KEY && Head::is_valid_row(row)) || key == SWEEP_KEY,
+            VERSIONS | KEYS => Version::is_valid_row(table, key, row),
+            LEASES => leases::is_valid_row(key, row),
+            ATTACHED => key.len() > 8 && row.is_empty(),
+            _ => key.len() == 8,
+        };
+        is_valid.then_some(()).ok_or_else(|| {
+            format!("the row with key {} is invalid for table {table}", key.escape_ascii())
+        })
+    }
+}

@@ -1,0 +1,123 @@
+//! The counters of a key space.
+
+use bytes::Buf as _;
+use quorate_shard::{Refusal, ShardContext, ShardView};
+
+use crate::protocol::{Failure, Place};
+use crate::rows::{META, NUMBER_MAX, OVERHEAD_BYTES, PLACE_BYTES, encode_place, take_place};
+
+pub(crate) const HEAD_KEY: &[u8] = b"head";
+pub(crate) const SWEEP_KEY: &[u8] = b"sweep";
+
+const HEAD_BYTES: usize = 5 * 8 + PLACE_BYTES;
+
+/// The bytes charged for the head.
+pub(crate) const HEAD_COST: u64 = OVERHEAD_BYTES + (HEAD_KEY.len() + HEAD_BYTES) as u64;
+
+/// The value of [`Head::history_target`] while the key space does not compact itself.
+pub(crate) const NO_TARGET: u64 = u64::MAX;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Head {
+    pub(crate) revision: i64,
+    /// The oldest readable revision, or 0.
+    pub(crate) compacted: i64,
+    /// The revision floor of the namespace when the head was last written.
+    pub(crate) floor: u64,
+    /// The cost of the versions that have a successor, and of all tombstones.
+    pub(crate) history_bytes: u64,
+    /// The sweep compacts further revisions until `history_bytes` has fallen to this.
+    pub(crate) history_target: u64,
+    /// The next version that the sweep visits.
+    pub(crate) cursor: Place,
+}
+
+impl Head {
+    const EMPTY: Self = Self {
+        revision: 1,
+        compacted: 0,
+        floor: 0,
+        history_bytes: 0,
+        history_target: NO_TARGET,
+        cursor: Place::first(1),
+    };
+
+    /// Reads the head, and applies a jump of the namespace that it has not recorded yet.
+    pub(crate) fn load(view: ShardView<'_>) -> Self {
+        let mut head =
+            view.get(META, HEAD_KEY).map_or(Self::EMPTY, |row| Self::decode(row.bytes()));
+        if view.revision_floor() > head.floor {
+            // A key space is at most one revision ahead of its namespace, so this exceeds all
+            // revisions of a lost timeline.
+            head.floor = view.revision_floor();
+            head.revision = head.revision.max(head.floor.min(NUMBER_MAX as u64 / 2) as i64) + 1;
+            head.compact(head.revision);
+        }
+        head
+    }
+
+    pub(crate) fn compact(&mut self, revision: i64) {
+        // The sweep has left the events of the previously compacted revision.
+        self.cursor = self.cursor.min(Place::first(self.compacted));
+        self.compacted = revision;
+    }
+
+    /// Checks that the state at `revision` can be read.
+    pub(crate) fn check_readable(&self, revision: i64) -> Result<(), Failure> {
+        if revision > self.revision {
+            Err(Failure::FutureRevision)
+        } else if revision < self.compacted {
+            Err(Failure::Compacted)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Lets the sweep shrink the history if it takes more than a quarter of `space`, which is the
+    /// room that live data leaves.
+    pub(crate) fn limit_history(&mut self, space: u64) {
+        let allowed = space / 4;
+        if self.history_bytes > allowed {
+            // A little more than necessary, so that not every write starts a sweep.
+            self.history_target = allowed - allowed / 8;
+        }
+    }
+
+    /// Writes the head, and schedules the sweep if that has work.
+    ///
+    /// # Errors
+    ///
+    /// The key space is new, and the state is full.
+    pub(crate) fn store(&self, context: &mut ShardContext<'_>) -> Result<(), Refusal> {
+        let revisions = [self.revision, self.compacted].map(i64::to_be_bytes);
+        let others = [self.floor, self.history_bytes, self.history_target].map(u64::to_be_bytes);
+        let parts = [revisions.as_flattened(), others.as_flattened(), &encode_place(self.cursor)];
+        context.put(META, HEAD_KEY, None, &parts)?;
+        let has_work = self.cursor.revision <= self.compacted || self.history_target != NO_TARGET;
+        if has_work && context.get(META, SWEEP_KEY).is_none() {
+            context.put_beyond_limits(META, SWEEP_KEY, Some(context.log_time().plus_ms(1)), &[])?;
+        }
+        Ok(())
+    }
+
+    fn decode(mut row: &[u8]) -> Self {
+        Self {
+            revision: row.get_i64(),
+            compacted: row.get_i64(),
+            floor: row.get_u64(),
+            history_bytes: row.get_u64(),
+            history_target: row.get_u64(),
+            cursor: take_place(&mut row),
+        }
+    }
+
+    pub(crate) fn is_valid_row(row: &[u8]) -> bool {
+        row.len() == HEAD_BYTES && {
+            let head = Self::decode(row);
+            (1..=NUMBER_MAX).contains(&head.revision)
+                && (0..=head.revision).contains(&head.compacted)
+                && (0..=head.compacted + 1).contains(&head.cursor.revision)
+                && head.history_bytes <= NUMBER_MAX as u64
+        }
+    }
+}
