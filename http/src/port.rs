@@ -32,6 +32,10 @@ use crate::{Listener, Server, ServerError};
 /// The most requests in flight on one HTTP/2 connection. Further ones wait in the client.
 const STREAMS_MAX: u32 = 16 << 10;
 
+/// The unread bytes that a client may send on one HTTP/2 connection. It also sets how many small
+/// frames may be unread before the connection ends: about 32,000, such as a burst of keep-alives.
+const WINDOW_BYTES: u32 = 16 << 20;
+
 /// The most requests that a stranger may make on one HTTP/2 connection. Each answer that it leaves
 /// unread takes memory.
 const UNCLAIMED_REQUESTS_MAX: u32 = 256;
@@ -151,7 +155,10 @@ async fn speak(socket: Box<dyn Socket>, client: Connection, handler: Handler) ->
     builder.http2().timer(TokioTimer::new()).keep_alive_interval(timeout);
     // A client that shuts down cancels all its calls at once, which is no attack.
     builder.http2().max_pending_accept_reset_streams(STREAMS_MAX as usize);
-    builder.http2().max_concurrent_streams(STREAMS_MAX);
+    builder
+        .http2()
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_connection_window_size(WINDOW_BYTES);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
     tokio::select! {
         biased;

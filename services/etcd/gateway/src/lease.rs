@@ -12,6 +12,9 @@ use crate::messages::{Empty, HeaderOnly, Lease, LeaseGrant, LeaseId, LeaseQuery,
 use crate::tenant::{Tenant, options};
 use crate::wire::Messages;
 
+/// The most operations in flight for one stream of keep-alives.
+const OPERATIONS_MAX: usize = 16;
+
 pub(crate) async fn grant(tenant: &Tenant, request: LeaseGrant) -> Result<Lease, Status> {
     let id = match request.id {
         // Random, so that no later lease gets the id of one that has ended, or that a restore lost.
@@ -44,7 +47,7 @@ pub(crate) fn keep_alive(tenant: Arc<Tenant>, requests: Messages<LeaseId>) -> Me
             Ok::<_, Status>(stream::iter(ids.into_iter().zip(ttls).map(lease).map(Ok)))
         }
     };
-    requests.ready_chunks(RENEWALS_MAX).then(renew).try_flatten().boxed()
+    requests.ready_chunks(RENEWALS_MAX).map(renew).buffered(OPERATIONS_MAX).try_flatten().boxed()
 }
 
 pub(crate) async fn time_to_live(tenant: &Tenant, request: LeaseQuery) -> Result<Lease, Status> {
