@@ -1,5 +1,6 @@
 //! The application of one run: what its nodes register, and the model that checks them.
 
+use quorate_etcd::Etcd;
 use quorate_events::Events;
 use quorate_lock::LockExtension;
 use quorate_shard::ShardsBuilder;
@@ -31,6 +32,7 @@ impl Load {
             Workload::Locks | Workload::Events => {
                 |builder| builder.extension(LockExtension).extension(Events)
             }
+            Workload::Etcd => |builder| builder.extension(Etcd),
             Workload::Types => ShardsBuilder::register::<Jobs>,
         };
         let checker = Checker::new(Service::new(workload, seed));

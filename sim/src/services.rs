@@ -1,4 +1,4 @@
-//! The workloads of locks, events and types: their operations, their models and their readers.
+//! The workloads of the services: their operations, their models and their readers.
 //!
 //! ```text
 //!   Client --frame--> log --apply--> node <--queries-- linearizable reads, Follower
@@ -10,6 +10,7 @@
 //! The replies must be those of the model in log order, and the answers to a query those of the
 //! model at the node's index. With the oracle's checks of order and reads, calls are linearizable.
 
+mod etcd;
 mod events;
 mod locks;
 mod replay;
@@ -24,6 +25,7 @@ use crate::coverage::Coverage;
 use crate::violation::Checked;
 use crate::workload::Workload;
 
+use etcd::{EtcdModel, Watcher};
 use events::{Consumer, EventModel};
 use locks::{LockModel, Observer};
 use replay::{Model, Replay};
@@ -38,6 +40,7 @@ const KEYS_IN: u8 = 6;
 pub(crate) enum Service {
     Locks(Box<Replay<LockModel>>, Observer),
     Events(Box<Replay<EventModel>>, Consumer),
+    Etcd(Box<Replay<EtcdModel>>, Watcher),
     Types(Box<TypeModel>),
 }
 
@@ -49,6 +52,7 @@ impl Service {
             Workload::Events => {
                 Some(Self::Events(Box::new(Replay::new(seed)), Consumer::new(seed)))
             }
+            Workload::Etcd => Some(Self::Etcd(Box::new(Replay::new(seed)), Watcher::default())),
             Workload::Types => Some(Self::Types(Box::new(TypeModel::built_in()))),
         }
     }
@@ -61,6 +65,7 @@ impl Service {
         let payload = match self {
             Self::Locks(replay, _) => replay.model.draw(rng, id),
             Self::Events(replay, _) => replay.model.draw(rng, id),
+            Self::Etcd(replay, _) => replay.model.draw(rng, id),
             Self::Types(model) => model.draw(rng),
         };
         Some(Frame::new(id, shard(), payload))
@@ -69,7 +74,7 @@ impl Service {
     /// Learns of a batch before a node applies it.
     pub(crate) fn begin_batch(&mut self, batch: &Batch<'_>, protocol: u8) -> Checked {
         match self {
-            Self::Locks(..) | Self::Events(..) => Ok(()),
+            Self::Locks(..) | Self::Events(..) | Self::Etcd(..) => Ok(()),
             Self::Types(model) => model.begin_batch(batch, protocol),
         }
     }
@@ -77,7 +82,7 @@ impl Service {
     /// Checks any node that has just applied `index`. The history hash does not cover a value.
     pub(crate) fn end_batch(&self, node: &Shards, index: u64) -> Checked {
         match self {
-            Self::Locks(..) | Self::Events(..) => Ok(()),
+            Self::Locks(..) | Self::Events(..) | Self::Etcd(..) => Ok(()),
             Self::Types(model) => model.compare_changed(node, index),
         }
     }
@@ -96,6 +101,7 @@ impl Service {
                 consumer.learn(&replay.model);
                 Ok(())
             }
+            Self::Etcd(replay, _) => replay.applied(batch, outcomes, node),
             Self::Types(model) => model.check_answers(batch, outcomes),
         }
     }
@@ -105,6 +111,7 @@ impl Service {
         match self {
             Self::Locks(replay, _) => replay.compare(node, applied),
             Self::Events(replay, _) => replay.compare(node, applied),
+            Self::Etcd(replay, _) => replay.compare(node, applied),
             Self::Types(model) => model.compare(node, applied),
         }
     }
@@ -114,6 +121,7 @@ impl Service {
         match self {
             Self::Locks(_, observer) => observer.query(),
             Self::Events(_, consumer) => consumer.query(),
+            Self::Etcd(_, watcher) => watcher.query(),
             Self::Types(model) => model.query(),
         }
     }
@@ -123,6 +131,7 @@ impl Service {
         match self {
             Self::Locks(_, observer) => observer.has_news(answer),
             Self::Events(..) => Consumer::has_news(answer),
+            Self::Etcd(..) => Watcher::has_news(answer),
             Self::Types(model) => model.has_news(answer),
         }
     }
@@ -135,6 +144,9 @@ impl Service {
                 observer.receive(answer)
             }
             Self::Events(replay, consumer) => consumer.receive(answer, rng, &mut replay.coverage),
+            Self::Etcd(replay, watcher) => {
+                watcher.receive(answer, &replay.model, &mut replay.coverage)
+            }
             Self::Types(model) => model.receive(answer),
         }
     }
@@ -144,6 +156,7 @@ impl Service {
         match self {
             Self::Locks(replay, _) => replay.model.awaits_expiry(),
             Self::Events(..) => false,
+            Self::Etcd(replay, _) => replay.model.awaits_expiry(),
             Self::Types(model) => model.awaits_expiry(),
         }
     }
@@ -152,6 +165,7 @@ impl Service {
         match self {
             Self::Locks(replay, _) => replay.coverage.clone(),
             Self::Events(replay, _) => replay.coverage.clone(),
+            Self::Etcd(replay, _) => replay.coverage.clone(),
             Self::Types(model) => model.coverage.clone(),
         }
     }

@@ -19,6 +19,8 @@ pub enum Workload {
     Database,
     /// Keys and values, in a Raft cluster that forms and heals itself instead of by an operator.
     Forming,
+    /// Transactions, leases, compactions and watches of the etcd API.
+    Etcd,
 }
 
 impl Workload {
@@ -31,6 +33,7 @@ impl Workload {
         Self::Slow,
         Self::Database,
         Self::Forming,
+        Self::Etcd,
     ];
 
     /// Returns whether the state machine works in jobs, whose durations the simulator draws.
@@ -48,6 +51,7 @@ impl Workload {
             Self::Slow => "slow",
             Self::Database => "database",
             Self::Forming => "forming",
+            Self::Etcd => "etcd",
         }
     }
 }

@@ -82,6 +82,12 @@ fn events_match_their_model_on_each_driver() {
 }
 
 #[test]
+fn etcd_key_space_matches_its_model_on_each_driver() {
+    let cases = ["transactions", "refusals", "compactions", "expired leases", "compacted watches"];
+    search_service(Workload::Etcd, &cases);
+}
+
+#[test]
 fn replicated_type_matches_its_model_on_each_driver() {
     let cases = ["commands", "deadlines", "deadlines left in the past", "removals"];
     search_service(Workload::Types, &cases);

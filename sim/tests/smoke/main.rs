@@ -34,6 +34,13 @@ fn locks_and_events_match_their_models_across_an_upgrade() {
 }
 
 #[test]
+fn etcd_key_space_matches_its_model() {
+    let report = run_with(Workload::Etcd, SEED, &mut |_| {}).unwrap();
+    let has = |name| report.service.cases().any(|(case, _)| case == name);
+    assert!(has("transactions") && has("compactions") && has("pages of events"), "{report:?}");
+}
+
+#[test]
 fn replicated_type_matches_its_model_across_an_upgrade() {
     let report = run_with(Workload::Types, SEED, &mut |_| {}).unwrap();
     let has = |name| report.service.cases().any(|(case, _)| case == name);
