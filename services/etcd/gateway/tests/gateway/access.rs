@@ -1,0 +1,132 @@
+//! Tokens, tenants, and the rights and limits of principals.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+
+use quorate::access::{Limit, Right};
+use quorate_etcd_gateway::messages::*;
+use tempfile::TempDir;
+use tonic::Code;
+
+use crate::harness::*;
+
+fn token(name: &str) -> String {
+    name.repeat(11)
+}
+
+/// Starts a gateway with one key space for each of `ann` and `bob`.
+async fn tenants() -> (Served, Client, TempDir) {
+    let dir = TempDir::new().unwrap();
+    let file = dir.path().join("tokens");
+    fs::write(&file, format!("ann {}\nbob {}\n", token("ann"), token("bob"))).unwrap();
+    fs::set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
+    let (served, stranger) = Served::with(|config| {
+        config.http.tokens_file = file;
+        config.etcd.anonymous_principal.clear();
+        config.etcd.namespace = "etcd/{principal}".into();
+    })
+    .await;
+    (served, stranger, dir)
+}
+
+#[tokio::test]
+async fn token_names_the_principal_until_it_is_removed() {
+    let (served, stranger, dir) = tenants().await;
+    assert_fails(stranger.range(all()).await, Code::InvalidArgument, "user name is empty");
+    let guess = stranger.with("token", "guess").range(all()).await;
+    assert_fails(guess, Code::Unauthenticated, "invalid auth token");
+    let log_in = |name: &str| {
+        let request = Authenticate { name: name.into(), password: token("ann") };
+        stranger.call::<Authenticated>("Auth/Authenticate", request)
+    };
+    assert_fails(log_in("bob").await, Code::InvalidArgument, "invalid user ID or password");
+    let ann = stranger.with("token", &log_in("ann").await.unwrap().token);
+    let mut watch = ann.watch(watch_all(0)).await;
+    fs::write(dir.path().join("tokens"), "").unwrap();
+    served.server.reload().unwrap();
+    assert_fails(next(&mut watch.responses).await, Code::Unauthenticated, "invalid auth token");
+}
+
+#[tokio::test]
+async fn stranger_loses_its_connection_after_many_requests() {
+    let (_served, stranger, _dir) = tenants().await;
+    for _ in 0..256 {
+        assert_fails(stranger.range(all()).await, Code::InvalidArgument, "user name is empty");
+    }
+    let code = || async { stranger.range(all()).await.unwrap_err().code() };
+    quorate_conformance::until_async("the end", PATIENCE, code, |it| *it == Code::Aborted).await;
+}
+
+#[tokio::test]
+async fn tenants_have_their_own_revisions_compaction_and_quota() {
+    let (served, stranger, _dir) = tenants().await;
+    let [ann, bob] = ["ann", "bob"].map(|name| stranger.with("token", &token(name)));
+    let mut limit = Limit::default();
+    limit.stored_bytes = Some(100_000);
+    let rules = |policy: &mut quorate::access::Policy| {
+        policy.grant("ann", "etcd/ann".parse().unwrap(), &[Right::Read, Right::Write])?;
+        policy.grant("bob", "etcd/bob".parse().unwrap(), &[Right::Read, Right::Write])?;
+        policy.limit_namespaces("etcd/ann".parse().unwrap(), Some(limit))
+    };
+    served.node.access().change(rules, PATIENCE).await.unwrap();
+    for _ in 0..2 {
+        bob.put("a", vec![0; 100_000]).await.unwrap();
+    }
+
+    // The history gives way, and then live keys fill the quota.
+    let mut puts = 0;
+    while puts < 300 {
+        puts += usize::from(ann.put("a", vec![0; 1000]).await.is_ok());
+        assert!(served.metric("failures") < 1000, "the history stays");
+    }
+    assert_fails(
+        ann.range(RangeRequest { revision: 2, ..all() }).await,
+        Code::OutOfRange,
+        "compacted",
+    );
+    let full = loop {
+        puts += 1;
+        if let failed @ Err(_) = ann.put(&puts.to_string(), "").await {
+            break failed;
+        }
+    };
+    assert_fails(full, Code::ResourceExhausted, "database space exceeded");
+    let revision = ann.delete_all().await.unwrap().header.unwrap().revision;
+    // The key space may have compacted itself already.
+    let _ = ann.compact(revision).await;
+    let put = || async { ann.put("a", "").await.is_ok() };
+    quorate_conformance::until_async("room", PATIENCE, put, |is_ok| *is_ok).await;
+
+    let old = bob.range(RangeRequest { revision: 2, ..all() }).await.unwrap();
+    assert_eq!((old.header.unwrap().revision, old.count), (3, 1));
+}
+
+#[tokio::test]
+async fn each_right_is_checked_and_a_revocation_ends_a_watch() {
+    let (served, client) = Served::start().await;
+    let (access, space) = (served.node.access(), || "etcd/default".parse().unwrap());
+    let denied = "etcdserver: permission denied";
+    client.put("a", "1").await.unwrap();
+    access.grant("other", space(), &[Right::Read], PATIENCE).await.unwrap();
+    assert_fails(client.range(all()).await, Code::PermissionDenied, denied);
+    assert_fails(
+        client.call::<Empty>("Maintenance/Status", Empty {}).await,
+        Code::PermissionDenied,
+        denied,
+    );
+
+    access.grant("tester", space(), &[Right::Read], PATIENCE).await.unwrap();
+    assert_eq!(client.range(all()).await.unwrap().count, 1);
+    assert_fails(client.put("a", "2").await, Code::PermissionDenied, denied);
+    assert_fails(client.compact(2).await, Code::PermissionDenied, denied);
+    let mut watches = client.watches().await;
+    watches.create(watch_all(0));
+    assert_eq!(watches.next().await.cancel_reason, denied);
+
+    access.grant("tester", space(), &[Right::Watch, Right::Write], PATIENCE).await.unwrap();
+    let mut watch = client.watch(watch_all(0)).await;
+    access.revoke("tester", space(), &[Right::Watch], PATIENCE).await.unwrap();
+    client.put("a", "secret").await.unwrap();
+    let end = watch.next().await;
+    assert_eq!((end.events.len(), end.canceled, &*end.cancel_reason), (0, true, denied));
+}

@@ -1,0 +1,54 @@
+//! Gateways on the nodes of a Raft cluster.
+
+use quorate::testing::MemoryHub;
+use quorate::{NodeBuilder, NodeId};
+use quorate_conformance::until_async;
+use quorate_etcd_gateway::messages::*;
+use tonic::Code;
+
+use crate::harness::*;
+
+async fn member(hub: &MemoryHub, id: u64) -> (Served, Client) {
+    let mut config = open_config();
+    (config.node.id, config.node.founders) = (id, vec![1, 2, 3]);
+    config.driver.kind = "raft".into();
+    config.node.open_within = PATIENCE;
+    config.etcd.client_urls = vec!["n3=https://three:2379".into()];
+    let builder = NodeBuilder::new(config.clone()).transport(hub.connect(NodeId::new(id)));
+    Served::of(builder.open().await.unwrap(), &config).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_is_cut_off_ends_the_streams_that_require_a_leader() {
+    let hub = MemoryHub::new(1);
+    let ((_one, cut_off), (_two, second), (_three, third)) =
+        tokio::join!(member(&hub, 1), member(&hub, 2), member(&hub, 3));
+    // An election may let a call time out.
+    until_async("a put", PATIENCE, || async { second.put("a", "1").await.is_ok() }, |it| *it).await;
+    let read = || async { cut_off.range(all()).await.map(|it| it.header.unwrap().revision).ok() };
+    let revision = until_async("a read", PATIENCE, read, Option::is_some).await.unwrap();
+    let hash = async |client: &Client| {
+        client.call::<HashResponse>("Maintenance/HashKV", HashRequest { revision }).await.ok()
+    };
+    let expected = hash(&cut_off).await.unwrap().hash;
+    until_async(
+        "the hash",
+        PATIENCE,
+        || hash(&third),
+        |it| it.as_ref().is_some_and(|it| it.hash == expected),
+    )
+    .await;
+    let list: MemberList = second.call("Cluster/MemberList", Empty {}).await.unwrap();
+    let urls: Vec<_> = list.members.iter().map(|member| member.client_urls.join(" ")).collect();
+    assert_eq!(urls, ["", "http://gateway:2379", "https://three:2379"]);
+
+    let strict = cut_off.with("hasleader", "true");
+    let (mut ending, mut staying) =
+        (strict.watch(watch_all(0)).await, cut_off.watch(watch_all(0)).await);
+    hub.disconnect(NodeId::new(1));
+    assert_fails(next(&mut ending.responses).await, Code::Unavailable, "etcdserver: no leader");
+    let local = RangeRequest { serializable: true, ..all() };
+    assert_fails(strict.range(local.clone()).await, Code::Unavailable, "etcdserver: no leader");
+    assert_eq!(cut_off.range(local).await.unwrap().count, 1);
+    assert_eq!(staying.drain().await.0, []);
+}

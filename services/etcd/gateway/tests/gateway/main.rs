@@ -1,0 +1,10 @@
+//! The gateway, through its port. `services/etcd/check` runs the clients of others against it.
+
+mod access;
+mod cluster;
+mod election;
+mod harness;
+mod json;
+mod keys;
+mod refusals;
+mod watch;
