@@ -12,8 +12,10 @@ use crate::rows::Stored;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) fn page(view: ShardView<'_>, head: &Head, follow: &Follow<'_>) -> Events {
-    let Follow { keys, from, with_previous } = *follow;
-    if from.revision < head.compacted {
+    let Follow { keys, from, with_previous, is_live } = *follow;
+    // Below the floor, the revisions may be those of a lost timeline.
+    let is_intact = from >= head.cursor && from.revision as u64 > head.floor;
+    if from.revision < head.compacted && !(is_live && is_intact) {
         return Events::Compacted(head.compacted);
     }
     let (mut events, mut bytes, mut meter) = (Vec::new(), 0, Meter::page());
@@ -27,8 +29,8 @@ pub(crate) fn page(view: ShardView<'_>, head: &Head, follow: &Follow<'_>) -> Eve
         if !keys.contains(stored.key()) {
             continue;
         }
-        let has_previous =
-            with_previous && stored.version.count != 1 && place.revision > head.compacted;
+        let is_readable = is_live || place.revision > head.compacted;
+        let has_previous = with_previous && stored.version.count != 1 && is_readable;
         let previous = has_previous
             .then(|| pair(view, &live_at(view, stored.version, place.revision - 1, &mut meter)?))
             .flatten();

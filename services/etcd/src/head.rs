@@ -9,7 +9,7 @@ use crate::rows::{META, NUMBER_MAX, OVERHEAD_BYTES, PLACE_BYTES, encode_place, t
 pub(crate) const HEAD_KEY: &[u8] = b"head";
 pub(crate) const SWEEP_KEY: &[u8] = b"sweep";
 
-const HEAD_BYTES: usize = 5 * 8 + PLACE_BYTES;
+const HEAD_BYTES: usize = 6 * 8 + PLACE_BYTES;
 
 /// The bytes charged for the head.
 pub(crate) const HEAD_COST: u64 = OVERHEAD_BYTES + (HEAD_KEY.len() + HEAD_BYTES) as u64;
@@ -22,6 +22,8 @@ pub(crate) struct Head {
     pub(crate) revision: i64,
     /// The oldest readable revision, or 0.
     pub(crate) compacted: i64,
+    /// The compacted revision up to which the sweep may remove versions.
+    pub(crate) released: i64,
     /// The revision floor of the namespace when the head was last written.
     pub(crate) floor: u64,
     /// The cost of the versions that have a successor, and of all tombstones.
@@ -36,6 +38,7 @@ impl Head {
     const EMPTY: Self = Self {
         revision: 1,
         compacted: 0,
+        released: 0,
         floor: 0,
         history_bytes: 0,
         history_target: NO_TARGET,
@@ -51,15 +54,16 @@ impl Head {
             // revisions of a lost timeline.
             head.floor = view.revision_floor();
             head.revision = head.revision.max(head.floor.min(NUMBER_MAX as u64 / 2) as i64) + 1;
-            head.compact(head.revision);
+            head.compacted = head.revision;
         }
         head
     }
 
-    pub(crate) fn compact(&mut self, revision: i64) {
-        // The sweep has left the events of the previously compacted revision.
-        self.cursor = self.cursor.min(Place::first(self.compacted));
-        self.compacted = revision;
+    /// Lets the sweep go on to `revision`, which is compacted from then on.
+    pub(crate) fn release(&mut self, revision: i64) {
+        // The sweep has left the events of the previously released revision.
+        self.cursor = self.cursor.min(Place::first(self.released));
+        (self.released, self.compacted) = (revision, self.compacted.max(revision));
     }
 
     /// Checks that the state at `revision` can be read.
@@ -89,13 +93,13 @@ impl Head {
     ///
     /// The key space is new, and the state is full.
     pub(crate) fn store(&self, context: &mut ShardContext<'_>) -> Result<(), Refusal> {
-        let revisions = [self.revision, self.compacted].map(i64::to_be_bytes);
+        let revisions = [self.revision, self.compacted, self.released].map(i64::to_be_bytes);
         let others = [self.floor, self.history_bytes, self.history_target].map(u64::to_be_bytes);
         let parts = [revisions.as_flattened(), others.as_flattened(), &encode_place(self.cursor)];
         context.put(META, HEAD_KEY, None, &parts)?;
         let has_work = self.cursor.revision <= self.compacted || self.history_target != NO_TARGET;
         if has_work && context.get(META, SWEEP_KEY).is_none() {
-            context.put_beyond_limits(META, SWEEP_KEY, Some(context.log_time().plus_ms(1)), &[])?;
+            schedule_sweep(context, 1)?;
         }
         Ok(())
     }
@@ -104,6 +108,7 @@ impl Head {
         Self {
             revision: row.get_i64(),
             compacted: row.get_i64(),
+            released: row.get_i64(),
             floor: row.get_u64(),
             history_bytes: row.get_u64(),
             history_target: row.get_u64(),
@@ -116,8 +121,13 @@ impl Head {
             let head = Self::decode(row);
             (1..=NUMBER_MAX).contains(&head.revision)
                 && (0..=head.revision).contains(&head.compacted)
-                && (0..=head.compacted + 1).contains(&head.cursor.revision)
+                && (0..=head.compacted).contains(&head.released)
+                && (0..=head.released + 1).contains(&head.cursor.revision)
                 && head.history_bytes <= NUMBER_MAX as u64
         }
     }
+}
+
+pub(crate) fn schedule_sweep(context: &mut ShardContext<'_>, in_ms: u64) -> Result<(), Refusal> {
+    context.put_beyond_limits(META, SWEEP_KEY, Some(context.log_time().plus_ms(in_ms)), &[])
 }

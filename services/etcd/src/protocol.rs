@@ -112,6 +112,9 @@ pub struct Follow<'a> {
     pub from: Place,
     /// Whether events have their [`previous`](Event::previous) version.
     pub with_previous: bool,
+    /// Whether the reader follows the newest revision. It then also gets compacted events, for the
+    /// moment that they are still stored.
+    pub is_live: bool,
 }
 
 /// A page of history.

@@ -5,7 +5,7 @@
 
 use quorate_shard::{Refusal, ShardContext, Update};
 
-use crate::head::{Head, NO_TARGET, SWEEP_KEY};
+use crate::head::{Head, NO_TARGET, SWEEP_KEY, schedule_sweep};
 use crate::protocol::{Failure, Place};
 use crate::read::newest;
 use crate::rows::{KEYS, META, Stored, VERSIONS, Version, encode_place};
@@ -13,12 +13,16 @@ use crate::rows::{KEYS, META, Stored, VERSIONS, Version, encode_place};
 /// The most versions of one key space that the sweep visits in one batch.
 const VISITS_MAX: usize = 10_000;
 
+/// How long compacted versions stay, unless room is short. Without it, a watcher that keeps up would
+/// lose the events that a compaction overtakes in their own batch.
+const GRACE_MS: u64 = 200;
+
 /// Returns the revision of the key space.
 pub(crate) fn compact(context: &mut ShardContext<'_>, revision: i64) -> Result<i64, Refusal> {
     let mut head = Head::load(context.view());
     head.check_readable(revision)?;
     if revision > head.compacted {
-        head.compact(revision);
+        head.compacted = revision;
         head.store(context)?;
     } else if revision > 0 {
         return Err(Failure::Compacted.into());
@@ -34,16 +38,20 @@ pub(crate) fn step(context: &mut ShardContext<'_>) -> Result<(), Refusal> {
         context.count_removals(1);
         let next = Stored::from(context.view(), head.cursor).next().map(|stored| stored.version);
         match next {
-            Some(version) if version.place.revision <= head.compacted => {
+            Some(version) if version.place.revision <= head.released => {
                 visit(context, &mut head, &version);
             }
             Some(Version { place, .. })
                 if head.history_bytes > head.history_target && place.revision <= head.revision =>
             {
-                head.compact(place.revision);
+                head.release(place.revision);
             }
             _ => {
-                (head.cursor, head.history_target) = (Place::first(head.compacted + 1), NO_TARGET);
+                (head.cursor, head.history_target) = (Place::first(head.released + 1), NO_TARGET);
+                if head.released < head.compacted {
+                    head.release(head.compacted);
+                    schedule_sweep(context, GRACE_MS)?;
+                }
                 break;
             }
         }
@@ -67,7 +75,7 @@ fn visit(context: &mut ShardContext<'_>, head: &mut Head, version: &Version) {
 
 /// Removes a version, unless a watch may still ask for it as an event.
 fn remove(context: &mut ShardContext<'_>, head: &mut Head, place: Place) {
-    if place.revision < head.compacted {
+    if place.revision < head.released {
         let removed = context.update(VERSIONS, &encode_place(place), |row, _| {
             let cost = row.map_or(0, |row| Stored::new(row).version.cost());
             head.history_bytes = head.history_bytes.saturating_sub(cost);

@@ -127,12 +127,36 @@ fn old_revisions_of_a_hot_key_stay_readable_through_a_restart_and_a_sweep() {
     space.call::<(i64, ())>(protocol::COMPACT, &1030).unwrap();
     let mut space = space.restarted();
     space.batch(1, Vec::new());
+    space.batch(1000, Vec::new());
     assert_eq!(space.summary().1.swept, 1030);
     for revision in (1030..=5000).step_by(13).chain([2047, 2048, 2049]) {
         let found = space.read(Some(revision)).unwrap().1.pairs.pop().map(|pair| pair.value);
         assert_eq!(found, value(revision).map(Bytes::from), "{revision}");
     }
     assert_eq!(space.read(Some(1029)), Err(Failure::Compacted.into()));
+}
+
+#[test]
+fn live_reader_gets_the_events_that_a_compaction_overtakes_in_their_own_batch() {
+    let mut space = Space::new(1 << 30);
+    let writes = [put(b"a", b"1", 0), DELETE_ALL, put(b"b", b"2", 0)];
+    let writes = writes.map(|step| envelope::encode_op(protocol::TXN, &txn(vec![step])));
+    space.batch(1, [&writes[..], &[envelope::encode_op(protocol::COMPACT, &4)]].concat());
+    let read = |space: &Space, is_live| {
+        let (keys, from) = (KeyRange::ALL, Place::first(2));
+        match space.ask(protocol::EVENTS, &Follow { keys, from, with_previous: true, is_live }) {
+            Ok((_, Events::Page { events, .. })) => {
+                Some(Vec::from_iter(events.iter().map(|event| event.previous.is_some())))
+            }
+            _ => None,
+        }
+    };
+    for _ in 0..100 {
+        space.batch(1, Vec::new());
+    }
+    assert_eq!((read(&space, true), read(&space, false)), (Some(vec![false, true, false]), None));
+    space.compact();
+    assert_eq!(read(&space, true), None);
 }
 
 #[test]
@@ -195,7 +219,8 @@ fn restore_compacts_everything_above_the_lost_revisions_and_ends_renewals() {
 
     let (jumped, page) = space.read(None).unwrap();
     assert_eq!((jumped, page.pairs[0].modified), (1_800_000_000_000_001, 3));
-    let follow = Follow { keys: KeyRange::ALL, from: Place::first(4), with_previous: false };
+    let follow =
+        Follow { keys: KeyRange::ALL, from: Place::first(4), with_previous: false, is_live: true };
     assert_eq!(space.ask(protocol::EVENTS, &follow), Ok((jumped, Events::Compacted(jumped))));
     assert_eq!(space.read(Some(3)), Err(Failure::Compacted.into()));
     assert_eq!(space.call(protocol::KEEP_ALIVE, &[7]), Ok((jumped, vec![0])));
@@ -263,6 +288,6 @@ fn encodings_are_frozen() {
     let reply = space.batch(1, vec![operation.clone()]).remove(0);
     let texts = [operation, reply].map(|bytes| bytes.escape_ascii().to_string());
     assert_eq!(texts.join("\n"), include_str!("encodings.golden").trim_end());
-    assert_eq!(space.summary().1.bytes, 1_850, "the layout of the rows has changed");
+    assert_eq!(space.summary().1.bytes, 1_858, "the layout of the rows has changed");
     assert_eq!(space.machine.name(), Shards::builder().build().0.name());
 }

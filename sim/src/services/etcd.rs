@@ -78,8 +78,12 @@ impl Model for EtcdModel {
         self.check::<Vec<Done>>(&query(node, protocol::READ, &txn), self.clone().txn(&txn))?;
 
         let from = clients::revision(self, rng);
-        let follow =
-            Follow { keys: range.keys, from: Place::first(from), with_previous: rng.bool() };
+        let follow = Follow {
+            keys: range.keys,
+            from: Place::first(from),
+            with_previous: rng.bool(),
+            is_live: false,
+        };
         self.check::<Events>(&query(node, protocol::EVENTS, &follow), Ok(self.events(&follow)))?;
 
         self.check(

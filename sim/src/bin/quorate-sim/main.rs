@@ -31,7 +31,7 @@ struct Arguments {
     /// The driver to simulate.
     #[arg(long, value_enum, default_value_t = DriverName::Local)]
     driver: DriverName,
-    /// What the clients use: keys, locks, events, types, slow, database or forming.
+    /// What the clients use: keys, locks, events, types, slow, database, forming or etcd.
     #[arg(long, value_parser = workload, default_value = "keys")]
     workload: Workload,
     /// The scenario to run; by default each seed picks one. Quorum driver only.

@@ -26,7 +26,7 @@ impl Watcher {
         let from = Place::first(self.from);
         envelope::encode_op(
             protocol::EVENTS,
-            &Follow { keys: KeyRange::ALL, from, with_previous: true },
+            &Follow { keys: KeyRange::ALL, from, with_previous: true, is_live: true },
         )
     }
 

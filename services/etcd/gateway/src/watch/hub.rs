@@ -111,15 +111,17 @@ pub(super) enum History {
 }
 
 /// Reads a page of the events of `watch` from revision `from` on, and the rest of its last revision.
+/// A live read waits for events.
 pub(super) async fn read(
     tenant: &Tenant,
     watch: &WatchCreate,
     from: i64,
-    waits: bool,
+    is_live: bool,
 ) -> Result<History, Status> {
     let keys = KeyRange { key: &watch.key, end: &watch.range_end };
-    let mut follow = Follow { keys, from: Place::first(from), with_previous: watch.prev_kv };
-    let (mut all, wait) = (Vec::new(), if waits { WAIT } else { Duration::ZERO });
+    let mut follow =
+        Follow { keys, from: Place::first(from), with_previous: watch.prev_kv, is_live };
+    let (mut all, wait) = (Vec::new(), if is_live { WAIT } else { Duration::ZERO });
     loop {
         // A local read never waits by itself, and many may follow each other.
         yield_now().await;
