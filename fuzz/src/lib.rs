@@ -16,6 +16,7 @@ mod certificate;
 mod checkpoint;
 mod client;
 mod config;
+mod etcd;
 mod genesis;
 mod input;
 mod lines;
@@ -116,6 +117,7 @@ pub const TARGETS: &[Target] = &[
         check: certificate::check,
         seeds: certificate::seeds,
     },
+    Target { name: "etcd", fixed_bytes: 32 << 20, check: etcd::check, seeds: etcd::seeds },
     Target { name: "lines", fixed_bytes: 1 << 16, check: lines::check, seeds: lines::seeds },
 ];
 

@@ -5,6 +5,7 @@ use std::collections::btree_map::IntoIter;
 
 use bytes::Bytes;
 use quorate::builtin;
+use quorate::etcd::protocol as etcd;
 use quorate::events::Place;
 use quorate::events::protocol::{APPEND, FEED, LOAD, SAVE, TRIM};
 use quorate::lock::protocol::{ACQUIRE, LOCKS, RELEASE, RENEW};
@@ -31,7 +32,7 @@ impl CheckpointReader for Reader {
     }
 }
 
-fn machine() -> (ShardMachine, Shards) {
+pub(crate) fn machine() -> (ShardMachine, Shards) {
     builtin::shards().register::<Notes>().build()
 }
 
@@ -72,11 +73,11 @@ impl Replicated for Notes {
     }
 }
 
-fn shards() -> [ShardKey; 2] {
+pub(crate) fn shards() -> [ShardKey; 2] {
     ["acme/orders", "acme/users"].map(|name| ShardKey::parse(name).expect("the shard key is valid"))
 }
 
-fn step(
+pub(crate) fn step(
     machine: &mut ShardMachine,
     index: u64,
     log_time: u64,
@@ -154,6 +155,9 @@ pub(crate) fn restore(bytes: &[u8]) {
     }
     let (mut machine, _) = machine();
     if machine.restore(&mut Reader(store.into_iter())).is_ok() {
+        for (index, payload) in (1..).zip(etcd_ops()) {
+            step(&mut machine, index, 1 << 39, &shards()[0], &payload);
+        }
         for shard in &shards() {
             for (index, payload) in (1..).zip(ops()) {
                 step(&mut machine, index, 1 << 40, shard, &payload);
@@ -202,13 +206,36 @@ fn ops() -> Vec<Bytes> {
     ops.iter().map(Op::encode).chain(services).chain(types).collect()
 }
 
+/// They have seeds of their own, because every change of a seed runs all of its operations.
+fn etcd_ops() -> [Bytes; 6] {
+    use etcd::{Follow, KeyRange, Put, Range, Step, Txn};
+
+    let (keys, from) = (KeyRange::ALL, etcd::Place::first(2));
+    let put = Step::Put(Put { key: b"a", value: Some(b"1"), lease: Some(7), with_previous: true });
+    let old = Range { revision: Some(2), ..Range::new(keys) };
+    let delete = Step::Delete { keys, with_previous: true };
+    let txn = |steps| envelope::encode_op(etcd::TXN, &Txn::new(Vec::new(), steps, Vec::new()));
+    [
+        envelope::encode_op(etcd::GRANT, &(7, 2)),
+        txn(vec![put.clone()]),
+        txn(vec![delete, put, Step::Range(old)]),
+        envelope::encode_op(etcd::COMPACT, &3),
+        envelope::encode_op(
+            etcd::EVENTS,
+            &Follow { keys, from, with_previous: true, is_live: true },
+        ),
+        envelope::encode_op(etcd::REVOKE, &7),
+    ]
+}
+
 pub(crate) fn payloads() -> Vec<Vec<u8>> {
     let mut seeds: Vec<_> =
         ops().iter().map(|op| SeedBuilder::default().u8(0).u8(1).piece(op).0).collect();
     let all = |what: u8| {
         ops().iter().fold(SeedBuilder::default(), |all, op| all.u8(what).u8(9).piece(op)).0
     };
-    seeds.extend([all(0), all(3)]);
+    let etcd = etcd_ops().iter().fold(SeedBuilder::default(), |all, op| all.u8(2).u8(9).piece(op));
+    seeds.extend([all(0), all(3), etcd.0]);
     seeds
 }
 
@@ -218,11 +245,21 @@ pub(crate) fn stores() -> Vec<Vec<u8>> {
     for (index, op) in (1..).zip(ops()) {
         step(&mut machine, index, index, &shards[index as usize % 2], &op);
         checkpoint(&mut machine, &mut store);
-        let written = store.iter().fold(SeedBuilder::default(), |all, (key, value)| {
-            let pair = SeedBuilder::default().piece(key).0;
-            all.piece(&[&pair[..], value].concat())
-        });
-        seeds.push(written.0);
+        seeds.push(seed_of(&store));
     }
+    let ((mut machine, _), mut store) = (self::machine(), Store::new());
+    for (index, op) in (1..).zip(&etcd_ops()[..4]) {
+        step(&mut machine, index, index, &shards[0], op);
+    }
+    checkpoint(&mut machine, &mut store);
+    seeds.push(seed_of(&store));
     seeds
+}
+
+fn seed_of(store: &Store) -> Vec<u8> {
+    let written = store.iter().fold(SeedBuilder::default(), |all, (key, value)| {
+        let pair = SeedBuilder::default().piece(key).0;
+        all.piece(&[&pair[..], value].concat())
+    });
+    written.0
 }
