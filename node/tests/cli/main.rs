@@ -15,6 +15,7 @@ mod deploy;
 mod dev;
 mod docs;
 mod driver_switch;
+mod etcd;
 mod events;
 mod forming;
 mod frame_trace;
