@@ -35,6 +35,7 @@
 //! ```
 
 mod auth;
+mod coalesce;
 mod connection;
 mod credentials;
 mod error;
@@ -55,6 +56,7 @@ mod services;
 mod slots;
 mod stall;
 mod state;
+mod threads;
 mod tokens;
 mod v1;
 

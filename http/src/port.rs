@@ -22,6 +22,7 @@ use hyper_util::server::conn::auto;
 use quorate::tls::Subject;
 use quorate::{ClientConfig, Config, HttpTls, NetworkConfig, Node, builtin};
 
+use crate::coalesce::Coalesced;
 use crate::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};
 use crate::credentials::{Credentials, ValidToken};
 use crate::origin::AllowedHosts;
@@ -123,13 +124,18 @@ impl Port {
                 let (hosts, is_claimed, requests) = (Arc::clone(&hosts), false.into(), 0.into());
                 let connection =
                     Connection(Arc::new(Client { accepted, hosts, is_claimed, requests }));
-                Box::pin(speak(socket, connection, Arc::clone(&handler)))
+                let handler = Arc::clone(&handler);
+                Box::pin(Coalesced::drive(socket, |socket| speak(socket, connection, handler)))
             })
         })
     }
 }
 
-async fn speak(socket: Box<dyn Socket>, client: Connection, handler: Handler) -> io::Result<()> {
+async fn speak(
+    socket: Coalesced<Box<dyn Socket>>,
+    client: Connection,
+    handler: Handler,
+) -> io::Result<()> {
     let (closing, timeout) = (client.closing(), client.0.accepted.acceptor.client_timeout);
     let service = service_fn(move |request: Request<Incoming>| {
         let (client, is_http2) = (client.clone(), request.version() == Version::HTTP_2);

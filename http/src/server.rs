@@ -7,7 +7,6 @@ use std::sync::{Arc, Weak};
 
 use quorate::{Config, HttpConfig, HttpTls, Node, builtin};
 use tokio::net::TcpSocket;
-use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -19,6 +18,7 @@ use crate::routes::Routers;
 use crate::served::{AnyNode, Served};
 use crate::slots::Slots;
 use crate::state::ServerState;
+use crate::threads::Threads;
 use crate::{ServerError, connection};
 
 /// Connections that the system queues until the server accepts them.
@@ -120,7 +120,7 @@ impl Listener {
         let Self { socket, address, config, hosts, credentials } = self;
         let threads = Threads::start(config.threads).map_err(ServerError::Runtime)?;
         // The socket and all tasks belong to the server's threads.
-        let _context = threads.handle.enter();
+        let _context = threads.handle().enter();
         let socket =
             socket.listen(BACKLOG).map_err(|error| ServerError::Bind { address, error })?;
         let scheme = if config.tls == HttpTls::On { "https" } else { "http" };
@@ -195,31 +195,5 @@ impl Server {
         self.closing.send_replace(true);
         // If the task has panicked, its connections have ended with it.
         let _ = self.accepting.await;
-    }
-}
-
-/// A runtime that asynchronous code may drop.
-#[derive(Debug)]
-struct Threads {
-    handle: Handle,
-    runtime: Option<Runtime>,
-}
-
-impl Threads {
-    fn start(count: u16) -> io::Result<Self> {
-        let runtime = Builder::new_multi_thread()
-            .worker_threads(count.into())
-            .thread_name("quorate-http")
-            .enable_all()
-            .build()?;
-        Ok(Self { handle: runtime.handle().clone(), runtime: Some(runtime) })
-    }
-}
-
-impl Drop for Threads {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
     }
 }

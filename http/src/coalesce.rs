@@ -1,0 +1,86 @@
+//! Sends what a connection writes in one step with one system call.
+//!
+//! The HTTP/2 library flushes after each body of 256 bytes or more, although the next response is
+//! often ready. A [`Coalesced`] socket therefore postpones its flushes to the end of the step.
+
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
+
+/// Larger writes bypass the buffer.
+const BUFFER_BYTES: usize = 32 << 10;
+
+/// A socket that only [`drive`](Self::drive) flushes. All clones belong to one task.
+#[derive(Debug)]
+pub(crate) struct Coalesced<S>(Arc<Mutex<BufWriter<S>>>);
+
+impl<S: AsyncWrite + Unpin> Coalesced<S> {
+    /// Runs the future that `speak` makes of `socket`, and flushes whenever that waits or ends.
+    pub(crate) async fn drive<F: Future<Output = io::Result<()>>>(
+        socket: S,
+        speak: impl FnOnce(Self) -> F,
+    ) -> io::Result<()> {
+        let own = Self(Arc::new(Mutex::new(BufWriter::with_capacity(BUFFER_BYTES, socket))));
+        let (mut speaking, mut ended) = (pin!(speak(Self(Arc::clone(&own.0)))), None);
+        poll_fn(|context| {
+            if ended.is_none()
+                && let Poll::Ready(result) = speaking.as_mut().poll(context)
+            {
+                ended = Some(result);
+            }
+            ready!(Pin::new(&mut *own.lock()).poll_flush(context))?;
+            ended.take().map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+impl<S> Coalesced<S> {
+    fn lock(&self) -> MutexGuard<'_, BufWriter<S>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Coalesced<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.lock()).poll_read(context, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Coalesced<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.lock()).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.lock()).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.lock()).poll_shutdown(context)
+    }
+}
