@@ -1,7 +1,7 @@
 //! The services Maintenance and Cluster, as far as clients need them to find and check a server.
 
 use bytes::Bytes;
-use quorate::{Consistency, GroupStatus, Health, Node, NodeId};
+use quorate::{Consistency, GroupStatus, Health, NodeId};
 use tonic::Status;
 
 use crate::errors;
@@ -16,10 +16,9 @@ use crate::tenant::{Tenant, WITHIN};
 /// parse it as three numbers.
 pub(crate) const VERSION: &str = "3.7.0";
 
-/// Returns the node's status, and that of the key space's group.
+/// Returns the status of the node and of the key space's group, as the principal may see them.
 async fn group(tenant: &Tenant) -> Result<(quorate::Status, GroupStatus), Status> {
-    let own = tenant.kv.session().replicator();
-    let replicator = tenant.shared.node.as_deref().map_or(own, Node::replicator);
+    let replicator = tenant.kv.session().replicator();
     // The namespace may have moved away from its home group.
     let position = replicator.read_barrier(&tenant.shard, Consistency::Local, WITHIN).await;
     let (id, status) =

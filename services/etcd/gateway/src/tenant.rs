@@ -49,11 +49,9 @@ impl Tenant {
         shard: ShardKey,
         authorizer: Option<Authorizer>,
     ) -> Self {
-        let own = kv.session().replicator();
-        let replicator = shared.node.as_deref().map_or(own, Node::replicator);
         let header = Header {
             cluster_id: u64::from(crc32fast::hash(shard.as_str().as_bytes())) + 1,
-            member_id: replicator.status().node.number(),
+            member_id: kv.session().replicator().status().node.number(),
             revision: 0,
             // A move or a driver switch lowers the real term, which Patroni takes for a stale node.
             raft_term: 1,

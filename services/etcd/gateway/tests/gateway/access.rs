@@ -59,10 +59,15 @@ async fn stranger_loses_its_connection_after_many_requests() {
 
 #[tokio::test]
 async fn tenants_have_their_own_revisions_compaction_and_quota() {
+    let [mut of_namespace, mut of_pattern] = [Limit::default(); 2];
+    (of_namespace.stored_bytes, of_pattern.total_bytes) = (Some(100_000), Some(100_000));
+    fill_one_of_two_tenants(of_namespace).await;
+    fill_one_of_two_tenants(of_pattern).await;
+}
+
+async fn fill_one_of_two_tenants(limit: Limit) {
     let (served, stranger, _dir) = tenants().await;
     let [ann, bob] = ["ann", "bob"].map(|name| stranger.with("token", &token(name)));
-    let mut limit = Limit::default();
-    limit.stored_bytes = Some(100_000);
     let rules = |policy: &mut quorate::access::Policy| {
         policy.grant("ann", "etcd/ann".parse().unwrap(), &[Right::Read, Right::Write])?;
         policy.grant("bob", "etcd/bob".parse().unwrap(), &[Right::Read, Right::Write])?;
@@ -117,6 +122,8 @@ async fn each_right_is_checked_and_a_revocation_ends_a_watch() {
 
     access.grant("tester", space(), &[Right::Read], PATIENCE).await.unwrap();
     assert_eq!(client.range(all()).await.unwrap().count, 1);
+    let status: StatusResponse = client.call("Maintenance/Status", Empty {}).await.unwrap();
+    assert_eq!((status.leader, status.raft_index), (1, 0), "indexes show when others write");
     assert_fails(client.put("a", "2").await, Code::PermissionDenied, denied);
     assert_fails(client.compact(2).await, Code::PermissionDenied, denied);
     let mut watches = client.watches().await;

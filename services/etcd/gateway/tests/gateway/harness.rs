@@ -16,6 +16,7 @@ use quorate_etcd_gateway::messages::*;
 use quorate_http::Server;
 use quorate_http::axum::body::Body;
 use quorate_http::axum::http::Request;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tonic::codec::{DecodeBuf, Decoder};
@@ -65,10 +66,7 @@ impl Served {
     pub(crate) async fn connect(&self) -> Client {
         let socket = TcpStream::connect(self.server.address()).await.unwrap();
         socket.set_nodelay(true).unwrap();
-        let (sender, connection) =
-            http2::handshake(TokioExecutor::new(), TokioIo::new(socket)).await.unwrap();
-        tokio::spawn(connection);
-        Client { sender, headers: Vec::new() }
+        Client::over(socket).await
     }
 
     /// Returns the sum of the series of `quorate_etcd_NAME`.
@@ -104,6 +102,13 @@ pub(crate) fn framed(message: &[u8]) -> Bytes {
 }
 
 impl Client {
+    pub(crate) async fn over(socket: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Self {
+        let (sender, connection) =
+            http2::handshake(TokioExecutor::new(), TokioIo::new(socket)).await.unwrap();
+        tokio::spawn(connection);
+        Self { sender, headers: Vec::new() }
+    }
+
     pub(crate) fn with(&self, name: &'static str, value: &str) -> Self {
         let mut client = self.clone();
         client.headers.push((name, value.into()));

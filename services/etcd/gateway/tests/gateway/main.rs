@@ -7,4 +7,5 @@ mod harness;
 mod json;
 mod keys;
 mod refusals;
+mod tls;
 mod watch;

@@ -1,0 +1,59 @@
+//! gRPC over TLS, with the certificates of the cluster.
+
+use std::sync::Arc;
+
+use quorate::tls::{Authority, Issued, Subject, Validity};
+use quorate::{ClusterId, Config, Node, NodeId};
+use quorate_etcd_gateway::Gateway;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tonic::Code;
+
+use crate::harness::{Client, assert_fails};
+
+#[tokio::test]
+async fn certificate_of_a_client_names_the_principal_and_no_other_does() {
+    let (dir, day) = (tempfile::tempdir().unwrap(), Validity::days(1));
+    let (at, cluster) = (|name| dir.path().join(name), ClusterId::new([7; 16]));
+    let authority = Authority::create("test", day).unwrap();
+    authority.save(&at("authority.pem"), &at("authority.key")).unwrap();
+    let subject = Subject::node(cluster, NodeId::new(1));
+    let own = authority.issue_for_hosts(&subject, &["localhost"], day).unwrap();
+    own.save(&at("node.pem"), &at("node.key")).unwrap();
+    let settings = "etcd = { listen = '127.0.0.1:0', namespace = 'etcd/{principal}' }";
+    std::fs::write(at("node.toml"), format!("node.durability = 'memory'\n{settings}")).unwrap();
+    let config = Config::builder().file(at("node.toml")).unwrap().build().unwrap();
+    let node = Arc::new(Node::open(config.clone()).await.unwrap());
+    let server = Gateway::bind(&config).unwrap().serve(Arc::clone(&node)).unwrap();
+
+    let put_as = async |identity: Option<&Issued>| {
+        let certificate = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate(authority.certificate_pem())).unwrap();
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let tls =
+            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let tls = tls.unwrap().with_root_certificates(roots);
+        let mut tls = match identity {
+            None => tls.with_no_client_auth(),
+            Some(it) => {
+                let key = PrivateKeyDer::from_pem_slice(it.key_pem().expose().as_bytes()).unwrap();
+                tls.with_client_auth_cert(vec![certificate(it.certificate_pem())], key).unwrap()
+            }
+        };
+        tls.alpn_protocols = vec![b"h2".into()];
+        let socket = TcpStream::connect(server.address()).await.unwrap();
+        let socket =
+            TlsConnector::from(Arc::new(tls)).connect("localhost".try_into().unwrap(), socket);
+        Client::over(socket.await.unwrap()).await.put("a", vec![0; 100_000]).await
+    };
+    for stranger in [None, Some(&own)] {
+        assert_fails(put_as(stranger).await, Code::InvalidArgument, "user name is empty");
+    }
+    let shop = authority.issue(&Subject::client(cluster, "shop").unwrap(), day).unwrap();
+    assert_eq!(put_as(Some(&shop)).await.unwrap(), 2);
+    assert_eq!(node.shards().namespaces("etcd", None, 9)[0].namespace(), "shop");
+}
