@@ -143,17 +143,21 @@ impl Front {
         let url = (route.method() == "MemberList").then(|| {
             let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
             let host = host.or_else(|| Some(head.uri.authority()?.as_str()))?;
-            // A proxy has terminated the TLS of the client.
+            // With `proxy`, the client uses TLS, too.
             let scheme = if self.shared.config.tls == HttpTls::Off { "http" } else { "https" };
             Some(format!("{scheme}://{host}"))
         });
         let call = Call { hubs, input, client_timeout: self.client_timeout, url: url.flatten() };
         let mut interrupted = interruption(token, needs_leader.then_some(leader)).boxed();
-        // A request in flight may finish while the server closes, but not one that waits for others.
+        if let Some(status) = (&mut interrupted).now_or_never() {
+            return Err(status);
+        }
+        // A client takes these errors to mean that nothing was written, and may repeat a write.
+        // They therefore end only streams, and the requests that wait for other clients.
         let waits = matches!(route.method(), "Lock" | "Campaign");
         let reply = tokio::select! {
             biased;
-            status = &mut interrupted => return Err(status),
+            status = &mut interrupted, if waits => return Err(status),
             () = async { client.closing().await }, if waits => return Err(STOPPED.into()),
             reply = (route.handler)(call) => reply?,
         };
@@ -218,7 +222,7 @@ impl Front {
         Ok(Tenant::new(Arc::clone(&self.shared), kv, shard, authorizer))
     }
 
-    /// The password is a token of `http.tokens_file`, which the client then sends with each request.
+    /// The password is a token of `http.tokens_file`. The client then sends it with each request.
     async fn log_in(&self, input: Input, client: &Connection) -> Result<Reply, Status> {
         self.shared.stats.count_request("Authenticate");
         let _permit = self.logins.try_acquire().map_err(|_| TOO_MANY_REQUESTS)?;

@@ -2,7 +2,9 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use quorate::tls::{CertificateInfo, Subject};
 use quorate::{Client, ClientConfig, Config, HttpTls, Kv, Node, builtin};
@@ -11,6 +13,9 @@ use quorate_http::{Port, Server, ServerError};
 use crate::front::Front;
 use crate::stats::Stats;
 use crate::tenant::Shared;
+
+/// How long a starting node gets for one attempt to confirm that it is up to date, and the pause.
+const READY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The bound port of the etcd API. It refuses connections until it serves.
 ///
@@ -74,6 +79,10 @@ impl Gateway {
     /// # Errors
     ///
     /// The system refuses to start the threads, or another program has begun to use the address.
+    ///
+    /// # Panics
+    ///
+    /// Outside of a tokio runtime.
     pub fn serve(self, node: Arc<Node>) -> Result<Server, GatewayError> {
         self.start(node.kv().clone(), Some(node), None)
     }
@@ -112,15 +121,27 @@ impl Gateway {
         node: Option<Arc<Node>>,
         client: Option<String>,
     ) -> Result<Server, GatewayError> {
-        let stats = Arc::<Stats>::default();
+        let (stats, is_starting) =
+            (Arc::<Stats>::default(), Arc::new(AtomicBool::new(node.is_some())));
         if let Some(node) = &node {
             let stats = Arc::clone(&stats);
             node.measure("etcd", move || stats.measure());
+            tokio::spawn(until_ready(Arc::downgrade(node), Arc::clone(&is_starting)));
         }
-        let shared = Shared { config: self.config.etcd, stats, node: node.clone() };
+        let shared = Shared { config: self.config.etcd, stats, node: node.clone(), is_starting };
         let front = Arc::new(Front::new(shared, &self.config.http, kv, client));
         let answer = move |request, client| Arc::clone(&front).answer(request, client);
         Ok(self.port.serve(node.as_ref(), answer)?)
+    }
+}
+
+async fn until_ready(node: Weak<Node>, is_starting: Arc<AtomicBool>) {
+    while let Some(node) = node.upgrade() {
+        if node.ready(READY_INTERVAL).await.is_ok() {
+            return is_starting.store(false, Ordering::Relaxed);
+        }
+        drop(node);
+        tokio::time::sleep(READY_INTERVAL).await;
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct Shared {
     pub(crate) stats: Arc<Stats>,
     /// `None` beside a client.
     pub(crate) node: Option<Arc<Node>>,
+    /// Whether the node may still be replaying its log, and so lack what it has shown before.
+    pub(crate) is_starting: Arc<AtomicBool>,
 }
 
 #[derive(Debug)]
@@ -40,6 +42,8 @@ pub(crate) struct Tenant {
     pub(crate) receiving: Arc<AtomicUsize>,
     header: Header,
     has_protocol: AtomicBool,
+    /// Whether a read has succeeded. The node has then caught up with this key space.
+    has_read: AtomicBool,
 }
 
 impl Tenant {
@@ -56,8 +60,8 @@ impl Tenant {
             // A move or a driver switch lowers the real term, which Patroni takes for a stale node.
             raft_term: 1,
         };
-        let (receiving, has_protocol) = Default::default();
-        Self { shared, kv, shard, authorizer, receiving, header, has_protocol }
+        let (receiving, has_protocol, has_read) = Default::default();
+        Self { shared, kv, shard, authorizer, receiving, header, has_protocol, has_read }
     }
 
     pub(crate) fn header(&self, revision: i64) -> Option<Header> {
@@ -99,8 +103,11 @@ impl Tenant {
         body: &impl Serialize,
         is_serializable: bool,
     ) -> Result<(i64, T), Status> {
-        let answer = self.kv.ask(&self.shard, kind, body, options(is_serializable));
-        answer.await.map_err(errors::of_read)
+        let is_current = self.has_read.load(Relaxed) || !self.shared.is_starting.load(Relaxed);
+        let answer = self.kv.ask(&self.shard, kind, body, options(is_serializable && is_current));
+        let answer = answer.await.map_err(errors::of_read)?;
+        self.has_read.store(true, Relaxed);
+        Ok(answer)
     }
 
     pub(crate) async fn summary(&self, is_serializable: bool) -> Result<(i64, Summary), Status> {

@@ -110,8 +110,8 @@ pub(super) enum History {
     Compacted { oldest: i64, newest: i64 },
 }
 
-/// Reads a page of the events of `watch` from revision `from` on, and the rest of its last revision.
-/// A live read waits for events.
+/// Reads a page of the events of `watch` from revision `from` on, and the rest of the page's last
+/// revision. A live read waits for events.
 pub(super) async fn read(
     tenant: &Tenant,
     watch: &WatchCreate,

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use quorate::access::{Limit, Right};
 use quorate_etcd_gateway::messages::*;
+use quorate_http::axum::body::Body;
 use tempfile::TempDir;
 use tonic::Code;
 
@@ -45,6 +46,24 @@ async fn token_names_the_principal_until_it_is_removed() {
     fs::write(dir.path().join("tokens"), "").unwrap();
     served.server.reload().unwrap();
     assert_fails(next(&mut watch.responses).await, Code::Unauthenticated, "invalid auth token");
+}
+
+/// A client would repeat a write that fails with `invalid auth token`.
+#[tokio::test]
+async fn write_in_flight_outlives_its_token() {
+    let (served, stranger, dir) = tenants().await;
+    let (arrive, arrived) = tokio::sync::oneshot::channel();
+    let body = Body::from_stream(futures_util::stream::once(arrived));
+    let ann = stranger.with("token", &token("ann"));
+    let write =
+        tokio::spawn(async move { ann.open::<PutResponse>("KV/Put", body).await.map(drop) });
+    // The counter rises just before the gateway checks the token, and on the same thread.
+    served.until_metric("requests", 1).await;
+    assert!(stranger.range(all()).await.is_err());
+    fs::write(dir.path().join("tokens"), "").unwrap();
+    served.server.reload().unwrap();
+    arrive.send(framed(&prost::Message::encode_to_vec(&put("a", "1")))).unwrap();
+    write.await.unwrap().unwrap();
 }
 
 #[tokio::test]

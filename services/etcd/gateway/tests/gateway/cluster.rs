@@ -1,18 +1,26 @@
 //! Gateways on the nodes of a Raft cluster.
 
+use std::path::Path;
+use std::time::Duration;
+
 use quorate::testing::MemoryHub;
-use quorate::{NodeBuilder, NodeId};
+use quorate::{Durability, NodeBuilder, NodeId};
 use quorate_conformance::until_async;
 use quorate_etcd_gateway::messages::*;
 use tonic::Code;
 
 use crate::harness::*;
 
-async fn member(hub: &MemoryHub, id: u64) -> (Served, Client) {
+async fn member(hub: &MemoryHub, id: u64, disk: Option<&Path>) -> (Served, Client) {
     let mut config = open_config();
+    if let Some(dir) = disk {
+        (config.node.durability, config.node.data_dir) =
+            (Durability::Disk, dir.join(id.to_string()));
+        config.log.segment_bytes = 8 << 20;
+    }
     (config.node.id, config.node.founders) = (id, vec![1, 2, 3]);
     config.driver.kind = "raft".into();
-    config.node.open_within = PATIENCE;
+    config.node.open_within = Duration::ZERO;
     config.etcd.client_urls = vec!["n3=https://three:2379".into()];
     let builder = NodeBuilder::new(config.clone()).transport(hub.connect(NodeId::new(id)));
     Served::of(builder.open().await.unwrap(), &config).await
@@ -22,7 +30,7 @@ async fn member(hub: &MemoryHub, id: u64) -> (Served, Client) {
 async fn node_that_is_cut_off_ends_the_streams_that_require_a_leader() {
     let hub = MemoryHub::new(1);
     let ((_one, cut_off), (_two, second), (_three, third)) =
-        tokio::join!(member(&hub, 1), member(&hub, 2), member(&hub, 3));
+        tokio::join!(member(&hub, 1, None), member(&hub, 2, None), member(&hub, 3, None));
     // An election may let a call time out.
     until_async("a put", PATIENCE, || async { second.put("a", "1").await.is_ok() }, |it| *it).await;
     let read = || async { cut_off.range(all()).await.map(|it| it.header.unwrap().revision).ok() };
@@ -51,4 +59,28 @@ async fn node_that_is_cut_off_ends_the_streams_that_require_a_leader() {
     assert_fails(strict.range(local.clone()).await, Code::Unavailable, "etcdserver: no leader");
     assert_eq!(cut_off.range(local).await.unwrap().count, 1);
     assert_eq!(staying.drain().await.0, []);
+}
+
+/// A restarted node would otherwise show an older revision than before.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn starting_node_answers_no_serializable_read_before_it_has_caught_up() {
+    let (hub, dir) = (MemoryHub::new(1), tempfile::tempdir().unwrap());
+    let start = |id| member(&hub, id, Some(dir.path()));
+    let members = <[_; 3]>::from(tokio::join!(start(1), start(2), start(3)));
+    let put = || async { members[0].1.put("a", "1").await.is_ok() };
+    until_async("a put", PATIENCE, put, |it| *it).await;
+    for (served, _) in members {
+        served.server.close().await;
+        served.node.close().await.unwrap();
+    }
+
+    let (served, client) = member(&MemoryHub::new(1), 1, Some(dir.path())).await;
+    let own = client.clone();
+    let read =
+        tokio::spawn(async move { own.range(RangeRequest { serializable: true, ..all() }).await });
+    served.until_metric("requests", 1).await;
+    // The gateway's only thread has then run the read as far as it can.
+    assert!(client.call::<Empty>("KV/Other", Empty {}).await.is_err());
+    served.server.close().await;
+    assert!(read.await.unwrap().is_err());
 }

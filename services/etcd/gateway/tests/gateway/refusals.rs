@@ -33,6 +33,7 @@ async fn invalid_transactions_get_the_errors_of_etcd() {
         (vec![delete("a", ""); 129], too_many),
         (vec![nest(vec![delete("a", ""); 128])], too_many),
         (nested(17), too_many),
+        (vec![nest(vec![nest(vec![delete("a", ""); 26]); 26]); 26], too_many),
     ] {
         assert_fails(
             client.txn(steps).await,
