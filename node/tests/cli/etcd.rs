@@ -73,7 +73,7 @@ fn restore_keeps_the_keys_and_compacts_the_lost_revisions() {
     open_api(&cluster);
     let (key, mut node) = (json!({ "key": "YQ==" }), cluster.serve(1));
     let before = address(&mut node);
-    let saved = revision(&until_available(&before, "put", &key));
+    let saved = revision(&until_available(&before, "put", &key)).to_string();
     cluster.ok(&["backup", "backups"]);
     let lost = revision(&until_available(&before, "put", &key));
     node.kill();
@@ -85,10 +85,7 @@ fn restore_keeps_the_keys_and_compacts_the_lost_revisions() {
     let mut node = cluster.serve(1);
     let after = address(&mut node);
     let found = until_available(&after, "range", &key);
-    assert!(
-        revision(&found) > lost && found["kvs"][0]["mod_revision"] == saved.to_string(),
-        "{found}"
-    );
+    assert!(revision(&found) > lost && found["kvs"][0]["mod_revision"] == saved, "{found}");
     let old = until_available(&after, "range", &json!({ "key": "YQ==", "revision": lost }));
     assert_eq!(old["message"], "etcdserver: mvcc: required revision has been compacted");
 }

@@ -13,8 +13,8 @@ use crate::rows::{KEYS, META, Stored, VERSIONS, Version, encode_place};
 /// The most versions of one key space that the sweep visits in one batch.
 const VISITS_MAX: usize = 10_000;
 
-/// How long compacted versions stay, unless room is short. Without it, a watcher that keeps up would
-/// lose the events that a compaction overtakes in their own batch.
+/// How long compacted versions stay, unless room is short. Without it, a watcher that keeps up
+/// would lose the events that a compaction overtakes in their own batch.
 const GRACE_MS: u64 = 200;
 
 /// Returns the revision of the key space.

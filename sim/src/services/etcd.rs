@@ -126,3 +126,35 @@ impl EtcdModel {
 fn query(node: &Shards, kind: u16, body: &impl Serialize) -> Bytes {
     node.query(&shard(), &envelope::encode_op(kind, body)).expect("it is in memory")
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_etcd::Etcd;
+    use quorate_replicator::{
+        Batch, BatchFrame, Frame, GroupId, LogTime, Outcomes, SessionId, StateMachine as _,
+    };
+
+    use super::*;
+    use crate::services::replay::Replay;
+
+    /// A simulated run is too short in log time for many sweeps to finish.
+    #[test]
+    fn key_space_matches_its_model_when_time_passes_quickly() {
+        for seed in 0..quorate_conformance::budget(4, 4, 400) {
+            let (mut machine, node) = Shards::builder().extension(Etcd).build();
+            let (mut replay, mut rng) =
+                (Replay::<EtcdModel>::new(seed), fastrand::Rng::with_seed(seed));
+            for index in 1..2000 {
+                let id = FrameId { session: SessionId::new([1; 16]), serial: index };
+                let frame = Frame::new(id, shard(), replay.model.draw(&mut rng, id));
+                let (frames, log_time) =
+                    (&[BatchFrame { slot: 0, frame }], LogTime::from_ms(90 * index));
+                let batch = Batch { group: GroupId::new(0), epoch: 0, index, log_time, frames };
+                let mut outcomes = Outcomes::default();
+                machine.apply(&batch, &mut outcomes);
+                let checked = replay.applied(&batch, &outcomes, &node);
+                checked.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+            }
+        }
+    }
+}
