@@ -184,8 +184,8 @@ fn ports(count: u8, base: Option<u16>) -> Result<Vec<u16>, Failure> {
     ports.collect::<Result<_, _>>().map_err(Failure::service)
 }
 
-/// Returns a TCP port for each node: its UDP port plus `offset`, which stays the same at each start,
-/// or a free port if that one is taken. Adds the sockets that hold the ports to `sockets`.
+/// Returns a TCP port for each node: its UDP port plus `offset`, which stays the same at each
+/// start, or a free port if that one is taken. Adds the sockets that hold the ports to `sockets`.
 fn tcp_ports(
     cluster: &Cluster,
     offset: u16,

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quorate::tls::{CertificateInfo, Subject};
-use quorate::{Client, ClientConfig, Config, HttpTls, Kv, Node, builtin};
+use quorate::{Client, ClientConfig, Config, ErrorKind, HttpTls, Kv, Node, builtin};
 use quorate_http::{Port, Server, ServerError};
 
 use crate::front::Front;
@@ -53,6 +53,19 @@ pub enum GatewayError {
     #[error(transparent)]
     Server(ServerError),
 }
+
+impl GatewayError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Bind { error, .. } => quorate::Error::from(io::Error::from(error.kind())).kind(),
+            Self::Server(ServerError::Runtime(_)) => ErrorKind::Fault,
+            _ => ErrorKind::Invalid,
+        }
+    }
+}
+
+quorate::into_error!(GatewayError);
 
 impl From<ServerError> for GatewayError {
     fn from(error: ServerError) -> Self {
