@@ -53,7 +53,7 @@ pub(crate) async fn run(global: &Global, arguments: &EtcdGatewayArgs) -> Result<
     let client = target::connect((*settings).clone()).await?;
     let served = async {
         let server = Gateway::serve_client(&config, &settings, &client).map_err(Failure::usage)?;
-        eprint_dated(&format!("serves the etcd API at {}\n", server.url()));
+        eprint_dated(&format!("has the etcd API at {}\n", server.url()));
         loop {
             tokio::select! {
                 _ = terminate.recv() => break,

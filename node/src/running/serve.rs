@@ -121,7 +121,7 @@ pub(crate) async fn run(
         status_log.log(&format!("serves {}", server.url()));
     }
     if let Some(gateway) = &gateway {
-        status_log.log(&format!("serves the etcd API at {}", gateway.url()));
+        status_log.log(&format!("has the etcd API at {}", gateway.url()));
     }
     let servers: Vec<_> = server.into_iter().chain(gateway).collect();
     if schedule.is_some() {

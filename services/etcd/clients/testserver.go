@@ -40,9 +40,9 @@ func RunEtcd(t testing.TB, settings *embed.Config) *kubernetes.Client {
 	}
 	t.Cleanup(func() { dev.Process.Signal(syscall.SIGTERM); dev.Wait() })
 
-	serves, url := regexp.MustCompile(`n1 serves the etcd API at (\S+)`), ""
+	listens, url := regexp.MustCompile(`n1 has the etcd API at (\S+)`), ""
 	for lines := bufio.NewScanner(log); lines.Scan() && !strings.HasSuffix(lines.Text(), "n1 is ready"); {
-		if found := serves.FindStringSubmatch(lines.Text()); found != nil {
+		if found := listens.FindStringSubmatch(lines.Text()); found != nil {
 			url = found[1]
 		}
 	}
