@@ -95,7 +95,7 @@ pub(crate) async fn campaign(hubs: &Hubs, request: Campaign) -> Result<Elected, 
             keys_only: true,
             ..first_claim(&name)
         };
-        let found = range::range(tenant, last_two).await?;
+        let (found, _) = range::range(tenant, last_two).await?;
         match &found.kvs[..] {
             [own] if own.key == key && own.create_revision == rev => {
                 waiting.claim = None;
@@ -167,7 +167,8 @@ pub(crate) async fn resign(tenant: &Tenant, request: Proclaim) -> Result<HeaderO
 
 /// Returns the leader at `revision`, or now if that is 0. `kv` is `None` if there is none.
 async fn leader_at(tenant: &Tenant, name: &[u8], revision: i64) -> Result<LeaderResponse, Status> {
-    let mut found = range::range(tenant, RangeRequest { revision, ..first_claim(name) }).await?;
+    let (mut found, _) =
+        range::range(tenant, RangeRequest { revision, ..first_claim(name) }).await?;
     let header = if revision == 0 { found.header } else { tenant.header(revision) };
     Ok(LeaderResponse { header, kv: found.kvs.pop() })
 }

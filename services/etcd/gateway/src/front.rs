@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::Status;
 
+use crate::budget::Budget;
 use crate::errors::{
     DENIED, INVALID_TOKEN, NO_LEADER, NO_PASSWORDS, NO_USER, STOPPED, TIMED_OUT, TOO_MANY_REQUESTS,
     WRONG_PASSWORD,
@@ -25,10 +26,11 @@ use crate::errors::{
 use crate::leader::Leader;
 use crate::maintenance::VERSION;
 use crate::messages::{Authenticate, Authenticated, Header};
+use crate::respond::{Outgoing, Reply, json_response, respond};
 use crate::routes::{self, Call, Route};
 use crate::tenant::{Shared, Tenant};
 use crate::watch::hub::Hubs;
-use crate::wire::{self, Encoding, Input, Messages, Reply, SMALL_MESSAGE_BYTES_MAX};
+use crate::wire::{self, Encoding, Input, Messages, SMALL_MESSAGE_BYTES_MAX};
 
 /// The most cached tenants. Each has a session, which its principal's requests share.
 const TENANTS_MAX: usize = 1024;
@@ -89,14 +91,14 @@ impl Front {
         if let Err(status) = &reply {
             self.shared.stats.count_failure(status.code());
         }
-        wire::respond(encoding, reply)
+        respond(encoding, reply)
     }
 
     /// Answers the paths that need no principal, and reveal no data.
     async fn probe(&self, path: &str) -> Response {
         if path == "/version" {
             let versions = json!({ "etcdserver": VERSION, "etcdcluster": VERSION });
-            return wire::json_response(StatusCode::OK, versions.to_string().into());
+            return json_response(StatusCode::OK, versions.to_string().into());
         }
         let level = if path == "/livez" { Consistency::Local } else { Consistency::Linearizable };
         let shard = ShardKey::new("quorate", "ready").expect("both names are valid");
@@ -106,7 +108,7 @@ impl Front {
         let reason = if is_healthy { "" } else { "RAFT NO LEADER" };
         if path == "/health" {
             let health = json!({ "health": is_healthy.to_string(), "reason": reason });
-            return wire::json_response(status, health.to_string().into());
+            return json_response(status, health.to_string().into());
         }
         (status, if is_healthy { "ok\n" } else { "no leader\n" }).into_response()
     }
@@ -147,6 +149,7 @@ impl Front {
             let scheme = if self.shared.config.tls == HttpTls::Off { "http" } else { "https" };
             Some(format!("{scheme}://{host}"))
         });
+        let tenant = Arc::clone(&hubs.tenant);
         let call = Call { hubs, input, client_timeout: self.client_timeout, url: url.flatten() };
         let mut interrupted = interruption(token, needs_leader.then_some(leader)).boxed();
         if let Some(status) = (&mut interrupted).now_or_never() {
@@ -161,29 +164,17 @@ impl Front {
             () = async { client.closing().await }, if waits => return Err(STOPPED.into()),
             reply = (route.handler)(call) => reply?,
         };
-        let Reply::Many(messages) = reply else { return Ok(reply) };
+        let messages = match reply {
+            Reply::Many(messages) => messages,
+            // The response is in memory already, and a write may have been applied.
+            Reply::One(mut one) => {
+                let has_room = tenant.budget.try_cover(&mut one.share, one.bytes);
+                return if has_room { Ok(Reply::One(one)) } else { Err(TIMED_OUT.into()) };
+            }
+        };
         let closing = client.closing().map(|()| STOPPED.into()).boxed();
         let end = futures_util::future::select(interrupted, closing).map(|it| it.factor_first().0);
-        Ok(Reply::Many(self.until(end.boxed(), messages)))
-    }
-
-    /// Ends a stream with its first error, or with that of `end`.
-    fn until<T: Send + 'static>(
-        &self,
-        end: BoxFuture<'static, Status>,
-        messages: Messages<T>,
-    ) -> Messages<T> {
-        let state = (end, messages, Arc::clone(&self.shared.stats));
-        let responses = stream::try_unfold(state, |(mut end, mut messages, stats)| async move {
-            let next = tokio::select! {
-                biased;
-                status = &mut end => Err(status),
-                next = messages.next() => next.transpose(),
-            };
-            let next = next.inspect_err(|status| stats.count_failure(status.code()))?;
-            Ok(next.map(|message| (message, (end, messages, stats))))
-        });
-        responses.boxed()
+        Ok(Reply::Many(until(end.boxed(), tenant, messages)))
     }
 
     /// Returns the state of a principal, if it may use the gateway.
@@ -234,8 +225,38 @@ impl Front {
             return Err(NO_PASSWORDS.into());
         }
         client.token(password.as_bytes()).filter(|it| it.name() == name).ok_or(WRONG_PASSWORD)?;
-        Ok(Reply::One(Box::new(Authenticated { header: Some(Header::default()), token: password })))
+        Ok(Reply::one(Authenticated { header: Some(Header::default()), token: password }))
     }
+}
+
+/// Sends a stream as the budget allows, and ends it with its first error, or with that of `end`.
+fn until(
+    end: BoxFuture<'static, Status>,
+    tenant: Arc<Tenant>,
+    messages: Messages<Outgoing>,
+) -> Messages<Outgoing> {
+    let next = async |(mut end, tenant, mut messages): (BoxFuture<'static, _>, Arc<Tenant>, _)| {
+        let next = tokio::select! {
+            biased;
+            status = &mut end => Err(status),
+            next = next_covered(&tenant.budget, &mut messages) => next,
+        };
+        let next = next.inspect_err(|status| tenant.shared.stats.count_failure(status.code()))?;
+        Ok(next.map(|message| (message, (end, tenant, messages))))
+    };
+    stream::try_unfold((end, tenant, messages), next).boxed()
+}
+
+/// A waiting event takes little memory, because it shares its value with the other watchers.
+async fn next_covered(
+    budget: &Budget,
+    messages: &mut Messages<Outgoing>,
+) -> Result<Option<Outgoing>, Status> {
+    let Some(mut next) = messages.next().await.transpose()? else { return Ok(None) };
+    if !budget.try_cover(&mut next.share, next.bytes) {
+        next.share = budget.wait(next.bytes).await;
+    }
+    Ok(Some(next))
 }
 
 /// Returns the token of a request. gRPC clients send `token`, and JSON clients `Authorization`.

@@ -7,8 +7,9 @@ use quorate::shard::envelope;
 
 use crate::json::Json;
 use crate::messages::{Authenticate, LeaseGrant, Proclaim, TxnRequest, WatchRequest};
+use crate::respond::Output as _;
 use crate::txn;
-use crate::wire::{self, Encoding, Output as _};
+use crate::wire::{self, Encoding};
 
 /// Decodes `bytes` as several requests in both encodings. Returns the operations of the valid
 /// transactions.

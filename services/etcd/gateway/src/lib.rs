@@ -35,6 +35,7 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod messages;
 
+mod budget;
 mod election;
 mod errors;
 mod front;
@@ -45,6 +46,7 @@ mod leader;
 mod lease;
 mod maintenance;
 mod range;
+mod respond;
 mod routes;
 mod schema;
 mod stats;

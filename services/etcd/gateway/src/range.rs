@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
 use quorate::etcd::protocol::{self, KeyRange, KeyValue, Page, Range, SortBy};
+use tokio::time::timeout;
 use tonic::Status;
 
-use crate::errors::{COMPACTED, EMPTY_KEY, INVALID_SORT};
+use crate::budget::{SHARE_BYTES_MAX, Share};
+use crate::errors::{COMPACTED, EMPTY_KEY, INVALID_SORT, TOO_MANY_REQUESTS};
 use crate::messages::{Header, RangeRequest, RangeResponse, RangeStreamResponse};
-use crate::tenant::Tenant;
+use crate::tenant::{Tenant, WITHIN};
 use crate::wire::Messages;
 
 /// How often a read of the newest revision starts over, because a compaction has overtaken it.
@@ -89,26 +91,52 @@ fn of_pages(range: Range<'_>) -> Range<'_> {
     Range { with_values: range.with_values || range.sort_by == SortBy::Value, ..range }
 }
 
-pub(crate) async fn range(tenant: &Tenant, request: RangeRequest) -> Result<RangeResponse, Status> {
-    let (range, mut restarts) = (translate(&request)?, 0);
-    let (mut pager, mut pairs) = (Pager::new(request.clone()), Vec::new());
+pub(crate) async fn range(
+    tenant: &Tenant,
+    request: RangeRequest,
+) -> Result<(RangeResponse, Share), Status> {
+    let (mut share, mut restarts) = (Share::default(), 0);
     loop {
-        match pager.next(tenant).await {
-            Ok(Some(page)) => pairs.extend(page),
-            Ok(None) => break,
-            Err(status)
-                if range.revision.is_none() && COMPACTED.is(&status) && restarts < RESTARTS_MAX =>
-            {
-                (pager, pairs, restarts) = (Pager::new(request.clone()), Vec::new(), restarts + 1);
+        match gather(tenant, &request, &mut share).await {
+            Ok(Some(response)) => return Ok((response, share)),
+            // With the largest share, the next attempt cannot run short.
+            Ok(None) => {
+                drop(share);
+                let largest = timeout(WITHIN, tenant.budget.wait(SHARE_BYTES_MAX));
+                share = largest.await.map_err(|_| TOO_MANY_REQUESTS)?;
+            }
+            Err(it) if request.revision <= 0 && COMPACTED.is(&it) && restarts < RESTARTS_MAX => {
+                restarts += 1;
             }
             Err(status) => return Err(status),
         }
+    }
+}
+
+/// Reads all pages. Returns `None` if the principal's budget has no room for them.
+async fn gather(
+    tenant: &Tenant,
+    request: &RangeRequest,
+    share: &mut Share,
+) -> Result<Option<RangeResponse>, Status> {
+    let size = |pairs: &[KeyValue]| {
+        size_of_val(pairs) + pairs.iter().map(|it| it.key.len() + it.value.len()).sum::<usize>()
+    };
+    let (range, mut pager) = (translate(request)?, Pager::new(request.clone()));
+    let (mut pairs, mut bytes) = (Vec::new(), 0);
+    while let Some(page) = pager.next(tenant).await? {
+        bytes += size(&page);
+        pairs.extend(page);
         if pairs.len() as u64 / 2 > range.limit {
             of_pages(range).arrange(&mut pairs);
+            bytes = size(&pairs);
+        }
+        if !tenant.budget.try_cover(share, bytes) {
+            return Ok(None);
         }
     }
     range.arrange(&mut pairs);
-    pager.response(tenant, pairs)
+    pager.response(tenant, pairs).map(Some)
 }
 
 /// Sends each page on. Only the last response has a header and the counts.

@@ -10,9 +10,10 @@ use tonic::Status;
 
 use crate::errors::TIMED_OUT;
 use crate::json::Json;
+use crate::respond::{Outgoing, Reply};
 use crate::tenant::Tenant;
 use crate::watch::hub::Hubs;
-use crate::wire::{self, Encoding, Input, MESSAGE_BYTES_MAX, Reply};
+use crate::wire::{self, Encoding, Input, MESSAGE_BYTES_MAX};
 use crate::{election, kv, lease, maintenance, range, txn, watch};
 
 /// A request of an authenticated principal.
@@ -72,7 +73,7 @@ macro_rules! route {
     ($grpc:literal, $json:tt, unary $function:path) => {
         route!($grpc, $json, |call| {
             let (hubs, request) = call.request().await?;
-            Reply::One(Box::new($function(&hubs.tenant, request).await?))
+            Reply::one($function(&hubs.tenant, request).await?)
         })
     };
     ($grpc:literal, $json:tt, |$call:ident| $reply:expr) => {
@@ -82,14 +83,18 @@ macro_rules! route {
 
 #[rustfmt::skip]
 const ROUTES: &[Route] = &[
-    route!("/etcdserverpb.KV/Range", ["kv/range"], unary range::range),
+    route!("/etcdserverpb.KV/Range", ["kv/range"], |call| {
+        let (hubs, request) = call.request().await?;
+        let (response, share) = range::range(&hubs.tenant, request).await?;
+        Reply::One(Outgoing::new(response, share))
+    }),
     route!("/etcdserverpb.KV/Put", ["kv/put"], unary kv::put),
     route!("/etcdserverpb.KV/Txn", ["kv/txn"], |call| {
         let (hubs, encoding, message) = call.encoded().await?;
         if encoding == Encoding::Grpc {
             txn::check_encoded(&message)?;
         }
-        Reply::One(Box::new(kv::txn(&hubs.tenant, wire::decode(encoding, message)?).await?))
+        Reply::one(kv::txn(&hubs.tenant, wire::decode(encoding, message)?).await?)
     }),
     route!("/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], unary kv::delete),
     route!("/etcdserverpb.KV/Compact", ["kv/compaction"], unary kv::compact),
@@ -111,12 +116,12 @@ const ROUTES: &[Route] = &[
         unary lease::list),
     route!("/v3lockpb.Lock/Lock", ["lock/lock"], |call| {
         let (hubs, request) = call.request().await?;
-        Reply::One(Box::new(election::lock(&hubs, request).await?))
+        Reply::one(election::lock(&hubs, request).await?)
     }),
     route!("/v3lockpb.Lock/Unlock", ["lock/unlock"], unary election::unlock),
     route!("/v3electionpb.Election/Campaign", ["election/campaign"], |call| {
         let (hubs, request) = call.request().await?;
-        Reply::One(Box::new(election::campaign(&hubs, request).await?))
+        Reply::one(election::campaign(&hubs, request).await?)
     }),
     route!("/v3electionpb.Election/Proclaim", ["election/proclaim"], unary election::proclaim),
     route!("/v3electionpb.Election/Leader", ["election/leader"], unary election::leader),
@@ -127,7 +132,7 @@ const ROUTES: &[Route] = &[
     }),
     route!("/etcdserverpb.Cluster/MemberList", ["cluster/member/list"], |call| {
         let (url, (hubs, request)) = (call.url.clone(), call.request().await?);
-        Reply::One(Box::new(maintenance::members(&hubs.tenant, request, url).await?))
+        Reply::one(maintenance::members(&hubs.tenant, request, url).await?)
     }),
     route!("/etcdserverpb.Maintenance/Status", ["maintenance/status"], unary maintenance::status),
     route!("/etcdserverpb.Maintenance/Alarm", ["maintenance/alarm"], unary maintenance::alarm),

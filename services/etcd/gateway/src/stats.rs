@@ -17,6 +17,7 @@ const CODES: &str = "OK Canceled Unknown InvalidArgument DeadlineExceeded NotFou
 pub(crate) struct Stats {
     requests: Mutex<BTreeMap<&'static str, u64>>,
     failures: [AtomicU64; Code::Unauthenticated as usize + 1],
+    pub(crate) shortages: AtomicU64,
     pub(crate) watches: AtomicU64,
     pub(crate) overflows: AtomicU64,
     pub(crate) compacted: AtomicU64,
@@ -39,6 +40,11 @@ impl Stats {
             |name, help, value: &AtomicU64| Measurement::counter(name, help, value.load(Relaxed));
         let mut all = vec![
             Measurement::gauge("quorate_etcd_watches", "etcd watches.", self.watches.load(Relaxed)),
+            counter(
+                "quorate_etcd_response_shortages",
+                "Large etcd responses that waited or failed, because others were not yet sent.",
+                &self.shortages,
+            ),
             counter(
                 "quorate_etcd_watch_overflows",
                 "Times that an etcd watch fell behind, because its client read too slowly.",

@@ -13,6 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tonic::Status;
 
+use crate::budget::Budget;
 use crate::errors::{self, DENIED};
 use crate::messages::Header;
 use crate::stats::Stats;
@@ -40,6 +41,7 @@ pub(crate) struct Tenant {
     pub(crate) authorizer: Option<Authorizer>,
     /// The bytes of requests that have arrived in part.
     pub(crate) receiving: Arc<AtomicUsize>,
+    pub(crate) budget: Budget,
     header: Header,
     has_protocol: AtomicBool,
     /// Whether a read has succeeded. The node has then caught up with this key space.
@@ -61,7 +63,8 @@ impl Tenant {
             raft_term: 1,
         };
         let (receiving, has_protocol, has_read) = Default::default();
-        Self { shared, kv, shard, authorizer, receiving, header, has_protocol, has_read }
+        let budget = Budget::new(Arc::clone(&shared.stats));
+        Self { shared, kv, shard, authorizer, receiving, budget, header, has_protocol, has_read }
     }
 
     pub(crate) fn header(&self, revision: i64) -> Option<Header> {

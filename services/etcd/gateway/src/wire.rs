@@ -1,4 +1,4 @@
-//! Reads requests and writes responses, as gRPC or as JSON.
+//! Reads requests, as gRPC or as JSON.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -9,12 +9,8 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use prost::Message;
 use quorate_http::axum::body::Body;
-use quorate_http::axum::http::StatusCode;
-use quorate_http::axum::http::header::CONTENT_TYPE;
-use quorate_http::axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
-use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBody, EncodeBuf, Encoder};
-use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
 use crate::errors::{TOO_LARGE, TOO_MANY_REQUESTS};
@@ -166,94 +162,8 @@ pub(crate) fn malformed(problem: impl std::fmt::Display) -> Status {
     Status::invalid_argument(text)
 }
 
-/// A message of any type.
-pub(crate) trait Output: Send {
-    fn encode(&self, buffer: &mut EncodeBuf<'_>);
-    fn json(&self) -> String;
-}
-
-impl<T: Message + Json> Output for T {
-    fn encode(&self, buffer: &mut EncodeBuf<'_>) {
-        buffer.reserve(self.encoded_len());
-        Message::encode(self, buffer).expect("the buffer grows");
-    }
-
-    fn json(&self) -> String {
-        let mut text = String::new();
-        self.write(NO_NAMES, &mut text);
-        text
-    }
-}
-
-/// The answer to a request.
-pub(crate) enum Reply {
-    One(Box<dyn Output>),
-    /// The first error ends the stream.
-    Many(Messages<Box<dyn Output>>),
-}
-
-impl Reply {
-    pub(crate) fn many(messages: Messages<impl Output + 'static>) -> Self {
-        Self::Many(messages.map_ok(|message| Box::new(message) as _).boxed())
-    }
-}
-
-pub(crate) fn respond(encoding: Encoding, reply: Result<Reply, Status>) -> Response {
-    let grpc = |messages: Messages<Box<dyn Output>>| {
-        let body = EncodeBody::new_server(Codec, messages, None, Default::default(), None);
-        ([(CONTENT_TYPE, GRPC_CONTENT_TYPE)], Body::new(body)).into_response()
-    };
-    match (encoding, reply) {
-        (Encoding::Grpc, Err(status)) => status.into_http(),
-        (Encoding::Grpc, Ok(Reply::One(message))) => grpc(stream::iter([Ok(message)]).boxed()),
-        (Encoding::Grpc, Ok(Reply::Many(messages))) => grpc(messages),
-        (Encoding::Json, Err(status)) => {
-            json_response(http_status(status.code()), json_error(&status).to_string().into())
-        }
-        (Encoding::Json, Ok(Reply::One(message))) => {
-            json_response(StatusCode::OK, message.json().into())
-        }
-        (Encoding::Json, Ok(Reply::Many(messages))) => {
-            let lines = messages.map(|message| match message {
-                Ok(message) => format!("{{\"result\":{}}}\n", message.json()),
-                Err(status) => format!("{{\"error\":{}}}\n", json_error(&status)),
-            });
-            json_response(StatusCode::OK, Body::from_stream(lines.map(Ok::<_, Status>)))
-        }
-    }
-}
-
-pub(crate) fn json_response(status: StatusCode, body: Body) -> Response {
-    (status, [(CONTENT_TYPE, "application/json")], body).into_response()
-}
-
-fn json_error(status: &Status) -> Value {
-    json!({ "code": status.code() as i32, "message": status.message() })
-}
-
-fn http_status(code: Code) -> StatusCode {
-    match code {
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
-            StatusCode::BAD_REQUEST
-        }
-        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
-    }
-}
-
 /// Leaves the decoding to [`decode`], so that tonic's streams are compiled once for all messages.
 struct Codec;
-
-/// Most messages are small, and every call has buffers of its own.
-fn buffers() -> BufferSettings {
-    BufferSettings::new(512, 32 << 10)
-}
 
 impl Decoder for Codec {
     type Item = Bytes;
@@ -263,21 +173,8 @@ impl Decoder for Codec {
         Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
 
+    /// Most messages are small, and every call has a buffer of its own.
     fn buffer_settings(&self) -> BufferSettings {
-        buffers()
-    }
-}
-
-impl Encoder for Codec {
-    type Item = Box<dyn Output>;
-    type Error = Status;
-
-    fn encode(&mut self, message: Self::Item, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        message.encode(buffer);
-        Ok(())
-    }
-
-    fn buffer_settings(&self) -> BufferSettings {
-        buffers()
+        BufferSettings::new(512, 32 << 10)
     }
 }

@@ -126,6 +126,47 @@ async fn fill_one_of_two_tenants(limit: Limit) {
 }
 
 #[tokio::test]
+async fn unsent_responses_of_a_principal_are_bounded() {
+    let (served, stranger, _dir) = tenants().await;
+    let [ann, bob] = ["ann", "bob"].map(|name| stranger.with("token", &token(name)));
+    for number in 0..25 {
+        ann.put(&number.to_string(), vec![0; 1_000_000]).await.unwrap();
+    }
+    let read = |range| {
+        let success = vec![RequestOp { request_range: Some(range), ..Default::default() }];
+        TxnRequest { success, ..Default::default() }
+    };
+    let mut watch = ann.watch(watch_all(0)).await;
+
+    // Each connection leaves its response unread. They take 268 MB, and leave less than one.
+    let mut unread = Vec::new();
+    for number in 0..11 {
+        let client = served.connect().await.with("token", &token("ann"));
+        let limit = if number == 10 { 18 } else { 0 };
+        let response = client.stream::<Empty>("KV/Range", RangeRequest { limit, ..all() });
+        unread.push(response.await.unwrap());
+    }
+    assert_eq!(served.metric("response_shortages"), 0);
+    let failed = ann.call::<Empty>("KV/Txn", read(all())).await;
+    assert_fails(failed, Code::Unavailable, "request timed out");
+    ann.put("large", vec![0; 1_000_000]).await.unwrap();
+    let waiting = tokio::spawn({
+        let ann = ann.clone();
+        async move { ann.range(all()).await }
+    });
+    served.until_metric("response_shortages", 3).await;
+
+    // Small responses, and other principals, go on.
+    assert_eq!(ann.range(RangeRequest { keys_only: true, ..all() }).await.unwrap().count, 26);
+    bob.put("large", vec![0; 1_000_000]).await.unwrap();
+    bob.call::<TxnResponse>("KV/Txn", read(all())).await.unwrap();
+
+    drop(unread);
+    assert_eq!(waiting.await.unwrap().unwrap().kvs.len(), 26);
+    assert_eq!(watch.next().await.events.len(), 1);
+}
+
+#[tokio::test]
 async fn each_right_is_checked_and_a_revocation_ends_a_watch() {
     let (served, client) = Served::start().await;
     let (access, space) = (served.node.access(), || "etcd/default".parse().unwrap());
