@@ -46,11 +46,11 @@ type Source = Arc<dyn Fn() -> Vec<Measurement> + Send + Sync>;
 
 /// The sources of a node, by the names of their services.
 #[derive(Default)]
-pub(crate) struct Sources(Mutex<BTreeMap<&'static str, Source>>);
+pub(crate) struct Sources(Mutex<BTreeMap<String, Source>>);
 
 impl Sources {
-    pub(crate) fn set(&self, service: &'static str, source: Source) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(service, source);
+    pub(crate) fn set(&self, service: &str, source: Source) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(service.into(), source);
     }
 
     /// Returns all measurements, sorted by name.

@@ -357,7 +357,7 @@ impl<S: ?Sized> Node<S> {
     /// ones. Each request for those calls `source`, which must not own the node.
     pub fn measure(
         &self,
-        service: &'static str,
+        service: &str,
         source: impl Fn() -> Vec<Measurement> + Send + Sync + 'static,
     ) {
         self.problems.reports.measurements.set(service, Arc::new(source));

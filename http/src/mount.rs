@@ -70,7 +70,7 @@ impl Mount {
         builtin::check(config)?;
         let (hosts, credentials) = (AllowedHosts::of(config)?, Credentials::load_tokens(config)?);
         let (closing, is_closing) = watch::channel(false);
-        let slots = Slots::new(config.http.connections_max as usize);
+        let slots = Slots::new("HTTP", config.http.connections_max as usize);
         let state = ServerState::new(Served::new(node), config.http.clone(), slots, is_closing);
         let gate = Gate::new(Routers::new(state.clone()), hosts, Arc::new(credentials));
         Ok(Self(Arc::new(Mounted { state, gate, closing })))

@@ -20,14 +20,14 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quorate::tls::Subject;
-use quorate::{ClientConfig, Config, HttpTls, NetworkConfig, Node, builtin};
+use quorate::{ClientConfig, Config, HttpTls, Measurement, NetworkConfig, Node, builtin};
 
 use crate::coalesce::Coalesced;
 use crate::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};
 use crate::credentials::{Credentials, ValidToken};
 use crate::origin::AllowedHosts;
 use crate::served::AnyNode;
-use crate::slots::{Activity, Claim};
+use crate::slots::{Activity, Claim, Usage};
 use crate::{Listener, Server, ServerError};
 
 /// The most requests in flight on one HTTP/2 connection. Further ones wait in the client.
@@ -98,13 +98,15 @@ impl Port {
 
     /// Starts the port's threads, and answers requests with `handler`.
     ///
-    /// The port takes revoked keys and renewed certificates from `node`, which a client lacks.
+    /// The port takes revoked keys and renewed certificates from `node`, which a client lacks. It
+    /// adds its connections to the node's metrics, with `name` as the label `port`.
     ///
     /// # Errors
     ///
     /// As [`Listener::serve`].
     pub fn serve<S, F>(
         self,
+        name: &'static str,
         node: Option<&Arc<Node<S>>>,
         handler: impl Fn(Request, Connection) -> F + Send + Sync + 'static,
     ) -> Result<Server, ServerError>
@@ -113,12 +115,22 @@ impl Port {
         F: Future<Output = Response> + Send + 'static,
     {
         let node = node.map(|node| Arc::clone(node) as Arc<AnyNode>);
-        self.start(node, Arc::new(move |request, connection| handler(request, connection).boxed()))
+        let handler = move |request, connection| handler(request, connection).boxed();
+        self.start(name, node, Arc::new(handler))
     }
 
     /// Not generic, so that it is compiled once.
-    fn start(self, node: Option<Arc<AnyNode>>, handler: Handler) -> Result<Server, ServerError> {
-        self.0.start(node.as_ref(), |_, hosts| {
+    fn start(
+        self,
+        name: &'static str,
+        node: Option<Arc<AnyNode>>,
+        handler: Handler,
+    ) -> Result<Server, ServerError> {
+        self.0.start(name, node.as_ref(), |acceptor, hosts| {
+            if let Some(node) = &node {
+                let slots = Arc::clone(&acceptor.slots);
+                node.measure(&format!("port {name}"), move || measure(name, slots.usage()));
+            }
             let hosts = Arc::new(hosts);
             Arc::new(move |socket, accepted| {
                 let (hosts, is_claimed, requests) = (Arc::clone(&hosts), false.into(), 0.into());
@@ -129,6 +141,27 @@ impl Port {
             })
         })
     }
+}
+
+fn measure(port: &'static str, usage: Usage) -> Vec<Measurement> {
+    let all = [
+        Measurement::gauge(
+            "quorate_port_connections",
+            "Authenticated connections to the ports of services.",
+            usage.authenticated as u64,
+        ),
+        Measurement::counter(
+            "quorate_port_refusals",
+            "Requests that a port refused because all its connections were in use.",
+            usage.refusals,
+        ),
+        Measurement::counter(
+            "quorate_port_evictions",
+            "Authenticated connections that a port closed to admit another one.",
+            usage.authenticated_evictions,
+        ),
+    ];
+    all.map(|it| it.label("port", port)).into()
 }
 
 async fn speak(

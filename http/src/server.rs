@@ -103,7 +103,7 @@ impl Listener {
     /// Not generic, so that it is compiled once.
     fn serve_routes(self, served: Served) -> Result<Server, ServerError> {
         let (node, config) = (Arc::clone(&served.node), self.config.clone());
-        self.start(Some(&node), |acceptor, hosts| {
+        self.start("HTTP", Some(&node), |acceptor, hosts| {
             let (slots, is_closing) = (Arc::clone(&acceptor.slots), acceptor.is_closing.clone());
             let routers = Routers::new(ServerState::new(served, config, slots, is_closing));
             let gate = Arc::new(Gate::new(routers, hosts, Arc::clone(&acceptor.credentials)));
@@ -114,6 +114,7 @@ impl Listener {
     /// Starts the threads, and calls `front` in their runtime.
     pub(crate) fn start(
         self,
+        name: &'static str,
         node: Option<&Arc<AnyNode>>,
         front: impl FnOnce(&Acceptor, AllowedHosts) -> Front,
     ) -> Result<Server, ServerError> {
@@ -131,7 +132,7 @@ impl Listener {
         }
         let acceptor = Arc::new(Acceptor {
             credentials: Arc::clone(&credentials),
-            slots: Slots::new(config.connections_max as usize),
+            slots: Slots::new(name, config.connections_max as usize),
             client_timeout: config.client_timeout,
             is_closing,
         });

@@ -17,6 +17,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The slots of a server: `max` for authenticated connections, and as many for the others.
 #[derive(Debug)]
 pub(crate) struct Slots {
+    /// What the log calls the connections.
+    name: &'static str,
     max: usize,
     table: Mutex<Table>,
 }
@@ -73,8 +75,8 @@ struct Held {
 }
 
 impl Slots {
-    pub(crate) fn new(max: usize) -> Arc<Self> {
-        Arc::new(Self { max, table: Mutex::default() })
+    pub(crate) fn new(name: &'static str, max: usize) -> Arc<Self> {
+        Arc::new(Self { name, max, table: Mutex::default() })
     }
 
     /// Returns a slot for a new connection.
@@ -121,13 +123,13 @@ impl Table {
 
     /// Evicts a connection of the principal that has the most, if `newcomer` has at least two
     /// fewer. With a difference of one, the two would keep evicting each other.
-    fn make_room(&mut self, newcomer: &str) -> Option<()> {
+    fn make_room(&mut self, name: &str, newcomer: &str) -> Option<()> {
         let (largest, &share) = self.shares.iter().max_by_key(|(_, share)| **share)?;
         if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
             let all = self.authenticated.len();
             tracing::warn!(
-                "all {all} HTTP connections are in use, {share} of them by {largest}; raise \
+                "all {all} {name} connections are in use, {share} of them by {largest}; raise \
                  http.connections_max if that is intended"
             );
         }
@@ -166,7 +168,7 @@ impl Slot {
             return false;
         } else if claim == Claim::Nothing || (claim == Claim::FreeSlot && is_full) {
             return true;
-        } else if is_full && table.make_room(principal).is_none() {
+        } else if is_full && table.make_room(self.slots.name, principal).is_none() {
             table.totals.refusals += 1;
             return false;
         }

@@ -144,7 +144,7 @@ impl Gateway {
         let shared = Shared { config: self.config.etcd, stats, node: node.clone(), is_starting };
         let front = Arc::new(Front::new(shared, &self.config.http, kv, client));
         let answer = move |request, client| Arc::clone(&front).answer(request, client);
-        Ok(self.port.serve(node.as_ref(), answer)?)
+        Ok(self.port.serve("etcd", node.as_ref(), answer)?)
     }
 }
 

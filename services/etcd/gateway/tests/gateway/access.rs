@@ -77,6 +77,24 @@ async fn stranger_loses_its_connection_after_many_requests() {
 }
 
 #[tokio::test]
+async fn connection_beyond_the_limit_is_refused_and_counted() {
+    let (served, first) = Served::with(|config| config.http.connections_max = 1).await;
+    first.put("a", "").await.unwrap();
+    let refused = served.connect().await.put("a", "").await;
+    assert_fails(refused, Code::ResourceExhausted, "too many requests");
+    let of_port =
+        served.node.measurements().into_iter().filter(|it| it.labels == [("port", "etcd")]);
+    assert_eq!(
+        Vec::from_iter(of_port.map(|it| (it.name, it.value))),
+        [
+            ("quorate_port_connections", 1),
+            ("quorate_port_evictions", 0),
+            ("quorate_port_refusals", 1)
+        ]
+    );
+}
+
+#[tokio::test]
 async fn tenants_have_their_own_revisions_compaction_and_quota() {
     let [mut of_namespace, mut of_pattern] = [Limit::default(); 2];
     (of_namespace.stored_bytes, of_pattern.total_bytes) = (Some(100_000), Some(100_000));
