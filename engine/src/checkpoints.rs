@@ -76,6 +76,13 @@ impl Checkpoints {
         self.exports.iter_mut().for_each(|exports| exports.end(error, completed));
     }
 
+    /// Returns whether a backup must wait for an export. A running checkpoint may already have
+    /// replaced the stored one.
+    pub(crate) fn lacks_export(&self) -> bool {
+        let is_running = self.schedule.running().is_some();
+        self.exports.as_ref().is_some_and(|exports| exports.stored().is_none() || is_running)
+    }
+
     /// Records the batch at `index`, which advanced the group's extent.
     pub(crate) fn applied(&mut self, now: Now, index: Index, mark: Bytes, extents: [Extent; 2]) {
         self.mark = mark;
@@ -182,6 +189,18 @@ mod tests {
                 Completion::Admin(ResponderId(0), Ok(())),
             ]
         ));
+    }
+
+    #[test]
+    fn export_does_not_count_while_a_checkpoint_replaces_it() {
+        let (now, policy) = (Now::ZERO, CheckpointPolicy::default());
+        let schedule = Compaction::new(policy, Retain::default(), 0, Vec::new(), now);
+        let mut checkpoints = Checkpoints::new(schedule, "".into());
+        checkpoints.exports = Some(Box::default());
+        checkpoints.installed(now, 1, "".into());
+        assert!(!checkpoints.lacks_export());
+        assert!(!checkpoints.begin(now, &state_at(1)));
+        assert!(checkpoints.lacks_export());
     }
 
     #[test]

@@ -122,7 +122,8 @@ impl<C: Responders> HostCore<C> {
 
     /// Answers once the newest checkpoint holds the whole state, or nothing has been applied.
     pub fn request_export(&mut self, responder: C::Admin, effects: &mut Effects<C>) {
-        let exports = self.checkpoints.exports.as_mut().filter(|it| it.stored().is_none());
+        let must_wait = self.checkpoints.lacks_export();
+        let exports = self.checkpoints.exports.as_mut().filter(|_| must_wait);
         let answer = match (self.status.stopped(), exports) {
             (Some(stopped), _) => Err(stopped.admin_error()),
             _ if self.awaits_snapshot => Err(AdminError::Refused { reason: STATE_LOST.into() }),
