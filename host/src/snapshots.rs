@@ -32,6 +32,8 @@ mod send;
 mod shared;
 mod sink;
 mod staged;
+#[cfg(test)]
+mod testing;
 mod writer;
 
 use std::fmt;

@@ -103,7 +103,7 @@ pub(crate) fn start(
         problem: format!("a thread could not be started: {error}"),
     };
     let snapshots = env.transport.as_ref().map(|transport| {
-        let snapshots = snapshots(transport, &runtime, config, &inbox);
+        let snapshots = snapshots(transport, &runtime, config, has_databases, &inbox);
         for ((group, store), slot) in (0..).map(GroupId::new).zip(&stores).zip(&slots) {
             snapshots.serve(group, store, reader.clone());
             if slot.core.awaits_snapshot() {
@@ -247,9 +247,11 @@ fn snapshots(
     transport: &Arc<dyn Transport>,
     runtime: &Handle,
     config: &HostConfig,
+    has_databases: bool,
     inbox: &Arc<Inbox<Command>>,
 ) -> Snapshots {
-    let config = SnapshotsConfig { is_lockstep: inbox.is_lockstep(), ..config.snapshots.clone() };
+    let is_lockstep = inbox.is_lockstep();
+    let config = SnapshotsConfig { is_lockstep, has_databases, ..config.snapshots.clone() };
     let inbox = Arc::clone(inbox);
     let on_snapshot: OnSnapshot = Arc::new(move |group, report| {
         let report = Command::Group(group.number() as usize, ForGroup::Snapshot(report));

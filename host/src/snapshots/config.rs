@@ -34,6 +34,8 @@ pub struct SnapshotsConfig {
     pub stalled_after: Duration,
     /// Whether work on files runs in tasks instead of blocking threads.
     pub(crate) is_lockstep: bool,
+    /// Whether the groups keep their states in databases, so that only an export can be sent.
+    pub(crate) has_databases: bool,
 }
 
 impl Default for SnapshotsConfig {
@@ -48,6 +50,7 @@ impl Default for SnapshotsConfig {
             turn: Duration::from_secs(30),
             stalled_after: Duration::from_secs(60),
             is_lockstep: false,
+            has_databases: false,
         }
     }
 }

@@ -151,35 +151,15 @@ fn begin(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use bytes::Bytes;
-    use quorate_replicator::GroupId;
-    use quorate_storage::{
-        CheckpointMeta, CheckpointMode, CheckpointStore, Disk, Group, Log, LogConfig, LogMode,
-        MemoryDisk, Opening,
-    };
-    use quorate_transport_memory::MemoryHub;
-    use tokio::runtime::Handle;
-
     use super::*;
-    use crate::{Snapshots, SnapshotsConfig};
+    use crate::SnapshotsConfig;
+    use crate::snapshots::testing::{GROUP, meta_at, one_group};
 
     /// The replacement may be complete by then, and the log may already start after it.
     #[tokio::test]
     async fn late_writer_does_not_clear_the_stage() {
-        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
-        let (store, floors) = ([1; 16], BTreeMap::new());
-        let opening = Opening { store, durable_lsn: 0, floors, mode: LogMode::Create };
-        let (log, _) = Log::open(Arc::clone(&disk), LogConfig::small(), &opening).unwrap();
-        let group = Group::new(0);
-        let store = CheckpointStore::open(disk, group, CheckpointMode::Create, 1 << 20).unwrap();
-        let store = Arc::new(store);
-        let transport = MemoryHub::new(1).connect(NodeId::new(1));
-        let (config, report) = (SnapshotsConfig::default(), Arc::new(|_, _| {}));
-        let snapshots = Snapshots::new(transport, Handle::current(), config, report);
-        snapshots.serve(GroupId::new(0), &store, log.reader());
-        let side = snapshots.shared.group(GroupId::new(0)).unwrap();
+        let (snapshots, store, _log) = one_group(SnapshotsConfig::default(), Arc::new(|_, _| {}));
+        let side = snapshots.shared.group(GROUP).unwrap();
 
         let stage = side.stage.lock().await;
         let offered = Offered { from: NodeId::new(2), id: 1, index: 7, bytes: 100 };
@@ -187,16 +167,8 @@ mod tests {
         let receiving = begin(&snapshots.shared, &side, offered, permit, None).unwrap();
         receiving.end(Err("the transfer was replaced by another snapshot".to_owned()));
         let other = store.stage().unwrap();
-        let meta = CheckpointMeta {
-            index: 9,
-            position: Bytes::new(),
-            own: Bytes::new(),
-            mark: Bytes::new(),
-            state: [0; 32],
-            log_watermark: 0,
-        };
         let summary = other.summary();
-        let staged = other.finish(meta, summary).unwrap();
+        let staged = other.finish(meta_at(9), summary).unwrap();
         drop(stage);
         while Arc::strong_count(&receiving) > 1 {
             tokio::task::yield_now().await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_engine::{SnapshotError, SnapshotOffer, SnapshotPlan, SnapshotSource};
+use quorate_engine::{SnapshotError, SnapshotOffer, SnapshotPlan, SnapshotSource, holds_export};
 use quorate_replicator::{BulkId, BulkOffer, BulkSource, GroupId, NodeId};
 use quorate_storage::{CheckpointError, Index, Pin};
 use tokio::sync::{Semaphore, oneshot};
@@ -27,7 +27,7 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
         shared.notify(group, SnapshotReport::Sent { to, index, outcome: Err(why) });
     };
     let begun = shared.group(group).and_then(|side| {
-        let pin = pin(&side, index)?;
+        let pin = pin(&side, index, shared.config.has_databases)?;
         let head =
             SnapshotOffer { group, index, head }.encode().map_err(|error| error.to_string())?;
         Ok(Sending { side, pin, to, head, sent: Arc::default() })
@@ -69,9 +69,13 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
 }
 
 /// Pins the checkpoint at `index`, which must be the newest.
-fn pin(side: &GroupSide, index: Index) -> Result<Pin, String> {
+fn pin(side: &GroupSide, index: Index, is_database: bool) -> Result<Pin, String> {
     let pin = side.store()?.pin().map_err(|error| error.to_string())?;
     match pin {
+        // The position that replaces an expired export may have the same index.
+        Some(pin) if is_database && !holds_export(&pin.summary()) => {
+            Err("the newest checkpoint is now only the position of the database".to_owned())
+        }
         Some(pin) if pin.meta().index == index => Ok(pin),
         Some(pin) => Err(format!("the newest checkpoint is now at index {}", pin.meta().index)),
         None => Err("there is no checkpoint".to_owned()),
@@ -219,7 +223,12 @@ impl BulkSource for Source {
 mod tests {
     use std::sync::atomic::AtomicU64;
 
+    use quorate_storage::{Changes, CheckpointWrite};
+    use tokio::sync::mpsc;
+
     use super::*;
+    use crate::SnapshotsConfig;
+    use crate::snapshots::testing::{GROUP, meta_at, one_group};
 
     #[tokio::test(start_paused = true)]
     async fn receiver_gets_time_to_read_back_a_large_snapshot() {
@@ -230,5 +239,23 @@ mod tests {
             stalled(&sent, after).await;
             assert_eq!(begun.elapsed().as_secs(), earliest, "{done} of {bytes}");
         }
+    }
+
+    /// The receiver would replace the content of its database with an empty snapshot.
+    #[tokio::test]
+    async fn position_of_a_database_is_not_sent() {
+        let (reported, mut reports) = mpsc::unbounded_channel();
+        let config = SnapshotsConfig { has_databases: true, ..SnapshotsConfig::default() };
+        let report = Arc::new(move |_, report| drop(reported.send(report)));
+        let (snapshots, store, _log) = one_group(config, report);
+        let (machine_pairs, host_pairs) = (Changes::new(), Changes::new());
+        store.write(CheckpointWrite { meta: meta_at(9), machine_pairs, host_pairs }).unwrap();
+
+        snapshots.send(GROUP, NodeId::new(2), 9, Bytes::new());
+        let Ok(SnapshotReport::Sent { outcome: Err(why), .. }) = reports.try_recv() else {
+            panic!("the transfer has begun");
+        };
+        assert!(why.contains("only the position"), "{why}");
+        snapshots.close().await;
     }
 }
