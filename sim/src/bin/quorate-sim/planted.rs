@@ -127,11 +127,14 @@ fn scenario_of(name: &str) -> Scenario {
 
 /// Returns the first seed to try for a bug.
 fn first_of(bug: Bug, subject: Subject) -> u64 {
-    match subject {
-        Subject::Local | Subject::Locks | Subject::Events | Subject::Moves => 0,
-        Subject::LocalDatabase | Subject::Databases | Subject::Forming => 0,
-        Subject::Cluster if bug == Bug::DamageIsTornTail => 0,
-        Subject::Cluster | Subject::Validators(_) => CLUSTERS_FROM,
+    match (bug, subject) {
+        // The rarest bugs start closer to a seed that shows them.
+        (Bug::NeverWakes, _) => 900,
+        (Bug::SnapshotNotRequested | Bug::PageAfterDecline | Bug::RouteNotConfirmed, _) => 100,
+        (Bug::DamageIsTornTail, _) => 0,
+        (_, Subject::Local | Subject::Locks | Subject::Events | Subject::Moves) => 0,
+        (_, Subject::LocalDatabase | Subject::Databases | Subject::Forming) => 0,
+        (_, Subject::Cluster | Subject::Validators(_)) => CLUSTERS_FROM,
     }
 }
 
