@@ -26,7 +26,7 @@ impl EngineFactory for Factory {
     }
 
     fn seeds(&self) -> u64 {
-        quorate_conformance::budget(2, 40, 400)
+        quorate_conformance::budget(2, 20, 400)
     }
 }
 

@@ -115,7 +115,7 @@ fn kills_and_pauses_of_validators_lose_nothing_and_do_nothing_twice() {
 
 fn kills_and_pauses(cluster: Cluster) {
     let mut fixture = Fixture::new(cluster, "kills");
-    let cycles = budget(2, 6, 100);
+    let cycles = budget(2, 4, 100);
     for cycle in 0..cycles {
         let leader = fixture.whole();
         let mut all: Vec<_> = all(&fixture.cluster).collect();

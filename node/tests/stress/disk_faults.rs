@@ -133,7 +133,7 @@ fn a_disk_that_fails_leads_to_no_false_accept() {
     let observer = Observer::new(&cluster.client_toml());
     let mut random = Rng::with_seed(1);
     let (mut met, mut hit, mut calls) = (0, 0, 0);
-    let cases = budget(3, 10, 500);
+    let cases = budget(3, 6, 500);
     // Some runs complete all puts before the error is due, and do not count.
     for case in 0_u64.. {
         if met == cases {

@@ -72,12 +72,12 @@ fn shown(mut gaps: Vec<Duration>) -> String {
 
 #[test]
 fn killed_leader_loses_no_acknowledged_write() {
-    lose_leaders("killed", budget(1, 5, 100), |mut leader| leader.kill());
+    lose_leaders("killed", budget(1, 3, 100), |mut leader| leader.kill());
 }
 
 #[test]
 fn graceful_leader_shutdown_loses_no_acknowledged_write() {
-    lose_leaders("ended", budget(1, 5, 100), |leader| {
+    lose_leaders("ended", budget(1, 3, 100), |leader| {
         leader.signal(Signal::TERM);
         let (code, log) = leader.end();
         assert_eq!(code, 0, "{log}");

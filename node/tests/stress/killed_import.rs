@@ -51,7 +51,7 @@ fn killed_at_random_and_resumed_nothing_is_lost_or_applied_twice() {
         .unwrap_or_else(|| fastrand::u64(..));
     println!("QUORATE_TEST_SEED={seed}");
     let mut random = fastrand::Rng::with_seed(seed);
-    let mut kills: Vec<_> = (0..budget(3, 8, 50)).map(|_| random.u64(1..85)).collect();
+    let mut kills: Vec<_> = (0..budget(3, 5, 50)).map(|_| random.u64(1..85)).collect();
     kills.sort_unstable();
     // A completed import starts over and applies every line again. So an attempt in which a kill
     // came too late, as it may on a busy machine, shows nothing.

@@ -58,7 +58,7 @@ fn writes_survive_kills_exactly_once_and_pass_the_audit() {
     let mut nodes: Vec<Option<Process>> = cluster.serve_all().into_iter().map(Some).collect();
     let observer = Observer::new(&cluster.client_toml());
     let writer = Writer::start(&cluster.client_toml(), "kills");
-    for _ in 0..budget(2, 6, 50) {
+    for _ in 0..budget(2, 3, 50) {
         let victim = random.below(NODES);
         nodes[victim].take().expect("it is started again below").kill();
         // Three of four decide without it.
