@@ -16,10 +16,6 @@ use quorate_sim::{
 /// Each bug must be found within this many seeds.
 const SEEDS_MAX: u64 = 500;
 
-/// The first seed tried for cluster bugs. Rare bugs appear in one run in a thousand, so the search
-/// starts shortly before such a seed.
-const CLUSTERS_FROM: u64 = 600;
-
 /// The maximum printed length of a violation, in characters.
 const MESSAGE_CHARS_MAX: usize = 110;
 
@@ -125,16 +121,16 @@ fn scenario_of(name: &str) -> Scenario {
     *found.expect("planted bugs name existing scenarios")
 }
 
-/// Returns the first seed to try for a bug.
+/// Returns the first seed to try for a bug. Rare bugs appear in one run in a thousand, so the
+/// search starts shortly before such a seed.
 fn first_of(bug: Bug, subject: Subject) -> u64 {
     match (bug, subject) {
-        // The rarest bugs start closer to a seed that shows them.
         (Bug::NeverWakes, _) => 900,
         (Bug::SnapshotNotRequested | Bug::PageAfterDecline | Bug::RouteNotConfirmed, _) => 100,
         (Bug::DamageIsTornTail, _) => 0,
         (_, Subject::Local | Subject::Locks | Subject::Events | Subject::Moves) => 0,
         (_, Subject::LocalDatabase | Subject::Databases | Subject::Forming) => 0,
-        (_, Subject::Cluster | Subject::Validators(_)) => CLUSTERS_FROM,
+        (_, Subject::Cluster | Subject::Validators(_)) => 600,
     }
 }
 
