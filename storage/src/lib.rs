@@ -22,6 +22,7 @@ mod disk;
 mod hash;
 mod log;
 mod record;
+mod replace;
 mod shell;
 
 #[doc(hidden)]
@@ -43,5 +44,7 @@ pub use log::{
     OnDurable, OnFlush, Opening, StallDetector,
 };
 pub use record::{Body, Entry, Group, Index, Record, Recovered, Seq, Tag};
+#[doc(hidden)]
+pub use replace::replace_file;
 #[doc(hidden)]
 pub use shell::shell_word;

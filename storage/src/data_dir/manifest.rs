@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 
 use super::error::{DataDirError, Hex, disk_error};
-use crate::disk::remove_if_exists;
+use crate::replace::replace_file;
 use crate::{Disk, OpenMode};
 
 pub(super) const MANIFEST: &str = "MANIFEST";
-const MANIFEST_TEMPORARY: &str = "MANIFEST.tmp";
 const FORMAT: u32 = 2;
 /// A directory keeps the first format until its first driver switch.
 const FORMAT_UNSWITCHED: u32 = 1;
@@ -191,15 +190,8 @@ pub(super) fn read_manifest(disk: &dyn Disk) -> Result<Option<Manifest>, DataDir
 
 /// Replaces the manifest: after a crash there is the old one or the new one.
 pub(super) fn write_manifest(disk: &dyn Disk, manifest: &Manifest) -> Result<(), DataDirError> {
-    let write = || {
-        remove_if_exists(disk, MANIFEST_TEMPORARY)?;
-        let file = disk.open(MANIFEST_TEMPORARY, OpenMode::CreateNew)?;
-        file.write_at(0, manifest.encode().as_bytes())?;
-        file.sync()?;
-        disk.rename(MANIFEST_TEMPORARY, MANIFEST)?;
-        disk.sync_dir("")
-    };
-    write().map_err(disk_error("write its MANIFEST"))
+    replace_file(disk, MANIFEST, manifest.encode().as_bytes())
+        .map_err(disk_error("write its MANIFEST"))
 }
 
 fn parse_hex(text: &str) -> Option<[u8; 16]> {
