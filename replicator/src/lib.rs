@@ -28,6 +28,8 @@
 
 #[doc(hidden)]
 pub mod denial_prefix;
+#[doc(hidden)]
+pub mod host_port;
 pub mod key_file;
 pub mod limits;
 #[doc(hidden)]

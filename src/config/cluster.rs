@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_replicator::host_port::{self, AddressError};
 use serde::{Deserialize, Serialize};
 
 /// `[cluster]`: lets the nodes of driver `raft` find each other, join and heal by themselves.
@@ -89,12 +90,9 @@ impl ClusterConfig {
 
     /// Returns the first invalid key and its problem.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
+        // Released versions accept an IPv6 address without brackets.
         let is_address = |address: &String| {
-            let (host, port) = address.rsplit_once(':').unwrap_or_default();
-            let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_[:]".contains(&byte);
-            (1..=253).contains(&host.len())
-                && host.bytes().all(is_plain)
-                && port.parse::<u16>().is_ok_and(|port| port > 0)
+            matches!(host_port::parse(address), Ok(_) | Err(AddressError::NoBrackets))
         };
         let set = [
             ("cluster.join", !self.join.is_empty()),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_driver_raft::forming::{Introduction, RequestedRole};
-use quorate_replicator::{NodeId, Transport, join_unordered};
+use quorate_replicator::{NodeId, Transport, host_port, join_unordered};
 use quorate_transport_network::{
     ClusterSecret, CredentialError, Identity, NetworkConfig, NetworkError, Secret, Validity,
 };
@@ -51,14 +51,13 @@ impl Settings {
             network.listen = listen;
         } else if network.listen == NetworkConfig::default().listen {
             let mut addresses = [&cluster.advertise].into_iter().chain(secret.founders());
-            if let Some((host, port)) = addresses.find_map(|address| address.rsplit_once(':')) {
+            if let Some((host, port)) = addresses.find_map(|it| host_port::split(it).ok()) {
                 let ip = if host.starts_with('[') {
                     Ipv6Addr::UNSPECIFIED.into()
                 } else {
                     network.listen.ip()
                 };
-                network.listen =
-                    SocketAddr::new(ip, port.parse().expect("the address was checked"));
+                network.listen = SocketAddr::new(ip, port);
             }
         }
         let role = match cluster.role {
@@ -126,7 +125,8 @@ pub(super) fn identity(
     hosts: &[String],
     address: Option<&String>,
 ) -> Result<Identity, CredentialError> {
-    let own = address.and_then(|it| it.rsplit_once(':')).map(|(it, _)| it.trim_matches(['[', ']']));
+    let own = address.and_then(|it| host_port::split(it).ok());
+    let own = own.map(|(it, _)| it.trim_matches(['[', ']']));
     let hosts = hosts.iter().map(String::as_str).chain(own).chain(["localhost", "127.0.0.1"]);
     let hosts: Vec<_> = hosts.collect::<BTreeSet<_>>().into_iter().collect();
     secret.identity(node, &hosts, Validity::days(VALIDITY_DAYS))

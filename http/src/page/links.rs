@@ -4,7 +4,7 @@
 //! is equally far from its transport port. That holds if all nodes use the same ports, and for
 //! `dev`. In the server of an application, it also assumes that all nodes use the same prefix.
 
-use quorate::{HttpConfig, HttpTls};
+use quorate::{HttpConfig, HttpTls, host_port};
 
 use crate::location::Location;
 use crate::observation::Observation;
@@ -40,8 +40,8 @@ impl<'a> Links<'a> {
     }
 
     pub(super) fn url(self, network_address: &str) -> Option<String> {
-        let (host, port) = network_address.rsplit_once(':')?;
-        let port = u16::try_from(i32::from(port.parse::<u16>().ok()?) + self.port_offset).ok()?;
+        let (host, port) = host_port::split(network_address).ok()?;
+        let port = u16::try_from(i32::from(port) + self.port_offset).ok()?;
         Some(format!("{}//{host}:{port}{}", self.scheme, self.path))
     }
 }

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
-use quorate::{IdError, NodeId, builtin};
+use quorate::{IdError, NodeId, builtin, host_port};
 
 /// A node and where others reach it, as `n1=HOST:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,28 +74,11 @@ impl FromStr for Address {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = |problem: &str| {
+        let (host, port) = host_port::parse(text).map_err(|problem| {
             format!(
                 "{text:?} is not a valid address: {problem}; write HOST:PORT, as in 10.0.0.1:7410"
             )
-        };
-        let (host, port) = text.rsplit_once(':').ok_or_else(|| wrong("it has no port"))?;
-        let port = port.parse().map_err(|_| wrong("its port is not a number from 1 to 65535"))?;
-        if port == 0 {
-            return Err(wrong("other nodes cannot connect to port 0"));
-        }
-        let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let is_host = match bracketed {
-            Some(ip) => ip.parse::<Ipv6Addr>().is_ok(),
-            None if host.contains(':') => return Err(wrong("an IPv6 address must be in brackets")),
-            None => {
-                let plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-                !host.is_empty() && host.len() <= 253 && host.bytes().all(plain)
-            }
-        };
-        if !is_host {
-            return Err(wrong("its host is neither a name nor an IP address"));
-        }
+        })?;
         Ok(Self { host: host.into(), port })
     }
 }

@@ -6,12 +6,11 @@ use std::time::SystemTime;
 
 use aws_lc_rs::hmac;
 use humantime_serde::re::humantime;
-use quorate_replicator::{ClusterId, NodeId};
+use quorate_replicator::{ClusterId, NodeId, host_port};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::authority::{Authority, Issued, Validity};
-use crate::config::has_port;
 use crate::{CredentialError, Identity, Secret, Subject, certificate, files};
 
 // The text of a secret is stored, so these labels must not change.
@@ -198,7 +197,8 @@ impl fmt::Debug for ClusterSecret {
 fn check_founders(founders: &[String]) -> Result<(), CredentialError> {
     let is_plain = |it: &str| it.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
     for (at, founder) in founders.iter().enumerate() {
-        if !has_port(founder) || !is_plain(founder) || founders[..at].contains(founder) {
+        let is_address = host_port::split(founder).is_ok() && is_plain(founder);
+        if !is_address || founders[..at].contains(founder) {
             let founder = certificate::printable(founder);
             return Err(invalid(format!("founder {founder:?} needs a HOST:PORT of its own")));
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use quorate_replicator::NodeId;
+use quorate_replicator::{NodeId, host_port};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -82,7 +82,7 @@ pub mod peer_table {
         let mut peers = BTreeMap::new();
         for (key, address) in table {
             let digits = key.strip_prefix('n').unwrap_or(&key);
-            if !has_port(&address) {
+            if host_port::split(&address).is_err() {
                 return Err(D::Error::custom(format!(
                     "{address:?} is not a valid address for node {digits}: write host:port, as in \
                      `{digits} = \"host:7410\"`"
@@ -99,12 +99,6 @@ pub mod peer_table {
         }
         Ok(peers)
     }
-}
-
-/// Returns whether `address` has the form `host:port`. The host is resolved only when dialled.
-pub(crate) fn has_port(address: &str) -> bool {
-    let parts = address.rsplit_once(':');
-    parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
 }
 
 #[cfg(test)]
