@@ -47,6 +47,25 @@ impl SessionError {
         }
     }
 
+    /// Returns the attempt of a write that may still be applied, if it can be resumed.
+    #[doc(hidden)]
+    pub fn unresolved(&self) -> Option<Attempt> {
+        let Self::Unknown { attempt, error } = self else { return None };
+        (*error != Some(ProposeError::SessionEnded)).then(|| Attempt::clone(attempt))
+    }
+
+    /// Returns whether the write may succeed after a pause. The caller must resume it if it is
+    /// [unresolved](Self::unresolved).
+    #[doc(hidden)]
+    pub fn is_transient(&self) -> bool {
+        match self {
+            Self::Unknown { error: None, .. } => true,
+            Self::Unknown { error: Some(ProposeError::SessionEnded), .. } => false,
+            Self::Unknown { error: Some(cause), .. } => cause.kind() == ErrorKind::Unavailable,
+            _ => self.kind() == ErrorKind::Unavailable,
+        }
+    }
+
     pub(super) fn timed_out(mut attempt: Attempt, health: Health) -> Self {
         attempt.health = (health != Health::Ready).then_some(health);
         Self::Unknown { attempt: Box::new(attempt), error: None }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::guard::Grant;
 use crate::keeper::{Keeper, Subject};
 use crate::protocol::{self, Acquired};
-use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable, unresolved};
+use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable};
 use crate::{LockError, LockOptions, waiting};
 
 /// The reply channel of an acquire.
@@ -125,7 +125,7 @@ impl Claim {
                     keeper.call(protocol::ACQUIRE_IN_LEASE, &body).await
                 }
             };
-            self.unresolved = result.as_ref().err().and_then(unresolved);
+            self.unresolved = result.as_ref().err().and_then(KvError::unresolved);
             return result;
         }
         let wait_ms = if waits { keeper.ttl_ms() } else { 0 };

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
 use crate::LockError;
-use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable, unresolved};
+use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable};
 
 /// The default timeout of a call that retries. It is longer than an election.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ impl<'a, B: Serialize + Sync> Request<'a, B> {
                 Err(error) => error,
             };
             let is_final = !is_retryable(&error) || Instant::now() >= deadline;
-            self.attempt = unresolved(&error).filter(|_| self.resumes);
+            self.attempt = error.unresolved().filter(|_| self.resumes);
             self.may_commit |= error.may_commit();
             if is_final {
                 return Err(LockError::of_last_request(error, self.may_commit));

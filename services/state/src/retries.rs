@@ -1,8 +1,8 @@
-//! Which requests are repeated, and the pauses between their attempts.
+//! The pauses between the attempts of a request.
 
 use std::time::Duration;
 
-use quorate_replicator::{Attempt, Backoff, Error, ErrorKind, ProposeError, SessionError};
+use quorate_replicator::{Backoff, Error, ErrorKind};
 use quorate_shard::kv::ReadOptions;
 use tokio::time::{Instant, sleep};
 
@@ -52,22 +52,5 @@ pub(crate) async fn retry_read<T, E: Into<Error>, F: Future<Output = Result<T, E
             }
             read => return read,
         }
-    }
-}
-
-/// Returns the attempt of a write that may still be applied, if it can be resumed.
-pub(crate) fn unresolved(error: &SessionError) -> Option<Attempt> {
-    let SessionError::Unknown { attempt, error } = error else { return None };
-    (*error != Some(ProposeError::SessionEnded)).then(|| Attempt::clone(attempt))
-}
-
-/// Returns whether another attempt of a write may succeed.
-pub(crate) fn is_transient(error: &SessionError) -> bool {
-    match error {
-        SessionError::Unknown { error: Some(cause), .. } => {
-            *cause != ProposeError::SessionEnded && cause.kind() == ErrorKind::Unavailable
-        }
-        SessionError::Unknown { error: None, .. } => true,
-        _ => error.kind() == ErrorKind::Unavailable,
     }
 }

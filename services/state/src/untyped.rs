@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
-use crate::retries::{self, DEFAULT_TIMEOUT, Retries, retry_read};
+use crate::retries::{DEFAULT_TIMEOUT, Retries, retry_read};
 
 /// How long a node holds one request for a change.
 const WAIT: Duration = Duration::from_secs(30);
@@ -50,7 +50,7 @@ impl Untyped {
     }
 
     pub async fn resume(&self, error: Error) -> Result<Vec<u8>, Error> {
-        match error.downcast_ref().and_then(unresolved) {
+        match error.downcast_ref().and_then(KvError::unresolved) {
             Some(attempt) if self.kv.idempotency_key().is_none() => {
                 reply_of(self.write(wire::COMMAND, &(), Some(attempt)).await)
             }
@@ -121,8 +121,9 @@ impl Untyped {
                 Ok(answered) => return Ok(answered.answer),
                 Err(error) => error,
             };
-            attempt = unresolved(&error).filter(|_| !is_keyed);
-            let can_go_on = is_transient(&error) && (has_body || attempt.is_some());
+            attempt = error.unresolved().filter(|_| !is_keyed);
+            let may_pass = error.is_transient() || not_active(&error).is_some();
+            let can_go_on = may_pass && (has_body || attempt.is_some());
             match if can_go_on { retries.pause().await } else { None } {
                 Some(left) => within = left,
                 None if error.may_commit() => return Err(error),
@@ -146,22 +147,6 @@ fn reply_of(written: Result<Option<ByteBuf>, KvError>) -> Result<Vec<u8>, Error>
             )),
             None => Err(error.into()),
         },
-    }
-}
-
-/// Returns the attempt of a write that may still be applied, if it can be resumed.
-fn unresolved(error: &KvError) -> Option<Attempt> {
-    let KvError::Session(error) = error else { return None };
-    retries::unresolved(error)
-}
-
-/// Returns whether another attempt of a write may succeed.
-fn is_transient(error: &KvError) -> bool {
-    match error {
-        KvError::Session(unknown @ SessionError::Unknown { .. }) => retries::is_transient(unknown),
-        // Retries above a rate limit would fill the log with refusals.
-        _ if error.denial().is_some() => false,
-        _ => error.kind() == ErrorKind::Unavailable || not_active(error).is_some(),
     }
 }
 

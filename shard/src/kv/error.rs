@@ -1,6 +1,8 @@
 //! The error of a write, and the kinds of failed writes and reads.
 
-use quorate_replicator::{ErrorKind, Position, ProposeError, Rejection, SessionError, into_error};
+use quorate_replicator::{
+    Attempt, ErrorKind, Position, ProposeError, Rejection, SessionError, into_error,
+};
 
 use super::reads::KvReadError;
 use crate::Refusal;
@@ -59,6 +61,24 @@ impl KvError {
             Self::CompareFailed { .. } | Self::Refused(_) => false,
             Self::Session(error) => error.may_commit(),
             Self::ReplyForgotten { .. } | Self::Answer { .. } => true,
+        }
+    }
+
+    /// See [`SessionError::unresolved`].
+    #[doc(hidden)]
+    pub fn unresolved(&self) -> Option<Attempt> {
+        let Self::Session(error) = self else { return None };
+        error.unresolved()
+    }
+
+    /// See [`SessionError::is_transient`]. A rate limit does not count: rapid retries would fill
+    /// the log with refusals, and starve the caller's other writes.
+    #[doc(hidden)]
+    pub fn is_transient(&self) -> bool {
+        match self {
+            _ if self.denial().is_some() => false,
+            Self::Session(error) => error.is_transient(),
+            _ => self.kind() == ErrorKind::Unavailable,
         }
     }
 

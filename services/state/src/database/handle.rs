@@ -15,7 +15,7 @@ use quorate_shard::state::wire::{decode, reply_lost, reply_too_large};
 use super::contract::Database;
 use super::queries::Queries;
 use super::wire::request;
-use crate::retries::{DEFAULT_TIMEOUT, Retries, is_transient, retry_read, unresolved};
+use crate::retries::{DEFAULT_TIMEOUT, Retries, retry_read};
 use crate::state::decode_answer;
 
 /// How the handles of a node or a client reach the databases.
@@ -88,7 +88,7 @@ impl<D: Database> Handle<D> {
     ///
     /// Dropping the future leaves the outcome unknown.
     pub async fn resume(&self, error: Error) -> Result<D::Reply, Error> {
-        match error.downcast_ref::<SessionError>().and_then(unresolved) {
+        match error.downcast_ref().and_then(SessionError::unresolved) {
             Some(attempt) => self.submit(attempt).await,
             None => Err(error),
         }
@@ -98,7 +98,7 @@ impl<D: Database> Handle<D> {
         let (mut retries, mut within) = (Retries::new(self.options.within), self.options.within);
         let commit = loop {
             match self.link()?.session.resume(attempt.clone(), within).await {
-                Err(error) if is_transient(&error) => {
+                Err(error) if error.is_transient() => {
                     within = retries.pause().await.ok_or(error)?
                 }
                 answered => break answered?,
