@@ -1,15 +1,23 @@
 //! Decodes MessagePack from a disk or a peer.
 //!
+//! It accepts the same bytes as the decoder of `rmp-serde`, which compiles its whole parser again
+//! for each type.
+//!
 //! Each call limits the nesting to `depth_max`, because deeper data could overflow the stack.
 
-use rmp_serde::decode::{Error, ReadRefReader};
+mod deserializer;
+#[cfg(test)]
+mod equivalence;
+mod reader;
+
+use rmp_serde::decode::Error;
 use serde::Deserialize;
 
-type Decoder<'a> = rmp_serde::Deserializer<ReadRefReader<'a, [u8]>>;
+use reader::Reader;
 
 /// Decodes the first value of `bytes`, and ignores what follows it.
 pub fn decode_first<'a, T: Deserialize<'a>>(bytes: &'a [u8], depth_max: usize) -> Result<T, Error> {
-    T::deserialize(&mut decoder(bytes, depth_max))
+    T::deserialize(&mut Reader::new(bytes, depth_max))
 }
 
 /// Decodes one value. Returns `None` if bytes follow it.
@@ -18,18 +26,9 @@ pub fn decode_all<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     depth_max: usize,
 ) -> Result<Option<T>, Error> {
-    let mut decoder = decoder(bytes, depth_max);
-    let value = T::deserialize(&mut decoder)?;
-    // The decoder does not expose its position, but reading a marker fails only at the end.
-    let is_at_end = matches!(<()>::deserialize(&mut decoder), Err(Error::InvalidMarkerRead(_)));
-    Ok(is_at_end.then_some(value))
-}
-
-#[inline]
-fn decoder(bytes: &[u8], depth_max: usize) -> Decoder<'_> {
-    let mut decoder = Decoder::from_read_ref(bytes);
-    decoder.set_max_depth(depth_max);
-    decoder
+    let mut reader = Reader::new(bytes, depth_max);
+    let value = T::deserialize(&mut reader)?;
+    Ok(reader.is_at_end().then_some(value))
 }
 
 #[cfg(test)]
