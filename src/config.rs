@@ -271,14 +271,17 @@ impl Config {
         section: &str,
         name: &str,
     ) -> Result<T, ConfigError> {
-        if let Some(table) = self.typed_table(section, name) {
-            return T::deserialize(table).map_err(|error| {
-                settings::problem(section, name, format!("is invalid: {}", error.message()))
-            });
-        }
-        let Some(table) = self.plugged_table(section, name) else { return Ok(T::default()) };
-        let location = table.location();
-        T::deserialize(table).map_err(|error| self.problem_at(location.span(), error.message()))
+        let (Some(mut table), location) = self.erased_table(section, name) else {
+            return Ok(T::default());
+        };
+        erased_serde::deserialize(&mut *table).map_err(|error| {
+            // Further lines name the key of the error.
+            let problem = error.to_string().trim().replace('\n', " ");
+            match location {
+                Some(location) => self.problem_at(location.span(), problem),
+                None => settings::problem(section, name, format!("is invalid: {problem}")),
+            }
+        })
     }
 
     /// Returns the name and span of each table `[section.NAME]`.

@@ -222,11 +222,43 @@ impl Setting {
             }
             _ => Value::String(value.clone()),
         };
-        let mut changed =
-            Config::deserialize(all).map_err(|error| refuse(error.message().to_string()))?;
+        // Reading `all` directly would compile a second decoder for every section.
+        let mut changed: Config = toml::from_str(&assignments(&all).join("\n"))
+            .map_err(|error| refuse(error.message().to_string()))?;
         changed.source = config.source;
         changed.origins = config.origins;
         changed.origins.insert(key, origin);
         Ok(changed)
     }
+}
+
+/// Writes each entry of `table` as `KEY = VALUE` in TOML.
+fn assignments(table: &toml::Table) -> Vec<String> {
+    table.iter().map(|(key, value)| format!("{} = {}", quoted(key), literal(value))).collect()
+}
+
+fn literal(value: &Value) -> String {
+    match value {
+        Value::String(text) => quoted(text),
+        Value::Integer(number) => number.to_string(),
+        Value::Float(number) => format!("{number:?}").to_lowercase(),
+        Value::Boolean(flag) => flag.to_string(),
+        Value::Datetime(time) => time.to_string(),
+        Value::Array(values) => {
+            format!("[{}]", Vec::from_iter(values.iter().map(literal)).join(","))
+        }
+        Value::Table(table) => format!("{{{}}}", assignments(table).join(",")),
+    }
+}
+
+fn quoted(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for letter in text.chars() {
+        if letter.is_ascii_control() || matches!(letter, '"' | '\\') {
+            quoted += &format!("\\u{:04x}", u32::from(letter));
+        } else {
+            quoted.push(letter);
+        }
+    }
+    quoted + "\""
 }

@@ -126,6 +126,14 @@ fn environment_overrides_the_file_and_keeps_types() {
 }
 
 #[test]
+fn a_text_in_the_environment_stays_as_it_is() {
+    for text in ["a\"b\\c", "x\"\nid = 9 #", "\t\u{1b}\u{7f}\r", "é\u{202e}😀 \\u0041 '''"] {
+        let variables = [("QUORATE_NODE_DATA_DIR", text), ("QUORATE_NODE_ID", "7")];
+        assert_eq!(environment(&variables).unwrap().node.data_dir.to_str(), Some(text));
+    }
+}
+
+#[test]
 fn a_list_in_the_environment_is_written_as_in_the_file() {
     let config = environment(&[("QUORATE_NODE_FOUNDERS", "[1, 2]")]).unwrap();
     assert_eq!(config.node.founders, [1, 2]);
