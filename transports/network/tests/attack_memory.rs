@@ -3,9 +3,11 @@
 //! The attackers keep almost no state. The tests measure the memory of the whole process, so they
 //! run one at a time.
 
+#[path = "network/cluster/mod.rs"]
 mod cluster;
 
 #[allow(dead_code, reason = "shared with `attacks.rs`, which needs the rest")]
+#[path = "network/attacks"]
 mod attacks {
     pub(crate) use crate::cluster::receiver::TIMEOUT;
 

@@ -2,6 +2,7 @@
 //!
 //! `QUORATE_TEST_BUDGET=long` makes it 1,000 reconnects and 24,000,000 messages.
 
+#[path = "network/cluster/mod.rs"]
 mod cluster;
 
 use std::sync::Arc;

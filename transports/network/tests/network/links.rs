@@ -8,8 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use quorate_replicator::{Bytes, Channel, NodeId, Transport};
 use quorate_transport_quic::{
-    ClientLink, ClientName, Clients, Lane, LaneReceiver, LaneSender, Limits, QuicClient,
-    QuicTransport,
+    ClientLink, ClientName, Clients, Lane, LaneReceiver, LaneSender, Limits,
 };
 use tokio::sync::mpsc;
 use tokio::task::yield_now;
@@ -17,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::cluster::clients::take;
 use crate::cluster::receiver::{Receiver, TIMEOUT, connected, explained, until};
-use crate::cluster::{Cluster, Relay};
+use crate::cluster::{Cluster, Relay, TestedClient, TestedTransport};
 
 const N1: NodeId = NodeId::new(1);
 const N2: NodeId = NodeId::new(2);
@@ -45,8 +44,8 @@ fn large() -> Bytes {
 
 /// Two nodes, of which the first has dialled the second through `relay`.
 struct Pair {
-    first: Arc<QuicTransport>,
-    second: Arc<QuicTransport>,
+    first: Arc<TestedTransport>,
+    second: Arc<TestedTransport>,
     received: Arc<Receiver>,
     relay: Relay,
     _dead_end: Relay,
@@ -113,8 +112,8 @@ impl Clients for Lanes {
 
 /// A client that has dialled a node through `relay`.
 struct Served {
-    node: Arc<QuicTransport>,
-    client: QuicClient,
+    node: Arc<TestedTransport>,
+    client: TestedClient,
     link: ClientLink,
     relay: Relay,
     lanes: mpsc::Receiver<Lane>,

@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::cluster::receiver::{Receiver, refused, until};
 use crate::cluster::{Cluster, limits};
 
-#[tokio::test]
+test_on_protocols!(stranger_is_disconnected_with_the_reason, threads = 1, tcp);
 async fn stranger_is_disconnected_with_the_reason() {
     let mut limits = limits();
     limits.handshake_timeout = Duration::from_millis(1500);
@@ -31,7 +31,7 @@ async fn stranger_is_disconnected_with_the_reason() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(health_check_of_a_proxy_is_no_refusal, threads = 1, tcp);
 async fn health_check_of_a_proxy_is_no_refusal() {
     let node = Cluster::new(limits()).node(1, 1);
     let _receiver = Receiver::at(&node);
@@ -43,7 +43,7 @@ async fn health_check_of_a_proxy_is_no_refusal() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(client_explains_a_closed_port_and_a_web_server, threads = 1, tcp);
 async fn client_explains_a_closed_port_and_a_web_server() {
     let client = Cluster::new(limits()).client("ops");
     let server = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -10,22 +10,16 @@
 //!
 //! The client cases and the case of crossed hellos have no numbers.
 
-mod cluster;
+pub(crate) use crate::cluster::receiver::TIMEOUT;
 
-mod attacks {
-    pub(crate) use crate::cluster::receiver::TIMEOUT;
-
-    pub(crate) mod attacker;
-    mod bulk;
-    mod clients;
-    mod credentials;
-    mod datagrams;
-    mod frames;
-    mod greeting;
-    pub(crate) mod honest;
-    #[allow(dead_code, reason = "shared with `attack_memory.rs`, which needs the rest")]
-    pub(crate) mod initial;
-    pub(crate) mod wire;
-}
-
-type Tested = quorate_transport_quic::Quic;
+pub(crate) mod attacker;
+mod bulk;
+mod clients;
+mod credentials;
+mod datagrams;
+mod frames;
+mod greeting;
+pub(crate) mod honest;
+#[allow(dead_code, reason = "shared with `attack_memory.rs`, which needs the rest")]
+pub(crate) mod initial;
+pub(crate) mod wire;

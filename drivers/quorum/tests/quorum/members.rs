@@ -1,17 +1,9 @@
 //! Validators join, leave and rotate their keys while batches are decided.
 
-mod attacks;
-mod harness;
-mod log_time;
-mod lost_disks;
-mod proposals;
-mod signed;
-
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use harness::{Harness, Validators as _, genesis, key, next_key};
 use quorate_certificate::{
     BodyKind, ChainId, ChangeProposal, FaultModel, Header, NewKey, Scheme, ValidatorChange,
     body_hash,
@@ -22,7 +14,9 @@ use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup, evidence_in};
 use quorate_replicator::{AdminError, GroupId, NodeId, Role};
 use quorate_storage::{Body, Recovered};
 
-fn chain(harness: &Harness) -> ChainId {
+use crate::harness::{Harness, Validators as _, genesis, key, next_key};
+
+pub(crate) fn chain(harness: &Harness) -> ChainId {
     harness.observer.genesis.chain(0)
 }
 

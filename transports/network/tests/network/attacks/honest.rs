@@ -9,15 +9,15 @@ use async_trait::async_trait;
 use quorate_replicator::{
     BulkOffer, BulkSink, Bytes, Channel, Inbound, NodeId, PeerState, Transport,
 };
-use quorate_transport_quic::{Limits, QuicTransport};
+use quorate_transport_quic::Limits;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::TIMEOUT;
 use super::attacker::{Claim, Credentials, Line, Signer, dial, tls_client};
 use super::wire::Hello;
-use crate::cluster::Cluster;
 use crate::cluster::receiver::{Receiver, state, until};
+use crate::cluster::{Cluster, TestedTransport};
 
 /// The node under attack. It has the highest id, so its dials never have priority.
 pub(crate) const HONEST: u64 = 9;
@@ -33,7 +33,7 @@ pub(crate) const STRANGER: u64 = 77;
 
 pub(crate) struct Honest {
     pub(crate) cluster: Cluster,
-    pub(crate) node: Arc<QuicTransport>,
+    pub(crate) node: Arc<TestedTransport>,
     pub(crate) taken: Arc<Taken>,
     incarnations: AtomicU64,
     /// The configured address of the members. It never answers, so all connections are incoming.

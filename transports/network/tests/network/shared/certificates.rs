@@ -171,7 +171,7 @@ fn keys_are_never_shown() {
     assert!(!shown.contains("PRIVATE KEY"), "{shown}");
 }
 
-#[tokio::test]
+test_on_protocols!(a_node_needs_its_own_certificate);
 async fn a_node_needs_its_own_certificate() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
@@ -199,7 +199,7 @@ async fn a_node_needs_its_own_certificate() {
     assert!(error.to_string().contains("a node needs a node certificate"), "{error}");
 }
 
-#[tokio::test]
+test_on_protocols!(a_foreign_authority_is_explained_at_both_ends);
 async fn a_foreign_authority_is_explained_at_both_ends() {
     let cluster = Cluster::new(limits());
     let foreign = Authority::create("foreign", Validity::days(1)).unwrap();
@@ -225,7 +225,7 @@ async fn a_foreign_authority_is_explained_at_both_ends() {
     two.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(listed_intermediate_is_trusted_but_neither_its_root_nor_its_sibling);
 async fn listed_intermediate_is_trusted_but_neither_its_root_nor_its_sibling() {
     let params = |name: &str| {
         let mut params = rcgen::CertificateParams::default();
@@ -272,7 +272,7 @@ async fn listed_intermediate_is_trusted_but_neither_its_root_nor_its_sibling() {
     }
 }
 
-#[tokio::test]
+test_on_protocols!(certificates_are_renewed_without_a_restart);
 async fn certificates_are_renewed_without_a_restart() {
     let cluster = Cluster::new(limits());
     let nodes = cluster.nodes(2);
@@ -319,7 +319,7 @@ async fn certificates_are_renewed_without_a_restart() {
     }
 }
 
-#[tokio::test]
+test_on_protocols!(a_connection_ends_when_the_certificate_it_began_with_expires);
 async fn a_connection_ends_when_the_certificate_it_began_with_expires() {
     let cluster = Cluster::new(limits());
     let subject = Subject::node(cluster.id, NodeId::new(1));
@@ -345,7 +345,7 @@ async fn a_connection_ends_when_the_certificate_it_began_with_expires() {
     two.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(removing_an_authority_ends_the_connections_of_its_peers_and_clients);
 async fn removing_an_authority_ends_the_connections_of_its_peers_and_clients() {
     let cluster = Cluster::new(limits());
     let nodes = cluster.nodes(2);

@@ -16,7 +16,7 @@ use crate::cluster::clients::{Echo, joined, take};
 use crate::cluster::receiver::{Receiver, connected, refused, until};
 use crate::cluster::{Cluster, TestedClient, TestedTransport, limits, told};
 
-#[tokio::test]
+test_on_protocols!(many_messages_of_all_sizes_go_both_ways_in_order_over_several_lanes);
 async fn many_messages_of_all_sizes_go_both_ways_in_order_over_several_lanes() {
     let mut cluster = Cluster::new(limits());
     // Building the messages blocks the only thread, for seconds on a busy machine.
@@ -72,7 +72,7 @@ async fn many_messages_of_all_sizes_go_both_ways_in_order_over_several_lanes() {
     assert_eq!(node.status().tasks, 0, "tasks are left");
 }
 
-#[tokio::test]
+test_on_protocols!(a_message_that_is_too_large_is_refused_before_anything_is_sent);
 async fn a_message_that_is_too_large_is_refused_before_anything_is_sent() {
     let cluster = Cluster::new(limits());
     let node = cluster.node(1, 1);
@@ -120,7 +120,7 @@ fn narrow() -> Limits {
     limits
 }
 
-#[tokio::test]
+test_on_protocols!(a_lane_that_the_node_does_not_read_stops_its_sender_and_no_other_lane);
 async fn a_lane_that_the_node_does_not_read_stops_its_sender_and_no_other_lane() {
     let cluster = Cluster::new(narrow());
     let node = cluster.node(1, 1);
@@ -160,7 +160,7 @@ async fn a_lane_that_the_node_does_not_read_stops_its_sender_and_no_other_lane()
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(a_client_that_does_not_read_stops_the_lane_and_no_other);
 async fn a_client_that_does_not_read_stops_the_lane_and_no_other() {
     let cluster = Cluster::new(narrow());
     let node = cluster.node(1, 1);
@@ -192,7 +192,7 @@ async fn a_client_that_does_not_read_stops_the_lane_and_no_other() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(cancelled_send_is_completed_by_the_next);
 async fn cancelled_send_is_completed_by_the_next() {
     let cluster = Cluster::new(narrow());
     let node = cluster.node(1, 1);
@@ -233,7 +233,7 @@ async fn cancelled_send_is_completed_by_the_next() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(a_lane_that_the_node_leaves_ends_and_the_others_go_on);
 async fn a_lane_that_the_node_leaves_ends_and_the_others_go_on() {
     let cluster = Cluster::new(limits());
     let node = cluster.node(1, 1);
@@ -261,7 +261,7 @@ async fn turned_away(client: &TestedClient, node: &TestedTransport) -> String {
     error.to_string()
 }
 
-#[tokio::test]
+test_on_protocols!(a_node_that_serves_no_clients_says_so);
 async fn a_node_that_serves_no_clients_says_so() {
     let cluster = Cluster::new(limits());
     let node = cluster.node(1, 1);
@@ -279,7 +279,7 @@ async fn a_node_that_serves_no_clients_says_so() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(a_client_needs_a_clients_certificate);
 async fn a_client_needs_a_clients_certificate() {
     let cluster = Cluster::new(limits());
     let error = TestedClient::new(cluster.identity(1), limits()).unwrap_err();
@@ -293,7 +293,7 @@ async fn a_client_needs_a_clients_certificate() {
     assert!(error.to_string().contains("limits.client_lanes_max"), "{error}");
 }
 
-#[tokio::test]
+test_on_protocols!(client_of_another_authority_or_cluster_is_refused_with_reason);
 async fn client_of_another_authority_or_cluster_is_refused_with_reason() {
     let cluster = Cluster::new(limits());
     let node = cluster.node(1, 1);
@@ -341,7 +341,7 @@ async fn refused_at_last(client: &TestedClient, node: &TestedTransport) -> Strin
     }
 }
 
-#[tokio::test]
+test_on_protocols!(a_connection_ends_when_the_clients_certificate_expires);
 async fn a_connection_ends_when_the_clients_certificate_expires() {
     let cluster = Cluster::new(limits());
     let node = cluster.node(1, 1);
@@ -371,7 +371,7 @@ async fn a_connection_ends_when_the_clients_certificate_expires() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(a_connection_ends_when_the_nodes_certificate_expires);
 async fn a_connection_ends_when_the_nodes_certificate_expires() {
     let cluster = Cluster::new(limits());
     let now = SystemTime::now();
@@ -394,7 +394,7 @@ async fn a_connection_ends_when_the_nodes_certificate_expires() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(clients_above_the_limit_are_refused);
 async fn clients_above_the_limit_are_refused() {
     let mut limits = limits();
     limits.clients_max = 2;
@@ -422,7 +422,7 @@ async fn clients_above_the_limit_are_refused() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(a_client_that_has_all_connections_gives_one_up_for_another_client);
 async fn a_client_that_has_all_connections_gives_one_up_for_another_client() {
     let mut limits = limits();
     limits.clients_max = 3;
@@ -445,7 +445,7 @@ async fn a_client_that_has_all_connections_gives_one_up_for_another_client() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(lanes_above_the_limit_are_refused_until_one_is_dropped);
 async fn lanes_above_the_limit_are_refused_until_one_is_dropped() {
     let mut limits = limits();
     limits.client_lanes_max = 2;
@@ -478,7 +478,7 @@ async fn lanes_above_the_limit_are_refused_until_one_is_dropped() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(clients_that_flood_disturb_no_peer);
 async fn clients_that_flood_disturb_no_peer() {
     let cluster = Cluster::new(narrow());
     let nodes = cluster.nodes(2);
@@ -527,7 +527,7 @@ async fn clients_that_flood_disturb_no_peer() {
     }
 }
 
-#[tokio::test]
+test_on_protocols!(a_node_that_closes_tells_its_clients);
 async fn a_node_that_closes_tells_its_clients() {
     let cluster = Cluster::new(limits());
     let node = cluster.node(1, 1);
@@ -556,7 +556,7 @@ async fn a_node_that_closes_tells_its_clients() {
     client.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(a_node_that_is_gone_is_noticed_at_both_ends);
 async fn a_node_that_is_gone_is_noticed_at_both_ends() {
     let cluster = Cluster::new(limits());
     let node = cluster.node(1, 1);
@@ -584,7 +584,7 @@ async fn a_node_that_is_gone_is_noticed_at_both_ends() {
     node.close().await;
 }
 
-#[tokio::test]
+test_on_protocols!(dropping_all_handles_closes_the_connection);
 async fn dropping_all_handles_closes_the_connection() {
     let cluster = Cluster::new(limits());
     let node = cluster.node(1, 1);

@@ -28,7 +28,7 @@ async fn close(nodes: &[Arc<TestedTransport>]) {
     }
 }
 
-#[tokio::test]
+test_on_protocols!(removed_peer_disconnects_and_added_peer_connects);
 async fn removed_peer_disconnects_and_added_peer_connects() {
     let cluster = Cluster::new(limits());
     let nodes = cluster.nodes(3);
@@ -58,7 +58,7 @@ async fn removed_peer_disconnects_and_added_peer_connects() {
     close(&nodes).await;
 }
 
-#[tokio::test]
+test_on_protocols!(restarted_node_replaces_its_previous_incarnation);
 async fn restarted_node_replaces_its_previous_incarnation() {
     let cluster = Cluster::new(limits());
     let nodes = cluster.nodes(2);
@@ -79,7 +79,7 @@ async fn restarted_node_replaces_its_previous_incarnation() {
     close(&[Arc::clone(&nodes[0]), again]).await;
 }
 
-#[tokio::test]
+test_on_protocols!(crashed_node_resets_old_connections_after_restart);
 async fn crashed_node_resets_old_connections_after_restart() {
     let mut limits = limits();
     // Rule out detection by the idle timeout.
@@ -108,7 +108,7 @@ async fn crashed_node_resets_old_connections_after_restart() {
     close(&[one, again]).await;
 }
 
-#[tokio::test]
+test_on_protocols!(a_node_that_runs_twice_is_noticed);
 async fn a_node_that_runs_twice_is_noticed() {
     let cluster = Cluster::new(limits());
     let one = cluster.node(1, 1);
@@ -154,7 +154,7 @@ impl Inbound for Holding {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+test_on_protocols!(a_new_connection_delivers_after_the_old_one_has_ended, threads = 4, quic, tcp);
 async fn a_new_connection_delivers_after_the_old_one_has_ended() {
     let cluster = Cluster::new(limits());
     let (two, incarnations) = (cluster.node(2, 1), [cluster.node(1, 1), cluster.node(1, 2)]);
@@ -187,7 +187,7 @@ async fn a_new_connection_delivers_after_the_old_one_has_ended() {
     close(&incarnations).await;
 }
 
-#[tokio::test]
+test_on_protocols!(the_wrong_node_at_an_address_is_named);
 async fn the_wrong_node_at_an_address_is_named() {
     let cluster = Cluster::new(limits());
     let (one, three) = (cluster.node(1, 1), cluster.node(3, 1));
@@ -201,7 +201,7 @@ async fn the_wrong_node_at_an_address_is_named() {
     close(&[one, three]).await;
 }
 
-#[tokio::test]
+test_on_protocols!(unanswered_dial_does_not_delay_the_dial_of_the_peer);
 async fn unanswered_dial_does_not_delay_the_dial_of_the_peer() {
     let cluster = Cluster::new(limits());
     // The lower id, whose dials have priority, cannot reach the other node. A dial that began while
@@ -227,7 +227,7 @@ fn members(addresses: [&str; 2]) -> [Member; 2] {
     })
 }
 
-#[tokio::test]
+test_on_protocols!(nodes_meet_if_either_the_configuration_or_the_members_list_has_their_address);
 async fn nodes_meet_if_either_the_configuration_or_the_members_list_has_their_address() {
     let cluster = Cluster::new(limits());
     let nowhere = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
@@ -249,7 +249,7 @@ async fn nodes_meet_if_either_the_configuration_or_the_members_list_has_their_ad
     }
 }
 
-#[tokio::test]
+test_on_protocols!(readded_member_without_address_uses_configured_address);
 async fn readded_member_without_address_uses_configured_address() {
     let node = Cluster::new(limits()).node(1, 1);
     node.add_peer(TWO, "b.example:7410");
@@ -275,7 +275,7 @@ fn offer(bytes: u64) -> BulkOffer {
     BulkOffer { id: BulkId(9), bytes, head: Bytes::new() }
 }
 
-#[tokio::test]
+test_on_protocols!(transfer_is_rate_limited_and_listed_in_status);
 async fn transfer_is_rate_limited_and_listed_in_status() {
     let mut limits = limits();
     limits.bulk_bytes_per_second = 4 << 20;
@@ -309,7 +309,7 @@ async fn transfer_is_rate_limited_and_listed_in_status() {
     close(&nodes).await;
 }
 
-#[tokio::test]
+test_on_protocols!(a_transfer_to_a_peer_that_is_gone_ends_with_the_reason);
 async fn a_transfer_to_a_peer_that_is_gone_ends_with_the_reason() {
     let mut limits = limits();
     limits.bulk_give_up_after = Duration::from_millis(300);

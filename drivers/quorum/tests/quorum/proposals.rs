@@ -12,8 +12,8 @@ use quorate_driver_api::{DecodedBatch, Message};
 use quorate_driver_quorum::simulation::{self, Ballot};
 use quorate_storage::Body;
 
-use crate::chain;
 use crate::harness::{Harness, Validators as _, key};
+use crate::members::chain;
 
 /// The proposer of round 0 at height 1.
 const BYZANTINE: u64 = 1;

@@ -50,7 +50,7 @@ fn key_id(pem: &str) -> String {
     CertificateInfo::from_der(&der).unwrap().key_id
 }
 
-#[tokio::test]
+test_on_protocols!(only_holders_of_the_secret_exchange_introductions);
 async fn only_holders_of_the_secret_exchange_introductions() {
     let (cluster, foreign) = (Cluster::new(limits()), Cluster::new(limits()));
     let own = secret(&cluster, &[&cluster.authority]);
@@ -87,7 +87,7 @@ fn the_secret_cannot_make_clients() {
     }
 }
 
-#[tokio::test]
+test_on_protocols!(old_and_new_keys_work_together_until_the_old_ones_are_revoked);
 async fn old_and_new_keys_work_together_until_the_old_ones_are_revoked() {
     let cluster = Cluster::new(limits());
     let next = Authority::create("next", Validity::days(1)).unwrap();
