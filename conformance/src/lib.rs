@@ -14,7 +14,7 @@
 //!
 //! The crate also provides shared test helpers:
 //!
-//! - [`linearizable()`](linearizable::linearizable) checks a history of key-value calls.
+//! - [`linearizable`] checks a history of key-value calls.
 //! - [`FakeReplicator`](fake::FakeReplicator) returns scripted responses to the code under test.
 //! - [`until`] and [`until_async`] wait for a condition.
 //! - [`each_source`] visits a crate's source files, for tests that restrict the names they use.

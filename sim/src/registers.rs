@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_conformance::linearizable::{KvCall, KvOperation, linearizable};
+use quorate_conformance::linearizable::{KvCall, KvOperation};
 use quorate_replicator::{Decision, Frame, FrameId, Rejection, Reply, ShardKey};
 use quorate_shard::kv::{self, Condition, Op};
 
 use crate::node::Node;
-use crate::violation::{Checked, violation};
+use crate::violation::Checked;
 
 /// The number of registers.
 pub(crate) const KEYS: u32 = 16;
@@ -76,11 +76,23 @@ impl Registers {
         let writes = self.writes.into_iter();
         let writes = writes.filter(|(id, call)| call.answered.is_some() || happened(*id));
         let calls: Vec<_> = writes.map(|(_, call)| call).chain(self.reads).collect();
-        match linearizable(&calls) {
-            Ok(()) => Ok(calls.len() as u64),
-            Err(error) => violation(error.to_string()),
-        }
+        check_calls(&calls)
     }
+}
+
+#[cfg(feature = "cli")]
+fn check_calls(calls: &[KvCall]) -> Checked<u64> {
+    match quorate_conformance::linearizable::linearizable(calls) {
+        Ok(()) => Ok(calls.len() as u64),
+        Err(error) => crate::violation::violation(error.to_string()),
+    }
+}
+
+/// The registers test quorate's own keys. An application's type is checked against its model, so
+/// its tests need not build the checker.
+#[cfg(not(feature = "cli"))]
+fn check_calls(_: &[KvCall]) -> Checked<u64> {
+    Ok(0)
 }
 
 /// Returns the frame that performs `what` on a register.
