@@ -7,7 +7,7 @@ use std::path::Path;
 ///
 /// # Panics
 ///
-/// Panics if the sources cannot be read, or if there are ten or fewer files.
+/// Panics if the sources cannot be read, or if there are none.
 pub fn each_source(manifest_dir: &str, mut check: impl FnMut(&str, &str)) {
     let src = Path::new(manifest_dir).join("src");
     let mut folders = vec![src.clone()];
@@ -25,5 +25,5 @@ pub fn each_source(manifest_dir: &str, mut check: impl FnMut(&str, &str)) {
             }
         }
     }
-    assert!(found > 10, "expected more than 10 source files, found {found} in {}", src.display());
+    assert!(found > 0, "found no source file in {}", src.display());
 }

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use cargo_metadata::{DependencyKind, MetadataCommand};
+use quorate_conformance::each_source;
 
 /// Returns the workspace crates that `name` may depend on outside of tests. Add new crates here.
 fn allowed(name: &str) -> Option<Vec<&'static str>> {
@@ -181,7 +182,7 @@ fn the_smallest_build_has_at_most_50_crates_of_others_and_no_c() {
     // blake3's build script links `cc` even where its feature `pure` makes it compile nothing.
     let building: Vec<_> = tree(&[&local[..], &["-e", "normal,build", "-i", "cc"]].concat())
         .into_iter()
-        .filter(|line| !line.starts_with("cc ") && !line.contains("(*)"))
+        .filter(|line| !line.starts_with("cc "))
         .collect();
     let direct: Vec<_> = building.iter().filter(|line| !line.starts_with("quorate")).collect();
     assert!(
@@ -199,7 +200,7 @@ fn the_smallest_build_has_at_most_50_crates_of_others_and_no_c() {
 fn tree(arguments: &[&str]) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .args(["tree", "--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")])
-        .args(["--prefix", "none", "--no-dedupe", "--offline"])
+        .args(["--prefix", "none", "--offline"])
         .args(arguments)
         .output()
         .expect("cargo tree");
@@ -213,8 +214,38 @@ fn tree(arguments: &[&str]) -> BTreeSet<String> {
         .expect("cargo writes UTF-8")
         .lines()
         .filter(|line| !line.trim().is_empty())
-        .map(String::from)
+        .map(|line| line.trim_end_matches(" (*)").to_owned())
         .collect()
+}
+
+#[test]
+fn examples_and_tests_share_their_build_of_the_libraries() {
+    let features = ["-e", "normal,dev", "--format", "{p} {f}"];
+    let of_tests = tree(&[&features[..], &["--workspace"]].concat());
+    let built_again: Vec<_> = tree(&features).difference(&of_tests).cloned().collect();
+    assert!(built_again.is_empty(), "the root's dev-dependencies lack features: {built_again:#?}");
+}
+
+/// A library without unit tests or doctests turns them off, because even none cost a build.
+#[test]
+fn library_that_turns_its_tests_off_has_none() {
+    let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");
+    for package in &metadata.packages {
+        let Some(library) = package.targets.iter().find(|it| it.is_lib()) else { continue };
+        let name = &package.name;
+        each_source(package.manifest_path.parent().unwrap().as_str(), |file, source| {
+            let has_test = source.contains("#[test]") || source.contains("#[tokio::test");
+            assert!(library.test || !has_test, "remove `test = false` from {name} for {file}");
+            let mut blocks = source.split("```").skip(1).step_by(2);
+            let is_rust =
+                |block: &str| !["text", "toml", "sh\n"].iter().any(|it| block.starts_with(it));
+            let has_doctest = blocks.any(is_rust) || source.contains("cfg(doctest)");
+            assert!(
+                library.doctest || !has_doctest,
+                "remove `doctest = false` from {name} for {file}"
+            );
+        });
+    }
 }
 
 #[test]
