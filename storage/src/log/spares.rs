@@ -170,14 +170,17 @@ impl Spares {
                 list.full = list.ready.len() < self.wanted;
                 drop(list);
                 // Remove the unfinished file, so that other users of the disk can make progress.
-                if let Some(Preparing { name, file, .. }) = preparing.take() {
-                    drop(file);
-                    self.remove(&name)?;
-                }
+                self.remove_unfinished(&mut preparing)?;
                 Ok(false)
             }
             Err((what, error)) => Err(self.fault(what, &error)),
         }
+    }
+
+    fn remove_unfinished(&self, slot: &mut Option<Preparing>) -> Result<(), LogError> {
+        let Some(Preparing { name, file, .. }) = slot.take() else { return Ok(()) };
+        drop(file);
+        self.remove(&name)
     }
 
     fn fault(&self, what: &str, error: &io::Error) -> LogError {
@@ -252,6 +255,11 @@ impl Spares {
     /// Removes the surplus that the log has not needed since the last call, or all of it if the
     /// disk has filled up.
     pub(super) fn remove_unused(&self) -> Result<(), LogError> {
+        if !self.wants_more() {
+            // A freed segment may have taken the place of the spare that was being filled.
+            let mut preparing = self.preparing.lock().unwrap_or_else(PoisonError::into_inner);
+            self.remove_unfinished(&mut preparing)?;
+        }
         let has_room = self.has_room_for_surplus();
         let unused: Vec<_> = {
             let mut list = self.list();
@@ -321,6 +329,22 @@ mod tests {
         let before = log.spares.list().next;
         fill_and_trim(&mut log, 10);
         assert_eq!(log.spares.list().next - before, 10, "ten are renamed, and none is created");
+    }
+
+    #[test]
+    fn unfinished_spare_is_removed_once_a_freed_segment_takes_its_place() {
+        let disk = SimDisk::new(1);
+        let mut log = open(&disk);
+        while log.maintain().unwrap() {}
+        let files = || {
+            log.spares.remove_unused().unwrap();
+            disk.list(LOG_DIR).unwrap().len()
+        };
+        let taken = log.spares.take().unwrap();
+        assert!(log.spares.prepare().unwrap(), "one slice does not fill a spare");
+        assert_eq!(files(), 4);
+        log.spares.recycle(taken).unwrap();
+        assert_eq!(files(), 3);
     }
 
     #[test]
