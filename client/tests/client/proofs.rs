@@ -12,7 +12,7 @@ use quorate_certificate::{
 };
 use quorate_client::{Client, ClientConfig};
 use quorate_conformance::fake::{FakeReplicator, Script};
-use quorate_conformance::replicator::{Cluster, MachineMaker, ReplicatorFactory, replicator};
+use quorate_conformance::replicator::{Cluster, replicator};
 use quorate_conformance::until;
 use quorate_driver_quorum::QuorumDriver;
 use quorate_replicator::{
@@ -26,7 +26,7 @@ use crate::client_cluster::ClientCluster;
 use crate::cluster::Maker;
 use crate::quorum_cluster::{QuorumCluster, new_driver, quorum_config, validators};
 use crate::served::Served;
-use crate::suite::budgeted;
+use crate::suite::{Factory, budgeted};
 
 /// Long enough for a busy machine.
 const WITHIN: Duration = Duration::from_secs(60);
@@ -56,31 +56,19 @@ fn trusting(genesis: &Genesis) -> (ClientConfig, TempDir) {
     (config, directory)
 }
 
-#[derive(Debug)]
-struct Factory(usize);
-
-#[async_trait]
-impl ReplicatorFactory for Factory {
-    fn nodes(&self) -> usize {
-        self.0
-    }
-
-    async fn open(&self, nodes: usize, machine: MachineMaker) -> Box<dyn Cluster> {
-        let served =
-            Served::open(found, nodes, Durability::Disk, Box::new(move || machine())).await;
-        let (config, genesis) = trusting(&validating(nodes).0);
-        let client_cluster = ClientCluster::open(served, config).await;
-        // The clients have read the file.
-        drop(genesis);
-        Box::new(client_cluster)
-    }
+fn factory(nodes: usize) -> Factory {
+    Factory::new(nodes, async |nodes, machine| {
+        let served = Served::open(found, nodes, Durability::Disk, machine).await;
+        let (config, _genesis_directory) = trusting(&validating(nodes).0);
+        ClientCluster::open(served, config).await
+    })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clients_that_verify_keep_the_contract() {
-    budgeted(Factory(1)).await;
+    budgeted(factory(1)).await;
     if quorate_conformance::budget(false, false, true) {
-        replicator(Factory(NODES)).await;
+        replicator(factory(NODES)).await;
     }
 }
 

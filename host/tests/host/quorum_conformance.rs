@@ -1,35 +1,22 @@
 //! The replicator conformance suite for 1 to 7 validators over the memory transport.
 
-use async_trait::async_trait;
 use quorate_certificate::FaultModel;
-use quorate_conformance::replicator::{Cluster, MachineMaker, ReplicatorFactory};
 use quorate_replicator::Durability;
 
 use crate::quorum_cluster::QuorumCluster;
-use crate::suite::{budgeted, core_cases};
+use crate::suite::{Factory, budgeted, core_cases};
 
-#[derive(Debug)]
-struct Factory(usize, FaultModel, Durability);
-
-#[async_trait]
-impl ReplicatorFactory for Factory {
-    fn nodes(&self) -> usize {
-        self.0
-    }
-
-    async fn open(&self, nodes: usize, machine: MachineMaker) -> Box<dyn Cluster> {
-        let cluster = QuorumCluster::new(nodes as u64, self.1, self.2, Box::new(move || machine()))
-            .open()
-            .await;
-        Box::new(cluster)
-    }
+fn factory(nodes: usize, model: FaultModel, durability: Durability) -> Factory {
+    Factory::new(nodes, move |nodes, machine| {
+        QuorumCluster::new(nodes as u64, model, durability, machine).open()
+    })
 }
 
 macro_rules! conformance_tests {
     ($($name:ident: $nodes:literal, $model:ident, $durability:ident, $suite:ident;)*) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $name() {
-            $suite(Factory($nodes, FaultModel::$model, Durability::$durability)).await;
+            $suite(factory($nodes, FaultModel::$model, Durability::$durability)).await;
         }
     )*};
 }

@@ -1,33 +1,22 @@
 //! The replicator conformance suite for 1 to 7 Raft nodes over the memory transport.
 
-use async_trait::async_trait;
-use quorate_conformance::replicator::{Cluster, MachineMaker, ReplicatorFactory, replicator};
+use quorate_conformance::replicator::replicator;
 use quorate_replicator::Durability;
 
 use crate::raft_cluster::RaftCluster;
-use crate::suite::budgeted;
+use crate::suite::{Factory, budgeted};
 
-#[derive(Debug)]
-struct Factory(usize, Durability);
-
-#[async_trait]
-impl ReplicatorFactory for Factory {
-    fn nodes(&self) -> usize {
-        self.0
-    }
-
-    async fn open(&self, nodes: usize, machine: MachineMaker) -> Box<dyn Cluster> {
-        let cluster =
-            RaftCluster::new(nodes as u64, self.1, Box::new(move || machine())).open().await;
-        Box::new(cluster)
-    }
+fn factory(nodes: usize, durability: Durability) -> Factory {
+    Factory::new(nodes, move |nodes, machine| {
+        RaftCluster::new(nodes as u64, durability, machine).open()
+    })
 }
 
 macro_rules! conformance_tests {
     ($($name:ident: $nodes:literal, $durability:ident, $suite:ident;)*) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
         async fn $name() {
-            $suite(Factory($nodes, Durability::$durability)).await;
+            $suite(factory($nodes, Durability::$durability)).await;
         }
     )*};
 }

@@ -3,59 +3,55 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-use quorate_conformance::replicator::{Cluster, MachineMaker, ReplicatorFactory};
+use quorate_conformance::replicator::Cluster;
 use quorate_conformance::until;
-use quorate_driver_raft::RaftDriver;
 use quorate_replicator::{
-    Consistency, Decision, Frame, GroupId, MemberChange, MemberRole, NodeId, Replicator, SessionId,
-    Status,
+    Consistency, Decision, Durability, Frame, GroupId, MemberChange, MemberRole, NodeId,
+    Replicator, SessionId, Status,
 };
 
+use crate::cluster::Maker;
 use crate::counter::{Counter, frame, shard};
-use crate::over_quic::OverQuic;
-use crate::raft_cluster::raft_config;
-use crate::suite::budgeted;
+use crate::over_quic::over_quic;
+use crate::raft_cluster::RaftCluster;
+use crate::suite::{Factory, budgeted};
 
-#[derive(Debug)]
-struct Factory(usize);
-
-#[async_trait]
-impl ReplicatorFactory for Factory {
-    fn nodes(&self) -> usize {
-        self.0
-    }
-
-    async fn open(&self, nodes: usize, machine: MachineMaker) -> Box<dyn Cluster> {
-        Box::new(open(nodes, machine).await)
-    }
+fn factory(nodes: usize) -> Factory {
+    Factory::new(nodes, async |nodes, machine| open(nodes as u64, machine).await.0)
 }
 
-async fn open(nodes: usize, machine: MachineMaker) -> OverQuic<RaftDriver> {
-    OverQuic::open((RaftDriver, raft_config()), nodes, machine).await
+/// Opens the founders, and also returns the address of the next node.
+async fn open(nodes: u64, machine: Maker) -> (RaftCluster, String) {
+    let mut cluster = RaftCluster::new(nodes, Durability::Disk, machine);
+    let (network, next_address) = over_quic(nodes);
+    cluster.network = Some(network);
+    (cluster.open().await, next_address)
+}
+
+fn counter() -> Maker {
+    Box::new(|| Box::<Counter>::default())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_nodes_over_quic() {
-    budgeted(Factory(3)).await;
+    budgeted(factory(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_over_quic() {
-    budgeted(Factory(2)).await;
+    budgeted(factory(2)).await;
 }
 
 /// A node that is in no peer's configuration joins by its address, and is then removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_by_its_address() {
-    let machine: MachineMaker = Arc::new(|| Box::<Counter>::default());
-    let cluster = open(3, machine).await;
+    let (cluster, address) = open(3, counter()).await;
     let (session, within) = (SessionId::new([1; 16]), Duration::from_secs(60));
     let one = cluster.nodes().remove(0);
     let opened = one.propose(Frame::open_session(session, shard()), within).await;
     assert!(matches!(opened, Ok(Decision::Accept(_))), "{opened:?}");
-    let (four, address) = cluster.join(3).await;
     let node = NodeId::new(4);
+    let four = cluster.start(node).await.unwrap();
     let change = MemberChange::Add { node, address, role: MemberRole::Voter };
     one.change_members(change, within).await.unwrap();
     let decided = four.propose(frame(session, 1, 0, vec![1]), within).await;
@@ -63,7 +59,7 @@ async fn a_node_joins_by_its_address() {
     one.change_members(MemberChange::Remove { node }, within).await.unwrap();
     until("three members", within, || one.status(), |it| it.groups[0].members.len() == 3).await;
     four.close().await.unwrap();
-    cluster.close().await;
+    Cluster::close(&cluster).await;
 }
 
 /// Waits until `node` reports that it was removed.
@@ -76,8 +72,7 @@ async fn until_removed(node: &Arc<dyn Replicator>) {
 /// A removed node learns of its removal and gets its answers before it is disconnected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_node_is_notified_and_answered() {
-    let machine: MachineMaker = Arc::new(|| Box::<Counter>::default());
-    let cluster = open(4, machine).await;
+    let (cluster, _) = open(4, counter()).await;
     let (session, within) = (SessionId::new([1; 16]), Duration::from_secs(60));
     let nodes = cluster.nodes();
     let opened = nodes[0].propose(Frame::open_session(session, shard()), within).await;
@@ -93,14 +88,13 @@ async fn removed_node_is_notified_and_answered() {
     }
     let decided = nodes[0].propose(frame(session, 1, 0, vec![1]), within).await;
     assert!(matches!(decided, Ok(Decision::Accept(_))), "{decided:?}");
-    cluster.close().await;
+    Cluster::close(&cluster).await;
 }
 
 /// A removed leader first confirms that the others can continue without it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_can_shut_down_after_removing_itself() {
-    let machine: MachineMaker = Arc::new(|| Box::<Counter>::default());
-    let cluster = open(3, machine).await;
+    let (cluster, _) = open(3, counter()).await;
     let (session, within) = (SessionId::new([1; 16]), Duration::from_secs(60));
     let nodes = cluster.nodes();
     let opened = nodes[0].propose(Frame::open_session(session, shard()), within).await;
@@ -111,21 +105,20 @@ async fn leader_can_shut_down_after_removing_itself() {
     nodes[0].close().await.unwrap();
     let decided = nodes[1].propose(frame(session, 1, 0, vec![1]), within).await;
     assert!(matches!(decided, Ok(Decision::Accept(_))), "{decided:?}");
-    cluster.close().await;
+    Cluster::close(&cluster).await;
 }
 
 /// A new node joins and becomes leader while a member is down. The member then learns of the new
 /// node from its other peers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_follows_a_leader_that_joined_while_it_was_down() {
-    let machine: MachineMaker = Arc::new(|| Box::<Counter>::default());
-    let cluster = open(3, machine).await;
+    let (cluster, address) = open(3, counter()).await;
     let within = Duration::from_secs(60);
     let nodes = cluster.nodes();
     nodes[2].read_barrier(&shard(), Consistency::Linearizable, within).await.unwrap();
     nodes[2].close().await.unwrap();
-    let (four, address) = cluster.join(3).await;
     let node = NodeId::new(4);
+    let four = cluster.start(node).await.unwrap();
     let change = MemberChange::Add { node, address, role: MemberRole::Voter };
     nodes[0].change_members(change, within).await.unwrap();
     nodes[0].transfer(GroupId::new(0), node, within).await.unwrap();
@@ -134,5 +127,5 @@ async fn node_follows_a_leader_that_joined_while_it_was_down() {
     back.read_barrier(&shard(), Consistency::Linearizable, within).await.unwrap();
     assert_eq!(back.status().groups[0].leader, Some(node), "the leader is unchanged");
     four.close().await.unwrap();
-    cluster.close().await;
+    Cluster::close(&cluster).await;
 }

@@ -1,4 +1,4 @@
-//! A cluster in one process, over the memory transport.
+//! A cluster in one process, with real threads and files, which `quorate::testing` does not have.
 
 #![allow(dead_code, reason = "each test uses what it needs")]
 
@@ -12,7 +12,8 @@ use quorate_conformance::replicator::Cluster;
 use quorate_engine::engine::EngineDriver;
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    Driver, Durability, Env, MonotonicClock, NodeId, OpenError, Replicator, StateMachine, Transport,
+    ClusterId, Driver, Durability, Env, MonotonicClock, NodeId, OpenError, Replicator,
+    StateMachine, Transport,
 };
 use quorate_storage::Disk;
 use quorate_transport_memory::MemoryHub;
@@ -20,6 +21,11 @@ use tempfile::TempDir;
 
 /// Makes the state machine of a node.
 pub(crate) type Maker = Box<dyn Fn() -> Box<dyn StateMachine> + Send + Sync>;
+
+/// Opens the transport of a node, if it has one.
+pub(crate) type Connect = Box<dyn Fn(NodeId) -> Option<Arc<dyn Transport>> + Send + Sync>;
+
+pub(crate) const CLUSTER: ClusterId = ClusterId::new([7; 16]);
 
 /// Returns a configuration with the smallest log, since every new node fills its log with zeros.
 pub(crate) fn host_config() -> HostConfig {
@@ -34,6 +40,8 @@ pub(crate) fn host_config() -> HostConfig {
 /// Nodes 1 to n, each with a directory of its own.
 pub(crate) struct Nodes<D: EngineDriver> {
     pub(crate) hub: MemoryHub,
+    /// Another network than `hub`.
+    pub(crate) network: Option<Connect>,
     pub(crate) config: HostConfig,
     pub(crate) driver: D,
     pub(crate) driver_config: D::Config,
@@ -68,9 +76,10 @@ where
         let hub = MemoryHub::new(1);
         hub.expect(founders.iter().copied());
         let mut config = host_config();
-        config.cluster = Some(quorate_replicator::ClusterId::new([7; 16]));
+        config.cluster = Some(CLUSTER);
         Self {
             hub,
+            network: None,
             config,
             driver,
             driver_config,
@@ -102,9 +111,12 @@ where
         let mut env = Env::new(node, self.path(node), clock, node.number());
         env.members.clone_from(&self.founders);
         env.durability = self.durability;
-        let transport: Arc<dyn Transport> = self.hub.connect(node);
-        self.transports.lock().unwrap().insert(node, Arc::downgrade(&transport));
-        env.transport = Some(transport);
+        env.transport = match &self.network {
+            Some(connect) => connect(node),
+            None => Some(self.hub.connect(node)),
+        };
+        let transport = env.transport.as_ref().map(|it| (node, Arc::downgrade(it)));
+        self.transports.lock().unwrap().extend(transport);
         let mut config = self.config.clone();
         config.disk = self.disks.lock().unwrap().get(&node).cloned();
         let hosted = Hosted::new(self.driver.clone(), config);
@@ -200,13 +212,14 @@ where
             return false;
         }
         let node = NodeId::new(node as u64 + 1);
-        self.stop(node).await;
+        self.node(node).close().await.unwrap();
+        self.forget(node);
         self.start(node).await.unwrap();
         true
     }
 
     async fn stall(&self, _: usize, stalled: bool) -> bool {
-        if self.nodes().len() == 1 {
+        if self.nodes().len() == 1 || self.network.is_some() {
             return false;
         }
         self.cut_all(stalled);
@@ -214,6 +227,8 @@ where
     }
 
     async fn close(&self) {
-        self.close().await;
+        for node in self.nodes() {
+            node.close().await.unwrap();
+        }
     }
 }
