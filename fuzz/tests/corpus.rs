@@ -1,10 +1,11 @@
-//! Replays the seeds and the saved corpus of every target.
+//! Replays the seeds and the saved corpus of every target, or with the quick budget a sample.
 //!
 //! This is a single test, because memory use is measured process-wide.
 
 use std::fs;
 use std::path::Path;
 
+use quorate_conformance::budget;
 use quorate_fuzz::TARGETS;
 
 #[test]
@@ -19,7 +20,7 @@ fn seeds_and_corpus_satisfy_all_invariants() {
             println!("{target:?}, seed {number}");
             target.judge(seed);
             // At each offset, try a truncation and a bit flip.
-            for at in 0..seed.len().min(2_000) {
+            for at in (0..seed.len().min(2_000)).step_by(budget(11, 1, 1)) {
                 target.judge(&seed[..at]);
                 let mut changed = seed.clone();
                 changed[at] ^= 1 << (at % 8);
@@ -28,7 +29,7 @@ fn seeds_and_corpus_satisfy_all_invariants() {
         }
         let directory = corpus.join(target.name);
         // A new target has no corpus directory yet.
-        for file in fs::read_dir(&directory).into_iter().flatten() {
+        for file in fs::read_dir(&directory).into_iter().flatten().step_by(budget(4, 1, 1)) {
             let path = file.unwrap().path();
             println!("{}", path.display());
             target.judge(&fs::read(&path).unwrap());

@@ -44,7 +44,12 @@ impl Scale {
             Self { values: 262_144, kills: 20, window, checkpoint_bytes: 64 * mib }
         } else {
             let window = Duration::from_millis(500);
-            Self { values: 1024, kills: 3, window, checkpoint_bytes: mib }
+            Self {
+                values: 1024,
+                kills: quorate_conformance::budget(1, 3, 3),
+                window,
+                checkpoint_bytes: mib,
+            }
         }
     }
 }

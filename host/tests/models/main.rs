@@ -36,7 +36,7 @@ mod sync {
 
     /// Runs a test under many deterministic schedules.
     pub(crate) fn explore(test: impl Fn() + Send + Sync + 'static) {
-        let schedules = quorate_conformance::budget(SCHEDULES, SCHEDULES, SCHEDULES * 100);
+        let schedules = quorate_conformance::budget(SCHEDULES / 6, SCHEDULES, SCHEDULES * 100);
         let test = std::sync::Arc::new(test);
         let again = std::sync::Arc::clone(&test);
         let config = shuttle::Config::new();

@@ -64,7 +64,7 @@ pub(crate) async fn budgeted(factory: Factory) {
 
 /// Runs the cases that depend most on the number of nodes.
 pub(crate) async fn core_cases(factory: Factory) {
-    if budget(factory.nodes() <= 3, true, true) {
+    if budget(factory.nodes() == 1, true, true) {
         concurrent_proposers_share_one_order(&factory).await;
     }
     retried_frame_is_applied_once(&factory).await;

@@ -18,6 +18,9 @@ use super::{Ended, TestDir};
 /// Longer than anything takes on a machine that is busy with other tests.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
+/// The pause between two checks of a condition, which leaves the CPU to the nodes.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Children inherit the signals that `nohup` or a shell's background job ignores. Once this process
 /// has a handler for them, children start with the default action instead.
 fn stop_inheriting_ignored_signals() {
@@ -169,7 +172,7 @@ pub(crate) fn wait_until(condition: impl Fn() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !condition() {
         assert!(Instant::now() < deadline, "the condition never held");
-        std::thread::sleep(Duration::from_millis(10));
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

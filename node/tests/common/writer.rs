@@ -10,7 +10,7 @@ use quorate::kv::{Entry, PutOptions, ReadOptions, Scan};
 use quorate::{Client, ClientConfig, Health, NodeId, ShardKey, Status};
 use tokio::runtime::Runtime;
 
-use super::process::PATIENCE;
+use super::process::{PATIENCE, POLL_INTERVAL};
 
 /// How long to wait for a node's status. A killed node never answers.
 const ASK_WITHIN: Duration = Duration::from_secs(1);
@@ -23,6 +23,14 @@ pub(crate) async fn connect(config: &Path) -> Client {
     let mut config = ClientConfig::from_file(config).unwrap();
     config.connect_within = PATIENCE;
     Client::connect(config).await.unwrap()
+}
+
+/// Limits the rate of one of `clients` clients under the quick budget. Without a limit, they keep
+/// all cores busy for as long as the test waits for something else.
+pub(crate) async fn throttle(clients: u32) {
+    if quorate_conformance::budget(true, false, false) {
+        tokio::time::sleep(clients * Duration::from_millis(20)).await;
+    }
 }
 
 /// A client that reads status and data.
@@ -55,6 +63,7 @@ impl Observer {
                 Some(found) => return found,
                 None => assert!(Instant::now() < until, "not {what}: {statuses:?}"),
             }
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -232,6 +241,7 @@ async fn write(
         if stop.load(Ordering::Relaxed) {
             break;
         }
+        throttle(1).await;
         let key = key(number);
         let options = PutOptions::default().within(PATIENCE);
         let put = client.kv().put(&shard, key.as_bytes(), key.as_bytes(), options).await;

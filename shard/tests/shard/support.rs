@@ -23,9 +23,9 @@ pub(crate) fn shard(text: &str) -> ShardKey {
     ShardKey::parse(text).expect("tests use good names")
 }
 
-/// Returns a config with `usual` cases, or twenty times as many with `QUORATE_TEST_BUDGET=long`.
+/// Returns a config with `usual` cases for the budget `full`.
 pub(crate) fn cases(usual: u32) -> ProptestConfig {
-    ProptestConfig::with_cases(budget(usual, usual, usual * 20))
+    ProptestConfig::with_cases(budget(usual.div_ceil(4), usual, usual * 20))
 }
 
 /// A checkpoint store: the pairs of all checkpoints so far, merged.

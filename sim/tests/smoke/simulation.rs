@@ -267,7 +267,7 @@ impl Replicated for Leases {
 
 #[test]
 fn type_with_maps_distant_deadlines_and_random_numbers_passes_under_each_driver() {
-    for driver in DRIVERS {
+    for driver in DRIVERS.into_iter().take(quorate_conformance::budget(1, 3, 3)) {
         let mut missing = vec!["commands", "deadlines", "faults", "checkpoints"];
         if driver != Driver::Local {
             missing.extend(["snapshots", "membership changes", "reads"]);

@@ -251,7 +251,9 @@ async fn story(driver: &str, size: u64, seed: u64) -> Vec<String> {
 
 #[test]
 fn same_seed_repeats_a_run_and_another_does_not() {
-    for &(driver, size) in CLUSTERS {
+    for &(driver, size) in
+        CLUSTERS.iter().take(quorate_conformance::budget(1, usize::MAX, usize::MAX))
+    {
         let first = story(driver, size, 1);
         assert_eq!(story(driver, size, 1), first, "{driver}");
         assert_ne!(story(driver, size, 2), first, "{driver}");

@@ -38,9 +38,9 @@ pub(crate) const FOLLOW: u16 = 237;
 pub(crate) const ARCHIVE_QUEUE: u16 = 238;
 pub(crate) const GROUPS: u16 = 239;
 
-/// Returns a config with `usual` cases, or twenty times as many with `QUORATE_TEST_BUDGET=long`.
+/// Returns a config with `usual` cases for the budget `full`.
 pub(crate) fn cases(usual: u32) -> ProptestConfig {
-    ProptestConfig::with_cases(budget(usual, usual, usual * 20))
+    ProptestConfig::with_cases(budget(usual.div_ceil(4), usual, usual * 20))
 }
 
 /// Number, revision and data.

@@ -31,9 +31,9 @@ pub(crate) fn builder() -> ShardsBuilder {
     Shards::builder().extension(LockExtension)
 }
 
-/// Returns a config with `usual` cases, or twenty times as many with `QUORATE_TEST_BUDGET=long`.
+/// Returns a config with `usual` cases for the budget `full`.
 pub(crate) fn cases(usual: u32) -> ProptestConfig {
-    ProptestConfig::with_cases(budget(usual, usual, usual * 20))
+    ProptestConfig::with_cases(budget(usual.div_ceil(4), usual, usual * 20))
 }
 
 /// A batch recorded for replay.
