@@ -11,7 +11,6 @@ quorate() {
 
 cargo() {
     case "$*" in
-        "run -- "*) shift 2; quorate "$@" ;;
         # `.ci/run` runs the example.
         "run --example replicate" | "test "* | "install "*) ;;
         *) return 2 ;;
