@@ -118,8 +118,9 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         "quorate-example-sqlite" => allowed.push("quorate-node"),
         "quorate-released" => {
             allowed.extend(LEAVES);
-            allowed.extend(["quorate", "quorate-engine", "quorate-host"]);
-            allowed.extend(["quorate-conformance", "quorate-transport-memory"]);
+            allowed.extend(["quorate", "quorate-certificate", "quorate-driver-api"]);
+            allowed.extend(["quorate-engine", "quorate-host"]);
+            allowed.extend(["quorate-conformance", "quorate-node", "quorate-transport-memory"]);
         }
         _ => return None,
     }
