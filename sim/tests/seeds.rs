@@ -30,6 +30,13 @@ fn run_raft(seed: u64) -> ClusterReport {
     })
 }
 
+/// Without the checks, the searches would miss an overflow that changes no reply.
+#[test]
+#[should_panic = "overflow"]
+fn simulator_is_built_with_overflow_checks() {
+    std::hint::black_box(std::hint::black_box(u8::MAX) + 1);
+}
+
 #[test]
 fn no_seed_shows_a_violation_in_a_cluster() {
     let mut total = ClusterReport::default();

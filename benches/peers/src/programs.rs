@@ -70,7 +70,7 @@ pub(crate) fn first_line(command: &mut Command) -> Result<String> {
 
 fn build_quorate() -> Result<PathBuf> {
     let output = Command::new(env!("CARGO"))
-        .args(["build", "--release", "--bin", "quorate", "--manifest-path"])
+        .args(["build", "--profile=dist", "--bin", "quorate", "--manifest-path"])
         .arg(Path::new(ROOT).join("Cargo.toml"))
         .arg("--message-format=json-render-diagnostics")
         .stderr(Stdio::inherit())
