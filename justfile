@@ -3,6 +3,10 @@
 default:
     @just --list
 
+# Check the crates that changed since `commit`, in a few minutes.
+check commit="":
+    .ci/check {{commit}}
+
 # Run all checks of CI. Changes no file.
 verify:
     .ci/run
