@@ -14,7 +14,7 @@ use quorate_replicator::{
 use super::factory::ReplicatorFactory;
 use super::fixture::{Fixture, WAIT};
 use super::journal::{count, long_reply, reply};
-use crate::eventually::within;
+use crate::eventually::{TIMEOUT, within};
 
 /// The timeout for calls that are expected to time out.
 const SHORT: Duration = Duration::from_millis(50);
@@ -90,8 +90,8 @@ pub async fn concurrent_proposers_share_one_order<F: ReplicatorFactory>(factory:
             let mut positions = Vec::new();
             for frame in frames {
                 let id = frame.id;
-                match node.propose(frame, WAIT).await {
-                    Ok(Decision::Accept(commit)) => positions.push((commit.position, id)),
+                match tokio::time::timeout(TIMEOUT, node.propose(frame, WAIT)).await {
+                    Ok(Ok(Decision::Accept(commit))) => positions.push((commit.position, id)),
                     other => return Err(format!("frame {id} got {other:?}")),
                 }
             }
@@ -100,7 +100,7 @@ pub async fn concurrent_proposers_share_one_order<F: ReplicatorFactory>(factory:
     }
     let mut answered = Vec::new();
     let clause = fixture.clause("concurrent proposals are answered");
-    while let Some(positions) = within(&clause, proposers.join_next()).await {
+    while let Some(positions) = proposers.join_next().await {
         match positions.expect("a proposer does not panic") {
             Ok(positions) => {
                 assert!(

@@ -9,7 +9,7 @@ use quorate_replicator::{Frame, ProposeError, Session, SessionError};
 use super::factory::ReplicatorFactory;
 use super::fixture::{Fixture, WAIT};
 use super::journal::count;
-use crate::eventually::within;
+use crate::eventually::{TIMEOUT, within};
 
 /// A session numbers its frames so that each applies once, and settles answered frames so that it
 /// never fills up.
@@ -25,9 +25,10 @@ pub async fn session_numbers_frames_and_settles_replies<F: ReplicatorFactory>(fa
             let mut counts = Vec::new();
             for i in 0..each {
                 let payload = format!("{task} {i}");
-                match session.propose(&shard, payload, WAIT).await {
-                    Ok(commit) => counts.push(count(&commit)),
-                    Err(error) => return Err(error.to_string()),
+                match tokio::time::timeout(TIMEOUT, session.propose(&shard, payload, WAIT)).await {
+                    Ok(Ok(commit)) => counts.push(count(&commit)),
+                    Ok(Err(error)) => return Err(error.to_string()),
+                    Err(_) => return Err(format!("no answer within {TIMEOUT:?}")),
                 }
             }
             Ok(counts)
@@ -35,7 +36,7 @@ pub async fn session_numbers_frames_and_settles_replies<F: ReplicatorFactory>(fa
     }
     let mut counts = Vec::new();
     let clause = fixture.clause("a session settles answered frames, and so never fills up");
-    while let Some(ended) = within(&clause, tasks.join_next()).await {
+    while let Some(ended) = tasks.join_next().await {
         match ended.expect("a proposer does not panic") {
             Ok(some) => counts.extend(some),
             Err(error) => panic!("{clause}: {error}"),
