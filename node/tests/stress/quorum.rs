@@ -710,6 +710,10 @@ fn one_node_with_data_grows_to_four_validators() {
             (group.role == Role::Validator && group.reason.is_none()).then_some(())
         });
     }
+    // The founder must have a batch of the last epoch, which its audit below expects.
+    let put = ["kv", "put", "acme/other", "key", "value", "--within", "60s"];
+    let put = Ended::of(cluster.command_of(&cluster.client_of(&[1]), &put));
+    assert_eq!(put.code, 0, "{}", put.err);
     // The founder is no longer needed.
     nodes.remove(0).kill();
     let others = cluster.client_of(&[2, 3, 4]);
