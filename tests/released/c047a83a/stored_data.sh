@@ -133,7 +133,8 @@ check() {
         eventually is_revoked lost2
     fi
     "$prefix$program" backup verify backups
-    "$prefix$program" restore backups --data-dir restored
+    "$prefix$program" init-cluster --driver local --nodes n1=127.0.0.1:9601 --out restored
+    "$prefix$program" restore backups --config restored/n1/node.toml
 
     # The cluster accepts writes, and continues its series of backups.
     [ "$program" = shop ] || drain
@@ -142,8 +143,10 @@ check() {
     "$prefix$program" backup verify backups
     crash
 
-    [ "$program" = shop ] || serve 1 --data-dir restored
-    "describe_$program" "$prefix$program" --data-dir restored | diff described.txt -
+    serve 1 --config restored/n1/node.toml
+    local client=("$prefix$program" --connect restored/client/client.toml --within 60s)
+    eventually "${client[@]}" status
+    "describe_$program" "${client[@]}" | diff described.txt -
     [ "$program" = shop ] || drain
     crash
 }
