@@ -25,14 +25,6 @@ pub(crate) async fn connect(config: &Path) -> Client {
     Client::connect(config).await.unwrap()
 }
 
-/// Limits the rate of one of `clients` clients under the quick budget. Without a limit, they keep
-/// all cores busy for as long as the test waits for something else.
-pub(crate) async fn throttle(clients: u32) {
-    if quorate_conformance::budget(true, false, false) {
-        tokio::time::sleep(clients * Duration::from_millis(20)).await;
-    }
-}
-
 /// A client that reads status and data.
 pub(crate) struct Observer {
     runtime: Runtime,
@@ -241,7 +233,6 @@ async fn write(
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        throttle(1).await;
         let key = key(number);
         let options = PutOptions::default().within(PATIENCE);
         let put = client.kv().put(&shard, key.as_bytes(), key.as_bytes(), options).await;

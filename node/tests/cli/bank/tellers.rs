@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use super::{Bank, Command};
 use crate::common::process::{Cluster, PATIENCE, wait_until};
-use crate::common::writer::{connect, runtime, throttle};
+use crate::common::writer::{connect, runtime};
 
 const TELLERS: usize = 8;
 
@@ -40,10 +40,10 @@ impl Tellers {
         Self { _client: client, runtime, tasks, progress }
     }
 
-    /// Waits until the bank has answered some more transfers.
+    /// Waits until the bank has answered another hundred transfers.
     pub(super) fn await_transfers(&self) {
         let answered = || self.progress.answered.load(Ordering::Relaxed);
-        let enough = answered() + quorate_conformance::budget(24, 100, 100);
+        let enough = answered() + 100;
         wait_until(|| answered() >= enough);
     }
 
@@ -61,7 +61,6 @@ async fn pay(bank: State<Bank>, number: usize, progress: Arc<Progress>) -> (Stri
         bank.propose(Command::Transfer { from, to, amount: 1 }).await.unwrap().unwrap();
         progress.answered.fetch_add(1, Ordering::Relaxed);
         paid += 1;
-        throttle(TELLERS as u32).await;
     }
     (account, paid)
 }
