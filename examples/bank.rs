@@ -30,16 +30,23 @@ enum Command {
     Transfer { from: String, to: String, amount: u32 },
 }
 
+/// Replies are hashed, so they hold facts. Their wording can then change at any time.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+enum Refusal {
+    #[error("{account} lacks {amount}")]
+    Lacks { account: String, amount: i64 },
+}
+
 impl Replicated for Bank {
     const NAME: &str = "bank";
     type Command = Command;
-    type Reply = Result<(), String>;
+    type Reply = Result<(), Refusal>;
 
     fn apply(&mut self, command: Command, _: &Context) -> Self::Reply {
         let Command::Transfer { from, to, amount } = command;
         let left = self.balances.get(&from).unwrap_or(&0) - i64::from(amount);
         if left < 0 && from != "mint" {
-            return Err(format!("{from} lacks {}", -left));
+            return Err(Refusal::Lacks { account: from, amount: -left });
         }
         self.balances.insert(from, left);
         *self.balances.entry(to).or_default() += i64::from(amount);

@@ -28,21 +28,30 @@ enum Command {
     Freeze { account: String },
 }
 
+/// Replies are hashed, so they hold facts. Their wording can then change at any time.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+enum Refusal {
+    #[error("{account} lacks {amount}")]
+    Lacks { account: String, amount: i64 },
+    #[error("{account} is frozen")]
+    Frozen { account: String },
+}
+
 impl Replicated for Bank {
     const NAME: &str = "bank";
     type Command = Command;
-    type Reply = Result<(), String>;
+    type Reply = Result<(), Refusal>;
 
     fn apply(&mut self, command: Command, _: &Context) -> Self::Reply {
         match command {
             Command::Freeze { account } => drop(self.frozen.insert(account)),
             Command::Transfer { from, .. } if self.frozen.contains(&from) => {
-                return Err(format!("{from} is frozen"));
+                return Err(Refusal::Frozen { account: from });
             }
             Command::Transfer { from, to, amount } => {
                 let left = self.balances.get(&from).unwrap_or(&0) - i64::from(amount);
                 if left < 0 && from != "mint" {
-                    return Err(format!("{from} lacks {}", -left));
+                    return Err(Refusal::Lacks { account: from, amount: -left });
                 }
                 self.balances.insert(from, left);
                 *self.balances.entry(to).or_default() += i64::from(amount);

@@ -6,7 +6,7 @@ use quorate_driver_quorum::QuorumDriver;
 pub use quorate_driver_quorum::permit_founding;
 #[cfg(feature = "hosted")]
 #[doc(hidden)]
-pub use quorate_host::shell_word;
+pub use quorate_engine::{Obstacle, Skip};
 #[cfg(feature = "hosted")]
 pub use quorate_host::{
     DataDirInfo, Difference, DifferenceKind, GroupRestored, GroupSwitched, MakeMachine,
@@ -16,6 +16,9 @@ pub use quorate_host::{
 #[cfg(feature = "hosted")]
 #[allow(deprecated)]
 pub use quorate_host::{Held, held};
+#[cfg(feature = "hosted")]
+#[doc(hidden)]
+pub use quorate_host::{Notes, repair, shell_word};
 use quorate_replicator::{NodeId, Registry};
 
 #[cfg(feature = "hosted")]

@@ -40,6 +40,12 @@ pub enum ProblemKind {
     JoinFailing,
     /// The revoked TLS keys cannot be written to the data directory.
     RevocationNotStored,
+    /// A group applies nothing, because a command or deadline of the application panics.
+    GroupHalted,
+    /// The history, a value or the database differs from that of another member.
+    StateDiffers,
+    /// A value cannot be read back, so its group stores no checkpoints.
+    ValueNotStorable,
 }
 
 impl ProblemKind {
@@ -62,6 +68,9 @@ impl ProblemKind {
         Self::TypeNotActive,
         Self::JoinFailing,
         Self::RevocationNotStored,
+        Self::GroupHalted,
+        Self::StateDiffers,
+        Self::ValueNotStorable,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -84,13 +93,22 @@ impl ProblemKind {
             Self::TypeNotActive => "type_not_active",
             Self::JoinFailing => "join_failing",
             Self::RevocationNotStored => "revocation_not_stored",
+            Self::GroupHalted => "group_halted",
+            Self::StateDiffers => "state_differs",
+            Self::ValueNotStorable => "value_not_storable",
         }
     }
 
     pub(crate) fn problem(self, message: String) -> Problem {
         let mut problem = Problem::new(self.name(), message, self.advice());
-        problem.blocks_writes =
-            matches!(self, Self::MoveUnfinished | Self::StateFull | Self::SessionsFull);
+        problem.blocks_writes = matches!(
+            self,
+            Self::MoveUnfinished
+                | Self::StateFull
+                | Self::SessionsFull
+                | Self::GroupHalted
+                | Self::ValueNotStorable
+        );
         problem
     }
 
@@ -137,6 +155,18 @@ impl ProblemKind {
             Self::TypeNotActive => {
                 "The group keeps the previous version until all members run the same program. If \
                  one stays away, or nodes cannot write, see `quorate type activate --help`."
+            }
+            Self::GroupHalted => {
+                "Run `quorate skip` with that position on the machine of a node, or start all \
+                 nodes with a corrected program."
+            }
+            Self::StateDiffers => {
+                "Stop the node that is wrong, run `quorate repair` on its machine, and start it. \
+                 Correct the program if it is not deterministic."
+            }
+            Self::ValueNotStorable => {
+                "The value takes no commands, and the log grows until the disk is full. Start a \
+                 program that can store the value, or delete it with `quorate type remove`."
             }
             Self::JoinFailing => {
                 "The nodes keep trying. Check that the leader reaches the address of the new node, \

@@ -93,6 +93,14 @@ impl Problems {
         let observed = [
             shards.and_then(moves),
             shards.and_then(|shards| state(&shards.state_limits())),
+            shards.and_then(unstorable),
+            status.groups.iter().find_map(|it| Some((ProblemKind::GroupHalted, it.halt.clone()?))),
+            status.groups.iter().find_map(|it| {
+                Some((
+                    ProblemKind::StateDiffers,
+                    format!("in {} {}", it.group, it.difference.as_ref()?),
+                ))
+            }),
             sessions(status),
             disk(&self.replicator.metrics()),
             added_groups(status),
@@ -102,7 +110,10 @@ impl Problems {
         ];
         let mut found = lock(&self.reports.failures).clone();
         found.extend(observed.into_iter().flatten());
-        found.into_iter().map(|(kind, message)| kind.problem(message)).collect()
+        let mut found: Vec<_> =
+            found.into_iter().map(|(kind, message)| kind.problem(message)).collect();
+        found.sort_by_key(|problem| !problem.blocks_writes);
+        found
     }
 
     #[cfg(feature = "quic")]
@@ -127,6 +138,15 @@ impl quorate_client::ProblemSource for Problems {
     fn problems(&self) -> Vec<Problem> {
         self.find(&self.replicator.status())
     }
+}
+
+fn unstorable(shards: &Shards) -> Found {
+    let message = match &shards.unstorable_values()[..] {
+        [] => return None,
+        [only] => only.clone(),
+        [first, others @ ..] => format!("{first}; neither can {} other values", others.len()),
+    };
+    Some((ProblemKind::ValueNotStorable, message))
 }
 
 fn moves(shards: &Shards) -> Found {

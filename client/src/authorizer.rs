@@ -35,6 +35,7 @@ pub struct Authorizer {
     pub(crate) replicator: Arc<AuthorizedReplicator>,
     pub(crate) reads: Arc<AuthorizedReads>,
     rights: Arc<Rights>,
+    principal: Arc<str>,
 }
 
 impl Authorizer {
@@ -57,6 +58,7 @@ impl Authorizer {
             replicator: Arc::new(AuthorizedReplicator::new(caller, Arc::clone(&rights))),
             reads: Arc::new(AuthorizedReads::new(Arc::clone(&rights))),
             rights,
+            principal: principal.into(),
         }
     }
 
@@ -67,7 +69,8 @@ impl Authorizer {
     /// The system has no random source.
     pub fn kv(&self) -> io::Result<Kv> {
         let session = Session::new(Arc::clone(&self.replicator) as _)?;
-        Ok(Kv::with_reads(Arc::new(session), Arc::clone(&self.reads) as _))
+        Ok(Kv::with_reads(Arc::new(session), Arc::clone(&self.reads) as _)
+            .known_as(&self.principal))
     }
 
     /// Checks the right to read a namespace against this node's rules, however stale they are.

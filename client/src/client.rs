@@ -9,11 +9,13 @@ use quorate_lock::Locks;
 use quorate_replicator::{Event, NodeId, Replicator, Session, ShardKey, Status};
 use quorate_shard::Kv;
 use quorate_shard::access::Access;
+use quorate_shard::access::ROOT;
 use quorate_shard::moves::Moves;
 use quorate_shard::state::Replicated;
 use quorate_state::database::{self, Database};
 use quorate_state::{State, Types};
 use quorate_transport_network::Identity;
+use quorate_transport_network::Subject;
 use quorate_watch::{Watch, WatchError, WatchOptions};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
@@ -108,6 +110,10 @@ impl Client {
             return Err(ClientError::config(file.display(), problem));
         }
         let principal_key = signing_key::of_client(&config, &identity, genesis.as_ref())?;
+        let principal = match identity.subject() {
+            Subject::Client { name, .. } => name.to_string(),
+            _ => ROOT.into(),
+        };
         let network = config.transport.dialler(identity, config.limits());
         let network = network.map_err(|error| ClientError::Identity(error.to_string()))?;
         // A genesis identifies the history by itself, and its validators may lie about timelines.
@@ -150,7 +156,7 @@ impl Client {
         }
         let of_kv = unmarked.unwrap_or_else(|| Arc::clone(&remote));
         let session = Session::new(Arc::clone(&of_kv) as _).map_err(ClientError::Random)?;
-        let kv = Kv::with_reads(Arc::new(session), of_kv);
+        let kv = Kv::with_reads(Arc::new(session), of_kv).known_as(&principal);
         let locks = Locks::new(kv.clone()).map_err(ClientError::Random)?;
         let event_store = EventStore::new(kv.clone());
         let mut database = None;

@@ -386,6 +386,13 @@ impl Dispatcher {
                 let source = self.problems.as_deref().filter(|_| may_monitor);
                 protocol::answer(number, &source.map(ProblemSource::problems).unwrap_or_default())
             }
+            Request::CompareState { group } => {
+                // The answer names the members that were silent, so it must arrive in time.
+                protocol::answer(
+                    number,
+                    &replicator.compare_state(group, within.mul_f32(0.9)).await,
+                )
+            }
             Request::Campaign { group } => {
                 protocol::answer(number, &replicator.campaign(group, within).await)
             }

@@ -186,6 +186,10 @@ pub(crate) enum Request {
         query: Bytes,
         options: ReadOptions,
     },
+    /// Only a node with protocol version 5 knows this request.
+    CompareState {
+        group: GroupId,
+    },
 }
 
 /// The header and certificate of a decided batch.

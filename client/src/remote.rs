@@ -95,6 +95,8 @@ struct Call {
     may_have_been_read: bool,
     /// Nodes that gave an accept without a proof, or a refusal that others did not confirm.
     unproven: BTreeSet<NodeId>,
+    /// Nodes on which the group has stopped or halted.
+    faulted: BTreeSet<NodeId>,
 }
 
 impl Call {
@@ -103,7 +105,12 @@ impl Call {
         // A timeout that overflows the clock becomes one day.
         let day = Duration::from_secs(24 * 60 * 60);
         let deadline = now.checked_add(within).unwrap_or(now + day);
-        Self { deadline, may_have_been_read: false, unproven: BTreeSet::new() }
+        Self {
+            deadline,
+            may_have_been_read: false,
+            unproven: BTreeSet::new(),
+            faulted: BTreeSet::new(),
+        }
     }
 
     fn left(&self) -> Duration {
@@ -238,6 +245,16 @@ impl Remote {
         tracing::warn!(node = %link.node, "cannot decode the answer: {malformed}");
         call.may_have_been_read = true;
         self.fail_over(call, link).await;
+    }
+
+    /// Notes a fault of the group on a node. Returns whether most voters have now reported one.
+    fn is_hopeless(&self, call: &mut Call, link: &Link) -> bool {
+        call.faulted.insert(link.node);
+        // A validator could lie about the members, so most of the known nodes must agree, too.
+        let status = link.status();
+        let voters = status.groups.first().map_or(&[][..], |group| &group.members);
+        2 * voters.iter().filter(|voter| call.faulted.contains(voter)).count() > voters.len()
+            && (self.trust.is_none() || 2 * call.faulted.len() > self.links.nodes().count())
     }
 
     /// Abandons a link, and waits before the next attempt.
@@ -391,6 +408,12 @@ impl Remote {
                 continue;
             }
             match error {
+                ProposeError::Faulted { cause, .. } if self.is_hopeless(&mut call, &link) => {
+                    return Err(ProposeError::Faulted {
+                        cause,
+                        submitted: call.may_have_been_read,
+                    });
+                }
                 // This node is unusable, but another one may work.
                 ProposeError::Closed { .. } | ProposeError::Faulted { .. } if !call.is_over() => {
                     Box::pin(self.links.leave(&link)).await;
@@ -416,9 +439,16 @@ impl Remote {
         let mut call = Call::new(within);
         loop {
             match self.ask::<Result<T, E>>(&mut call, &request).await {
-                Ok((Err(error), link)) if error.is_node_specific() && !call.is_over() => {
-                    self.fail_over(&call, &link).await;
-                }
+                Ok((Err(error), link)) => match error.of_node() {
+                    Some(ReadError::Faulted { .. }) if self.is_hopeless(&mut call, &link) => {
+                        return Err(error);
+                    }
+                    // Another node may succeed.
+                    Some(ReadError::Closed | ReadError::Faulted { .. }) if !call.is_over() => {
+                        self.fail_over(&call, &link).await
+                    }
+                    _ => return Err(error),
+                },
                 Ok((answer, _)) => return answer,
                 Err(error) => return Err(error.into_read_error().into()),
             }
@@ -495,22 +525,19 @@ fn is_long(request: &Request) -> bool {
 
 /// Classifies read errors for failover.
 pub(crate) trait Refusal: for<'de> Deserialize<'de> {
-    /// Returns whether the error is specific to the node, so that another node may succeed.
-    fn is_node_specific(&self) -> bool;
+    /// Returns the error of the node, as opposed to that of the request.
+    fn of_node(&self) -> Option<&ReadError>;
 }
 
 impl Refusal for ReadError {
-    fn is_node_specific(&self) -> bool {
-        matches!(self, Self::Closed | Self::Faulted { .. })
+    fn of_node(&self) -> Option<&ReadError> {
+        Some(self)
     }
 }
 
 impl Refusal for KvReadError {
-    fn is_node_specific(&self) -> bool {
-        match self {
-            Self::Read(error) => error.is_node_specific(),
-            _ => false,
-        }
+    fn of_node(&self) -> Option<&ReadError> {
+        if let Self::Read(error) = self { Some(error) } else { None }
     }
 }
 
@@ -652,6 +679,10 @@ impl Replicator for Remote {
 
     async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
         self.administrate(Request::Campaign { group }, within).await
+    }
+
+    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        self.administrate(Request::CompareState { group }, within).await
     }
 
     /// Streams the events of the connected node, and continues after a failover.

@@ -64,7 +64,9 @@ pub(crate) async fn waiting_query(
 
 /// Makes the failure of one node transient: a loop of long polls ends only with its client.
 fn outlast_node(remote: &Remote, error: KvReadError) -> KvReadError {
-    if error.is_node_specific() && !remote.links().is_closed() {
+    if error.of_node().is_some_and(|it| matches!(it, ReadError::Closed | ReadError::Faulted { .. }))
+        && !remote.links().is_closed()
+    {
         return ReadError::Unreachable { problem: error.to_string() }.into();
     }
     error

@@ -60,6 +60,27 @@ groups:
           summary: "{{ $labels.instance }} has not joined an added group."
           description: "Restart all nodes with the same shard.added_groups."
 
+      - alert: QuorateGroupHalted
+        expr: max by (job) (quorate_problem{kind="group_halted"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "A group has halted in {{ $labels.job }}."
+          description: "The status names the panic or the tie, and the way out."
+
+      - alert: QuorateStateDiffers
+        expr: max by (job) (quorate_problem{kind="state_differs"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "Members have different states in {{ $labels.job }}."
+          description: "The status names them. Repair the one that is wrong."
+
+      - alert: QuorateValueNotStorable
+        expr: max by (job) (quorate_problem{kind="value_not_storable"}) == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "A value prevents checkpoints in {{ $labels.job }}."
+          description: "The status names it. Correct the program, or remove the value."
+
       # A rolling upgrade to a new version of a type has this problem until its last node is done.
       - alert: QuorateTypeNotActive
         expr: max by (job) (quorate_problem{kind="type_not_active"}) == 1

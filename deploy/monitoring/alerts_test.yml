@@ -240,6 +240,23 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateTypeNotActive"}', value: 1 }
 
+  - name: mistakes of the application
+    interval: 1m
+    input_series:
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="group_halted"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="state_differs"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="value_not_storable"}'
+        values: 1x120
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2h
+        exp_samples:
+          - { labels: '{alertname="QuorateGroupHalted"}', value: 1 }
+          - { labels: '{alertname="QuorateStateDiffers"}', value: 1 }
+          - { labels: '{alertname="QuorateValueNotStorable"}', value: 1 }
+
   - name: a node that cannot join
     interval: 1m
     input_series:

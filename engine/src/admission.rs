@@ -1,5 +1,6 @@
 //! Decides which frames, reads and subscriptions a running group accepts.
 
+use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::limits::{
     PROPOSE_MANY_MAX, RUN_BYTES_MAX, RUN_FRAMES_MAX, RUN_SIGNATURE_BYTES_MAX,
 };
@@ -39,9 +40,10 @@ impl Admission {
         frames: &[HashedFrame],
         load: Load,
         state: &GroupState,
+        agreed: ProtocolVersion,
     ) -> Result<(), ProposeError> {
         self.check_limits(frames, load, self.config.bytes_in_flight_max)?;
-        self.check_against(frames.iter().map(|hashed| &hashed.frame), state)
+        self.check_against(frames.iter().map(|hashed| &hashed.frame), state, agreed)
     }
 
     /// The part of [`check_local`](Self::check_local) that needs the state machine and the
@@ -51,8 +53,9 @@ impl Admission {
         &self,
         frames: impl ExactSizeIterator<Item = &'a Frame> + Clone,
         state: &GroupState,
+        agreed: ProtocolVersion,
     ) -> Result<(), ProposeError> {
-        match frames.clone().find_map(|frame| state.refusal(frame)) {
+        match frames.clone().find_map(|frame| state.refusal(frame, agreed)) {
             Some(reason) => Err(ProposeError::Invalid { reason }),
             None => self.check_session_capacity(frames, state),
         }
@@ -260,7 +263,12 @@ mod tests {
     fn call_is_refused_unless_all_its_frames_fit() {
         let admission = Admission::new(CoreConfig { frames_in_flight_max: 3, ..config() });
         let check = |frames| {
-            admission.check_local(&[frame(1), frame(2)], Load { frames, bytes: 0 }, &state_at(0))
+            admission.check_local(
+                &[frame(1), frame(2)],
+                Load { frames, bytes: 0 },
+                &state_at(0),
+                ProtocolVersion::V1,
+            )
         };
         assert_eq!(check(1), Ok(()));
         assert_eq!(
@@ -273,7 +281,10 @@ mod tests {
     fn forwarding_node_may_hold_fewer_bytes_than_local_callers() {
         let (admission, load) =
             (Admission::new(config()), Load { frames: 1, bytes: HELD_BYTES_MAX });
-        assert_eq!(admission.check_local(&[frame(1)], load, &state_at(0)), Ok(()));
+        assert_eq!(
+            admission.check_local(&[frame(1)], load, &state_at(0), ProtocolVersion::V1),
+            Ok(())
+        );
         let refusal = Refusal::Overloaded(Resource::Bytes, HELD_BYTES_MAX as u64);
         assert_eq!(forward(&admission, load), Err(refusal));
     }

@@ -185,7 +185,7 @@ fn decode(
     index: Index,
     bytes: &Bytes,
     decoder: &mut BatchDecoder,
-    state: &GroupState,
+    state: &mut GroupState,
 ) -> Result<DecodedBatch, String> {
     let batch = decoder.decode(bytes).map_err(|error| {
         format!(
@@ -193,7 +193,7 @@ fn decode(
              version"
         )
     })?;
-    if !state.agrees(&batch.head.witness) {
+    if !state.check_witness(&batch.head.witness) {
         return Err(format!(
             "this node's history at index {} differs from that of the proposer of index {index}: \
              {HISTORY_ADVICE}",

@@ -9,7 +9,9 @@ mod gathering;
 
 use std::time::Duration;
 
-use quorate_driver_api::{BatchEncoder, BatchHead, Demand, Input, Now};
+use quorate_driver_api::{
+    BatchEncoder, BatchHead, Demand, HistoryHash, Input, Now, ProtocolVersion,
+};
 use quorate_replicator::planted;
 use quorate_storage::{Body, Seq};
 
@@ -45,8 +47,20 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_millis(10);
 /// last history hash, which other nodes can check only while they retain their own at that index.
 const UNAPPLIED_MAX: usize = RECENT_MAX / 2;
 
+/// What the comparison with the other members allows a proposer, and asks of it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allowance {
+    /// The hash for its batches, if that must be one that a majority has confirmed.
+    pub(crate) confirmed: Option<HistoryHash>,
+    /// How many batches may follow the applied one.
+    pub(crate) batches: usize,
+    /// Whether the log must advance even without frames.
+    pub(crate) must_advance: bool,
+}
+
 #[derive(Debug)]
 pub(crate) struct Batcher {
+    pub(crate) allowance: Allowance,
     /// Chooses the protocol version of the batches.
     pub(crate) upgrade: Upgrade,
     encoder: BatchEncoder,
@@ -64,6 +78,7 @@ pub(crate) struct Batcher {
 impl Batcher {
     pub(crate) fn new(config: &CoreConfig) -> Self {
         Self {
+            allowance: Allowance { confirmed: None, batches: usize::MAX, must_advance: false },
             upgrade: Upgrade::new(config.node, config.protocol_max),
             encoder: BatchEncoder::default(),
             waiting_since: None,
@@ -90,7 +105,8 @@ impl Batcher {
         }
         // A deadline of the state machine needs a batch to advance log time, even an empty one.
         let is_due = pool.placed() == 0
-            && clock.batch_due(state).is_some_and(|at| at <= clock.estimate(now));
+            && (self.allowance.must_advance
+                || clock.batch_due(state).is_some_and(|at| at <= clock.estimate(now)));
         let mut needs_batch = is_due || markers.are_wanted();
         if !needs_batch && !pool.has_idle() && pool.oldest_copy_at().is_none() {
             return false;
@@ -99,7 +115,11 @@ impl Batcher {
         pool.adopt_copies();
         let mut offered = false;
         let unapplied = pool.placed().max(engine.deliveries());
-        for _ in 0..UNAPPLIED_MAX.saturating_sub(unapplied).min(batches as usize) {
+        for _ in 0..UNAPPLIED_MAX
+            .min(self.allowance.batches)
+            .saturating_sub(unapplied)
+            .min(batches as usize)
+        {
             if !needs_batch {
                 self.held_until = self.hold(now, pool);
                 if self.held_until.is_some() {
@@ -112,8 +132,9 @@ impl Batcher {
             }
             // If members may lie about the time, the local clock can lag the last batch.
             let log_time = clock.estimate(now).max(state.log_time());
-            let head = BatchHead { log_time, witness: state.history_hash() };
             let protocol = self.upgrade.proposed(state.protocol(), engine.get());
+            let confirmed = self.allowance.confirmed.filter(|_| protocol >= ProtocolVersion::V5);
+            let head = BatchHead { log_time, witness: confirmed.unwrap_or(state.history_hash()) };
             let (date, encoder) = (clock.calendar.date(now), &mut self.encoder);
             let body =
                 encoder.encode_dated(protocol, &head, date, frames.iter().map(Pending::frame));
@@ -205,7 +226,7 @@ impl Batcher {
         if self.held_until.is_some() && matches!(demand, Demand::Here { .. }) {
             return self.held_until;
         }
-        let deadline = clock.batch_due(state);
+        let deadline = clock.batch_due(state).filter(|_| self.allowance.batches > 0);
         // Waking for a deadline is useless while a batch is in flight or this node cannot propose.
         let due = deadline.filter(|_| pool.placed() == 0 && matches!(demand, Demand::Here { .. }));
         planted!(NeverDue, due = None);

@@ -40,6 +40,16 @@ impl Checkpoints {
         if self.schedule.stores() { self.schedule.stored() } else { 0 }
     }
 
+    pub(crate) const fn mark(&self) -> &Bytes {
+        &self.mark
+    }
+
+    /// Makes a checkpoint of the whole state due at the index `applied`.
+    pub(crate) fn want_whole(&mut self, applied: Index) {
+        self.schedule.request(applied);
+        self.exports.iter_mut().for_each(|exports| exports.want());
+    }
+
     /// Adds a call that waits until a stored checkpoint covers the index `applied`.
     pub(crate) fn request(&mut self, responder: ResponderId, applied: Index, deadline: Now) {
         self.schedule.request(applied);

@@ -65,6 +65,8 @@ pub(crate) struct Compaction {
     is_at_step: bool,
     /// The index of the checkpoint whose seal the engine requested.
     wanted: Option<Index>,
+    /// Whether a checkpoint was abandoned since the last batch.
+    is_wanted_in_vain: bool,
     /// A caller waits for a checkpoint that covers this index.
     requested: Index,
     /// The log below this index must go as soon as a checkpoint covers it, to free disk space.
@@ -165,6 +167,7 @@ impl Compaction {
             time_step: power_of_two(u64::try_from(policy.interval.as_millis()).unwrap_or(u64::MAX)),
             is_at_step: false,
             wanted: None,
+            is_wanted_in_vain: false,
             requested: 0,
             reclaim_below: None,
             held_from: None,
@@ -199,7 +202,7 @@ impl Compaction {
         let for_state = to.state_bytes.saturating_mul(LOG_PER_STATE).min(self.log_bytes_max);
         let step = self.step.max(power_of_two(for_state));
         self.is_at_step = is_time || passes(from_weight, to_weight, step);
-        self.applied_at = now;
+        (self.applied_at, self.is_wanted_in_vain) = (now, false);
         let bytes = to_weight - from_weight;
         self.weight_since += bytes;
         self.frames_since |= to.bytes > from.bytes;
@@ -260,7 +263,8 @@ impl Compaction {
     #[inline]
     pub(crate) fn is_due(&self, applied: Index, now: Now) -> bool {
         let may_begin = self.running.is_none() && applied > self.stored;
-        let is_wanted = self.wanted == Some(applied) || self.requested > self.stored;
+        let is_wanted =
+            self.wanted == Some(applied) && !self.is_wanted_in_vain || self.requested > self.stored;
         may_begin && (self.is_at_step || is_wanted || self.reclaim_needs_checkpoint())
             || self.wake_at(applied).is_some_and(|at| at <= now)
     }
@@ -293,6 +297,18 @@ impl Compaction {
         let below = self.held_from.unwrap_or_else(|| self.trim_below(now)).min(index + 1);
         planted!(TrimmedTooFar, below = index + 3);
         (running, below)
+    }
+
+    /// Records that the running checkpoint will not be stored. The next waits for a new reason.
+    pub(crate) fn abandon(&mut self) {
+        (self.running, self.is_at_step, self.requested) = (None, false, 0);
+        // The engine gets the answer that there is no such checkpoint.
+        self.is_wanted_in_vain = true;
+    }
+
+    /// Stops retaining the log up to `index`, and makes a checkpoint due that covers it.
+    pub(crate) fn reclaim_through(&mut self, index: Index) {
+        self.reclaim_below = self.reclaim_below.max(Some(index + 1));
     }
 
     /// Keeps the log from an index on, or ends that.

@@ -22,7 +22,9 @@
 //! This file runs a turn and passes data between the parts, which hold the state and the rules. The
 //! input methods are in the child modules.
 
+mod agreement;
 mod backup;
+mod halts;
 mod inheritance;
 mod jobs;
 mod open;
@@ -32,16 +34,20 @@ mod requests;
 
 use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, Deliver, Demand, Input, Now, Placed};
+use quorate_replicator::application::Review;
 use quorate_replicator::{CalendarTime, Event, LogTime};
 use quorate_storage::{Entry, Seq};
 use tracing::trace_span;
 
+use self::agreement::Agreement;
+use self::halts::Halts;
 use crate::admin::{Administration, Command};
 use crate::admission::Admission;
 use crate::apply::{Applied, apply};
 use crate::batcher::Batcher;
 use crate::candidate;
 use crate::checkpoints::Checkpoints;
+use crate::comparison::digesting;
 use crate::deadline::sooner;
 use crate::effects::{Effects, Fetch, FetchFor};
 use crate::engine_loop::EngineLoop;
@@ -65,7 +71,8 @@ use crate::subscriptions::Subscriptions;
 const APPLY_FRAMES_PER_TURN: usize = 8192;
 
 /// Why a replica [awaits a snapshot](HostCore::awaits_snapshot).
-const STATE_LOST: &str = "the database is behind the start of the log, and waits for a snapshot";
+const STATE_LOST: &str =
+    "the state was set aside or is behind the start of the log, and waits for a snapshot";
 
 /// The replica of one group on one node.
 #[derive(Debug)]
@@ -92,6 +99,10 @@ pub struct HostCore<C: Responders> {
     jobs: Jobs,
     /// Whether the state is lost, so that only a snapshot can be applied.
     awaits_snapshot: bool,
+    /// Compares the state with that of the other members.
+    agreement: Agreement,
+    /// Handles the panics of the application.
+    halts: Halts,
     /// Estimates log time.
     clock: GroupClock,
     /// Delays reads until the state is fresh enough.
@@ -135,6 +146,11 @@ impl<C: Responders> HostCore<C> {
 
     /// The order of a turn.
     fn run(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
+        if let Some(verdict) = self.agreement.verdict.take() {
+            self.step_aside(verdict, effects);
+            return false;
+        }
+        self.compare_histories(effects);
         self.expire_calls(now);
         self.engine.run_timers(now);
         if self.admin.has_requests() {
@@ -147,7 +163,12 @@ impl<C: Responders> HostCore<C> {
             self.forward(now, effects);
             let offered = self.offer(now, effects);
             let applied = self.deliver(now, &mut frames_left, effects);
-            self.reads.serve(&self.state, &mut self.responders.completed);
+            if applied {
+                self.compare_histories(effects);
+            }
+            if !self.agreement.confirmation.is_in_dispute() && self.halts.current.is_none() {
+                self.reads.serve(&self.state, &mut self.responders.completed);
+            }
             let checked = self.check_candidates(now);
             if self.status.is_stopped() {
                 return false;
@@ -165,14 +186,24 @@ impl<C: Responders> HostCore<C> {
             );
         }
         effects.discard = self.log.take_discarded().or(effects.discard);
+        if let Some(index) =
+            self.halts.skip_in_log(self.log.first()).filter(|it| *it <= self.state.applied())
+        {
+            // No replay, new member or backup may meet the skipped step.
+            self.checkpoints.schedule.reclaim_through(index);
+        }
         self.checkpoint(now, effects);
         self.seal(effects);
-        if self.jobs.applies {
+        self.tend_agreement(now, effects);
+        if self.halts.current.is_some() {
+            self.tend_halt(now, effects);
+        }
+        if self.jobs.applies || self.jobs.waits_for_read {
             self.lend_for_batches();
         }
         self.report(now, effects);
         self.meter.end_turn(now, &mut self.pool);
-        frames_left == 0 || self.engine.has_inputs()
+        frames_left == 0 || self.engine.has_inputs() || self.agreement.verdict.is_some()
     }
 
     fn expire_calls(&mut self, now: Now) {
@@ -276,9 +307,10 @@ impl<C: Responders> HostCore<C> {
             effects.events.push(Event::Members { group: self.status.group, members });
         }
         effects.evidence.append(&mut out.evidence);
-        if let Some(cause) = out.fault.take() {
-            let kind = if out.has_diverged { FaultKind::Diverged } else { FaultKind::Other };
-            self.fail_as(kind, cause, effects);
+        match out.fault.take() {
+            Some(cause) if !out.has_diverged => self.fail_as(FaultKind::Other, cause, effects),
+            Some(cause) if self.state.forked_at.is_none() => self.diverged(cause, effects),
+            _ => {}
         }
     }
 
@@ -306,6 +338,7 @@ impl<C: Responders> HostCore<C> {
         if !self.can_advance() {
             return false;
         }
+        self.batcher.allowance = self.allowance();
         let Self { batcher, engine, log, pool, reads, state, clock, .. } = self;
         batcher.durable(now, log.durable(), engine);
         let offered = batcher.offer(now, engine, pool, &mut reads.markers, state, clock);
@@ -327,16 +360,34 @@ impl<C: Responders> HostCore<C> {
         {
             match next {
                 Deliver::Batch { .. } if self.awaits_snapshot => {}
-                Deliver::Batch { entry, mark, proof } => match self.apply(now, &entry, mark) {
-                    Ok(frames) => {
-                        self.checkpoint(now, effects);
-                        self.log.applied(entry, proof);
-                        *frames_left = frames_left.saturating_sub(frames);
-                        applied = true;
+                Deliver::Batch { entry, mark, proof } => {
+                    let closed = self.jobs.read_gate.as_ref().map(|gate| gate.try_close());
+                    if let Some(None) = closed {
+                        self.jobs.waits_for_read = true;
+                        self.engine.put_back(Deliver::Batch { entry, mark, proof });
+                        break;
                     }
-                    Err(cause) => self.fail_as(FaultKind::Diverged, cause, effects),
-                },
+                    match catch_panic(|| self.apply(&entry)) {
+                        Ok(Ok(mut batch)) => {
+                            let input = self.follow(now, &entry, mark, &mut batch);
+                            self.state.recycle(batch.accepted);
+                            self.engine.step(now, input);
+                            self.checkpoint(now, effects);
+                            self.log.applied(entry, proof);
+                            *frames_left = frames_left.saturating_sub(batch.frames);
+                            applied = true;
+                        }
+                        Ok(Err(cause)) if self.state.has_diverged => self.diverged(cause, effects),
+                        Ok(Err(cause)) => self.fail_as(FaultKind::Diverged, cause, effects),
+                        Err(message) => {
+                            let (broken, panic) = (self.state.lend(), (entry.index, message));
+                            self.engine.put_back(Deliver::Batch { entry, mark, proof });
+                            self.panicked(broken, panic, effects);
+                        }
+                    }
+                }
                 Deliver::Install { index, mark } => {
+                    self.drop_held_checkpoint();
                     self.log.begin_install(index, mark);
                     effects.install = Some(index);
                 }
@@ -350,16 +401,11 @@ impl<C: Responders> HostCore<C> {
         applied
     }
 
-    /// Applies a batch, and returns its number of frames.
-    fn apply(&mut self, now: Now, entry: &Entry, mark: Bytes) -> Result<usize, String> {
+    fn apply(&mut self, entry: &Entry) -> Result<Applied, String> {
         let has_subscribers = !self.subscriptions.is_empty();
         let Self { decoder, state, pool, responders, .. } = self;
         let completed = &mut responders.completed;
-        let mut batch = apply(entry, decoder, state, pool, completed, has_subscribers)?;
-        let input = self.follow(now, entry, mark, &mut batch);
-        self.state.recycle(batch.accepted);
-        self.engine.step(now, input);
-        Ok(batch.frames)
+        apply(entry, decoder, state, pool, completed, has_subscribers)
     }
 
     /// Notifies the parts that follow the state of a batch. Returns the input for the engine.
@@ -398,7 +444,12 @@ impl<C: Responders> HostCore<C> {
     }
 
     fn checkpoint(&mut self, now: Now, effects: &mut Effects<C>) {
-        if self.checkpoints.is_due(now, self.state.applied()) && self.can_advance() {
+        let applied = self.state.applied();
+        if self.agreement.comparison.target.take_if(|target| *target <= applied) == Some(applied) {
+            self.checkpoints.want_whole(applied);
+            self.agreement.comparison.asked_at = applied;
+        }
+        if self.checkpoints.is_due(now, applied) && self.can_advance() {
             self.begin_checkpoint(now, effects);
         }
     }
@@ -414,10 +465,20 @@ impl<C: Responders> HostCore<C> {
     }
 
     fn store_checkpoint(&mut self, now: Now, taken: StateCheckpoint, effects: &mut Effects<C>) {
-        effects.checkpoint = self.checkpoints.job(taken, &self.state);
-        if effects.checkpoint.is_none() {
-            self.engine.queue(self.checkpoints.finish(now, self.state.applied()));
+        self.agreement.held = self.checkpoints.job(taken, &self.state).map(Box::new);
+        if self.agreement.held.is_none() {
+            return self.engine.queue(self.checkpoints.finish(now, self.state.applied()));
         }
+        let application = self.state.application().filter(|_| self.halts.are_enabled);
+        self.agreement.review = application.and_then(|application| application.review());
+        // A database has no version that would say whether two programs write the same snapshots,
+        // so only the operator can ask for their comparison.
+        let is_asked_for = self.agreement.comparison.asked_at == self.state.applied();
+        if let Some(export) = self.jobs.export.take_if(|_| is_asked_for) {
+            let review = self.agreement.review.insert(Review::default());
+            self.jobs.export = Some(digesting(export, Review::clone(review)));
+        }
+        self.release_checkpoint(effects);
     }
 
     /// Requests the seal that the engine wants to compare with those of other nodes.
@@ -456,6 +517,8 @@ impl<C: Responders> HostCore<C> {
         at = sooner(at, self.pool.wake_at());
         at = sooner(at, self.reads.wake_at());
         at = sooner(at, self.checkpoints.deadline());
+        at = sooner(at, self.agreement.deadline());
+        at = sooner(at, self.halts.current.as_ref().map(|halt| halt.repeat_at));
         // Frames and checkpoints wait for the end of a job, which causes a turn.
         if !self.state.is_lent() {
             let Self { forwarder, batcher, pool, state, clock, .. } = self;
@@ -464,6 +527,7 @@ impl<C: Responders> HostCore<C> {
         }
         if self.can_advance() {
             at = sooner(at, self.checkpoints.wake_at(self.state.applied()));
+            at = sooner(at, self.agreement.confirmation.wake_at());
         }
         if self.admin.has_requests() {
             at = sooner(at, self.admin.wake_at());
@@ -516,6 +580,7 @@ impl<C: Responders> HostCore<C> {
         self.pool.end(|submitted| stopped.propose_error(submitted), completed);
         self.reads.end(&stopped.read_error(), completed);
         self.admin.end(&stopped.admin_error(), completed);
+        self.agreement.end(&stopped.admin_error(), completed);
         self.checkpoints.end(&stopped.admin_error(), completed);
         self.responders.flush(&mut effects.answers);
         let subscriptions = self.subscriptions.end();

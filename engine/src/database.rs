@@ -19,6 +19,7 @@ mod records;
 mod storing;
 
 pub use opening::OpenDatabase;
+pub(crate) use opening::last_commit;
 pub use records::Stamp;
 pub(crate) use records::{Head, skip_record};
 pub use storing::{holds_export, install_export, store_export, store_position};

@@ -166,6 +166,11 @@ impl EngineLoop {
         self.deliveries.pop_front_if(|next| next.after <= durable).map(|next| next.what)
     }
 
+    /// Makes a delivery that was taken the next one again.
+    pub(crate) fn put_back(&mut self, what: Deliver) {
+        self.deliveries.push_front(Delivery { after: 0, what });
+    }
+
     /// Returns the next deliveries as far as they are batches whose write is `durable`, each with
     /// its mark. They stay in the queue.
     pub(crate) fn next_batches(&self, durable: Seq) -> impl Iterator<Item = (&Entry, &Bytes)> {

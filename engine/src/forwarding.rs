@@ -263,6 +263,11 @@ impl Forwarder {
         self.outgoing.wake_at(pool.has_idle(), is_open, now).filter(|_| can_forward)
     }
 
+    /// Ends the stream of forwards, because the pool has dropped their frames.
+    pub(crate) fn end_stream(&mut self) {
+        self.outgoing.restart(Vec::new(), None, Now::ZERO);
+    }
+
     pub(crate) fn shrink(&mut self) {
         self.encoder = BatchEncoder::default();
     }

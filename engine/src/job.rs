@@ -4,17 +4,20 @@
 //! consensus meanwhile, and gets them back with the result.
 
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_driver_api::BatchDecoder;
+use quorate_replicator::application::ReadGate;
 use quorate_replicator::own_disk::Export;
-use quorate_storage::Entry;
+use quorate_storage::{Entry, Index};
 
 use crate::apply::Unanswered;
 use crate::compaction::Boundaries;
 use crate::database::{Stamp, install_export};
 use crate::panics::{catch_panic, panic_at};
 use crate::recovered_checkpoint::RecoveredCheckpoint;
+use crate::rewind::Rewind;
 use crate::state::{GroupState, StateCheckpoint};
 use crate::stopped::FaultKind;
 
@@ -24,6 +27,10 @@ pub(crate) struct Jobs {
     pub(crate) are_run: bool,
     /// Whether jobs do all work of the machine, and not only slow checkpoints.
     pub(crate) applies: bool,
+    /// Present if reads of the application can block the machine.
+    pub(crate) read_gate: Option<Arc<ReadGate>>,
+    /// Whether such a read is running, so that a job must apply the next batches.
+    pub(crate) waits_for_read: bool,
     /// Whether a job has applied batches since the last turn.
     pub(crate) has_applied: bool,
     /// The job that the shell has not taken yet.
@@ -36,7 +43,7 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     pub(crate) fn lend(&mut self, state: &mut GroupState, work: Work) {
-        self.next = Some(MachineJob { state: state.lend(), work });
+        self.next = Some(MachineJob::new(state.lend(), work));
     }
 }
 
@@ -61,6 +68,8 @@ pub(crate) enum Work {
     Checkpoint { exports: bool },
     /// Replace the state with a snapshot.
     Restore(Box<RecoveredCheckpoint>),
+    /// Rebuild the state after a panic.
+    Rewind(Box<Rewind>),
 }
 
 /// A state machine, and what it has done.
@@ -70,6 +79,8 @@ pub struct FinishedJob {
     pub(crate) done: Option<Done>,
     /// Why the group must stop.
     pub(crate) fault: Option<Fault>,
+    /// The index and the message, if the fault is a panic in a batch.
+    pub(crate) panic: Option<(Index, String)>,
 }
 
 pub(crate) enum Done {
@@ -77,6 +88,7 @@ pub(crate) enum Done {
     /// A checkpoint, with the result of its export if one was asked for.
     Checkpoint(StateCheckpoint, Option<Result<Export, String>>),
     Restored,
+    Rewound,
 }
 
 pub(crate) type Fault = (FaultKind, String);
@@ -88,6 +100,10 @@ impl fmt::Debug for FinishedJob {
 }
 
 impl MachineJob {
+    pub(crate) const fn new(state: Box<GroupState>, work: Work) -> Self {
+        Self { state, work }
+    }
+
     /// Does the work, and catches its panics. Blocks for as long as the machine does.
     ///
     /// A database commits `stamp`, which the caller must read after it has taken the job. Between
@@ -95,20 +111,29 @@ impl MachineJob {
     pub fn run(self, stamp: Stamp, has_time: &mut dyn FnMut() -> bool) -> FinishedJob {
         let Self { mut state, work } = self;
         let (index, mut fault) = (state.applied(), None);
-        let done = catch_panic(|| match work {
+        let changes_in_place = matches!(work, Work::Apply(..) | Work::Rewind(_));
+        let gate = state.application().and_then(|application| application.read_gate());
+        let (_closed, mut panic) = (gate.filter(|_| changes_in_place).map(ReadGate::close), None);
+        let done = catch_panic(|| {
+            match work {
             Work::Apply(batches, boundaries) => {
                 let applied;
-                (applied, fault) = apply(&mut state, &batches, boundaries, has_time);
+                (applied, fault) = apply(&mut state, &batches, boundaries, has_time, &mut panic);
                 commit(&mut state, &batches[..applied.len()], &fault, stamp)?;
                 Ok(Done::Applied(applied))
             }
             Work::Checkpoint { exports } => checkpoint(&mut state, exports),
             Work::Restore(snapshot) => restore(&mut state, *snapshot, stamp),
+            Work::Rewind(rewind) => rewind.run(&mut state, stamp).map(|()| Done::Rewound).map_err(|problem| {
+                let cause = format!("cannot return to the state before the skipped step: {problem}; restart the node");
+                (FaultKind::Other, cause)
+            }),
+        }
         });
         let panicked = |panic: String| (FaultKind::Panic, panic_at(index + 1, &panic));
         match done.map_err(panicked).flatten() {
-            Ok(done) => FinishedJob { state, done: Some(done), fault },
-            Err(fault) => FinishedJob { state, done: None, fault: Some(fault) },
+            Ok(done) => FinishedJob { state, done: Some(done), fault, panic },
+            Err(fault) => FinishedJob { state, done: None, fault: Some(fault), panic },
         }
     }
 }
@@ -119,6 +144,7 @@ fn apply(
     batches: &[(Entry, Bytes)],
     boundaries: Boundaries,
     has_time: &mut dyn FnMut() -> bool,
+    panicked: &mut Option<(Index, String)>,
 ) -> (Vec<Unanswered>, Option<Fault>) {
     let (mut applied, mut decoder) = (Vec::new(), BatchDecoder::default());
     for (entry, _) in batches {
@@ -126,6 +152,7 @@ fn apply(
             Ok(Ok(next)) => next,
             Ok(Err(cause)) => return (applied, Some((FaultKind::Diverged, cause))),
             Err(panic) => {
+                *panicked = Some((entry.index, panic.clone()));
                 return (applied, Some((FaultKind::Panic, panic_at(entry.index, &panic))));
             }
         };

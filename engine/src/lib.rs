@@ -28,8 +28,10 @@ mod calendar;
 mod candidate;
 mod checkpoints;
 mod compaction;
+mod comparison;
 mod completion;
 mod config;
+mod confirmation;
 mod content;
 mod core;
 mod database;
@@ -41,6 +43,7 @@ mod exports;
 mod forwarding;
 mod frame_outcome;
 mod group_clock;
+mod halt;
 mod hand_over;
 mod hashed_frame;
 mod history;
@@ -50,6 +53,8 @@ mod local_metadata;
 mod log_clock;
 mod log_progress;
 mod meter;
+mod note;
+mod notice;
 mod panics;
 mod peer_set;
 mod pool;
@@ -59,6 +64,7 @@ mod reads;
 mod recovered_checkpoint;
 mod replay;
 mod responders;
+mod rewind;
 mod sessions;
 mod snapshot;
 mod start;
@@ -91,6 +97,8 @@ pub use hashed_frame::HashedFrame;
 pub use job::{FinishedJob, MachineJob};
 pub use liveness::Liveness;
 pub use meter::TurnTimes;
+#[doc(hidden)]
+pub use note::{Note, Obstacle, Panic, Skip};
 pub use panics::{catch_panic, panic_message};
 pub use peer_set::{MemberList, PeerSet};
 pub use proved::ProvedBatch;
@@ -104,6 +112,8 @@ pub use replay::{
     ReplayedOutcome,
 };
 pub use responders::{Answer, Responders};
+#[doc(hidden)]
+pub use rewind::ReadLog;
 pub use sessions::SessionLimits;
 #[doc(hidden)]
 pub use snapshot::fuzzing;

@@ -510,6 +510,7 @@ impl Pool {
         }
         self.waiters.end(&error(true), completed);
         self.placed.clear();
+        self.unchecked.clear();
         (self.copies, self.forwards) = Default::default();
     }
 }

@@ -20,6 +20,26 @@ impl std::fmt::Debug for RecoveredCheckpoint {
 }
 
 impl RecoveredCheckpoint {
+    pub(crate) const NOTHING: CheckpointMeta = CheckpointMeta {
+        index: 0,
+        position: Bytes::new(),
+        own: Bytes::new(),
+        mark: Bytes::new(),
+        state: [0; 32],
+        log_watermark: 0,
+    };
+
+    /// Stands for a state that is lost, and had reached the checkpoint `newest`.
+    #[doc(hidden)]
+    pub fn lost(newest: Option<CheckpointMeta>) -> Self {
+        // The core knows that by the missing metadata.
+        let (position, own) = Default::default();
+        Self::of_database(
+            CheckpointMeta { position, own, ..newest.unwrap_or(Self::NOTHING) },
+            Vec::new(),
+        )
+    }
+
     /// Starts reading a pinned checkpoint at its first pair.
     pub fn new(pin: Pin) -> Self {
         Self {

@@ -14,7 +14,7 @@ use quorate_driver_api::msgpack;
 use quorate_replicator::planted;
 use quorate_replicator::{
     Commit, Decision, Frame, FrameId, FrameRole, GroupId, LogTime, Position, Rejection, Reply,
-    Resource, RestoreError, SessionId, StateMachine,
+    Resource, RestoreError, SessionId,
 };
 
 use crate::content::Content;
@@ -147,14 +147,14 @@ impl Sessions {
 
     /// Returns the outcome of the frame at `position`, and records the decision if there is one.
     ///
-    /// The reply to a fresh frame is added later by [`reply`](Self::reply). `machine` is in its
+    /// The reply to a fresh frame is added later by [`reply`](Self::reply). `validate` sees the
     /// state before the batch.
     pub(crate) fn evaluate(
         &mut self,
         content: Content<'_>,
         position: Position,
         now: LogTime,
-        machine: &dyn StateMachine,
+        validate: impl FnOnce(&Frame) -> Result<(), String>,
     ) -> FrameOutcome {
         let (frame, place) = (content.frame, GroupPosition::of(position));
         let limits = self.limits;
@@ -171,7 +171,7 @@ impl Sessions {
                 let Some(session) = self.change(frame.id.session, now) else {
                     return FrameOutcome::SessionEnded;
                 };
-                session.evaluate(content, place, now, machine, &limits)
+                session.evaluate(content, place, now, validate, &limits)
             }
         }
     }
@@ -333,7 +333,6 @@ mod tests {
 
     use super::*;
     use crate::hashed_frame::HashedFrame;
-    use crate::testing::Nothing;
 
     /// A client that missed the reply to a write needs its outcome. Long replies to other frames
     /// must not evict that reply.
@@ -344,7 +343,8 @@ mod tests {
         let (session, shard) = (SessionId::new([1; 16]), ShardKey::new("org", "ns").unwrap());
         let position = Position::origin(GroupId::new(0));
         let mut evaluate = |frame: Frame| {
-            sessions.evaluate(HashedFrame::lazy(frame).content(), position, LogTime::ZERO, &Nothing)
+            sessions
+                .evaluate(HashedFrame::lazy(frame).content(), position, LogTime::ZERO, |_| Ok(()))
         };
         evaluate(Frame::open_session(session, shard.clone()));
         let id = |serial| FrameId { session, serial };
@@ -366,7 +366,8 @@ mod tests {
         let (session, shard) = (SessionId::new([1; 16]), ShardKey::new("org", "ns").unwrap());
         let mut evaluate = |frame: Frame| {
             let position = Position::origin(GroupId::new(0));
-            sessions.evaluate(HashedFrame::lazy(frame).content(), position, LogTime::ZERO, &Nothing)
+            sessions
+                .evaluate(HashedFrame::lazy(frame).content(), position, LogTime::ZERO, |_| Ok(()))
         };
         evaluate(Frame::open_session(session, shard.clone()));
         let batch = Bytes::from(vec![7; 1 << 20]);

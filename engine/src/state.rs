@@ -3,6 +3,7 @@
 
 mod commit;
 mod loan;
+mod skipping;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -24,6 +25,7 @@ use crate::frame_outcome::FrameOutcome;
 use crate::hashed_frame::HashedFrame;
 use crate::history::History;
 use crate::local_metadata::{LocalMetadata, decode_skips};
+use crate::note::Skip;
 use crate::panics::catch_panic;
 use crate::sessions::{Lookup, SessionLimits, Sessions};
 use crate::start::StoredCheckpoint;
@@ -71,6 +73,14 @@ pub(crate) struct GroupState {
     stale_skips: Option<Vec<Index>>,
     /// While a job has the machine and the sessions: the number of sessions that it took.
     lent_sessions: Option<usize>,
+    /// The last index at which a batch has shown that its proposer has this history.
+    witnessed: Index,
+    /// Whether a batch has shown that it has another.
+    pub(crate) has_diverged: bool,
+    /// The steps to leave out.
+    pub(crate) skipped_steps: Vec<Skip>,
+    /// From this index on, a recovery leaves the recorded history.
+    pub(crate) forked_at: Option<Index>,
 }
 
 /// The result of applying a batch.
@@ -181,6 +191,10 @@ impl GroupState {
         Self {
             stale_skips: machine.own_disk().map(|_| Vec::new()),
             lent_sessions: None,
+            witnessed: 0,
+            has_diverged: false,
+            skipped_steps: Vec::new(),
+            forked_at: None,
             group,
             protocol: ProtocolVersion::V1,
             epoch,
@@ -265,11 +279,16 @@ impl GroupState {
         let (mut fresh, mut skipped) = (std::mem::take(&mut self.spare), Vec::new());
         fresh.reserve(frames.size_hint().0);
         let mut rejected = 0;
+        let left_out =
+            if self.skipped_steps.is_empty() { Vec::new() } else { self.begin_skips(index) };
         for (slot, HashedFrame { frame, hash }) in (0..).zip(frames) {
             let (id, content) = (frame.id, Content::new(&frame, hash));
             let position = self.position_of(index, slot);
-            let frame_outcome =
-                self.sessions.evaluate(content, position, self.log_time, &*self.machine);
+            let validate = |frame: &Frame| match !left_out.is_empty() && left_out.contains(&slot) {
+                true => Err(skipping::SKIPPED.into()),
+                false => self.machine.validate(frame),
+            };
+            let frame_outcome = self.sessions.evaluate(content, position, self.log_time, validate);
             match frame_outcome {
                 FrameOutcome::Fresh => fresh.push(BatchFrame { slot, frame }),
                 _ => skipped.push(frame),
@@ -497,14 +516,15 @@ impl GroupState {
     }
 
     /// Returns why a frame would be refused if it were decided next. Returns `None` for an already
-    /// decided frame, which is not validated again.
-    pub(crate) fn refusal(&self, frame: &Frame) -> Option<String> {
+    /// decided frame, which is not validated again. All members support the version `agreed`.
+    pub(crate) fn refusal(&self, frame: &Frame, agreed: ProtocolVersion) -> Option<String> {
         if frame.role() != FrameRole::Mutation {
             return None;
         }
         let ask = || {
             self.machine.knows(frame)?;
-            self.machine.validate(frame)
+            self.machine.validate(frame)?;
+            self.machine.admits(frame, agreed.number())
         };
         let answer = catch_panic(ask).unwrap_or_else(|panic| {
             // If decided, this frame would stop the group on every node.
@@ -583,8 +603,31 @@ impl GroupState {
 
     /// Returns whether another node's history hash matches the local one. Returns `true` if the
     /// local hash at that index is not retained, which happens only just after a restore.
-    pub(crate) fn agrees(&self, witness: &HistoryHash) -> bool {
-        self.history.at(witness.index).is_none_or(|hash| hash == witness.history)
+    pub(crate) fn check_witness(&mut self, witness: &HistoryHash) -> bool {
+        match self.history.at(witness.index) {
+            Some(hash) if hash == witness.history => {
+                // Under an earlier version, it may be the hash of the proposer alone.
+                if self.protocol >= ProtocolVersion::V5 {
+                    self.witnessed = self.witnessed.max(witness.index);
+                }
+            }
+            Some(_) if self.forked_at.is_none_or(|index| witness.index < index) => {
+                self.has_diverged = true;
+                return false;
+            }
+            _ => {}
+        }
+        true
+    }
+
+    /// Returns the last index at which the log is known to record this node's history hash.
+    pub(crate) const fn witnessed(&self) -> Index {
+        self.witnessed
+    }
+
+    /// Returns the history hash at a recent index.
+    pub(crate) fn history_at(&self, index: Index) -> Option<HistoryHash> {
+        self.history.at(index).map(|history| HistoryHash { index, history })
     }
 
     /// Returns the log time of the last applied batch.

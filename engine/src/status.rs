@@ -29,6 +29,8 @@ pub(crate) struct Status {
     is_stale: bool,
     has_been_ready: bool,
     stopped: Option<Stopped>,
+    /// The error of calls while the group is halted or tied.
+    pub(crate) paused: Option<Stopped>,
     /// Set where a fault is found, which can be before the shell stops the core.
     pub(crate) fault_kind: FaultKind,
     accepted: u64,
@@ -57,6 +59,7 @@ impl Status {
             is_stale: false,
             has_been_ready: false,
             stopped: None,
+            paused: None,
             fault_kind: FaultKind::Other,
             accepted: 0,
             rejected: 0,
@@ -90,6 +93,33 @@ impl Status {
 
     pub(crate) const fn stopped(&self) -> Option<&Stopped> {
         self.stopped.as_ref()
+    }
+
+    /// Returns why the group serves no calls, for good or for now.
+    #[inline]
+    pub(crate) fn out_of_service(&self) -> Option<&Stopped> {
+        self.stopped.as_ref().or(self.paused.as_ref())
+    }
+
+    pub(crate) fn voters(&self) -> &[NodeId] {
+        &self.engine.members
+    }
+
+    pub(crate) fn is_majority(&self, voters: usize) -> bool {
+        2 * voters > self.voters().len()
+    }
+
+    /// Returns the other voters and learners.
+    pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> {
+        self.voters().iter().chain(&self.engine.learners).copied().filter(|node| *node != self.node)
+    }
+
+    /// Returns whether this node is a member, and not the only one.
+    #[inline]
+    pub(crate) fn has_others(&self) -> bool {
+        let EngineStatus { members, learners, .. } = &self.engine;
+        members.len() + learners.len() > 1
+            && members.iter().chain(learners).any(|it| *it == self.node)
     }
 
     pub(crate) fn stop(&mut self, stopped: Stopped) {

@@ -12,7 +12,7 @@ use quorate_replicator::{
     AdminError, BackupSourceError, Consistency, Cursor, DecidedBatch, FrameId, NodeId,
     ProposeError, ReadError, Router, Scope, ShardKey,
 };
-use quorate_storage::{Index, Seal, Seq};
+use quorate_storage::{Group, Index, LogReader, Seal, Seq};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use crate::snapshots::SnapshotReport;
@@ -52,6 +52,8 @@ impl Command {
                 _,
                 ForGroup::Admin(_, _, responder)
                 | ForGroup::Checkpoint(_, responder)
+                | ForGroup::Compare(_, responder)
+                | ForGroup::Confirm(_, responder)
                 | ForGroup::Export(responder),
             ) => {
                 drop(responder.send(Err(AdminError::Closed)));
@@ -83,6 +85,12 @@ pub(crate) enum ForGroup {
     Durable(Seq),
     JobFinished(Box<FinishedJob>),
     ExportFailed(String),
+    /// The checkpoint cannot be read back, for this reason.
+    CheckpointRejected(String),
+    /// The newest checkpoint and the log, for a core that rewinds.
+    Rewind(Result<Option<Box<RecoveredCheckpoint>>, String>, Group, LogReader),
+    Compare(Duration, oneshot::Sender<AdminAnswer>),
+    Confirm(Duration, oneshot::Sender<AdminAnswer>),
     Checkpointed(u64, Result<(), String>),
     Sealed(Index, Result<Option<Seal>, String>),
     Fetched(FetchFor, Result<Fetched, String>),

@@ -7,6 +7,7 @@ use quorate_engine::engine::Input;
 use quorate_engine::{Answer, Effects, HostCore, MemberList, SubscriptionId};
 
 use crate::command::ForGroup;
+use crate::offline::READ_BYTES;
 use crate::snapshots::SnapshotReport;
 use crate::waiters::{Recipient, Subscriber, SubscriptionEvent, Waiters};
 
@@ -73,6 +74,23 @@ impl GroupSlot {
             ForGroup::Durable(seq) => core.durable(seq),
             ForGroup::JobFinished(job) => core.job_finished(now, *job, effects),
             ForGroup::ExportFailed(cause) => core.export_failed(now, cause),
+            ForGroup::Compare(deadline, responder) => {
+                core.request_comparison(deadline, responder, effects)
+            }
+            ForGroup::Confirm(deadline, responder) => {
+                core.request_confirmation(deadline, responder, effects)
+            }
+            ForGroup::CheckpointRejected(problem) => core.checkpoint_rejected(problem),
+            ForGroup::Rewind(Ok(checkpoint), group, log) => {
+                let read = move |range| match log.read(group, range, READ_BYTES) {
+                    Ok(entries) => Ok(entries.into_iter().map(|(entry, _)| entry).collect()),
+                    Err(error) => Err(error.to_string()),
+                };
+                core.rewind(now, checkpoint.map(|it| *it), Box::new(read), effects);
+            }
+            ForGroup::Rewind(Err(cause), ..) => {
+                core.fail(format!("the checkpoint cannot be read: {cause}"), effects)
+            }
             ForGroup::Checkpointed(index, Ok(())) => core.checkpointed(now, index, effects),
             ForGroup::Checkpointed(index, Err(cause)) => {
                 core.fail(

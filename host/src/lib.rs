@@ -16,6 +16,7 @@
 
 mod appliers;
 mod backup;
+mod carried;
 mod command;
 mod config;
 mod databases;
@@ -31,6 +32,7 @@ mod lockstep;
 mod meter;
 mod network;
 mod node;
+mod notes;
 mod offline;
 mod peer_notes;
 mod pinned;
@@ -38,6 +40,7 @@ mod placement;
 mod proved;
 mod reclaim;
 mod rehearse;
+mod repair;
 mod restore;
 mod rounds;
 mod routing;
@@ -61,6 +64,8 @@ pub use config::HostConfig;
 pub use databases::MakeMachine;
 pub use deprecated::*;
 pub use hosted::Hosted;
+#[doc(hidden)]
+pub use notes::Notes;
 pub use quorate_engine::{
     CheckpointPolicy, Difference, DifferenceKind, MomentFilter, ProtocolVersion, ReplayedFrame,
     ReplayedOutcome, Retain, SessionLimits,
@@ -69,6 +74,8 @@ pub use quorate_engine::{
 pub use quorate_storage::shell_word;
 pub use quorate_storage::{Disk, LogConfig};
 pub use rehearse::{Rehearsal, RehearsalReport};
+#[doc(hidden)]
+pub use repair::repair;
 pub use restore::{GroupRestored, RestoreInput, RestoreReport};
 pub use snapshots::{
     OnSnapshot, SnapshotDirection, SnapshotProgress, SnapshotReport, Snapshots, SnapshotsConfig,

@@ -475,7 +475,15 @@ impl Replicator for HostNode {
             let passed = self.read_barrier(&shard, request.consistency, left).await;
             passed.map_err(BackupSourceError::new)?;
         }
-        self.backups.begin(&request).await
+        let source = self.backups.begin(&request).await?;
+        // A local backup is for a node without a majority.
+        for group in (0..self.groups as usize).filter(|_| request.consistency != Consistency::Local)
+        {
+            let deadline = self.deadline(within);
+            let confirm = |responder| ForGroup::Confirm(deadline, responder);
+            self.ask_group(group, deadline, confirm).await.map_err(BackupSourceError::new)?;
+        }
+        Ok(source)
     }
 
     fn group(&self, shard: &ShardKey) -> GroupId {
@@ -573,6 +581,12 @@ impl Replicator for HostNode {
     async fn campaign(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
         let group = self.existing(group).map_err(|reason| AdminError::Refused { reason })?;
         self.admin(group, Admin::Campaign, self.deadline(within)).await
+    }
+
+    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        let group = self.existing(group).map_err(|reason| AdminError::Refused { reason })?;
+        let deadline = self.deadline(within);
+        self.ask_group(group, deadline, |responder| ForGroup::Compare(deadline, responder)).await
     }
 
     fn signer(&self) -> io::Result<Option<Signer>> {

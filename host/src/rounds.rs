@@ -1,7 +1,8 @@
 //! The rounds of a node. A round handles the waiting commands, runs a turn of each affected core,
 //! and performs the resulting effects.
 //!
-//! A round never waits for the disk or the network. The inbox decides which thread runs it.
+//! A round never waits for the network, and for the disk only after a mistake of the application.
+//! The inbox decides which thread runs it.
 
 mod commands;
 mod effects;
@@ -22,6 +23,7 @@ use crate::group_slot::GroupSlot;
 use crate::inbox::{Consumer, Round};
 use crate::meter::Meter;
 use crate::network::Network;
+use crate::notes::Notes;
 use crate::reclaim::Reclaimer;
 use crate::runtime_time::RuntimeTime;
 use crate::schedule::Schedule;
@@ -43,6 +45,7 @@ pub(crate) struct Rounds {
     /// Present if the clock follows the runtime.
     pub(crate) runtime_time: Option<RuntimeTime>,
     pub(crate) files: Files,
+    pub(crate) notes: Notes,
     /// None on a node that keeps no checkpoints.
     pub(crate) checkpoints: Option<Worker<CheckpointWork>>,
     pub(crate) close_deadline: CloseDeadline,
@@ -145,7 +148,17 @@ impl Rounds {
     fn turn(&mut self, now: Duration, group: usize) -> usize {
         let slot = &mut self.groups[group];
         slot.core.set_calendar(self.clock.calendar().into());
+        let id = slot.core.position().group;
+        if slot.core.wants_approval(now) {
+            slot.core.set_approval(self.notes.approval(id));
+        }
         let again = slot.core.turn(now, &mut slot.effects);
+        if let Some(Err(error)) = slot.core.take_note().map(|note| self.notes.write(id, note)) {
+            // The stored note may still deny what these would acknowledge.
+            slot.effects.answers.clear();
+            slot.effects.chunks.clear();
+            slot.core.fail(format!("{id}.note cannot be written: {error}"), &mut slot.effects);
+        }
         let answers = slot.effects.answers.len();
         // Publish first, so that a caller never sees a status older than its answer.
         let mut status_cache = self.shared.status_cache();

@@ -22,6 +22,7 @@ use crate::inbox::Inbox;
 use crate::meter::Meter;
 use crate::network::Network;
 use crate::node::HostNode;
+use crate::notes::Notes;
 use crate::placement::Placement;
 use crate::reclaim::Reclaimer;
 use crate::rounds::Rounds;
@@ -66,10 +67,14 @@ pub(crate) fn start(
         Some(_) => Inbox::lockstep(config.requests_max),
         None => Inbox::new(config.requests_max, Placement::new(inline)),
     });
+    let notes = Notes::of(&opened.directory);
+    let mut noted = notes.all(config.all_groups())?;
     let (mut slots, mut stores) = (Vec::new(), Vec::new());
     for ((number, stored), mut machine) in (0..).zip(opened.groups).zip(machines) {
         let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
+        let note = noted.remove(&group).unwrap_or_default();
         let mut checkpoint = match databases.next() {
+            _ if note.is_state_lost => Some(RecoveredCheckpoint::lost(stored.checkpoints.latest())),
             Some(database) => database.resume(
                 &mut *machine,
                 &stored.checkpoints,
@@ -92,6 +97,8 @@ pub(crate) fn start(
         if !inbox.is_lockstep() {
             core.enable_jobs();
         }
+        core.set_approval(note.panic.as_ref().and_then(|_| notes.approval(group)));
+        core.enable_notes(note);
         slots.push(GroupSlot::new(core));
         stores.push(Arc::new(stored.checkpoints));
     }
@@ -153,6 +160,7 @@ pub(crate) fn start(
         clock: Arc::clone(&env.clock),
         runtime_time,
         files,
+        notes,
         checkpoints: writer,
         close_deadline,
         fetches,

@@ -22,7 +22,7 @@ use std::{fmt, io};
 
 use quorate_engine::{
     Effects, GroupStores, HandOver, HandOverError, HostCore, Inheritance, RecoveredCheckpoint,
-    Start, Stores, StoresConfig, store_export,
+    Skip, Start, Stores, StoresConfig, catch_panic, store_export,
 };
 use quorate_replicator::{
     ClusterId, Durability, ErrorKind, GroupId, NodeId, OpenError, Position, SessionId, into_error,
@@ -33,6 +33,7 @@ use quorate_storage::{
 use thiserror::Error;
 
 use crate::databases::open_copy;
+use crate::notes::Notes;
 use crate::offline::{Offline, unreplayable};
 use crate::waiters::NoResponders;
 
@@ -89,6 +90,10 @@ pub struct SwitchOptions {
     /// Also accepts the current driver as the new one. With `from_this_replica`, this recovers from
     /// a lost quorum.
     pub allow_same_driver: bool,
+    /// With `from_this_replica`: the positions of steps that panic, and are left out even if they
+    /// were acknowledged.
+    #[doc(hidden)]
+    pub skip: Vec<Position>,
 }
 
 /// The result of a driver switch.
@@ -254,6 +259,8 @@ impl Offline<'_> {
         }
         let Stores { directory, log, groups: stored } = self.open(DataMode::Existing)?;
         let mut groups = Vec::with_capacity(stored.len());
+        let mut notes = Notes::of(&directory).all(self.config.all_groups())?;
+        let mut unused = options.skip.clone();
         let (fork, mut timeline) = (self.timeline_fork()?, None);
         for (group, mut stored) in (0..).map(GroupId::new).zip(stored) {
             stored.verify()?;
@@ -264,9 +271,23 @@ impl Offline<'_> {
                     problem,
                 })?;
             }
-            // Pass no founders, so that a node that has not joined yet does not become a member.
-            let mut core = self.begin(group, stored, &directory, Vec::new())?;
-            turn(&mut core)?;
+            let (mut skipped, mut forked_at) =
+                (notes.remove(&group).unwrap_or_default().skipped, None);
+            let core = loop {
+                // Pass no founders, so that a node that has not joined does not become a member.
+                let mut core = self.begin(group, &stored, &directory, Vec::new())?;
+                core.leave_out(skipped.clone(), forked_at);
+                let Err(error) = turn(&mut core) else { break core };
+                let is_named = |it: &&Skip| {
+                    options.from_this_replica
+                        && options.skip.contains(&it.position)
+                        && !skipped.contains(it)
+                };
+                let culprit = core.culprit().filter(is_named).ok_or(error)?;
+                unused.retain(|position| *position != culprit.position);
+                forked_at.get_or_insert(culprit.position.index);
+                skipped.push(culprit.clone());
+            };
             // Even the only voter may be an old copy of a node that has decided more.
             let left = if options.from_this_replica {
                 let timeline = *timeline.get_or_insert_with(|| fork(core.status().timeline));
@@ -278,6 +299,11 @@ impl Offline<'_> {
                 HandOverError::Unsure { missing } => SwitchError::Unsure { group, missing },
                 error => unreplayable(error).into(),
             })?);
+        }
+        if let Some(position) = unused.first() {
+            return Err(
+                OpenError::Config { problem: format!("nothing panics at {position}") }.into()
+            );
         }
         drop(log);
         let name = self.env.data_dir.display().to_string();
@@ -368,7 +394,8 @@ impl Offline<'_> {
         let durable = log.durable_lsn();
         drop(log);
         for (group, job, export) in jobs {
-            let (cache, write) = (self.config.checkpoint_cache_bytes, job.into_write(durable));
+            let write = catch_panic(|| job.into_write(durable)).map_err(unreplayable)?;
+            let cache = self.config.checkpoint_cache_bytes;
             let failed = |error: &dyn fmt::Display| failed("write the new checkpoint", error);
             let store = CheckpointStore::open(begun.disk(), group, CheckpointMode::Create, cache)
                 .map_err(|error| failed(&error))?;
@@ -402,7 +429,7 @@ impl Offline<'_> {
         let groups = (0..).map(GroupId::new).zip(groups).zip(expected);
         for ((group, mut stored), (state, missing, left_behind)) in groups {
             let summary = stored.verify()?;
-            let mut core = self.begin(group, stored, &directory, vec![self.env.node])?;
+            let mut core = self.begin(group, &stored, &directory, vec![self.env.node])?;
             let found = core.inheritance();
             if found != state {
                 let found = format!("{group} with {found:?}");
@@ -437,7 +464,7 @@ impl Offline<'_> {
     fn begin(
         &self,
         group: GroupId,
-        stored: GroupStores,
+        stored: &GroupStores,
         directory: &DataDir,
         members: Vec<NodeId>,
     ) -> Result<HostCore<NoResponders>, OpenError> {
@@ -449,7 +476,7 @@ impl Offline<'_> {
             seed: self.env.seed,
             machine,
             checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
-            log: stored.recovered,
+            log: stored.recovered.clone(),
         };
         // Treat writes as durable immediately: the result is either stored as a whole or discarded.
         let mut core = self.config.core(group, self.env.node, true);

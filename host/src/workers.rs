@@ -8,13 +8,17 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_engine::{CheckpointJob, Fetch, Fetched, catch_panic, store_export, store_position};
+use quorate_engine::{
+    CheckpointJob, Fetch, Fetched, RecoveredCheckpoint, catch_panic, store_export, store_position,
+};
+use quorate_replicator::application::Review;
 use quorate_replicator::own_disk::Export;
 use quorate_replicator::{Backoff, GroupId};
 use quorate_storage::{
     CheckpointError, CheckpointStore, CheckpointWrite, Group, Index, LogError, LogReader,
 };
 
+use crate::carried::Carried;
 use crate::command::{Command, ForGroup};
 use crate::inbox::Inbox;
 use crate::snapshots::Snapshots;
@@ -29,6 +33,9 @@ const EARLY_RETRY_BYTES: u64 = 1 << 20;
 
 /// A closing node compacts only files with fewer pairs than this, to keep its downtime short.
 const COMPACT_PAIRS_MAX: u64 = 200_000;
+
+/// A worker encodes the deepest value of a replicated type. Only the used part takes memory.
+const STACK_BYTES: usize = 32 << 20;
 
 /// How long a closing node continues a checkpoint. A finished one only shortens the next replay.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
@@ -67,7 +74,10 @@ impl<J: Send + 'static> Worker<J> {
         work: impl FnOnce(mpsc::Receiver<J>) + Send + 'static,
     ) -> std::io::Result<Self> {
         let (jobs, waiting) = mpsc::channel();
-        let thread = std::thread::Builder::new().name(name.into()).spawn(move || work(waiting))?;
+        let thread = std::thread::Builder::new()
+            .name(name.into())
+            .stack_size(STACK_BYTES)
+            .spawn(move || work(waiting))?;
         Ok(Self::Thread(jobs, thread))
     }
 
@@ -92,7 +102,9 @@ impl<J: Send + 'static> Worker<J> {
 /// A job for the checkpoint thread, with the index of its group.
 pub(crate) enum CheckpointWork {
     /// Store a checkpoint, with the content of a database if it is an export.
-    Store(usize, CheckpointJob, Option<Export>),
+    Store(usize, CheckpointJob, Option<Export>, Option<Review>),
+    /// Provide the newest checkpoint for a core that rewinds.
+    Rewind(usize),
     /// Read the whole newest checkpoint, expected at this index, and report its seal.
     Seal(usize, Index),
     /// Replace the newest checkpoint with a staged snapshot.
@@ -118,6 +130,7 @@ pub(crate) fn checkpoints(
         inbox,
         deadline,
         waiting,
+        carried: BTreeMap::new(),
         peak_pairs,
     };
     if checkpoints.inbox.is_lockstep() {
@@ -137,6 +150,8 @@ struct Checkpoints {
     /// Checkpoints that wait for disk space, by group. These groups keep running but cannot trim
     /// their logs. Later jobs are not blocked, because they may free space.
     waiting: BTreeMap<usize, CheckpointWrite>,
+    /// The changes of rejected checkpoints, by group.
+    carried: BTreeMap<usize, Carried>,
     /// The peak number of pairs of each group since the node started.
     peak_pairs: Vec<u64>,
 }
@@ -212,7 +227,7 @@ impl Checkpoints {
         match job {
             // The log still has all that this checkpoint would hold, and no engine awaits a seal.
             CheckpointWork::Store(..) | CheckpointWork::Seal(..) if self.deadline.has_passed() => {}
-            CheckpointWork::Store(group, mut job, export) => {
+            CheckpointWork::Store(group, mut job, export, review) => {
                 let (index, deadline) = (job.index, self.deadline.clone());
                 // `store` discards the pairs if this cuts them short.
                 job.machine = Box::new(job.machine.take_while(move |_| !deadline.has_passed()));
@@ -220,9 +235,19 @@ impl Checkpoints {
                 let watermark = self.reader.durable_lsn();
                 // This runs the state machine's iterator. A panic stops the group, as in `apply`.
                 match contained(|| Ok::<_, Infallible>(job.into_write(watermark))) {
-                    Ok(write) => match export {
-                        Some(export) => self.export(group, write, export),
-                        None => self.store(group, write),
+                    Ok(mut write) => match (review.as_ref().and_then(|it| it.get()), export) {
+                        (Some(Err(problem)), _) => {
+                            self.carried.entry(group).or_default().add(write);
+                            self.report(group, ForGroup::CheckpointRejected(problem.clone()));
+                        }
+                        (_, Some(export)) => self.export(group, write, export),
+                        (_, None) => {
+                            self.carried
+                                .remove(&group)
+                                .into_iter()
+                                .for_each(|it| it.precede(&mut write));
+                            self.store(group, write);
+                        }
                     },
                     Err(panic) => self.report(group, ForGroup::Checkpointed(index, Err(panic))),
                 }
@@ -234,7 +259,15 @@ impl Checkpoints {
                 });
                 self.report(group, ForGroup::Sealed(index, sealed));
             }
+            CheckpointWork::Rewind(group) => {
+                self.carried.remove(&group);
+                let pin = contained(|| self.stores[group].pin());
+                let checkpoint = pin.map(|pin| pin.map(RecoveredCheckpoint::new).map(Box::new));
+                let number = Group::new(u32::try_from(group).expect("a group index fits in u32"));
+                self.report(group, ForGroup::Rewind(checkpoint, number, self.reader.clone()));
+            }
             CheckpointWork::Install(group, index) => {
+                self.carried.remove(&group);
                 // The snapshot supersedes a checkpoint that still waits for space.
                 self.waiting.remove(&group);
                 let of = GroupId::new(u32::try_from(group).expect("a group index fits in u32"));
@@ -401,7 +434,7 @@ mod tests {
                 machine: Box::new((0..400).map(pair)),
                 host: Box::new(std::iter::empty()),
             };
-            worker.submit(CheckpointWork::Store(0, job, None));
+            worker.submit(CheckpointWork::Store(0, job, None, None));
             assert!(worker.join());
             match index {
                 1 => before = bytes(),

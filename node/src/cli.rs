@@ -15,6 +15,7 @@ use crate::locks::lock_args::{
     ELECT_HELP, ElectArgs, LEASE_HELP, LOCK_HELP, LeaseCommand, LockCommand,
 };
 use crate::machine::Machine;
+use crate::mistakes::arguments::{COMPARE_HELP, REPAIR_HELP, RepairArgs, SKIP_HELP, SkipArgs};
 use crate::nodes::address::NodeAt;
 use crate::operating::access::arguments::{ACCESS_HELP, AccessCommand};
 use crate::operating::namespace_args::{NAMESPACE_HELP, NamespaceCommand};
@@ -198,6 +199,15 @@ pub(crate) enum Command {
     /// Continue from one stopped node after the loss of a quorum; this can lose accepted writes
     #[command(after_help = RECOVER_HELP)]
     Recover(RecoverArgs),
+    /// Let a halted group go on without the command or deadline that panics
+    #[command(after_help = SKIP_HELP)]
+    Skip(SkipArgs),
+    /// Give a node whose state differs that of the others; stop the node first
+    #[command(after_help = REPAIR_HELP)]
+    Repair(RepairArgs),
+    /// Compare the replicated values or the database of all members
+    #[command(after_help = COMPARE_HELP)]
+    Compare,
     /// Verify the decisions of driver quorum with the validators' public keys; stop the node first
     #[command(after_help = AUDIT_HELP)]
     Audit(AuditArgs),
@@ -759,6 +769,14 @@ pub(crate) enum KvCommand {
 pub(crate) enum TypeCommand {
     /// Print each type of each group: its active version, its values, and the members it waits for
     List,
+    /// Delete the value of a type in a namespace, which then has the default again
+    Remove {
+        /// The name of the type
+        name: String,
+        /// The namespace, as in acme/bank
+        #[arg(value_parser = shard)]
+        namespace: ShardKey,
+    },
     /// Activate the version and commands of the answering node, without waiting for the members
     ///
     /// A member whose program lacks them stops until it is upgraded.

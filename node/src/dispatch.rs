@@ -13,6 +13,7 @@ use crate::exit::{Exit, Failure};
 use crate::help::manual;
 use crate::keys::{bench, export, import, kv, proof, txn, watch};
 use crate::locks::{elect, lease, lock, watchdog};
+use crate::mistakes::{compare, repair, skip};
 use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
 use crate::operating::namespace_args::NamespaceCommand;
@@ -116,6 +117,9 @@ pub(crate) fn run(
             in_runtime(restore::run(config()?, machine, arguments, output))
         }
         Command::Recover(arguments) => recover::run(&config()?, machine, arguments, output),
+        Command::Skip(arguments) => skip::run(&config()?, machine, arguments, within, output),
+        Command::Repair(arguments) => repair::run(&config()?, arguments, output),
+        Command::Compare => in_runtime(compare::run(spec()?, within, output)),
         Command::Audit(arguments) => {
             global.refuse_connect()?;
             audit::run(config, arguments, output)

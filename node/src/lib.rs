@@ -17,6 +17,7 @@ mod invocation;
 mod keys;
 mod locks;
 mod machine;
+mod mistakes;
 mod nodes;
 mod operating;
 mod process;

@@ -27,6 +27,8 @@
 //!    reaching the limit produces a typed result.
 
 #[doc(hidden)]
+pub mod application;
+#[doc(hidden)]
 pub mod denial_prefix;
 #[doc(hidden)]
 pub mod host_port;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::application::Application;
 use crate::own_disk::OwnDisk;
 use crate::{Frame, GroupId, LogTime, Pair, Position, RestoreError, Router, Timeline};
 
@@ -202,6 +203,20 @@ pub trait StateMachine: std::fmt::Debug + Send + 'static {
     #[doc(hidden)]
     fn checkpoint_may_block(&self) -> bool {
         false
+    }
+
+    /// Checks a frame on the node that receives it, after `knows` and `validate`. The result may
+    /// differ between nodes. All members support the version `protocol`.
+    #[doc(hidden)]
+    fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
+        let _ = (frame, protocol);
+        Ok(())
+    }
+
+    /// Returns the machine, if it runs replicated types or a database.
+    #[doc(hidden)]
+    fn application(&mut self) -> Option<&mut dyn Application> {
+        None
     }
 
     /// Returns the database, if the machine keeps its state in one.

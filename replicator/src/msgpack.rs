@@ -5,11 +5,16 @@
 //!
 //! Each call limits the nesting to `depth_max`, because deeper data could overflow the stack.
 
+#[macro_use]
 mod deserializer;
 #[cfg(test)]
 mod equivalence;
+mod marked;
+mod outline;
 mod reader;
 
+pub use marked::{MARK, decode_marked};
+pub use outline::{Form, Outline, split_at_extensions};
 use rmp_serde::decode::Error;
 use serde::Deserialize;
 

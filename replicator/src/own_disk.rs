@@ -26,6 +26,11 @@ pub trait OwnDisk {
     /// Opens the database, and returns its records. Keeps `directory` until the database is closed.
     fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, String>;
 
+    /// Discards the open transaction by closing the database, and opens it again.
+    fn reopen(&mut self) -> Result<Vec<(Bytes, Bytes)>, String> {
+        Err("the database cannot be opened again".into())
+    }
+
     /// Commits the batches since the last commit together with `records`. Fails if any of these
     /// batches could not be applied; the host then discards their replies.
     fn commit(&mut self, records: &[Pair]) -> Result<(), String>;

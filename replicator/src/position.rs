@@ -29,6 +29,21 @@ impl Position {
     pub const fn origin(group: GroupId) -> Self {
         Self { group, epoch: 0, index: 0, slot: 0 }
     }
+
+    /// Parses the form in which a position is displayed.
+    #[doc(hidden)]
+    pub fn from_text(text: &str) -> Option<Self> {
+        let (group, rest) = text.strip_prefix('g')?.split_once('/')?;
+        let (epoch, rest) = rest.split_once('/')?;
+        let (index, slot) = rest.split_once('.')?;
+        let group = GroupId::new(group.parse().ok()?);
+        Some(Self {
+            group,
+            epoch: epoch.parse().ok()?,
+            index: index.parse().ok()?,
+            slot: slot.parse().ok()?,
+        })
+    }
 }
 
 impl fmt::Display for Position {

@@ -348,6 +348,22 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
         Err(AdminError::Unsupported { driver: self.status().driver })
     }
 
+    /// Compares the replicated values, or the database, of all members of a group at one index.
+    ///
+    /// # Errors
+    ///
+    /// [`AdminError::Refused`] names the members that differ. [`AdminError::Unfinished`] says why
+    /// the members were not compared.
+    ///
+    /// # Cancel safety
+    ///
+    /// The comparison goes on if the future is dropped.
+    #[doc(hidden)]
+    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        let _ = (group, within);
+        Err(AdminError::Unsupported { driver: self.status().driver })
+    }
+
     /// Returns a stream of this node's future events.
     fn events(&self) -> EventStream;
 

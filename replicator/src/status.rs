@@ -217,6 +217,14 @@ pub struct GroupStatus {
     /// The timeline of the applied state.
     #[serde(skip)]
     pub timeline: Timeline,
+    /// The panic at which the group has halted. A node reports it among its problems.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub halt: Option<String>,
+    /// How the state differs from that of a peer. A node reports it among its problems.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub difference: Option<String>,
 }
 
 impl GroupStatus {
@@ -251,6 +259,8 @@ impl GroupStatus {
             protocol: None,
             member_data: BTreeMap::new(),
             timeline: Timeline::FIRST,
+            halt: None,
+            difference: None,
         }
     }
 }

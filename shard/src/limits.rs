@@ -62,6 +62,19 @@ pub const COMMANDS_MAX: usize = 1024;
 /// Maximum nesting of a type's command or query, so that decoding it cannot overflow the stack.
 pub const REQUEST_DEPTH_MAX: usize = 64;
 
+/// Maximum nesting of the fields of a value, and of an entry of its maps. An option and a newtype
+/// count as a level, too.
+pub(crate) const VALUE_DEPTH_MAX: usize = 2048;
+
+/// The nesting that a restore accepts: entries within fields, with two maps for each variant.
+pub(crate) const STORED_DEPTH_MAX: usize = 4 * VALUE_DEPTH_MAX;
+
+/// Maximum size of an entry of a value's map. Snapshots and backups carry no larger pair.
+pub(crate) const ENTRY_BYTES_MAX: usize = 64 << 20;
+
+/// Maximum size of a type's default for its group to record it.
+pub(crate) const DEFAULT_BYTES_MAX: usize = 256 << 10;
+
 /// Maximum number of members whose types a group records.
 pub(crate) const MEMBERS_MAX: usize = 1024;
 

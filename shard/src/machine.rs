@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::task::Waker;
 
+use quorate_replicator::application::{Application, Culprit, ReadGate, Review};
 use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, LogTime, Moved, Outcomes,
@@ -21,7 +22,7 @@ use crate::fork;
 use crate::idempotency::replies::Once;
 use crate::kv::prefetch::prefetch;
 use crate::layout::{ACCESS_KEY, floor_pair};
-use crate::limits::{BATCH_REMOVALS_MAX, BATCH_REPLY_BYTES_MAX, DUE_MAX};
+use crate::limits::{BATCH_REMOVALS_MAX, BATCH_REPLY_BYTES_MAX, DUE_MAX, Limits};
 use crate::moves::apply::{MoveBatch, MoveContext, not_serving};
 use crate::moves::router::ShardRouter;
 use crate::moves::step::is_step;
@@ -35,6 +36,7 @@ use crate::shard::{Shard, ShardView, State};
 use crate::state::apply::TypeOperation;
 use crate::state::extension::validate as validate_command;
 use crate::state::wire::KINDS as TYPE_KINDS;
+use crate::state::{admission, migration};
 use crate::transact::transact;
 use crate::world::World;
 use crate::{Refusal, Shards};
@@ -49,6 +51,8 @@ pub struct ShardMachine {
     world_index: usize,
     world: Arc<World>,
     core: Core,
+    /// The limits before the first batch.
+    first_limits: Limits,
     extensions: Arc<Extensions>,
     totals: Totals,
     answer: AnswerBuffer,
@@ -66,8 +70,20 @@ impl ShardMachine {
         shards.policies.set(world_index, core.access.policy());
         let (answer, woken) = (AnswerBuffer::default(), Vec::new());
         let (moves, router) = (MoveBatch::default(), Arc::new(ShardRouter(shards.clone())));
-        let totals = Totals::default();
-        Self { shards, world_index, world, core, extensions, totals, answer, woken, moves, router }
+        let (totals, first_limits) = (Totals::default(), core.limits);
+        Self {
+            shards,
+            world_index,
+            world,
+            core,
+            first_limits,
+            extensions,
+            totals,
+            answer,
+            woken,
+            moves,
+            router,
+        }
     }
 
     /// Handles up to `DUE_MAX` due deadlines.
@@ -165,6 +181,19 @@ impl ShardMachine {
             let shard = Arc::clone(&fence.shard);
             let mut state = self.world.write(&shard);
             self.move_context(&shard, &mut state, now, outcomes).fence(fence);
+        }
+    }
+
+    /// Activates the types that the batch has defined, and migrates their values.
+    #[cold]
+    fn activate_types(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+        for migration in migration::activate(&self.extensions.types.0, &mut self.core, &self.world)
+        {
+            let (name, mut state) = (migration.shard.key(), self.world.write(&migration.shard));
+            let from = state.revision + 1;
+            outcomes.change(name.as_str().as_bytes());
+            migration.apply(&mut self.core, &mut state, batch, outcomes);
+            self.notify(name, &state, from);
         }
     }
 
@@ -304,6 +333,10 @@ impl StateMachine for ShardMachine {
             self.core.make_room();
             planted!(FencedWithinBatch, self.apply_fences(batch.log_time, outcomes));
         }
+        if self.core.types.has_definitions() {
+            self.activate_types(batch, outcomes);
+        }
+        self.core.types.steps.skipped.clear();
         if !self.moves.fences.is_empty() {
             self.apply_fences(batch.log_time, outcomes);
         }
@@ -373,6 +406,15 @@ impl StateMachine for ShardMachine {
         }
     }
 
+    fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
+        let operation = (&frame.shard, access::operation_of(&frame.payload));
+        admission::check(&self.extensions.types.0, &self.core.types.group, operation, protocol)
+    }
+
+    fn application(&mut self) -> Option<&mut dyn Application> {
+        if self.extensions.types.0.is_empty() { None } else { Some(self) }
+    }
+
     fn next_deadline(&self) -> Option<LogTime> {
         self.core.deadlines.first().map(|deadline| deadline.at)
     }
@@ -384,17 +426,19 @@ impl StateMachine for ShardMachine {
         }
         let pairs = journal.into_pairs(self.core.limits.state_bytes_max);
         let pairs = pairs.chain(floor_pair(self.world.floor()));
-        let pairs = pairs.chain(self.core.types.begin_checkpoint());
+        let pairs =
+            pairs.chain(self.core.types.begin_checkpoint(self.extensions.types.0.program()));
         Box::new(pairs.chain(self.core.access.pairs(ACCESS_KEY)))
     }
 
     fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
         // Readers keep seeing the old state until the new one is complete.
         let cooling = self.shards.group_cooling();
-        let (mut core, world) = restore(reader, self.core.limits, &self.extensions, cooling)?;
+        let (mut core, mut world) = restore(reader, self.core.limits, &self.extensions, cooling)?;
         core.retention = Retention::new(self.core.retention.budget().successor());
         core.access.set_verifier(self.core.access.verifier())?;
         self.shards.policies.set(self.world_index, core.access.policy());
+        world.read_gate = Arc::clone(&self.world.read_gate);
         let world = Arc::new(world);
         world.set_bytes(core.bytes, core.limits.state_bytes_max);
         (self.core, self.totals) = (core, Totals::default());
@@ -442,6 +486,27 @@ impl StateMachine for ShardMachine {
     }
 }
 
+impl Application for ShardMachine {
+    fn take_culprit(&mut self) -> Option<Culprit> {
+        // A restore replaces everything else that the interrupted batch has left.
+        (self.moves, self.core.limits) = (MoveBatch::default(), self.first_limits);
+        self.woken.drain(..).for_each(Waker::wake);
+        self.core.types.steps.take_culprit()
+    }
+
+    fn skip(&mut self, step: &str) {
+        self.core.types.steps.skipped.push(step.into());
+    }
+
+    fn review(&mut self) -> Option<Review> {
+        self.core.types.review()
+    }
+
+    fn read_gate(&self) -> Option<Arc<ReadGate>> {
+        Some(Arc::clone(&self.world.read_gate))
+    }
+}
+
 impl Drop for ShardMachine {
     fn drop(&mut self) {
         // A panic may have interrupted a batch.
@@ -486,7 +551,7 @@ mod tests {
     /// An in-memory node may never checkpoint, and a node on disk may go long without one.
     #[test]
     fn the_journal_is_bounded_by_the_state_without_any_checkpoint() {
-        let limit = |limits: &mut crate::Limits| limits.changes_max = 4;
+        let limit = |limits: &mut Limits| limits.changes_max = 4;
         let (mut machine, _shards) = Shards::builder().limit(limit).build();
         let large = [0; 1000];
         let round = [

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Denial;
 
+/// The code of a query that has panicked. It is one of the kinds of replicated types.
+const FAILED_QUERY_CODE: u16 = 159;
+
 /// The code of a [`Refusal::Other`] that holds a [`Denial`]. It must not change.
 const DENIAL_CODE: u16 = 110;
 
@@ -99,6 +102,7 @@ impl Refusal {
             | Self::KeyTooLarge { .. }
             | Self::TooMany { .. }
             | Self::ReplyTooLarge { .. } => ErrorKind::Invalid,
+            Self::Other { code: FAILED_QUERY_CODE, .. } => ErrorKind::Fault,
             Self::Other { .. } => self.denial().map_or(ErrorKind::Conflict, |it| it.kind()),
             Self::BatchRepliesTooLarge { .. } => ErrorKind::Unavailable,
         }
@@ -119,6 +123,10 @@ impl Refusal {
     /// Creates the refusal of a malformed operation.
     pub fn malformed(problem: impl Into<String>) -> Self {
         Self::Malformed { problem: problem.into() }
+    }
+
+    pub(crate) fn failed_query(cause: &str) -> Self {
+        Self::Other { code: FAILED_QUERY_CODE, detail: format!("the query has failed: {cause}") }
     }
 
     /// Returns the denial, if the [access policy](crate::access) refused the operation.

@@ -15,8 +15,11 @@ use crate::envelope;
 use crate::extension::Awaited;
 use crate::extensions::Extensions;
 use crate::placement::{Placement, Role};
+use crate::refusal::Refusal;
 use crate::route::route;
 use crate::shard::ShardView;
+use crate::state::guard::catching;
+use crate::state::reads;
 use crate::state::status::of_group;
 use crate::state::{Codecs, Replicated, TypeStatus, wire};
 use crate::state_limit::StateLimit;
@@ -76,17 +79,23 @@ impl Shards {
         }
         if query.starts_with(&envelope::header(wire::TYPES)) {
             let types = self.types_of(shard.address().unwrap_or_else(|| self.home(shard)));
-            let encoded = wire::encode(&types).expect("a status can be encoded");
+            let encoded = wire::Encoding::Plain.encode(&types).expect("a status can be encoded");
             return Ok(envelope::encode_answer(&Bytes::from(encoded)));
         }
+        let world = self.world_of(shard)?;
         let answer = |view: ShardView<'_>| {
             let (extension, kind, body) = self.extensions.of_op(query)?;
             let mut answer = Vec::new();
             envelope::begin_answer(&mut answer);
-            extension.query(kind, body, view, &mut answer)?;
+            let types = (&self.extensions.types.0, &*world.types);
+            let answered = catching(|| match reads::reads_value(query) {
+                true => reads::answer(types, (kind, body), view, &mut answer),
+                false => extension.query(kind, body, view, &mut answer),
+            });
+            answered.map_err(|panic| Refusal::failed_query(&panic))??;
             Ok(Bytes::from(answer))
         };
-        let answer = self.read_or_empty(shard, answer)?;
+        let answer = world.read_or_empty(shard, answer)?;
         Ok(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)))
     }
 
@@ -106,12 +115,23 @@ impl Shards {
         read: impl FnOnce(&T) -> R,
     ) -> Result<R, ReadError> {
         let mut read = Some(read);
-        let mut call = |value: &T| read.take().expect("only one of the calls is made")(value);
-        let found = self.read(shard, |view| {
-            let value = view.state.values.get(T::NAME)? as &dyn Any;
-            Some(call(value.downcast_ref().expect("another type is registered under this name")))
-        })?;
-        Ok(found.flatten().unwrap_or_else(|| call(&T::default())))
+        let mut call = |value: &dyn Any| {
+            let value = value.downcast_ref().expect("another type is registered under this name");
+            read.take().expect("only one of the calls is made")(value)
+        };
+        let world = self.world_of(shard)?;
+        let found = world.read(shard, |view| Some(call(view.state.values.get(T::NAME)?)))?;
+        Ok(found.flatten().unwrap_or_else(|| match self.extensions.types.0.get(T::NAME) {
+            Ok(own) => call(&*own.create(&world.types)),
+            Err(_) => call(&T::default()),
+        }))
+    }
+
+    /// Returns a message for each value that keeps this node from storing checkpoints.
+    #[doc(hidden)]
+    pub fn unstorable_values(&self) -> Vec<String> {
+        let of_world = |world: &Arc<World>| world.types.unstorable().clone().into_values();
+        self.worlds().iter().flat_map(of_world).collect()
     }
 
     /// Returns whether `T` is the type that is registered under its name.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use dashmap::DashMap;
+use quorate_replicator::application::ReadGate;
 use quorate_replicator::limits::NAMESPACE_BYTES_MAX;
 use quorate_replicator::{NameError, ReadError, ShardKey};
 
@@ -29,6 +30,7 @@ pub(crate) struct World {
     pub(crate) waiters: Waiters,
     pub(crate) placements: Placements,
     pub(crate) types: Arc<GroupTypes>,
+    pub(crate) read_gate: Arc<ReadGate>,
     pub(crate) last_batch: LastBatch,
     /// `None` if all shards stay in memory.
     pub(crate) cooling: Option<GroupCooling>,
@@ -45,6 +47,7 @@ impl World {
             waiters: Waiters::default(),
             placements: Placements::default(),
             types: Arc::clone(types),
+            read_gate: Arc::default(),
             last_batch: LastBatch::new(),
             cooling,
         }
@@ -196,7 +199,7 @@ impl World {
     fn poisoned(&self, shard: &Shard) -> ReadError {
         let cause = self.fault().cloned().unwrap_or_else(|| {
             format!(
-                "applying a frame of shard {} panicked; restart the node, and report this",
+                "applying a frame of shard {} panicked; the status of the node has the cause",
                 shard.key()
             )
         });

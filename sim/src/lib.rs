@@ -63,6 +63,10 @@ mod flag;
 mod follower;
 mod load;
 #[cfg(feature = "cli")]
+mod lockstep;
+#[cfg(feature = "cli")]
+mod mistakes;
+#[cfg(feature = "cli")]
 mod moves;
 mod node;
 mod oracle;
@@ -96,7 +100,10 @@ pub use {
     violation::Violation,
     workload::Workload,
 };
-// Whole nodes with several groups, which need tokio's paused time.
+// Whole nodes, which need tokio's paused time.
 #[cfg(feature = "cli")]
 #[doc(hidden)]
-pub use moves::{MovesReport, run_groups, run_moves};
+pub use {
+    mistakes::run_mistakes,
+    moves::{MovesReport, run_groups, run_moves},
+};

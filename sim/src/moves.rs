@@ -37,6 +37,7 @@ pub use report::MovesReport;
 use world::{Shared, World, lock};
 
 use crate::coverage::Coverage;
+use crate::lockstep::in_paused_time;
 use crate::violation::{Checked, Violation, violation};
 
 /// How long the faults last.
@@ -68,9 +69,7 @@ pub fn run_groups(
     seed: u64,
     trace: &mut dyn FnMut(&str),
 ) -> Result<(MovesReport, Coverage), Violation> {
-    let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_time().start_paused(true).build();
-    runtime.expect("a runtime without I/O needs nothing from the system").block_on(async {
+    in_paused_time(async {
         let world = World::new(seed);
         let cluster = Cluster::new(&world);
         let mut run = Run { world, cluster, tasks: JoinSet::new(), trace };

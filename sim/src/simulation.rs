@@ -4,6 +4,9 @@ mod cause;
 mod driver;
 mod examination;
 mod failure;
+mod program;
+mod replica;
+mod upgrade;
 
 use std::collections::VecDeque;
 use std::fmt::{self, Debug};
@@ -11,9 +14,11 @@ use std::sync::Arc;
 
 use fastrand::Rng;
 use quorate_engine::catch_panic;
-use quorate_shard::ShardsBuilder;
+use quorate_replicator::ShardKey;
 use quorate_shard::state::Replicated;
+use quorate_shard::{Shards, ShardsBuilder};
 
+use self::program::Program;
 use crate::checker::Checker;
 use crate::coverage::Coverage;
 use crate::load::Load;
@@ -36,6 +41,7 @@ pub struct Simulation<T: Replicated> {
     invariants: Vec<Invariant<T>>,
     driver: Driver,
     seeds: Vec<u64>,
+    previous: Option<Program>,
 }
 
 impl<T: Replicated<Command: Debug, Reply: Debug> + Debug> Simulation<T> {
@@ -46,12 +52,34 @@ impl<T: Replicated<Command: Debug, Reply: Debug> + Debug> Simulation<T> {
     /// nothing but the two arguments, so do not pick from a `HashMap`.
     pub fn new(generate: impl Fn(&mut Rng, &T) -> T::Command + Send + Sync + 'static) -> Self {
         let (generator, seeds) = (Arc::new(generate), (0..100).collect());
-        Self { generator, invariants: Vec::new(), driver: Driver::default(), seeds }
+        Self { generator, invariants: Vec::new(), driver: Driver::default(), seeds, previous: None }
     }
 
     /// Adds a condition that must hold for the default value, and after each command and deadline.
     pub fn invariant(mut self, name: &str, holds: impl Fn(&T) -> bool + 'static) -> Self {
         self.invariants.push((name.to_owned(), Box::new(holds)));
+        self
+    }
+
+    /// Also tests the upgrade from `Old`, the type of the previous program, whose clients send the
+    /// commands of `generate`.
+    ///
+    /// Each seed then upgrades three replicas one by one, rolls some back, and restores old backups.
+    /// All must give the same replies, and end with the same values. The invariants must hold for
+    /// the migrated values.
+    ///
+    /// # Panics
+    ///
+    /// If the two types have different names.
+    pub fn upgrade_from<Old>(
+        mut self,
+        generate: impl Fn(&mut Rng, &Old) -> Old::Command + Send + Sync + 'static,
+    ) -> Self
+    where
+        Old: Replicated<Command: Debug, Reply: Debug> + Debug,
+    {
+        assert_eq!(Old::NAME, T::NAME, "the name of a type must never change");
+        self.previous = Some(Program::of::<Old>("the old program", Arc::new(generate)));
         self
     }
 
@@ -109,7 +137,24 @@ impl<T: Replicated<Command: Debug, Reply: Debug> + Debug> Simulation<T> {
             }
         }
         waiting.into_iter().try_for_each(conclude)?;
+        self.simulate_upgrades(&mut coverage)?;
         Ok(coverage)
+    }
+
+    fn simulate_upgrades(&self, coverage: &mut Coverage) -> Result<(), Failure> {
+        let Some(old) = &self.previous else { return Ok(()) };
+        let new = Program::of::<T>("the new program", Arc::clone(&self.generator));
+        let broken = |shards: &Shards, namespace: &ShardKey| {
+            let broken = |value: &T| {
+                let (name, _) = self.invariants.iter().find(|(_, holds)| !holds(value))?;
+                Some(format!("the invariant \"{name}\" does not hold for {value:?}"))
+            };
+            shards.read_value(namespace, broken).ok()?
+        };
+        self.seeds.iter().try_for_each(|&seed| {
+            let run = upgrade::run([old, &new], seed, &broken, coverage);
+            run.map_err(|finding| Failure::new(T::NAME, self.driver, seed, finding))
+        })
     }
 
     fn simulate(&self, seed: u64, coverage: &mut Coverage) -> Examination<T> {

@@ -100,8 +100,9 @@ impl DataDir {
             Some(mut manifest) => {
                 manifest.check(identity, mode == DataMode::Create)?;
                 // More components or groups mean state that the old identity would miss.
-                if mode == DataMode::Create && manifest.identity != *identity {
-                    manifest.identity.clone_from(identity);
+                let grown = identity.following(&manifest.identity);
+                if mode == DataMode::Create && manifest.identity != grown {
+                    manifest.identity = grown;
                     write_manifest(&*disk, &manifest)?;
                 }
                 if mode != DataMode::ReadOnly {
@@ -170,6 +171,30 @@ impl DataDir {
             }
         }
         Ok(opened)
+    }
+
+    /// Returns the disk of the whole directory.
+    #[doc(hidden)]
+    pub fn root(&self) -> Arc<dyn Disk> {
+        Arc::clone(&self.disk)
+    }
+
+    /// Returns the [id](Self::store) of a directory that may be in use.
+    #[doc(hidden)]
+    pub fn peek_store(disk: &dyn Disk) -> Result<[u8; 16], DataDirError> {
+        Ok(read_manifest(disk)?.ok_or(DataDirError::NotSetUp)?.store)
+    }
+
+    /// Returns whether a process holds the lock of a directory.
+    #[doc(hidden)]
+    pub fn is_in_use(disk: &dyn Disk) -> bool {
+        matches!(lock(disk), Err(DataDirError::InUse))
+    }
+
+    /// Copies the checkpoint of a group, if it has one, into the root of `to`.
+    #[doc(hidden)]
+    pub fn copy_checkpoint(&self, group: Group, to: &dyn Disk) -> io::Result<()> {
+        files::copy_checkpoint(&*self.data, group.number(), to)
     }
 
     /// Returns the disk that holds the log and the checkpoints.

@@ -8,6 +8,7 @@ mod election;
 mod idempotency;
 mod joining;
 mod leadership;
+mod mistakes;
 #[cfg(feature = "watch")]
 mod moves;
 mod paused_time;

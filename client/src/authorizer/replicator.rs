@@ -233,6 +233,12 @@ impl Replicator for AuthorizedReplicator {
         self.caller.campaign(group, within).await
     }
 
+    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        let allowed = self.rights.check(Need::All(Right::Admin));
+        allowed.map_err(|denial| AdminError::Refused { reason: denial.to_string() })?;
+        self.caller.compare_state(group, within).await
+    }
+
     fn events(&self) -> EventStream {
         let rights = Arc::clone(&self.rights);
         Box::pin(self.caller.events().filter_map(move |event| {

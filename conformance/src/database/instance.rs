@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use quorate_replicator::{GroupId, LogTime, Pair, Position, ShardKey};
-use quorate_shard::state::wire::encode;
+use quorate_shard::state::wire::Encoding;
 use quorate_state::database::{Context, Database, Result};
 use quorate_storage::{Keep, SimDisk};
 use tempfile::TempDir;
@@ -76,7 +76,8 @@ impl<'a, F: DatabaseFactory> Instance<'a, F> {
                 Position { group: GroupId::new(0), epoch: 1, index: number + 1, slot: 0 };
             let (namespace, time) = (ShardKey::new("conformance", "database")?, 1000 * number);
             let context = Context::new(namespace, position, LogTime::from_ms(time));
-            Ok(encode(&self.database.apply(self.factory.command(number), &context)?)?)
+            Ok(Encoding::Marked
+                .encode(&self.database.apply(self.factory.command(number), &context)?)?)
         };
         numbers.map(apply).collect()
     }
@@ -97,7 +98,7 @@ impl<'a, F: DatabaseFactory> Instance<'a, F> {
     /// Returns the answers to all queries.
     pub(super) fn content(&self) -> Result<Encoded> {
         let reader = self.reader.as_ref().ok_or("the install has failed")?;
-        let answer = |query| Ok(encode(&F::Database::query(reader, query)?)?);
+        let answer = |query| Ok(Encoding::Marked.encode(&F::Database::query(reader, query)?)?);
         self.factory.queries().into_iter().map(answer).collect()
     }
 

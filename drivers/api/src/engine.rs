@@ -135,6 +135,15 @@ pub trait Engine: fmt::Debug + Send {
         false
     }
 
+    /// Returns whether members never lie, and a majority of the voters decides. The host calls this
+    /// once.
+    ///
+    /// If so, hosts report their history hashes to each other, and a batch carries only a hash that
+    /// a majority has. Otherwise it carries that of its proposer.
+    fn trusts_majority(&self) -> bool {
+        false
+    }
+
     /// Gets a snapshot from a peer, because this node has lost its state, but not its log.
     ///
     /// The host calls this directly after opening the engine at the checkpoint that the state had

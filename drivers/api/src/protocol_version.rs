@@ -17,11 +17,14 @@ pub enum ProtocolVersion {
     V3 = 3,
     /// Batches record calendar time, and the state records its timeline.
     V4 = 4,
+    /// Types have the marked encoding, shapes and migrations. Under Raft, a majority confirms the
+    /// history hash of a batch. An operator can skip a step that panics.
+    V5 = 5,
 }
 
 impl ProtocolVersion {
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self::V4;
+    pub const NEWEST: Self = Self::V5;
 
     /// Returns the version with this number, or `None` if this program does not know it.
     pub const fn from_number(number: u8) -> Option<Self> {
@@ -30,6 +33,7 @@ impl ProtocolVersion {
             2 => Some(Self::V2),
             3 => Some(Self::V3),
             4 => Some(Self::V4),
+            5 => Some(Self::V5),
             _ => None,
         }
     }

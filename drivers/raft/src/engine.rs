@@ -419,6 +419,10 @@ impl Engine for RaftEngine {
         self.participation.core().map(|core| core.members().data()).unwrap_or_default()
     }
 
+    fn trusts_majority(&self) -> bool {
+        true
+    }
+
     fn request_snapshot(&mut self) -> Result<(), String> {
         self.participation.core_mut().ok_or("this node is not a member")?.lose_state()
     }

@@ -23,6 +23,8 @@ impl<C: Responders> HostCore<C> {
     pub fn enable_jobs(&mut self) {
         self.jobs.are_run = true;
         self.jobs.applies = self.state.may_block() || self.state.has_database();
+        self.jobs.read_gate = self.state.application().and_then(|it| it.read_gate());
+        self.jobs.read_gate.iter().for_each(|gate| gate.allow_threads());
         self.checkpoints.exports = self.state.has_database().then(Box::default);
     }
 
@@ -34,7 +36,7 @@ impl<C: Responders> HostCore<C> {
     /// Returns whether a job has the state machine, so that [`admits`](Self::admits) checks only
     /// the limits.
     pub const fn is_in_job(&self) -> bool {
-        self.state.is_lent()
+        self.state.is_lent() && self.halts.current.is_none()
     }
 
     /// Returns whether the state is lost, so that the group needs a snapshot even at the index of
@@ -45,7 +47,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Takes the state machine back. A turn must follow.
     pub fn job_finished(&mut self, now: Now, job: FinishedJob, effects: &mut Effects<C>) {
-        let FinishedJob { state, done, fault } = job;
+        let FinishedJob { state, done, fault, panic } = job;
         match done.filter(|_| !self.status.is_stopped()) {
             Some(Done::Applied(batches)) => {
                 self.state.take_back(*state);
@@ -65,15 +67,24 @@ impl<C: Responders> HostCore<C> {
                 self.state.take_back(*state);
                 self.restored(now);
             }
+            Some(Done::Rewound) => self.state.take_back(*state),
             None => self.jobs.stopped = Some(state),
         }
-        if let Some((kind, cause)) = fault {
-            self.fail_as(kind, cause, effects);
+        match (fault, panic) {
+            _ if self.status.is_stopped() => {}
+            (_, Some(panic)) => {
+                let broken = self.jobs.stopped.take().unwrap_or_else(|| self.state.lend());
+                self.panicked(broken, panic, effects);
+            }
+            (Some((_, cause)), _) if self.state.has_diverged => self.diverged(cause, effects),
+            (Some((kind, cause)), _) => self.fail_as(kind, cause, effects),
+            (None, None) => {}
         }
         if !self.status.is_stopped() {
+            let agreed = self.agreed_protocol();
             let Self { pool, admission, state, responders, .. } = self;
             let check = |frames: &[Pending]| {
-                admission.check_against(frames.iter().map(Pending::frame), state)
+                admission.check_against(frames.iter().map(Pending::frame), state, agreed)
             };
             pool.check_deferred(check, &mut responders.completed);
         }
@@ -124,7 +135,7 @@ impl<C: Responders> HostCore<C> {
     pub fn request_export(&mut self, responder: C::Admin, effects: &mut Effects<C>) {
         let must_wait = self.checkpoints.lacks_export();
         let exports = self.checkpoints.exports.as_mut().filter(|_| must_wait);
-        let answer = match (self.status.stopped(), exports) {
+        let answer = match (self.status.out_of_service(), exports) {
             (Some(stopped), _) => Err(stopped.admin_error()),
             _ if self.awaits_snapshot => Err(AdminError::Refused { reason: STATE_LOST.into() }),
             (None, Some(exports)) if self.state.applied() > 0 => {
@@ -138,7 +149,7 @@ impl<C: Responders> HostCore<C> {
     /// Returns whether the next delivery is left to a job.
     #[inline]
     pub(super) fn is_next_for_job(&self) -> bool {
-        self.jobs.applies
+        (self.jobs.applies || self.jobs.waits_for_read)
             && !self.awaits_snapshot
             && self.engine.next_batches(self.log.durable()).next().is_some()
     }
@@ -148,9 +159,12 @@ impl<C: Responders> HostCore<C> {
     pub(super) fn lend_for_batches(&mut self) {
         if self.can_advance() && self.is_next_for_job() {
             let batches = self.engine.next_batches(self.log.durable()).take(JOB_BATCHES_MAX);
+            let last = self.agreement.comparison.target.filter(|it| *it > self.state.applied());
+            let batches = batches.take_while(|(entry, _)| last.is_none_or(|it| entry.index <= it));
             let batches = batches.map(|(entry, mark)| (entry.clone(), mark.clone())).collect();
             let work = Work::Apply(batches, self.checkpoints.schedule.boundaries());
             self.jobs.lend(&mut self.state, work);
         }
+        self.jobs.waits_for_read = false;
     }
 }

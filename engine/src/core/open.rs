@@ -5,6 +5,8 @@ use quorate_driver_api::{BatchDecoder, Checkpointed, EngineDriver, Now, Opening,
 use quorate_replicator::OpenError;
 
 use super::HostCore;
+use super::agreement::Agreement;
+use super::halts::Halts;
 use crate::admin::Administration;
 use crate::admission::Admission;
 use crate::batcher::Batcher;
@@ -47,9 +49,8 @@ impl<C: Responders> HostCore<C> {
         let CoreConfig { group, node, .. } = config;
         let mut state = GroupState::new(group, FIRST_EPOCH, machine, config.sessions);
         let (mut known, mut pieces) = (None, Vec::new());
-        let awaits_snapshot =
-            state.has_database() && checkpoint.as_ref().is_some_and(|it| it.words.is_empty());
-        if let Some(stored) = checkpoint {
+        let awaits_snapshot = checkpoint.as_ref().is_some_and(|it| it.words.is_empty());
+        if let Some(stored) = checkpoint.filter(|it| it.index > 0 || !awaits_snapshot) {
             let (index, mark) = (stored.index, stored.mark.clone());
             known = Some(Checkpointed { index, mark, state: stored.state });
             if !awaits_snapshot {
@@ -65,6 +66,8 @@ impl<C: Responders> HostCore<C> {
             Compaction::new(config.checkpoint, config.retain, state.applied(), pieces, now)
                 .growing_to(config.checkpoint_log_bytes_max);
 
+        let last_stored =
+            log.entries.iter().map(|entry| entry.index).fold(state.applied(), u64::max);
         let mut out = Output::default();
         let opening = Opening { group, node, members, incarnation, seed, checkpoint: known, log };
         let refused = |problem| OpenError::Driver { driver: D::NAME.into(), problem };
@@ -78,14 +81,22 @@ impl<C: Responders> HostCore<C> {
         if awaits_snapshot {
             engine.request_snapshot().map_err(|why| OpenError::Corrupt {
                 problem: format!(
-                    "the database of {group} has lost commits that the log, which begins at index \
-                     {log_first}, no longer has, and {why}; restore the data directory from a backup"
+                    "the state of {group} was set aside, or its database has lost commits that the \
+                     log, which begins at index {log_first}, no longer has, and {why}; restore the \
+                     data directory from a backup"
                 ),
             })?;
         }
         let log = LogProgress::new(log_first, &out.writes, config.volatile);
         let clock = GroupClock::new(&*engine, config.log_time_drift_max, state.log_time(), now);
         let status = Status::new(group, node, D::NAME, engine.status(), now);
+        let not_comparable = if state.application().is_none() {
+            Some("the program has no types and no database; the history hash covers keys")
+        } else {
+            let is_canonical = !state.has_database() || state.database().has_canonical_snapshots();
+            (!is_canonical).then_some("the snapshots of the database are not canonical")
+        };
+        let agreement = Agreement::new(engine.trusts_majority(), not_comparable);
         let mut engine = EngineLoop::new(engine, out);
         // The clock reading must be the engine's first input.
         if let Some(reading) = clock.reading(now) {
@@ -103,6 +114,8 @@ impl<C: Responders> HostCore<C> {
             state,
             jobs: Jobs::default(),
             awaits_snapshot,
+            agreement,
+            halts: Halts::new(last_stored + 1),
             clock,
             reads: Reads::default(),
             subscriptions: Subscriptions::new(group),

@@ -57,6 +57,11 @@ impl<C: Responders> HostCore<C> {
                 exports.note_on(peer.node).into_iter().for_each(|note| peer.note = note);
             }
         }
+        status.halt = self.halts.describe().or_else(|| self.agreement.tie.clone());
+        status.difference = self.difference();
+        if let Some(reason) = &status.halt {
+            status.reason = Some(reason.clone());
+        }
         if self.awaits_snapshot {
             status.reason = Some(STATE_LOST.into());
         }
@@ -82,7 +87,9 @@ impl<C: Responders> HostCore<C> {
         metrics.unapplied_batches = self.status.decided().saturating_sub(self.state.applied());
         metrics.pending_reads = self.reads.count() as u64;
         metrics.subscriptions = self.subscriptions.len() as u64;
-        metrics.is_faulted = self.faulted().is_some();
+        metrics.is_faulted = self.faulted().is_some()
+            || self.halts.current.is_some()
+            || self.agreement.tie.is_some();
     }
 
     /// Returns the durations of the stages that ended in the last turn.

@@ -1,6 +1,6 @@
 //! Reports from the shell: packets, durable writes, log reads, checkpoints, snapshots, disk space.
 
-use quorate_driver_api::{Input, Now};
+use quorate_driver_api::{Input, Now, ProtocolVersion};
 use quorate_replicator::{Event, NodeId, RestoreError};
 use quorate_storage::{Index, Seq};
 
@@ -8,6 +8,7 @@ use super::HostCore;
 use crate::admin::Command;
 use crate::announcement::Announcement;
 use crate::effects::{Effects, FetchFor, Fetched};
+use crate::notice::Notice;
 use crate::panics::catch_panic;
 use crate::responders::Responders;
 use crate::start::StoredCheckpoint;
@@ -26,6 +27,9 @@ impl<C: Responders> HostCore<C> {
             // Heartbeats concern the whole process, so the shell handles them.
             Packet::Alive(_) => {}
             Packet::Stopped => self.engine.peer_stopped(from),
+            Packet::Engine(message) if Notice::is_carried_by(&message) => {
+                self.receive_notice(now, from, &message, effects)
+            }
             Packet::Engine(message) => self.engine.queue_message(from, message),
             Packet::Forward(forward) => {
                 let intake = self.forwarder.intake(&self.engine.get().demand(), proposer);
@@ -70,6 +74,11 @@ impl<C: Responders> HostCore<C> {
     /// Queues an engine input, such as a message, a snapshot event or an admin request.
     pub fn input(&mut self, input: Input) {
         if !self.status.is_stopped() {
+            if let Input::Peer { node, alive } = input
+                && self.agreement.trusts_peers
+            {
+                self.agreement.confirmation.set_up(node, alive);
+            }
             match input {
                 Input::SnapshotStaged { index, .. } => self.log.staged(index),
                 Input::Peer { alive: true, .. } => self.batcher.upgrade.peer_up(),
@@ -110,6 +119,12 @@ impl<C: Responders> HostCore<C> {
             return;
         }
         self.engine.queue(self.checkpoints.finish(now, index));
+        if let Some(Ok(digests)) =
+            self.agreement.review.take().and_then(|review| review.get().cloned())
+            && self.state.protocol() >= ProtocolVersion::V5
+        {
+            self.agreement.comparison.add_own(index, digests, &self.status, &mut effects.sends);
+        }
         if let Some(exports) = &mut self.checkpoints.exports {
             let inputs = exports.finish(now, index, &mut self.responders.completed);
             inputs.into_iter().for_each(|input| self.engine.queue(input));
@@ -143,6 +158,10 @@ impl<C: Responders> HostCore<C> {
         let index = self.state.applied();
         let mark = self.log.take_install(index);
         self.awaits_snapshot = false;
+        self.agreement.confirmation.installed();
+        if self.halts.note().is_state_lost {
+            self.halts.change_note().is_state_lost = false;
+        }
         self.observe_log_time(now, self.state.log_time(), true);
         self.log.installed(index);
         self.checkpoints.installed(now, index, mark);

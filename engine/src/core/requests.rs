@@ -61,10 +61,21 @@ impl<C: Responders> HostCore<C> {
     ///
     /// Returns the error that proposing the frames would produce.
     pub fn admits(&self, frames: &[HashedFrame]) -> Result<(), ProposeError> {
-        match self.status.stopped() {
+        match self.status.out_of_service() {
             Some(stopped) => Err(stopped.propose_error(false)),
-            None => self.admission.check_local(frames, self.pool.load(None), &self.state),
+            None => self.admission.check_local(
+                frames,
+                self.pool.load(None),
+                &self.state,
+                self.agreed_protocol(),
+            ),
         }
+    }
+
+    /// Returns the protocol version that the group has, or rises to with its next batch.
+    #[inline]
+    pub(super) fn agreed_protocol(&self) -> ProtocolVersion {
+        self.batcher.upgrade.proposed(self.state.protocol(), self.engine.get())
     }
 
     /// Submits an admin request, to be answered by `deadline`.
@@ -87,6 +98,10 @@ impl<C: Responders> HostCore<C> {
         if let Some(stopped) = self.status.stopped() {
             return Err(stopped.admin_error());
         }
+        if self.halts.current.is_some() && matches!(admin, Admin::Change(_)) {
+            let reason = "the members cannot change while a panic has halted the group".into();
+            return Err(AdminError::Refused { reason });
+        }
         // An older member would ignore the change, and then have another member list.
         let supported = self.state.protocol().max(self.batcher.upgrade.accepted(self.engine.get()));
         if matches!(admin, Admin::Change(MemberChange::SetData { .. }))
@@ -108,7 +123,7 @@ impl<C: Responders> HostCore<C> {
         responder: C::Admin,
         effects: &mut Effects<C>,
     ) {
-        let error = if let Some(stopped) = self.status.stopped() {
+        let error = if let Some(stopped) = self.status.out_of_service() {
             stopped.admin_error()
         } else if !self.checkpoints.schedule.stores() {
             let reason = "durability is memory, so this node stores no checkpoints".into();
@@ -161,7 +176,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Checks that the group is running, and that a waiting read stays within the limit.
     fn admit_read(&self, waits: bool) -> Result<(), ReadError> {
-        match self.status.stopped() {
+        match self.status.out_of_service() {
             Some(stopped) => Err(stopped.read_error()),
             None if waits => self.admission.check_read(self.reads.count()),
             None => Ok(()),

@@ -1,5 +1,6 @@
 //! Opens a database, checks that it belongs to the log, and finds where its group resumes.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::PathBuf;
 
@@ -9,7 +10,7 @@ use quorate_replicator::own_disk::OwnDisk;
 use quorate_replicator::{GroupId, OpenError, StateMachine};
 use quorate_storage::{CheckpointMeta, CheckpointStore, CheckpointWrite, DataDir, Hex, Index};
 
-use super::records::{Records, Stamp};
+use super::records::{Head, Records, Stamp};
 use super::storing::{holds_export, install_export, store_export, store_position};
 use crate::compaction::Piece;
 use crate::local_metadata::LocalMetadata;
@@ -122,10 +123,7 @@ impl OpenDatabase {
             let export = RecoveredCheckpoint::new(pin.expect("the store holds an export"));
             self.call(machine, |database| install_export(self.group, database, export, stamp))?
         } else if log_first > self.index() + 1 {
-            let meta = store.latest().expect("only a checkpoint trims the log");
-            // Without metadata, the core knows that the state is lost.
-            let meta = CheckpointMeta { position: Bytes::new(), own: Bytes::new(), ..meta };
-            return Ok(Some(RecoveredCheckpoint::of_database(meta, Vec::new())));
+            return Ok(Some(RecoveredCheckpoint::lost(store.latest())));
         } else {
             let Some((meta, sessions)) = self.take_checkpoint(store)? else { return Ok(None) };
             RecoveredCheckpoint::of_database(meta, sessions)
@@ -183,15 +181,7 @@ impl OpenDatabase {
             }
             None => Vec::new(),
         };
-        let meta = CheckpointMeta {
-            index: head.index,
-            position: head.metadata,
-            own: LocalMetadata { state: msgpack::encode(&skips), log }.encode().into(),
-            mark: head.mark,
-            state: head.history,
-            log_watermark: head.stamp.log_watermark,
-        };
-        Ok(Some((meta, sessions)))
+        Ok(Some((meta_of(head, &skips, log), sessions)))
     }
 
     /// Calls the database, and reports its error or panic.
@@ -212,4 +202,24 @@ impl OpenDatabase {
         let problem = format!("the database of {}: {problem}", self.group);
         OpenError::Directory { directory: self.directory.clone(), problem }
     }
+}
+
+fn meta_of(head: Head, skips: &BTreeMap<Index, Vec<u32>>, log: Vec<Piece>) -> CheckpointMeta {
+    CheckpointMeta {
+        index: head.index,
+        position: head.metadata,
+        own: LocalMetadata { state: msgpack::encode(skips), log }.encode().into(),
+        mark: head.mark,
+        state: head.history,
+        log_watermark: head.stamp.log_watermark,
+    }
+}
+
+/// Returns the checkpoint at the last commit of a database with these records, if it has one.
+pub(crate) fn last_commit(
+    records: Vec<(Bytes, Bytes)>,
+) -> Result<Option<RecoveredCheckpoint>, String> {
+    Ok(Records::decode(records)?.map(|Records { head, skips, sessions }| {
+        RecoveredCheckpoint::of_database(meta_of(head, &skips, Vec::new()), sessions)
+    }))
 }

@@ -5,7 +5,7 @@ use std::hint::black_box;
 
 use quorate_replicator::limits::{REFUSAL_BYTES_MAX, REPLY_KEPT_BYTES_MAX};
 use quorate_replicator::planted;
-use quorate_replicator::{Frame, GroupId, LogTime, Position, Rejection, Resource, StateMachine};
+use quorate_replicator::{Frame, GroupId, LogTime, Position, Rejection, Resource};
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
@@ -103,7 +103,7 @@ impl Session {
         content: Content<'_>,
         place: GroupPosition,
         now: LogTime,
-        machine: &dyn StateMachine,
+        validate: impl FnOnce(&Frame) -> Result<(), String>,
         limits: &SessionLimits,
     ) -> FrameOutcome {
         let frame = content.frame;
@@ -132,7 +132,7 @@ impl Session {
         let rejection = if frame.valid_until.is_some_and(|until| until < now) {
             Some(Rejection::Expired)
         } else {
-            machine.validate(frame).err().map(refused)
+            validate(frame).err().map(refused)
         };
         let (outcome, frame_outcome) = match rejection {
             Some(rejection) => {
@@ -291,7 +291,6 @@ mod tests {
     use super::*;
     use crate::content::PayloadHash;
     use crate::hashed_frame::HashedFrame;
-    use crate::testing::Nothing;
 
     /// Returns a frame whose size varies around the limit of a small content.
     fn frame(serial: u64, settled: u64, fill: u8) -> HashedFrame {
@@ -305,7 +304,13 @@ mod tests {
     fn contents_and_replies_survive_compaction_in_bounded_memory() {
         let (mut session, limits) = (Session::default(), SessionLimits::default());
         let evaluate = |session: &mut Session, frame: HashedFrame| {
-            session.evaluate(frame.content(), GroupPosition::ZERO, LogTime::ZERO, &Nothing, &limits)
+            session.evaluate(
+                frame.content(),
+                GroupPosition::ZERO,
+                LogTime::ZERO,
+                |_| Ok(()),
+                &limits,
+            )
         };
         // Swap neighbours, so that the buffer is not in the order of the serials.
         for serial in (2..5000_u64).map(|serial| serial ^ 1) {

@@ -33,13 +33,14 @@ impl GroupState {
     /// Returns the state for a job. It has only the skipped slots that the job adds.
     pub(crate) fn lend(&mut self) -> Box<Self> {
         assert!(!self.is_lent(), "one job at a time");
-        let absent = Box::new(Absent(self.machine.router()));
+        let absent = self.stand_in();
         let lender = Self {
             protocol: self.protocol,
             began: self.began.clone(),
             timeline: self.timeline,
             log_time: self.log_time,
             bytes: self.bytes,
+            witnessed: self.witnessed,
             history: History::new(self.applied(), self.history.hash()),
             accepted: self.accepted,
             skips: std::mem::take(&mut self.skips),
@@ -48,6 +49,10 @@ impl GroupState {
             ..Self::new(self.group, self.epoch, absent, self.sessions.limits())
         };
         Box::new(std::mem::replace(self, lender))
+    }
+
+    pub(super) fn stand_in(&self) -> Box<dyn StateMachine> {
+        Box::new(Absent(self.machine.router()))
     }
 
     /// Continues with the state that a job has left.

@@ -60,11 +60,18 @@ impl Shop {
     }
 }
 
+/// Replies are hashed, so they hold facts. Their wording can then change at any time.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("fewer than {count} of {item:?} are in stock")]
+    OutOfStock { item: String, count: u32 },
+}
+
 impl Database for Shop {
     const NAME: &str = "shop";
     const HAS_CANONICAL_SNAPSHOTS: bool = true;
     type Command = Command;
-    type Reply = std::result::Result<i64, String>;
+    type Reply = std::result::Result<i64, Refusal>;
     type Query = String;
     type Answer = Vec<Vec<String>>;
     type Reader = PathBuf;
@@ -80,7 +87,7 @@ impl Database for Shop {
             Command::Order { customer, item, count } => {
                 let take = "UPDATE items SET stock = stock - ?2 WHERE name = ?1 AND stock >= ?2";
                 if sql.execute(take, (&item, count))? == 0 {
-                    return Ok(Err(format!("fewer than {count} of {item:?} are in stock")));
+                    return Ok(Err(Refusal::OutOfStock { item, count }));
                 }
                 let time = i64::try_from(context.log_time().as_ms())?;
                 let add = "INSERT INTO orders VALUES (NULL, ?1, ?2, ?3, ?4)";

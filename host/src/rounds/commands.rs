@@ -22,7 +22,7 @@ impl Rounds {
                     ForGroup::JobFinished(_) => {
                         self.shared.status_cache().jobs.remove(&group);
                     }
-                    ForGroup::Decided(..) => self.prepare_log_read(),
+                    ForGroup::Decided(..) | ForGroup::Rewind(..) => self.prepare_log_read(),
                     ForGroup::Checkpointed(..) => {
                         let is_held = self.shared.log_holds.load(Ordering::SeqCst) > 0;
                         self.groups[group].core.hold_log(is_held);

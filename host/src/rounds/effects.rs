@@ -76,7 +76,15 @@ impl Rounds {
         }
         // Store before installing: a checkpoint from this turn is older than the snapshot.
         if let (Some(job), Some(worker)) = (slot.effects.checkpoint.take(), &mut self.checkpoints) {
-            worker.submit(CheckpointWork::Store(group, job, slot.core.take_export()));
+            worker.submit(CheckpointWork::Store(
+                group,
+                job,
+                slot.core.take_export(),
+                slot.core.review(),
+            ));
+        }
+        if let (true, Some(worker)) = (slot.core.wants_rewind(), &mut self.checkpoints) {
+            worker.submit(CheckpointWork::Rewind(group));
         }
         if let (Some(index), Some(worker)) = (slot.effects.install.take(), &mut self.checkpoints) {
             worker.submit(CheckpointWork::Install(group, index));

@@ -11,6 +11,7 @@ use axum::http::header::ETAG;
 use axum::response::{IntoResponse as _, Response};
 use quorate::ShardKey;
 use quorate::access::Right;
+use quorate::state::wire::Request;
 use quorate::state::{Codec, Codecs, Untyped};
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
@@ -59,7 +60,7 @@ pub(super) async fn propose_command(
 ) -> Result<Json<CommandApplied>, ApiError> {
     let (handle, codecs) = open(&state, Right::Read, &ns, &type_name, query).await?;
     let command = from_json(codecs.command, &body, "command")?;
-    let reply = to_json(codecs.reply, &handle.propose(&command).await?).map_err(|problem| {
+    let reply = to_json(codecs.reply, &handle.propose(command).await?).map_err(|problem| {
         let message = format!("the command was applied, but its reply {problem}");
         ApiError::new(Code::ReplyLost, message)
     })?;
@@ -98,7 +99,7 @@ pub(super) async fn run_query(
     let Some((request, answer)) = codecs.queries.get(&*query_name).copied() else {
         return Err(ApiError::unknown("query", &query_name, codecs.queries.keys().copied()));
     };
-    let encoded = handle.query(&query_name, &from_json(request, &body, "query")?).await?;
+    let encoded = handle.query(&query_name, from_json(request, &body, "query")?).await?;
     let answer = to_json(answer, &encoded)
         .map_err(|problem| ApiError::refused(format!("the answer {problem}")))?;
     Ok(Json(QueryAnswered { answer }))
@@ -289,13 +290,13 @@ fn respond(
 }
 
 /// Converts a request to the nodes' encoding. The parser stops at a depth of 128.
-fn from_json(codec: Codec, body: &[u8], noun: &str) -> Result<Vec<u8>, ApiError> {
+fn from_json(codec: Codec, body: &[u8], noun: &str) -> Result<Request, ApiError> {
     // The type's own message may quote all of the body.
     let invalid = |problem: String| ApiError::invalid(format!("invalid {noun}: {problem:.1000}"));
     let mut json = serde_json::Deserializer::from_slice(body);
     let encoded = codec.encode(&mut json).map_err(invalid)?;
     json.end().map_err(|error| invalid(error.to_string()))?;
-    Ok(encoded)
+    Ok(Request::encoded(codec, encoded)?)
 }
 
 /// Converts what a node has encoded. The error continues a sentence.

@@ -3,7 +3,7 @@
 use clap::Command;
 
 /// The headings, each with its stock commands in the order in which a new user needs them.
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Run nodes",
         &["dev", "serve", "init-cluster", "init-node", "config", "certs", "etcd-gateway"],
@@ -14,6 +14,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     ("Operate a cluster", &["status", "member", "access", "namespace", "type", "bench"]),
     ("Protect stored data", &["backup", "restore", "recover", "verify", "rehearse", "driver"]),
+    ("After a mistake of the application", &["compare", "repair", "skip"]),
     ("Driver quorum", &["validator", "audit"]),
     ("Get help", &["completions", "man"]),
 ];

@@ -1,6 +1,7 @@
 //! `quorate type`: the replicated types of a node or cluster.
 
-use quorate::state::{TypeStatus, Types};
+use quorate::Kv;
+use quorate::state::{TypeStatus, Types, Untyped};
 use quorate_json::TypeInGroup;
 use serde_json::{Value, json};
 
@@ -18,18 +19,35 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<Exit, Failure> {
     let target = spec.open_existing().await?;
-    let types = Types::new(target.kv().clone()).within(within.time());
-    let result = execute(&types, command, output).await;
+    let result = execute(target.kv(), command, within, output).await;
     close_session(target.kv()).await;
     target.close(result.map(|()| Exit::Done)).await
 }
 
-async fn execute(types: &Types, command: &TypeCommand, output: Output) -> Result<(), Failure> {
+async fn execute(
+    kv: &Kv,
+    command: &TypeCommand,
+    within: Within,
+    output: Output,
+) -> Result<(), Failure> {
+    let types = Types::new(kv.clone()).within(within.time());
     match command {
         TypeCommand::List => {
             for status in types.list().await.map_err(|error| Failure::of(&error))? {
                 print_as(output, || as_json(&status), || as_text(&status))?;
             }
+        }
+        TypeCommand::Remove { name, namespace } => {
+            let value = Untyped::new(kv.clone(), namespace, name).within(within.time());
+            if !value.remove().await.map_err(|error| Failure::of(&error))? {
+                let message = format!("{namespace} has no value of type `{name}`");
+                return Err(Failure { exit: Exit::Problems, message });
+            }
+            print_done(
+                output,
+                || json!({ "name": name }),
+                || format!("removed the value of {name}"),
+            );
         }
         TypeCommand::Activate { name } => {
             types.activate(name).await.map_err(|error| Failure::of(&error))?;

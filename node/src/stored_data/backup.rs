@@ -3,13 +3,16 @@
 pub(crate) mod arguments;
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use indicatif::HumanBytes;
 use quorate::certificate::hex;
+use quorate::{Config, GroupId};
 use quorate::{Consistency, Position};
 use quorate_backup::{
-    BackupError, BackupId, BackupInfo, BackupOptions, Created, Repository, StoreError,
+    BackupError, BackupId, BackupInfo, BackupOptions, Created, Repository, RestoreOptions,
+    RestorePoint, StoreError,
 };
 use serde_json::{Value, json};
 use tokio::signal::unix::{SignalKind, signal};
@@ -17,6 +20,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::arguments::{BackupArgs, BackupCommand};
 use crate::cli::{Global, Output};
 use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
 use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
 use crate::nodes::{open, stored};
@@ -31,7 +35,9 @@ pub(crate) async fn run(global: &Global, arguments: &BackupArgs) -> Result<Exit,
     let output = global.output;
     match &arguments.command {
         Some(BackupCommand::List { url }) => list(&open(url)?, output).await,
-        Some(BackupCommand::Verify { url, id }) => verify(&open(url)?, *id, output).await,
+        Some(BackupCommand::Verify { url, id }) => {
+            verify(&open(url)?, *id, &global.machine, output).await
+        }
         Some(BackupCommand::Prune { url, keep, keep_for }) => {
             prune(&open(url)?, *keep, keep_for.unwrap_or_default(), output).await
         }
@@ -122,6 +128,7 @@ async fn list(repository: &Repository, output: Output) -> Result<Exit, Failure> 
 async fn verify(
     repository: &Repository,
     id: Option<BackupId>,
+    machine: &Machine,
     output: Output,
 ) -> Result<Exit, Failure> {
     let id = match id {
@@ -129,9 +136,32 @@ async fn verify(
         None => repository.newest().await.map_err(failure)?,
     };
     let backup = repository.verify(id).await.map_err(failure)?;
-    let text = || format!("the backup is intact\n{}", as_text(&backup));
+    let restored = if try_restore(repository, id, machine).await? {
+        "\nthis program can restore it"
+    } else {
+        ""
+    };
+    let text = || format!("the backup is intact\n{}{restored}", as_text(&backup));
     print_as(output, || as_json(&backup, None), text)?;
     Ok(Exit::Done)
+}
+
+/// Restores a backup into a temporary directory, if the program has types or a database. Checksums
+/// cannot show that it decodes them.
+async fn try_restore(
+    repository: &Repository,
+    id: BackupId,
+    machine: &Machine,
+) -> Result<bool, Failure> {
+    if machine.offline(&Config::in_memory())(GroupId::new(0)).application().is_none() {
+        return Ok(false);
+    }
+    let scratch = tempfile::tempdir().map_err(|error| Failure::data(format!("TMPDIR: {error}")))?;
+    let config = Config::in_dir(scratch.path().join("data"));
+    let mut options = RestoreOptions::default();
+    options.point = RestorePoint::Backup(id);
+    options.machine = Some(Arc::new(machine.offline(&config)));
+    until_signal(repository, repository.restore(&config, &options)).await.map(|_| true)
 }
 
 async fn prune(

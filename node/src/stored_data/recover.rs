@@ -1,7 +1,7 @@
 //! `quorate recover`: continues from one node after the loss of a quorum.
 
 use quorate::Config;
-use quorate::builtin::{self, SwitchOptions};
+use quorate::builtin::{self, DataDirInfo, SwitchOptions};
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
@@ -30,16 +30,30 @@ pub(crate) fn run(
             info.node
         )));
     }
-    let to = match info.driver.as_str() {
-        "local" => {
-            return Err(Failure::usage(format!(
-                "{directory} has driver local, which needs no quorum; start the node"
-            )));
-        }
-        // The old genesis names the lost validators, so their cluster cannot continue.
-        QUORUM => "local",
-        driver => driver,
-    };
+    if info.driver == "local" {
+        return Err(Failure::usage(format!(
+            "{directory} has driver local, which needs no quorum; start the node"
+        )));
+    }
+    let to = next_driver(&info.driver);
+    warn(&info);
+    if !arguments.accept_data_loss {
+        return Err(Failure::usage("nothing was changed; to recover, add --accept-data-loss"));
+    }
+    let mut options = SwitchOptions::default();
+    (options.from_this_replica, options.allow_same_driver) = (true, true);
+    options.backup.clone_from(&arguments.backup);
+    driver_command::switch_to(&stored::complete(config)?, machine, to, &options, output)
+}
+
+/// Returns the driver of the recovered node.
+pub(crate) fn next_driver(driver: &str) -> &str {
+    // The old genesis names the lost validators, so their cluster cannot continue.
+    if driver == QUORUM { "local" } else { driver }
+}
+
+pub(crate) fn warn(info: &DataDirInfo) {
+    let survivor = info.node;
     eprint_line(&format!(
         "WARNING: recovery makes {survivor} the only member of cluster {}.\n\
          - Accepted writes that {survivor} lacks are LOST.\n\
@@ -50,11 +64,4 @@ pub(crate) fn run(
          - Never recover a second node.\n",
         info.cluster
     ));
-    if !arguments.accept_data_loss {
-        return Err(Failure::usage("nothing was changed; to recover, add --accept-data-loss"));
-    }
-    let mut options = SwitchOptions::default();
-    (options.from_this_replica, options.allow_same_driver) = (true, true);
-    options.backup.clone_from(&arguments.backup);
-    driver_command::switch_to(&stored::complete(config)?, machine, to, &options, output)
 }

@@ -1,5 +1,7 @@
 //! Nodes that replicate a database on redb. The example on SQLite tests their command line.
 
+mod ways_out;
+
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -47,6 +49,7 @@ impl<const IS_CANONICAL: bool> Database for Store<IS_CANONICAL> {
 
     fn apply(&mut self, command: RedbCommand, context: &Context) -> Result<u64> {
         let reply = self.0.apply(command, context)?;
+        self.1.check("panic").unwrap();
         self.1.check("apply").map(|()| reply)
     }
 

@@ -29,6 +29,23 @@ pub(super) enum Token<'de> {
     Extension,
 }
 
+impl Token<'_> {
+    #[inline]
+    pub(super) fn integer(self) -> Option<i128> {
+        Some(match self {
+            Self::U8(number) => number.into(),
+            Self::U16(number) => number.into(),
+            Self::U32(number) => number.into(),
+            Self::U64(number) => number.into(),
+            Self::I8(number) => number.into(),
+            Self::I16(number) => number.into(),
+            Self::I32(number) => number.into(),
+            Self::I64(number) => number.into(),
+            _ => return None,
+        })
+    }
+}
+
 /// What a type has asked for.
 #[derive(Clone, Copy)]
 pub(super) enum Wanted {
@@ -58,6 +75,7 @@ impl Rest<'_> {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Reader<'de> {
     rest: &'de [u8],
     depth_left: usize,
@@ -68,6 +86,10 @@ pub(super) struct Reader<'de> {
 impl<'de> Reader<'de> {
     pub(super) fn new(bytes: &'de [u8], depth_max: usize) -> Self {
         Self { rest: bytes, depth_left: depth_max, unmarked: None }
+    }
+
+    pub(super) fn rest(&self) -> &'de [u8] {
+        self.rest
     }
 
     pub(super) fn is_at_end(&self) -> bool {
@@ -126,17 +148,7 @@ impl<'de> Reader<'de> {
                 _ => Err(Error::LengthMismatch(16)),
             };
         }
-        Ok(match self.token(Wanted::Number)? {
-            Token::U8(number) => number.into(),
-            Token::U16(number) => number.into(),
-            Token::U32(number) => number.into(),
-            Token::U64(number) => number.into(),
-            Token::I8(number) => number.into(),
-            Token::I16(number) => number.into(),
-            Token::I32(number) => number.into(),
-            Token::I64(number) => number.into(),
-            _ => return Err(Error::TypeMismatch(marker)),
-        })
+        self.token(Wanted::Number)?.integer().ok_or(Error::TypeMismatch(marker))
     }
 
     /// Moves to the name of an enum's variant, and returns whether content follows the name.

@@ -49,21 +49,31 @@ async fn run(types: Types, report: impl Fn(Option<String>)) {
     let replicator = types.kv.session().replicator();
     let mut pending = replicator.shard_of_each_group();
     let (began, mut backoff, mut reported) = (Instant::now(), BACKOFF, None);
+    // The groups that have nothing to do until they can record shapes.
+    let mut held_back = BTreeSet::new();
     while !pending.is_empty() {
         let (status, mut problem) = (replicator.status(), None);
         for shards in std::mem::take(&mut pending).chunks(GROUPS_AT_ONCE) {
             let settled = shards.iter().map(async |shard| {
                 let group = status.groups.get(replicator.group(shard).number() as usize);
-                match group.filter(|group| group.has_joined()) {
-                    Some(group) => settle(&types, status.node, group, shard).await.err().map(Some),
+                let progress = match group.filter(|group| group.has_joined()) {
+                    Some(group) if held_back.contains(shard) && !has_shapes(group) => {
+                        Ok(Progress::HeldBack)
+                    }
+                    Some(group) => settle(&types, status.node, group, shard).await,
                     // The node reports that by itself.
-                    None => Some(None),
-                }
-                .map(|error| (shard.clone(), error))
+                    None => Ok(Progress::Waiting),
+                };
+                (shard.clone(), progress)
             });
-            for (shard, error) in join_unordered(settled.collect()).await.into_iter().flatten() {
+            for (shard, progress) in join_unordered(settled.collect()).await {
+                match progress {
+                    Ok(Progress::Done) => continue,
+                    Ok(Progress::Announced) => backoff = BACKOFF,
+                    Ok(Progress::HeldBack) => drop(held_back.insert(shard.clone())),
+                    progress => problem = problem.or(progress.err()),
+                }
                 pending.push(shard);
-                problem = problem.or(error);
             }
         }
         let problem = problem.filter(|_| began.elapsed() >= GRACE_PERIOD).map(|it| it.to_string());
@@ -78,13 +88,27 @@ async fn run(types: Types, report: impl Fn(Option<String>)) {
     }
 }
 
-/// Takes the next steps in one group. Succeeds once nothing is left to do.
+/// How far a group has come whose operator has nothing to do.
+enum Progress {
+    Done,
+    /// The next step can follow soon.
+    Announced,
+    Waiting,
+    /// The types are active, under a protocol version without shapes.
+    HeldBack,
+}
+
+fn has_shapes(group: &GroupStatus) -> bool {
+    group.protocol.is_none_or(|protocol| protocol >= wire::MARKED_FROM_PROTOCOL)
+}
+
+/// Takes the next steps in one group.
 async fn settle(
     types: &Types,
     node: NodeId,
     group: &GroupStatus,
     shard: &ShardKey,
-) -> Result<(), Error> {
+) -> Result<Progress, Error> {
     let peers = group.peers.iter().map(|peer| peer.node);
     let members: BTreeSet<_> =
         group.members.iter().chain(&group.learners).copied().chain(peers).collect();
@@ -92,37 +116,65 @@ async fn settle(
     // node may have announced another program since the state that it has.
     for consistency in [Consistency::Local, Consistency::Linearizable] {
         let options = types.read_options().consistency(consistency);
-        let mut own = types.kv.types(shard, options).await.map_err(|it| failed(it.into()))?;
-        if !own.iter().all(|status| status.is_announced_by(node)) {
-            let body = wire::announcement(node, members.iter().copied().collect(), &own);
-            match types.write(shard, wire::ANNOUNCE, &body).await {
-                // Validators with access rules cannot write, so an operator has activated it.
-                Err(error) if error.kind() == ErrorKind::Denied && own.iter().all(is_current) => {}
-                announced => announced.map_err(failed)?,
+        let own = types.kv.types(shard, options).await.map_err(|it| failed(it.into()))?;
+        let is_announced = match has_shapes(group) {
+            true => TypeStatus::is_shape_announced_by,
+            false => TypeStatus::is_announced_by,
+        };
+        let step = async {
+            if !own.iter().all(|status| status.is_announced_by(node)) {
+                let body = wire::announcement(node, members.iter().copied().collect(), &own);
+                types.write(shard, wire::ANNOUNCE, &body).await?;
+                // That write may have raised the protocol version.
+                return Ok(true);
             }
-            own = types.kv.types(shard, options).await.map_err(|it| failed(it.into()))?;
+            if own.iter().all(|status| is_announced(status, node)) {
+                return Ok(false);
+            }
+            let body = wire::shape_announcement(node, &own);
+            types.write(shard, wire::ANNOUNCE_SHAPES, &body).await.map(|()| true)
+        };
+        // Validators with access rules cannot write, so an operator has activated the types.
+        let unless_denied = |error: Error| match error.kind() {
+            ErrorKind::Denied if own.iter().all(is_current) => Ok(Progress::Done),
+            _ => Err(failed(error)),
+        };
+        match step.await {
+            Ok(true) => return Ok(Progress::Announced),
+            Ok(false) => {}
+            Err(error) => return unless_denied(error),
         }
         let mut waiting = None;
-        for status in own.iter().filter(|status| !status.is_current) {
-            let missing = members.iter().filter(|member| !status.is_announced_by(**member));
+        for status in
+            own.iter().filter(|it| !it.is_current || has_shapes(group) && !it.is_defined())
+        {
+            let missing = members.iter().filter(|member| !is_announced(status, **member));
             let missing: Vec<_> = missing.map(ToString::to_string).collect();
             if missing.is_empty() {
-                let body = wire::activation_of(status);
-                types.write(shard, wire::ACTIVATE, &body).await.map_err(failed)?;
+                let written = match has_shapes(group) {
+                    true => types.write(shard, wire::DEFINE, &wire::definition_of(status)).await,
+                    false => types.write(shard, wire::ACTIVATE, &wire::activation_of(status)).await,
+                };
+                if let Err(error) = written {
+                    return unless_denied(error);
+                }
+            } else if status.is_current {
+                waiting = waiting.or(Some(Ok(Progress::Waiting)));
             } else {
-                waiting = Some(format!(
+                let problem = format!(
                     "version {} of type `{}` and its new commands wait for {} to run this program",
                     status.program_version,
                     status.name,
                     missing.join(", ")
-                ));
+                );
+                waiting = Some(Err(Error::new(ErrorKind::Unavailable, problem)));
             }
         }
         if let Some(waiting) = waiting {
-            return Err(Error::new(ErrorKind::Unavailable, waiting));
+            return waiting;
         }
     }
-    Ok(())
+    Ok(if has_shapes(group) { Progress::Done } else { Progress::HeldBack })
 }
 
 const fn is_current(status: &TypeStatus) -> bool {

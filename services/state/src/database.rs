@@ -21,5 +21,3 @@ pub use queries::{LocalQueries, Queries};
 pub use quorate_replicator::Pair;
 #[doc(no_inline)]
 pub use quorate_shard::state::Context;
-#[doc(hidden)]
-pub use wire::request;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{Backoff, Error, ErrorKind};
-use quorate_shard::kv::ReadOptions;
+use quorate_replicator::{Backoff, Error, ErrorKind, ReadError};
+use quorate_shard::kv::{KvReadError, ReadOptions};
 use tokio::time::{Instant, sleep};
 
 /// Long enough for the election of a leader.
@@ -53,4 +53,18 @@ pub(crate) async fn retry_read<T, E: Into<Error>, F: Future<Output = Result<T, E
             read => return read,
         }
     }
+}
+
+/// Ends a read at its timeout, also while it runs code of the application or waits for a slow one.
+pub(crate) async fn in_time<T>(
+    options: ReadOptions,
+    read: impl Future<Output = Result<T, KvReadError>>,
+) -> Result<T, KvReadError> {
+    // A read that times out by itself knows more about the cause.
+    const GRACE: Duration = Duration::from_millis(100);
+    if tokio::runtime::Handle::try_current().is_err() {
+        return read.await;
+    }
+    let read = tokio::time::timeout(options.within.saturating_add(GRACE), read).await;
+    read.unwrap_or_else(|_| Err(ReadError::Timeout.into()))
 }

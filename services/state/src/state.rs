@@ -9,6 +9,7 @@ use quorate_shard::state::{Query, Replicated, wire};
 use quorate_shard::{IdempotencyKey, Kv};
 use serde::de::DeserializeOwned;
 
+use crate::retries::in_time;
 use crate::untyped::Untyped;
 
 /// The value of the type `T` in one namespace, on a node or through a client.
@@ -38,12 +39,26 @@ impl<T: Replicated> State<T> {
         Self { untyped: self.untyped.clone().consistency(consistency), of: PhantomData }
     }
 
-    /// Returns a handle for one command that is applied at most once for `key`, even if another
-    /// process repeats it. A repeat gets the first reply.
+    /// Returns a handle for one command that is applied at most once for `key`, such as the number
+    /// of an order, even if another process repeats it.
+    ///
+    /// A repeat gets the first reply, and another command with that key is a
+    /// [`Conflict`](ErrorKind::Conflict). The key has 1 to 255 bytes. It belongs to the caller's
+    /// principal and to the namespace, which remembers it for a day.
+    #[must_use]
+    pub fn with_key(&self, key: &str) -> Self {
+        let mut handle = self.clone();
+        handle.untyped.key = Some(key.into());
+        handle
+    }
+
+    /// Like [`with_key`](Self::with_key), with a principal, a hash of the request and a lifetime of
+    /// your choice.
     #[must_use]
     pub fn idempotent(&self, key: IdempotencyKey) -> Self {
         let mut handle = self.clone();
-        handle.untyped.kv = handle.untyped.kv.idempotent(key);
+        (handle.untyped.kv, handle.untyped.key) =
+            (handle.untyped.kv.idempotent(key.single()), None);
         handle
     }
 
@@ -60,11 +75,11 @@ impl<T: Replicated> State<T> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves the outcome unknown. An [idempotent](Self::idempotent) command
+    /// Dropping the future leaves the outcome unknown. A command [with a key](Self::with_key)
     /// can then be repeated.
     pub async fn propose(&self, command: T::Command) -> Result<T::Reply, Error> {
-        let command = wire::request(&command)?;
-        wire::decode(&self.untyped.propose(&command).await?).map_err(wire::reply_lost)
+        let command = wire::Request::of(&command)?;
+        wire::decode(&self.untyped.propose(command).await?).map_err(wire::reply_lost)
     }
 
     /// Continues the [proposal](Self::propose) that has failed with `error`, under the same id.
@@ -83,8 +98,9 @@ impl<T: Replicated> State<T> {
 
     /// Calls `read` with the value, and returns its result.
     ///
-    /// On a node, `read` sees the value in place, and the commands of its group wait meanwhile. A
-    /// remote client downloads the value, and needs a [query](Self::query) above 1 MiB.
+    /// On a node, `read` sees the value in place, on the caller's task, and the commands of its
+    /// group wait meanwhile. A remote client downloads the value. Use a [query](Self::query) for
+    /// slow work, and above 1 MiB.
     ///
     /// # Errors
     ///
@@ -99,7 +115,8 @@ impl<T: Replicated> State<T> {
         let Some(applied) = kv.reads().applied() else {
             return Ok(read(&decode_answer(&self.untyped.value().await?.1)?));
         };
-        let shards = self.untyped.read(|options| applied.refreshed(namespace, options)).await?;
+        let refreshed = |options| in_time(options, applied.refreshed(namespace, options));
+        let (shards, _reading) = self.untyped.read(refreshed).await?;
         if !shards.is_registered::<T>() {
             let name = std::any::type_name::<T>();
             let problem = format!("{name} is not registered; register it when you build the node");
@@ -113,13 +130,14 @@ impl<T: Replicated> State<T> {
     /// # Errors
     ///
     /// As [`read`](Self::read), or the node's type does not [list](Replicated::queries) the query.
+    /// [`ErrorKind::Fault`] if the query panics.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: it has no effect.
     pub async fn query<Q: Query<T>>(&self, query: Q) -> Result<Q::Answer, Error> {
-        let query = wire::request(&query)?;
-        decode_answer(&self.untyped.query(Q::NAME, &query).await?)
+        let query = wire::Request::of(&query)?;
+        decode_answer(&self.untyped.query(Q::NAME, query).await?)
     }
 
     /// Waits until the revision of the value differs from `seen`, and returns it.

@@ -68,7 +68,12 @@ impl Types {
                 let problem = format!("the node has no type `{name}`; its types: {known:?}");
                 return Err(Error::new(ErrorKind::Invalid, problem));
             };
-            if !status.is_current {
+            if status.is_defined() {
+                continue;
+            }
+            if self.kv.supports_protocol(&shard, wire::MARKED_FROM_PROTOCOL, self.within).await? {
+                self.write(&shard, wire::DEFINE, &wire::definition_of(status)).await?;
+            } else if !status.is_current {
                 self.write(&shard, wire::ACTIVATE, &wire::activation_of(status)).await?;
             }
         }

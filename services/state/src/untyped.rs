@@ -1,22 +1,26 @@
 //! The requests for one value, with encoded commands and replies.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{
     Attempt, Consistency, Error, ErrorKind, ProposeError, Rejection, SessionError, ShardKey,
 };
-use quorate_shard::Kv;
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions, WaitingQuery};
-use quorate_shard::state::wire;
+use quorate_shard::state::wire::{self, Request};
+use quorate_shard::{Kv, Refusal};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
-use crate::retries::{DEFAULT_TIMEOUT, Retries, retry_read};
+use crate::retries::{DEFAULT_TIMEOUT, Retries, in_time, retry_read};
 
 /// How long a node holds one request for a change.
 const WAIT: Duration = Duration::from_secs(30);
+
+/// How long a namespace remembers a [key](crate::State::with_key).
+const KEY_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The counterpart of [`State`](crate::State) for gateways, which know a type only by its name.
 #[derive(Clone, Debug)]
@@ -25,13 +29,14 @@ pub struct Untyped {
     pub(crate) namespace: ShardKey,
     name: Arc<str>,
     options: ReadOptions,
+    pub(crate) key: Option<Arc<str>>,
 }
 
 #[allow(missing_docs, reason = "the methods are documented on `State`")]
 impl Untyped {
     pub fn new(kv: Kv, namespace: &ShardKey, name: &str) -> Self {
         let options = ReadOptions::default().within(DEFAULT_TIMEOUT);
-        Self { kv, namespace: namespace.clone(), name: name.into(), options }
+        Self { kv, namespace: namespace.clone(), name: name.into(), options, key: None }
     }
 
     #[must_use]
@@ -44,36 +49,61 @@ impl Untyped {
         Self { options: self.options.consistency(consistency), ..self }
     }
 
-    pub async fn propose(&self, command: &[u8]) -> Result<Vec<u8>, Error> {
-        let body = (&*self.name, ByteString::new(command));
-        reply_of(self.write(wire::COMMAND, &body, None).await)
+    pub async fn propose(&self, mut command: Request) -> Result<Vec<u8>, Error> {
+        let kv = self.writer(command.bytes())?;
+        reply_of(self.write(&kv, Some(&mut command), None).await)
+    }
+
+    /// Returns the client that writes `request`.
+    fn writer(&self, request: &[u8]) -> Result<Cow<'_, Kv>, Error> {
+        let Some(key) = &self.key else { return Ok(Cow::Borrowed(&self.kv)) };
+        let kv = self.kv.once(key, &[self.name.as_bytes(), request].concat(), KEY_TTL);
+        kv.map(Cow::Owned).ok_or_else(|| {
+            let problem = format!("the key has {} bytes; it must have 1 to 255", key.len());
+            Error::new(ErrorKind::Invalid, problem)
+        })
     }
 
     pub async fn resume(&self, error: Error) -> Result<Vec<u8>, Error> {
         match error.downcast_ref().and_then(KvError::unresolved) {
-            Some(attempt) if self.kv.idempotency_key().is_none() => {
-                reply_of(self.write(wire::COMMAND, &(), Some(attempt)).await)
+            Some(attempt) if self.kv.idempotency_key().is_none() && self.key.is_none() => {
+                reply_of(self.write(&self.kv, None, Some(attempt)).await)
             }
             _ => Err(error),
         }
     }
 
     pub async fn remove(&self) -> Result<bool, Error> {
-        Ok(self.write(wire::REMOVE, &(&*self.name,), None).await?)
+        Ok(self.write(&*self.writer(&[])?, None, None).await?)
     }
 
-    pub async fn query(&self, name: &str, query: &[u8]) -> Result<Vec<u8>, Error> {
-        let body = (&*self.name, name, ByteString::new(query));
-        let ask = |options| self.kv.ask(&self.namespace, wire::QUERY, &body, options);
-        self.read(ask).await.map(ByteBuf::into_vec)
+    pub async fn query(&self, name: &str, mut query: Request) -> Result<Vec<u8>, Error> {
+        loop {
+            match self.ask(wire::QUERY, &(&*self.name, name, ByteString::new(query.bytes()))).await
+            {
+                Err(error)
+                    if error.kind() == ErrorKind::Invalid && query.adapt(&error.to_string()) => {}
+                answer => return answer.map(ByteBuf::into_vec),
+            }
+        }
     }
 
     /// Returns the revision of the value's last change, and the value.
     pub async fn value(&self) -> Result<(u64, Vec<u8>), Error> {
         let body = (&*self.name,);
-        let ask = |options| self.kv.ask(&self.namespace, wire::VALUE, &body, options);
-        let (revision, value): (u64, ByteBuf) = self.read(ask).await?;
+        let is_older_node = |error: &Error| {
+            matches!(error.downcast_ref(), Some(KvReadError::Refused(Refusal::UnknownKind { .. })))
+        };
+        let (revision, value): (u64, ByteBuf) = match self.ask(wire::MARKED_VALUE, &body).await {
+            Err(error) if is_older_node(&error) => self.ask(wire::VALUE, &body).await,
+            answer => answer,
+        }?;
         Ok((revision, value.into_vec()))
+    }
+
+    async fn ask<T: DeserializeOwned>(&self, kind: u16, body: &impl Serialize) -> Result<T, Error> {
+        self.read(|options| in_time(options, self.kv.ask(&self.namespace, kind, body, options)))
+            .await
     }
 
     pub async fn changed(&self, seen: u64) -> Result<u64, Error> {
@@ -100,27 +130,39 @@ impl Untyped {
         retry_read(self.options, read).await
     }
 
-    /// Applies an operation at most once, and repeats or resumes it until the timeout. It begins
-    /// with `attempt` if there is one, and then proposes no other frame.
+    /// Applies a command, or else a removal, at most once, and repeats or resumes it until the
+    /// timeout. It begins with `attempt` if there is one, and then proposes no other frame.
     async fn write<T: DeserializeOwned>(
         &self,
-        kind: u16,
-        body: &impl Serialize,
+        kv: &Kv,
+        mut command: Option<&mut Request>,
         mut attempt: Option<Attempt>,
     ) -> Result<T, KvError> {
         let (mut retries, mut within) = (Retries::new(self.options.within), self.options.within);
-        let (has_body, is_keyed) = (attempt.is_none(), self.kv.idempotency_key().is_some());
+        let (has_body, is_keyed) = (attempt.is_none(), kv.idempotency_key().is_some());
         // With a key, each attempt is a new frame, whose refusal says nothing about earlier ones.
         let mut unknown = None;
         loop {
-            let answered = match attempt.take() {
-                Some(attempt) => self.kv.resume_call(attempt, within).await,
-                None => self.kv.call(&self.namespace, kind, body, within).await,
+            let answered = match (attempt.take(), &command) {
+                (Some(attempt), _) => kv.resume_call(attempt, within).await,
+                (None, Some(command)) => {
+                    let body = (&*self.name, ByteString::new(command.bytes()));
+                    kv.call(&self.namespace, wire::COMMAND, &body, within).await
+                }
+                (None, None) => {
+                    kv.call(&self.namespace, wire::REMOVE, &(&*self.name,), within).await
+                }
             };
             let error = match answered {
                 Ok(answered) => return Ok(answered.answer),
                 Err(error) => error,
             };
+            if let KvError::Session(SessionError::Propose(ProposeError::Invalid { reason })) =
+                &error
+                && command.as_mut().is_some_and(|command| command.adapt(reason))
+            {
+                continue;
+            }
             attempt = error.unresolved().filter(|_| !is_keyed);
             let may_pass = error.is_transient() || not_active(&error).is_some();
             let can_go_on = may_pass && (has_body || attempt.is_some());

@@ -425,6 +425,10 @@ impl Replicator for Caller {
         self.replicator.campaign(group, within).await
     }
 
+    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        self.replicator.compare_state(group, within).await
+    }
+
     fn events(&self) -> EventStream {
         self.replicator.events()
     }

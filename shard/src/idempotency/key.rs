@@ -25,6 +25,8 @@ pub struct IdempotencyKey {
     ttl_ms: u32,
     next_step: AtomicU32,
     is_repeat: AtomicBool,
+    /// Whether the request has one write, so that each further one repeats it.
+    is_single: bool,
 }
 
 impl IdempotencyKey {
@@ -39,7 +41,15 @@ impl IdempotencyKey {
             ttl_ms: u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX),
             next_step: AtomicU32::new(0),
             is_repeat: AtomicBool::new(false),
+            is_single: false,
         })
+    }
+
+    /// Returns the key of a request with one write.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn single(self) -> Self {
+        Self { is_single: true, ..self }
     }
 
     /// Returns whether the last reply was the stored one of an earlier attempt.
@@ -62,8 +72,8 @@ impl IdempotencyKey {
         within: Duration,
     ) -> Result<Commit, SessionError> {
         check_protocol(session, shard, within).await?;
-        let Self { scope, request, ttl_ms, next_step, is_repeat } = self;
-        let step = next_step.load(Ordering::Relaxed);
+        let Self { scope, request, ttl_ms, next_step, is_repeat, is_single } = self;
+        let step = if *is_single { 0 } else { next_step.load(Ordering::Relaxed) };
         let keyed = Keyed { scope, request, step, ttl_ms: *ttl_ms, operation };
         let mut commit = session.propose(shard, keyed.encode(), within).await?;
         let answer = commit.reply.bytes().cloned().unwrap_or_default();

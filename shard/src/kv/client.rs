@@ -10,6 +10,7 @@ use quorate_replicator::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::access::ROOT;
 use crate::idempotency::IdempotencyKey;
 use crate::jumps::JUMPS_FROM_PROTOCOL;
 use crate::kv::reads::{Applied, KvReadError, OrgReadOptions, ReadOptions, Reads};
@@ -34,6 +35,8 @@ pub struct Kv {
     session: Arc<Session>,
     reads: Arc<dyn Reads>,
     key: Option<Arc<IdempotencyKey>>,
+    /// `None` for the program that embeds the node.
+    principal: Option<Arc<str>>,
 }
 
 impl Kv {
@@ -47,7 +50,24 @@ impl Kv {
 
     /// Creates a client from a session and a reader, which must belong to the same cluster.
     pub fn with_reads(session: Arc<Session>, reads: Arc<dyn Reads>) -> Self {
-        Self { session, reads, key: None }
+        Self { session, reads, key: None, principal: None }
+    }
+
+    /// Notes the principal that the nodes know this client as. It grants nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn known_as(self, principal: &str) -> Self {
+        Self { principal: Some(principal.into()), ..self }
+    }
+
+    /// Returns a client for one write that takes effect once for this client's `key`, or `None` if
+    /// that is empty or too long. A repeat must have the same `request`.
+    #[doc(hidden)]
+    pub fn once(&self, key: &str, request: &[u8], ttl: Duration) -> Option<Self> {
+        let principal = self.principal.as_deref().unwrap_or(ROOT);
+        let key =
+            IdempotencyKey::new(principal, key.as_bytes(), blake3::hash(request).into(), ttl)?;
+        Some(self.idempotent(key.single()))
     }
 
     /// Returns a client for one attempt of a request, whose writes take effect at most once for

@@ -38,6 +38,7 @@ mod reads;
 mod reply;
 mod results;
 mod row;
+mod slow_query;
 mod write_options;
 
 pub use apply::KvExtension;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use quorate_replicator::application::Reading;
 use quorate_replicator::{Consistency, ReadError, Replicator, ReplicatorExt, ShardKey};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,7 @@ use crate::access::Denial;
 use crate::kv::joined::Joined;
 use crate::kv::{Changes, Got, Local, LongPoll, NamespacePage, OrgPage, Page, Scan, WaitingQuery};
 use crate::limits::PAGE_KEYS_MAX;
+use crate::state::reads::reads_value;
 use crate::{Refusal, Shards, group_query};
 
 /// Maximum number of concurrent barriers in a read across groups.
@@ -341,6 +343,10 @@ impl Reads for Applied {
         options: ReadOptions,
     ) -> Result<Bytes, KvReadError> {
         self.refresh(shard, options).await?;
+        if reads_value(&query) {
+            self.read(Some(shard), options.within, || self.local.revision(shard)).await?;
+            return Ok(Box::pin(self.local.slow_query(shard, query)).await?);
+        }
         let answer = || {
             if !group_query::is_query(&query) {
                 return self.local.query(shard, &query);
@@ -357,6 +363,9 @@ impl Reads for Applied {
         query: &WaitingQuery,
         options: ReadOptions,
     ) -> Result<Bytes, KvReadError> {
+        if reads_value(&query.query) {
+            return self.query(shard, query.query.clone(), options).await;
+        }
         self.refresh(shard, options).await?;
         let WaitingQuery { query, wait, sleep } = query;
         if !wait.is_zero() {
@@ -414,10 +423,11 @@ impl Applied {
         &self,
         shard: &ShardKey,
         options: ReadOptions,
-    ) -> Result<&Shards, KvReadError> {
+    ) -> Result<(&Shards, Reading), KvReadError> {
         self.refresh(shard, options).await?;
         self.read(Some(shard), options.within, || self.local.revision(shard)).await?;
-        Ok(&self.local.shards)
+        let gate = Arc::clone(&self.local.shards.world_of(shard)?.read_gate);
+        Ok((&self.local.shards, gate.read().await))
     }
 
     /// Calls `read`, and again after a barrier if this node lags behind a move. The barrier is for

@@ -9,12 +9,16 @@ use quorate_replicator::limits::REPLY_KEPT_BYTES_MAX;
 use quorate_replicator::{LogTime, Outcomes, Position};
 use serde_bytes::Bytes as ByteString;
 
-use super::catalog::Definition;
+use super::catalog::{Definition, MARKED_FROM_PROTOCOL};
 use super::change;
 use super::context::Context;
 use super::registry::{Registry, Type, is_name};
 use super::row::{TABLE, TABLES};
-use super::wire::{ACTIVATE, ANNOUNCE, Announcement, COMMAND, FROM_PROTOCOL, REMOVE};
+use super::steps::Task;
+use super::wire::{
+    self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, Announcement, COMMAND, DEFINE, FROM_PROTOCOL,
+    REMOVE, ShapeAnnouncement,
+};
 use crate::access::{Admission, Permission, SizeLimits};
 use crate::core::Core;
 use crate::envelope::{self, decode_body, write_body};
@@ -61,7 +65,7 @@ impl TypeOperation<'_> {
             }
             ACTIVATE => {
                 let (name, definition): (_, Definition) = decode_body(body)?;
-                if let Err(problem) = self.registry.check(name, &definition) {
+                if let Err(problem) = self.registry.check(name, &definition, None) {
                     // A refusal would differ from the result on the other nodes.
                     panic!("{problem}");
                 }
@@ -69,6 +73,26 @@ impl TypeOperation<'_> {
                     return Err(Refusal::malformed("versions begin with 1"));
                 }
                 self.core.types.group.catalog().activate(name, definition);
+                self.changed_catalog(body, answer)
+            }
+            _ if self.core.protocol < MARKED_FROM_PROTOCOL => Err(Refusal::UnknownKind { kind }),
+            ANNOUNCE_SHAPES => {
+                let (node, shapes): ShapeAnnouncement = decode_body(body)?;
+                let mut catalog = self.core.types.group.catalog();
+                if let Some(types) = catalog.announced.get(&node) {
+                    let shapes =
+                        shapes.0.into_iter().filter(|it| types.contains_key(&it.0)).collect();
+                    catalog.shapes.announced.insert(node, shapes);
+                }
+                drop(catalog);
+                self.changed_catalog(body, answer)
+            }
+            DEFINE => {
+                let (name, definition, shape) = wire::read_definition(body)?;
+                // A refusal would differ from the result on the other nodes.
+                let own = self.registry.check(name, &definition, Some(&shape));
+                let own = own.unwrap_or_else(|problem| panic!("{problem}"));
+                self.core.types.defined.push((own.name, definition, shape));
                 self.changed_catalog(body, answer)
             }
             _ => Err(Refusal::UnknownKind { kind }),
@@ -111,7 +135,11 @@ impl TypeOperation<'_> {
             }
             Ok(())
         };
-        self.transact(|context| run_once(once, context, answer, run))?;
+        let value = (self.shard.key().clone(), own.name);
+        self.core.types.steps.begin(Task::Command(self.position.slot), value);
+        let applied = self.transact(|context| run_once(once, context, answer, run));
+        self.core.types.steps.end();
+        applied?;
         if let Some(reply) = too_long_to_keep {
             answer.clear();
             envelope::begin_answer(answer);

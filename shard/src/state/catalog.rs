@@ -3,14 +3,56 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quorate_replicator::NodeId;
+use bytes::Bytes;
+use quorate_replicator::{NodeId, ShardKey};
 use serde::{Deserialize, Serialize};
 
+use super::schema::Schema;
 use super::variants;
 use crate::envelope;
 
 /// Begins the refusal of a command that the group may accept later.
 pub(super) const NOT_ACTIVE: &str = "not active yet: ";
+
+/// The protocol version from which a group has the marked encoding, shapes and migrations.
+pub const MARKED_FROM_PROTOCOL: u8 = 5;
+
+/// The namespace and the type of a value.
+pub(super) type ValueId = (ShardKey, &'static str);
+
+pub(super) fn describe((namespace, name): &ValueId) -> String {
+    format!("the value of `{name}` in {namespace}")
+}
+
+pub(super) fn short_hash(parts: &[&[u8]]) -> u64 {
+    let mut hasher = blake3::Hasher::new();
+    let hash = parts.iter().fold(&mut hasher, |hasher, part| hasher.update(part)).finalize();
+    u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
+}
+
+/// What a newer program must know of the active one, in order to behave like it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Shape {
+    pub(super) version: u32,
+    /// Covers the version, and the schemas of the commands and of the value.
+    pub(super) hash: u64,
+    pub(super) commands: Schema,
+    /// The encoded value with which a namespace begins, unless it is too large or unreadable.
+    pub(super) default: Option<Bytes>,
+}
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Shapes {
+    active: BTreeMap<String, Shape>,
+    /// The hash of the shape of each type of each member.
+    pub(super) announced: BTreeMap<NodeId, BTreeMap<String, u64>>,
+}
+
+impl Shapes {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
 
 /// What all members must have of a type before a group uses it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,8 +70,7 @@ impl Definition {
     pub(super) fn summary(&self) -> Summary {
         let mut encoded = Vec::new();
         envelope::write_body(&mut encoded, &self.commands);
-        let hash = *blake3::hash(&encoded).as_bytes().first_chunk().expect("a hash has 32 bytes");
-        Summary { version: self.version, commands: u64::from_le_bytes(hash) }
+        Summary { version: self.version, commands: short_hash(&[&encoded]) }
     }
 }
 
@@ -45,6 +86,9 @@ pub(super) struct Catalog {
     pub(super) active: BTreeMap<String, Definition>,
     /// The types of each member that the last announcement named.
     pub(super) announced: BTreeMap<NodeId, BTreeMap<String, Summary>>,
+    /// Absent before protocol version 5.
+    #[serde(default, skip_serializing_if = "Shapes::is_empty")]
+    pub(super) shapes: Shapes,
 }
 
 impl Catalog {
@@ -59,6 +103,7 @@ impl Catalog {
         let members: BTreeSet<_> = members.iter().copied().collect();
         self.announced = members.iter().map(known).collect();
         self.announced.insert(node, types);
+        self.shapes.announced.retain(|node, _| self.announced.contains_key(node));
     }
 
     /// Adds a version and commands to those in use. Nothing is ever taken away.
@@ -66,6 +111,23 @@ impl Catalog {
         let active = self.active.entry(name.into()).or_default();
         active.version = active.version.max(definition.version);
         active.commands.extend(definition.commands);
+    }
+
+    /// Like [`activate`](Self::activate), with a shape. Returns the version before, or 0.
+    pub(super) fn define(&mut self, name: &str, definition: Definition, shape: Shape) -> u32 {
+        let active = self.active.get(name);
+        let before = active.map_or(0, |active| active.version);
+        if active.is_none_or(|active| definition.includes(active)) {
+            self.shapes.active.insert(name.into(), shape);
+        }
+        self.activate(name, definition);
+        before
+    }
+
+    /// Returns the shape of the active version of a type, if the group has recorded it.
+    pub(super) fn shape(&self, name: &str) -> Option<&Shape> {
+        let version = self.active.get(name)?.version;
+        self.shapes.active.get(name).filter(|shape| shape.version == version)
     }
 
     /// Returns the version under which an encoded command is applied.
@@ -96,12 +158,27 @@ pub(super) struct Usage {
 pub(crate) struct GroupTypes {
     catalog: Mutex<Catalog>,
     usage: Mutex<BTreeMap<&'static str, Usage>>,
+    unstorable: Mutex<BTreeMap<ValueId, String>>,
 }
 
 impl GroupTypes {
     pub(super) fn catalog(&self) -> MutexGuard<'_, Catalog> {
         // No code panics between two related updates, so poisoning is harmless.
         self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the values that keep this node from storing a checkpoint, each with a message.
+    pub(crate) fn unstorable(&self) -> MutexGuard<'_, BTreeMap<ValueId, String>> {
+        self.unstorable.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn why_unstorable(
+        &self,
+        namespace: &ShardKey,
+        name: &'static str,
+    ) -> Option<String> {
+        let unstorable = Some(self.unstorable()).filter(|all| !all.is_empty())?;
+        unstorable.get(&(namespace.clone(), name)).cloned()
     }
 
     pub(super) fn with_usage<T>(

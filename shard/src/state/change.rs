@@ -1,10 +1,13 @@
 //! Lets a command or a deadline change a value, and records that in its row.
 
-use quorate_replicator::LogTime;
+use quorate_replicator::{LogTime, Position};
 
+use super::catalog::MARKED_FROM_PROTOCOL;
 use super::context::Context;
+use super::encoding::Encoding;
 use super::registry::Type;
 use super::row::{self, TABLE};
+use super::steps::Task;
 use crate::{Refusal, ShardContext};
 
 /// The pause before a deadline that its value has left in the past is handled again.
@@ -23,9 +26,9 @@ pub(super) fn command(
     let reply = match state.values.get_mut(own.name.as_bytes()) {
         Some(held) => held.value.apply_encoded(command, circumstances).map_err(malformed)?,
         None => {
-            let mut value = (own.create)();
+            let mut value = own.create(&core.types.group);
             let reply = value.apply_encoded(command, circumstances).map_err(malformed)?;
-            state.values.insert(own.name, value);
+            state.values.insert(own.name, value, Encoding::Plain);
             core.types.group.with_usage(own.name, |usage| usage.values += 1);
             reply
         }
@@ -39,16 +42,41 @@ pub(super) fn deadline(name: &[u8], context: &mut ShardContext<'_>) {
     let now = context.log_time();
     let (core, shard, state) = context.parts();
     let held = state.values.get_mut(name).expect("a row stands for a value");
+    if !core.types.steps.begin(Task::Deadline, (shard.key().clone(), held.name)) {
+        // The next command of the value sets its deadline again.
+        return write_row(held.name, None, context).expect("the row does not grow");
+    }
     let version = core.types.group.catalog().active[held.name].version;
     let circumstances = Context::new(shard.key().clone(), core.types.before_batch, now);
     held.value.handle_deadline(&circumstances.with_version(version));
     changed(name, |next| if next > now { next } else { now.plus_ms(DEADLINE_PAUSE_MS) }, context);
+    context.parts().0.types.steps.end();
+}
+
+/// Runs the migrations of a value from one version to another.
+pub(super) fn migration(
+    name: &'static str,
+    (from, to): (u32, u32),
+    position: Position,
+    context: &mut ShardContext<'_>,
+) {
+    let now = context.log_time();
+    let (core, shard, state) = context.parts();
+    if core.types.steps.begin(Task::Migration, (shard.key().clone(), name)) {
+        let held = state.values.get_mut(name.as_bytes()).expect("the namespace has this value");
+        held.value.migrate(from, to, Context::new(shard.key().clone(), position, now));
+        changed(name.as_bytes(), |deadline| deadline, context);
+        context.parts().0.types.steps.end();
+    }
 }
 
 /// Records that a value has changed. `schedule` turns its next deadline into that of its row.
 fn changed(name: &[u8], schedule: impl FnOnce(LogTime) -> LogTime, context: &mut ShardContext<'_>) {
     let (core, shard, state) = context.parts();
     let held = state.values.get_mut(name).expect("a row stands for a value");
+    if core.protocol >= MARKED_FROM_PROTOCOL {
+        held.encoding = Encoding::Marked;
+    }
     if held.changed_in != core.journal.generation() {
         held.changed_in = core.journal.generation();
         core.types.changed(shard, held.name);

@@ -1,18 +1,18 @@
 //! Writes the catalog and the changed values to a checkpoint.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
-use quorate_replicator::{CheckpointPairs, GroupId, Pair, Position, ShardKey};
+use quorate_replicator::application::{Digests, Review};
+use quorate_replicator::{CheckpointPairs, GroupId, Pair, Position};
 
-use super::catalog::{Catalog, GroupTypes};
+use super::catalog::{Catalog, Definition, GroupTypes, Shape, ValueId};
+use super::guard::{catching, on_deep_stack};
 use super::image::Image;
-use super::stored_map::Encoded;
+use super::steps::Steps;
+use super::stored::{self, Stored};
 use crate::shard::Shard;
 use crate::{envelope, layout};
-
-/// The namespace and the type of a value.
-pub(super) type ValueId = (ShardKey, &'static str);
 
 /// What the apply thread keeps about the types of its group.
 #[derive(Debug)]
@@ -20,22 +20,31 @@ pub(crate) struct TypesState {
     pub(crate) group: Arc<GroupTypes>,
     /// The position that precedes the frames of the current batch.
     pub(crate) before_batch: Position,
+    pub(crate) steps: Steps,
+    /// The types that become active at the end of the current batch.
+    pub(super) defined: Vec<(&'static str, Definition, Shape)>,
     /// The values that have changed or gone since the last checkpoint.
     changed: BTreeMap<ValueId, Arc<Shard>>,
-    /// The values of the last checkpoint.
-    pub(super) images: BTreeMap<ValueId, Image>,
+    pub(super) stored: Arc<Mutex<Stored>>,
     /// Turn the restored checkpoint into the one that this program would have written.
     pub(super) corrections: Vec<Pair>,
+    review: Weak<OnceLock<Result<Digests, String>>>,
 }
+
+/// The image of a value, `None` if it has gone, or why it has none.
+type Change = (ValueId, Result<Option<Image>, String>);
 
 impl TypesState {
     pub(crate) fn new() -> Self {
         Self {
             group: Arc::default(),
-            before_batch: Position { group: GroupId::new(0), epoch: 0, index: 0, slot: 0 },
+            before_batch: Position::origin(GroupId::new(0)),
+            steps: Steps::default(),
+            defined: Vec::new(),
             changed: BTreeMap::new(),
-            images: BTreeMap::new(),
+            stored: Arc::default(),
             corrections: Vec::new(),
+            review: Weak::new(),
         }
     }
 
@@ -45,12 +54,8 @@ impl TypesState {
 
     pub(super) fn removed(&mut self, shard: &Arc<Shard>, name: &'static str) {
         self.group.with_usage(name, |usage| usage.values -= 1);
-        let id = (shard.key().clone(), name);
-        if self.images.contains_key(&id) {
-            self.changed(shard, name);
-        } else {
-            self.changed.remove(&id);
-        }
+        self.group.unstorable().remove(&(shard.key().clone(), name));
+        self.changed(shard, name);
     }
 
     /// Returns whether the next checkpoint encodes a value, whose size is unknown until then.
@@ -58,36 +63,62 @@ impl TypesState {
         !self.changed.is_empty()
     }
 
-    /// Encodes the fields of the changed values. The returned pairs compare and encode their maps.
+    /// Returns whether a type becomes active at the end of the current batch.
+    pub(crate) const fn has_definitions(&self) -> bool {
+        !self.defined.is_empty()
+    }
+
+    /// Encodes the fields of the changed values. The returned pairs compare and encode their maps,
+    /// and read the changes back.
     ///
-    /// # Panics
-    ///
-    /// If a value cannot be encoded. This stops the group.
-    pub(crate) fn begin_checkpoint(&mut self) -> CheckpointPairs {
-        let mut changes = Vec::with_capacity(self.changed.len());
-        for (id, shard) in std::mem::take(&mut self.changed) {
+    /// If that fails, and the host has not taken the [review](Self::review), the pairs panic.
+    pub(crate) fn begin_checkpoint(&mut self, program: u64) -> CheckpointPairs {
+        let image = |(id, shard): (ValueId, Arc<Shard>)| {
             let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
-            let new = state.values.get(id.1).map(|value| {
-                value.image().unwrap_or_else(|problem| {
-                    panic!("the value of `{}` in {} cannot be encoded: {problem}", id.1, id.0)
-                })
-            });
-            let old = match &new {
-                Some(new) => self.images.insert(id.clone(), new.clone()),
-                None => self.images.remove(&id),
+            let image = catching(|| state.values.image(id.1).transpose()).flatten();
+            (id, image)
+        };
+        let mut changes: Vec<Change> =
+            std::mem::take(&mut self.changed).into_iter().map(image).collect();
+        // A value that is removed from now on still lacks in this checkpoint.
+        let mut unstorable = self.group.unstorable().clone();
+        changes.iter().for_each(|(id, _)| drop(unstorable.remove(id)));
+        let (group, stored, review) =
+            (Arc::clone(&self.group), Arc::clone(&self.stored), Review::default());
+        self.review = Arc::downgrade(&review);
+        let values = std::iter::once_with(move || {
+            let (stored, mut pairs) =
+                (&mut *stored.lock().unwrap_or_else(PoisonError::into_inner), Vec::new());
+            let mut store = |(id, image): Change| match image
+                .and_then(|it| catching(|| stored.update(&id, it, &group)).flatten())
+            {
+                Ok(changed) => {
+                    pairs.extend(changed);
+                    group.unstorable().remove(&id);
+                }
+                Err(problem) => {
+                    let problem = stored::unstorable(&id, &problem);
+                    group.unstorable().insert(id.clone(), problem.clone());
+                    unstorable.insert(id, problem);
+                }
             };
-            changes.push((id, old.unwrap_or_default(), new.unwrap_or_default()));
-        }
-        let group = Arc::clone(&self.group);
-        let changes = changes.into_iter().flat_map(move |(id, old, new)| {
-            let (pairs, grown) = changed_pairs(&id, &old, &new);
-            group.with_usage(id.1, |it| {
-                it.stored_bytes = it.stored_bytes.wrapping_add_signed(grown)
+            if !changes.is_empty() {
+                on_deep_stack(|| changes.drain(..).for_each(&mut store));
+            }
+            review.get_or_init(|| match unstorable.pop_first() {
+                None => Ok(stored.digests(program)),
+                Some((_, problem)) if Arc::strong_count(&review) == 1 => panic!("{problem}"),
+                Some((_, problem)) => Err(problem),
             });
             pairs
         });
         let corrections = std::mem::take(&mut self.corrections);
-        Box::new(self.catalog_pair().into_iter().chain(corrections).chain(changes))
+        Box::new(self.catalog_pair().into_iter().chain(corrections).chain(values.flatten()))
+    }
+
+    /// Returns the review of the checkpoint that has just begun.
+    pub(crate) fn review(&self) -> Option<Review> {
+        self.review.upgrade()
     }
 
     fn catalog_pair(&self) -> Option<Pair> {
@@ -95,18 +126,4 @@ impl TypesState {
         envelope::write_body(&mut encoded, &*catalog);
         (*catalog != Catalog::default()).then(|| Pair::put(layout::CATALOG_KEY, encoded))
     }
-}
-
-/// Returns the pairs that turn `old` into `new`, and the number of bytes that they add.
-fn changed_pairs((shard, name): &ValueId, old: &Image, new: &Image) -> (Vec<Pair>, i64) {
-    let (mut pairs, mut grown) = (Vec::new(), 0);
-    let size =
-        |pair: &Option<Encoded>| pair.as_ref().map_or(0, |it| it.0.len() + it.1.len()) as i64;
-    new.compare(old, &mut |old, new| {
-        grown += size(&new) - size(&old);
-        let gone = old.filter(|old| new.as_ref().is_none_or(|new| new.0 != old.0));
-        pairs.extend(gone.map(|(key, _)| Pair::remove(layout::value_key(shard, name, &key))));
-        pairs.extend(new.map(|(key, it)| Pair::put(layout::value_key(shard, name, &key), it)));
-    });
-    (pairs, grown)
 }

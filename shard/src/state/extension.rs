@@ -8,8 +8,7 @@ use super::catalog::{Definition, GroupTypes};
 use super::change;
 use super::registry::Registry;
 use super::row::{self, TABLE};
-use super::value::Value;
-use super::wire::{self, ACTIVATE, ANNOUNCE, COMMAND, REMOVE};
+use super::wire::{self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, COMMAND, DEFINE, REMOVE};
 use crate::access::Permission;
 use crate::envelope::{self, decode_body, write_body};
 use crate::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
@@ -32,24 +31,14 @@ impl TypesExtension {
                     )
                 })
             }),
-            ACTIVATE => decode_body(body)
-                .map_or(Ok(()), |(name, it): (_, Definition)| self.0.check(name, &it)),
+            ACTIVATE => decode_body(body).map_or(Ok(()), |(name, it): (_, Definition)| {
+                self.0.check(name, &it, None).map(drop)
+            }),
+            DEFINE => wire::read_definition(body).map_or(Ok(()), |(name, it, shape)| {
+                self.0.check(name, &it, Some(&shape)).map(drop)
+            }),
             _ => Ok(()),
         }
-    }
-
-    /// Calls `read` with the value of a type, or with its default.
-    fn read(
-        &self,
-        view: ShardView<'_>,
-        name: &str,
-        read: impl FnOnce(&dyn Value) -> Result<Vec<u8>, String>,
-    ) -> Result<Vec<u8>, Refusal> {
-        let read = self.0.get(name).and_then(|own| match view.state.values.get(name) {
-            Some(value) => read(value),
-            None => read(&*(own.create)()),
-        });
-        read.map_err(Refusal::malformed)
     }
 }
 
@@ -71,14 +60,14 @@ impl Extension for TypesExtension {
     }
 
     fn knows(&self, kind: u16) -> bool {
-        (COMMAND..=ACTIVATE).contains(&kind)
+        matches!(kind, COMMAND..=DEFINE | ANNOUNCE_SHAPES)
     }
 
     fn permission(&self, kind: u16, _body: &[u8]) -> Permission {
         match kind {
             // A removal would bypass the checks of the type's own commands.
             REMOVE => Permission::Admin,
-            ANNOUNCE | ACTIVATE => Permission::ClusterAdmin,
+            ANNOUNCE | ANNOUNCE_SHAPES | ACTIVATE | DEFINE => Permission::ClusterAdmin,
             _ => Permission::ReadWrite,
         }
     }
@@ -106,26 +95,6 @@ impl Extension for TypesExtension {
     ) -> Result<(), Refusal> {
         let revision = |name: &str| row::revision(view.get(TABLE, name.as_bytes()));
         match kind {
-            wire::QUERY => {
-                let (name, query, body): (_, &str, &ByteString) = decode_body(body)?;
-                let encoded = self.read(view, name, |value| {
-                    (self.0.get(name)?.answer)(value, query, body).unwrap_or_else(|| {
-                        Err(format!(
-                            "type `{name}` has no query `{query:.64}`; add it in \
-                             `Replicated::queries`"
-                        ))
-                    })
-                })?;
-                write_body(answer, &ByteString::new(&encoded));
-            }
-            wire::VALUE => {
-                let (name,) = decode_body(body)?;
-                let encoded = self.read(view, name, |value| {
-                    let advice = "read a part of it with a query";
-                    value.download().map_err(|it| format!("the value of `{name}` {it}; {advice}"))
-                })?;
-                write_body(answer, &(revision(name), ByteString::new(&encoded)));
-            }
             wire::REVISION => {
                 let (name, _): (_, u64) = decode_body(body)?;
                 self.0.get(name).map_err(Refusal::malformed)?;

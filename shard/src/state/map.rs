@@ -7,10 +7,10 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use serde::de::{DeserializeOwned, MapAccess, Visitor};
-use serde::ser::SerializeMap as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::stored_map;
+use super::encoding::set_aside;
+use super::stored_map::{self, Frozen};
 use super::tree::{Entries, Node};
 
 /// An ordered map for the large parts of a [`Replicated`](super::Replicated) type.
@@ -245,9 +245,24 @@ where
         if let Some(number) = stored_map::set_aside(&self.root) {
             return serializer.serialize_u32(number);
         }
-        let mut map = serializer.serialize_map(Some(self.len))?;
-        self.iter().try_for_each(|(key, value)| map.serialize_entry(key, value))?;
-        map.end()
+        let root: Arc<dyn Frozen> = Arc::clone(&self.root) as _;
+        let _offer = set_aside::offer(std::any::type_name::<Counted<'_, K, V>>(), Box::new(root));
+        serializer.collect_map(Counted(self.iter(), self.len))
+    }
+}
+
+/// The entries of a map, and how many remain. Some formats need that in advance.
+struct Counted<'a, K, V>(Iter<'a, K, V>, usize);
+
+impl<'a, K, V> Iterator for Counted<'a, K, V> {
+    type Item = (&'a K, &'a V);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.next().inspect(|_| self.1 -= 1)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (self.1, Some(self.1))
     }
 }
 

@@ -11,8 +11,8 @@
 //! in the shard, which gives it revisions, deadlines and waiting readers. A group accepts the
 //! commands of a type once it is *active*, that is, once all members have the type.
 
+pub(crate) mod admission;
 pub(crate) mod apply;
-mod canonical;
 pub(crate) mod catalog;
 mod change;
 pub(crate) mod checkpoint;
@@ -20,14 +20,22 @@ mod codecs;
 mod context;
 mod encoding;
 pub(crate) mod extension;
+mod fields;
+pub(crate) mod guard;
 mod image;
 pub(crate) mod loader;
 mod map;
+pub(crate) mod migration;
 mod query;
+pub(crate) mod reads;
 pub(crate) mod registry;
 mod replicated;
+mod request;
 pub(crate) mod row;
+mod schema;
 pub(crate) mod status;
+mod steps;
+mod stored;
 mod stored_map;
 mod tree;
 pub(crate) mod value;
@@ -40,5 +48,5 @@ pub use codecs::{Codec, Codecs};
 pub use context::Context;
 pub use map::{Entry, Iter, Map};
 pub use query::{Queries, Query};
-pub use replicated::Replicated;
+pub use replicated::{Migration, Replicated};
 pub use status::TypeStatus;

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codecs::Codec;
-use super::encoding::{decode_request, encode_limited};
+use super::encoding::{Encoding, decode_request};
 
 /// A read of a value of `T` that runs on a node, so that only its answer travels.
 ///
@@ -20,7 +20,8 @@ pub trait Query<T>: Serialize + DeserializeOwned + 'static {
     /// The result, of at most 1 MiB when encoded.
     type Answer: Serialize + DeserializeOwned + 'static;
 
-    /// Reads the value. The commands of its group wait meanwhile.
+    /// Reads the value, on a thread that may block. The commands of its group wait meanwhile. A
+    /// panic fails only this query.
     fn answer(self, value: &T) -> Self::Answer;
 }
 
@@ -46,9 +47,11 @@ impl<T> Queries<T> {
     /// If another query has the same name.
     pub fn add<Q: Query<T>>(&mut self) -> &mut Self {
         let before = self.answers.insert(Q::NAME, |value, query| {
+            let encoding = Encoding::of(query);
             let query: Q = decode_request(query)
                 .map_err(|problem| format!("query `{}` cannot be decoded: {problem}", Q::NAME))?;
-            encode_limited(&query.answer(value))
+            encoding
+                .encode_limited(&query.answer(value))
                 .map_err(|problem| format!("the answer to query `{}` {problem}", Q::NAME))
         });
         assert!(before.is_none(), "two queries are named `{}`", Q::NAME);

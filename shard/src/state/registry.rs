@@ -4,17 +4,30 @@ use std::any::{Any, TypeId};
 use std::fmt;
 use std::sync::Arc;
 
-use super::catalog::Definition;
+use bytes::Bytes;
+
+use super::catalog::{Definition, GroupTypes, Shape, short_hash};
 use super::codecs::{Codec, Codecs};
 use super::encoding::decode_request;
+use super::image::Image;
 use super::query::Queries;
 use super::replicated::Replicated;
+use super::request::Request;
+use super::schema::Schema;
 use super::stored_map::Pairs;
 use super::value::Value;
 use super::{image, variants};
-use crate::limits::{COMMANDS_MAX, TYPE_NAME_BYTES_MAX, TYPES_MAX};
+use crate::envelope::write_body;
+use crate::limits::{COMMANDS_MAX, DEFAULT_BYTES_MAX, TYPE_NAME_BYTES_MAX, TYPES_MAX};
 
-type Restore = fn(&Arc<Pairs>) -> Result<Box<dyn Value>, String>;
+/// Ends the message about a value of another program that this one cannot decode.
+pub(super) const ADD_DEFAULTS: &str = "if another version of the program has stored it, give new \
+    fields a `#[serde(default)]`, and keep the names and types of the others";
+
+type Restore = fn(&Arc<Pairs>) -> Result<(Box<dyn Value>, Image), String>;
+
+/// Decodes a default, or returns that of this program.
+type Create = fn(Option<&[u8]>) -> Result<Box<dyn Value>, String>;
 
 /// Answers the query with a name and a body, or returns `None` if the type has no such query.
 type Answer = Box<dyn Fn(&dyn Value, &str, &[u8]) -> Option<Result<Vec<u8>, String>> + Send + Sync>;
@@ -25,7 +38,11 @@ pub(crate) struct Type {
     pub(super) name: &'static str,
     pub(super) definition: Definition,
     pub(crate) codecs: Codecs,
-    pub(super) create: fn() -> Box<dyn Value>,
+    pub(super) shape: Shape,
+    pub(super) encoded_shape: Bytes,
+    /// The versions that have a migration.
+    migrations: Vec<u32>,
+    create: Create,
     pub(super) restore: Restore,
     pub(super) check_command: fn(&[u8]) -> Result<(), String>,
     pub(super) answer: Answer,
@@ -37,7 +54,19 @@ impl Type {
         T::queries(&mut queries);
         let Queries { answers, codecs } = queries;
         let commands = variants::of_type::<T::Command>().iter().map(|name| (*name).to_owned());
+        let (schema, mut schemas, mut encoded_shape) =
+            (Schema::of::<T::Command>(), Vec::new(), Vec::new());
+        write_body(&mut schemas, &(T::VERSION, &schema, Schema::of::<T>()));
+        let default =
+            Request::of(&T::default()).ok().filter(|it| it.bytes().len() <= DEFAULT_BYTES_MAX);
+        let default = default.map(|default| Bytes::copy_from_slice(default.bytes()));
+        let shape =
+            Shape { version: T::VERSION, hash: short_hash(&[&schemas]), commands: schema, default };
+        write_body(&mut encoded_shape, &shape);
         Self {
+            shape,
+            encoded_shape: encoded_shape.into(),
+            migrations: T::MIGRATIONS.iter().map(|(version, _)| *version).collect(),
             id: TypeId::of::<T>(),
             name: T::NAME,
             definition: Definition { version: T::VERSION, commands: commands.collect() },
@@ -47,14 +76,31 @@ impl Type {
                 value: Codec::of::<T>(),
                 queries: codecs,
             },
-            create: || Box::new(T::default()),
-            restore: |pairs| Ok(Box::new(image::restore::<T>(pairs)?)),
+            create: |default| {
+                Ok(Box::new(default.map_or_else(|| Ok(T::default()), decode_request)?))
+            },
+            restore: |pairs| {
+                image::restore::<T>(pairs).map(|(value, image)| (Box::new(value) as _, image))
+            },
             check_command: |command| decode_request::<T::Command>(command).map(drop),
             answer: Box::new(move |value, name, query| {
                 let value = (value as &dyn Any).downcast_ref().expect("a name has one type");
                 Some(answers.get(name)?(value, query))
             }),
         }
+    }
+
+    /// Returns the value with which a namespace begins. That is the default of the active program,
+    /// so that it does not depend on which node or which later program applies the first command.
+    pub(crate) fn create(&self, types: &GroupTypes) -> Box<dyn Value> {
+        let default = types.catalog().shape(self.name).and_then(|shape| shape.default.clone());
+        let other = default.filter(|default| Some(default) != self.shape.default.as_ref());
+        (self.create)(other.as_deref()).expect("checked when the type became active")
+    }
+
+    /// Returns whether values change on the way from one version to another.
+    pub(super) fn migrates(&self, from: u32, to: u32) -> bool {
+        self.migrations.iter().any(|version| from < *version && *version <= to)
     }
 }
 
@@ -72,6 +118,11 @@ impl Registry {
              `_` or `-`"
         );
         assert!(T::VERSION > 0, "the versions of type `{name}` must begin with 1");
+        assert!(
+            added.migrations.is_sorted()
+                && added.migrations.iter().all(|it| (2..=T::VERSION).contains(it)),
+            "the migrations of type `{name}` must be in order, for versions from 2 to its `VERSION`"
+        );
         let commands = added.definition.commands.len();
         assert!(commands <= COMMANDS_MAX, "type `{name}` has more than {COMMANDS_MAX} commands");
         assert!(self.get(name).is_err(), "two registered types are named `{name}`");
@@ -81,6 +132,16 @@ impl Registry {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Type> {
         self.0.iter()
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns a number that programs share if their types have the same versions and schemas.
+    pub(crate) fn program(&self) -> u64 {
+        let hash = |own: &Type| short_hash(&[own.name.as_bytes(), &own.shape.hash.to_le_bytes()]);
+        self.iter().fold(0, |program, own| program ^ hash(own))
     }
 
     /// Returns the components that the types add to the name of the machine.
@@ -96,12 +157,27 @@ impl Registry {
     }
 
     /// Checks that this program has everything that a group with this active definition needs.
-    pub(super) fn check(&self, name: &str, active: &Definition) -> Result<(), String> {
-        let own = &self.get(name)?.definition;
-        let lacks = match active.commands.difference(&own.commands).next() {
-            _ if own.version < active.version => format!("version {}", active.version),
-            Some(command) => format!("the command `{command:.64}`"),
-            None => return Ok(()),
+    pub(super) fn check(
+        &self,
+        name: &str,
+        active: &Definition,
+        shape: Option<&Shape>,
+    ) -> Result<&Type, String> {
+        let own = self.get(name)?;
+        let Definition { version, commands } = &own.definition;
+        // A later version may drop a field on purpose.
+        let same_version = shape.filter(|shape| shape.version == *version);
+        let field = same_version.and_then(|shape| own.shape.commands.lacks(&shape.commands));
+        let lacks = match (active.commands.difference(commands).next(), field) {
+            _ if *version < active.version => format!("version {}", active.version),
+            (Some(command), _) => format!("the command `{command:.64}`"),
+            (None, Some(field)) => format!("`{field:.64}` in the commands"),
+            (None, None) => {
+                let default = (own.create)(shape.and_then(|shape| shape.default.as_deref()));
+                return default.map(|_| own).map_err(|problem| {
+                    format!("this program cannot decode the first value of `{name}`: {problem:.200}; {ADD_DEFAULTS}")
+                });
+            }
         };
         Err(format!(
             "the group uses {lacks} of type `{name}`, which this program lacks; run the newest \

@@ -7,6 +7,9 @@ use serde::de::DeserializeOwned;
 use super::context::Context;
 use super::query::Queries;
 
+/// A version, and the function that changes a value when a group switches to that version.
+pub type Migration<T> = (u32, fn(&mut T, &Context));
+
 /// A type whose values are replicated. Each namespace has one value, which begins as the default.
 ///
 /// # Contract
@@ -14,8 +17,8 @@ use super::query::Queries;
 /// - **Deterministic.** Every node applies the same commands, and must reach the same value and
 ///   replies. Take time and random numbers from the [`Context`], and never let the order of a
 ///   `HashMap` decide anything. Do no I/O.
-/// - **Total.** Refuse a command in its reply, before you change anything. A panic stops the group
-///   on every node.
+/// - **Total.** Refuse a command in its reply, before you change anything. A panic halts the group
+///   until an operator skips the command or corrects the program.
 /// - **Stored whole.** A node that restarts decodes the value with serde, so a field that serde
 ///   skips is lost.
 /// - **Stable.** A node that restarts applies old commands again, and must give the same replies.
@@ -31,8 +34,15 @@ pub trait Replicated: Default + Serialize + DeserializeOwned + Send + Sync + 'st
     /// the same command on every node.
     const VERSION: u32 = 1;
 
-    /// A request to change the value. If it is an enum, a group accepts a new variant once all
-    /// members have it.
+    /// The migrations, in the order of their versions: `&[(2, Self::to_cents)]`.
+    ///
+    /// At the switch, every node runs them on each existing value, between the same two commands,
+    /// and then asks for its [next deadline](Self::next_deadline). Like `apply`, they must be
+    /// deterministic, and must stay as they are.
+    const MIGRATIONS: &'static [Migration<Self>] = &[];
+
+    /// A request to change the value. A group accepts a new variant or field once all members have
+    /// it.
     type Command: Serialize + DeserializeOwned;
 
     /// The result of a command. Its encoding is hashed into the history.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use quorate_replicator::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +32,18 @@ pub struct TypeStatus {
     pub stored_bytes: u64,
     pub(super) definition: Definition,
     pub(super) announced: BTreeMap<NodeId, Option<Summary>>,
+    /// Absent in the status of a node of release c047a83a.
+    #[serde(default)]
+    pub(super) shape: Option<ShapeStatus>,
+}
+
+/// The shape that a type has in this node's program.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct ShapeStatus {
+    pub(super) hash: u64,
+    pub(super) encoded: Bytes,
+    is_active: bool,
+    announced_by: Vec<NodeId>,
 }
 
 impl TypeStatus {
@@ -38,6 +51,19 @@ impl TypeStatus {
     #[doc(hidden)]
     pub fn is_announced_by(&self, node: NodeId) -> bool {
         self.announced.get(&node) == Some(&Some(self.definition.summary()))
+    }
+
+    /// Returns whether `node` has also announced the same shape.
+    #[doc(hidden)]
+    pub fn is_shape_announced_by(&self, node: NodeId) -> bool {
+        self.is_announced_by(node)
+            && self.shape.as_ref().is_some_and(|it| it.announced_by.contains(&node))
+    }
+
+    /// Returns whether the type is current, and the group has its shape and its default.
+    #[doc(hidden)]
+    pub fn is_defined(&self) -> bool {
+        self.is_current && self.shape.as_ref().is_none_or(|shape| shape.is_active)
     }
 }
 
@@ -47,12 +73,23 @@ pub(crate) fn of_group(group: GroupId, types: &GroupTypes, registry: &Registry) 
     let statuses = registry.iter().map(|own| {
         let (active, usage) = (catalog.active.get(own.name), types.with_usage(own.name, |it| *it));
         let announced = catalog.announced.iter();
+        let (shape, hash) = (catalog.shape(own.name), own.shape.hash);
+        let same_shape =
+            catalog.shapes.announced.iter().filter(|(_, it)| it.get(own.name) == Some(&hash));
         let mut status = TypeStatus {
+            shape: Some(ShapeStatus {
+                hash,
+                encoded: own.encoded_shape.clone(),
+                is_active: shape
+                    .is_some_and(|it| it.hash == hash && it.default == own.shape.default),
+                announced_by: same_shape.map(|(node, _)| *node).collect(),
+            }),
             group,
             name: own.name.into(),
             active_version: active.map(|active| active.version),
             program_version: own.definition.version,
-            is_current: active.is_some_and(|active| active.includes(&own.definition)),
+            is_current: active.is_some_and(|active| active.includes(&own.definition))
+                && shape.is_none_or(|shape| shape.hash == hash),
             waits_for: Vec::new(),
             values: usage.values,
             stored_bytes: usage.stored_bytes,
@@ -61,7 +98,12 @@ pub(crate) fn of_group(group: GroupId, types: &GroupTypes, registry: &Registry) 
         };
         if !status.is_current {
             let members = status.announced.keys().copied();
-            status.waits_for = members.filter(|node| !status.is_announced_by(*node)).collect();
+            let is_ready = if shape.is_some() {
+                TypeStatus::is_shape_announced_by
+            } else {
+                TypeStatus::is_announced_by
+            };
+            status.waits_for = members.filter(|node| !is_ready(&status, *node)).collect();
         }
         status
     });

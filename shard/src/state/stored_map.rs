@@ -1,35 +1,35 @@
 //! Stores the [maps](super::Map) of a value apart from its other fields.
 //!
-//! Only serde knows the fields of a value, and it passes nothing but data between a map and its
-//! serializer. While a thread stores or restores a value, its maps therefore reach the checkpoint
-//! through a thread-local variable, and leave only their number among the fields.
+//! In the plain encoding, a map leaves its number among the fields. Serde passes nothing but data
+//! to a map, so it reaches the checkpoint through thread-local variables.
 
 use std::any::Any;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::thread::LocalKey;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::encoding::{decode, encode};
+use super::encoding::set_aside::Scope;
+use super::encoding::{Echo, Encoding, decode_nested};
 use super::tree::{self, Node};
+use crate::limits::{ENTRY_BYTES_MAX, STORED_DEPTH_MAX};
 
 /// A longer key is stored as its hash, because the keys of a checkpoint are limited.
-const PLAIN_KEY_BYTES_MAX: usize = 32;
+const UNHASHED_KEY_BYTES_MAX: usize = 32;
 
-/// Precedes a hashed key. No MessagePack value begins with this byte.
+/// Precedes a hashed key, which is then longer than any other.
 const HASHED: u8 = 0xc1;
 
 /// The pairs of a value in a checkpoint. Each key begins with the number of its map, as `u32 BE`.
 pub(super) type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The key and the value of a pair, without the number of its map.
+/// The key and the value of a pair.
 pub(super) type Encoded = (Vec<u8>, Vec<u8>);
 
-/// Receives the old and the new form of a pair that may have changed.
-pub(super) type Visit<'a> = &'a mut dyn FnMut(Option<Encoded>, Option<Encoded>);
+/// Receives the old and the new form of an entry that may have changed.
+type Visit<'a> = &'a mut dyn FnMut(Option<&dyn Entry>, Option<&dyn Entry>);
 
 thread_local! {
     static SET_ASIDE: RefCell<Option<Vec<Arc<dyn Frozen>>>> = const { RefCell::new(None) };
@@ -38,10 +38,10 @@ thread_local! {
 
 /// A map as it was when a checkpoint began.
 pub(super) trait Frozen: Any + Send + Sync {
-    fn for_each(&self, visit: &mut dyn FnMut(Encoded));
+    fn for_each(&self, visit: &mut dyn FnMut(&dyn Entry));
 
-    /// Visits the pairs that may differ from those of `old`.
-    fn compare(&self, old: &dyn Frozen, visit: Visit<'_>);
+    /// Visits the entries that may differ from those of `old`, if that has the same type.
+    fn compare(&self, old: &dyn Frozen, visit: Visit<'_>) -> Option<()>;
 }
 
 impl<K, V> Frozen for Node<K, V>
@@ -49,31 +49,42 @@ where
     K: Ord + Serialize + Send + Sync + 'static,
     V: Serialize + Send + Sync + 'static,
 {
-    fn for_each(&self, visit: &mut dyn FnMut(Encoded)) {
-        self.all().map(encode_entry).for_each(visit);
+    fn for_each(&self, visit: &mut dyn FnMut(&dyn Entry)) {
+        self.all().for_each(|entry| visit(entry));
     }
 
-    fn compare(&self, old: &dyn Frozen, visit: Visit<'_>) {
-        match (old as &dyn Any).downcast_ref() {
-            Some(old) => tree::compare(old, self, |old, new| {
-                visit(old.map(encode_entry), new.map(encode_entry));
-            }),
-            None => {
-                old.for_each(&mut |pair| visit(Some(pair), None));
-                self.for_each(&mut |pair| visit(None, Some(pair)));
-            }
-        }
+    fn compare(&self, old: &dyn Frozen, visit: Visit<'_>) -> Option<()> {
+        let old = (old as &dyn Any).downcast_ref()?;
+        tree::compare(old, self, |old, new| visit(old.map(|it| it as _), new.map(|it| it as _)));
+        Some(())
     }
 }
 
-fn encode_entry<K: Serialize, V: Serialize>(entry: &(K, V)) -> Encoded {
-    let encoded = encode(&entry.0).and_then(|key| Ok((key, encode(entry)?)));
-    let (key, value) =
-        encoded.unwrap_or_else(|problem| panic!("an entry of a map cannot be encoded: {problem}"));
-    if key.len() <= PLAIN_KEY_BYTES_MAX {
-        return (key, value);
+/// Visits the entries that may differ between two maps, either of which may be absent.
+pub(super) fn compare([old, new]: [Option<&dyn Frozen>; 2], visit: Visit<'_>) {
+    if old.zip(new).and_then(|(old, new)| new.compare(old, visit)).is_none() {
+        old.into_iter().for_each(|old| old.for_each(&mut |entry| visit(Some(entry), None)));
+        new.into_iter().for_each(|new| new.for_each(&mut |entry| visit(None, Some(entry))));
     }
-    ([&[HASHED], &blake3::hash(&key).as_bytes()[..]].concat(), value)
+}
+
+/// An entry of a map, whatever its type.
+pub(super) trait Entry {
+    /// Returns its pair, without the number of its map. The error continues a sentence.
+    fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<Encoded, String>;
+}
+
+impl<K: Serialize, V: Serialize> Entry for (K, V) {
+    fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<Encoded, String> {
+        // Release c047a83a has stored larger entries, which must still be restored.
+        let bytes_max = if encoding == Encoding::Plain { usize::MAX } else { ENTRY_BYTES_MAX };
+        let value = encoding.encode_with(self, bytes_max, echo)?;
+        let key = encoding.encode_with(&self.0, bytes_max, echo)?;
+        if key.len() <= UNHASHED_KEY_BYTES_MAX {
+            return Ok((key, value));
+        }
+        Ok(([&[HASHED], &blake3::hash(&key).as_bytes()[..]].concat(), value))
+    }
 }
 
 /// Calls `encode`, and returns the maps that it has met. They are numbered from 1.
@@ -109,7 +120,7 @@ pub(super) fn restore<E: DeserializeOwned, M: FromIterator<E>>(number: u64) -> R
     };
     // A map within an entry has no number.
     let _scope = Scope::enter(&RESTORING, None);
-    values_of(&pairs, number).map(decode).collect()
+    values_of(&pairs, number).map(|entry| decode_nested(entry, STORED_DEPTH_MAX)).collect()
 }
 
 /// Returns the values of the pairs whose keys begin with `number`.
@@ -117,22 +128,4 @@ pub(super) fn values_of(pairs: &Pairs, number: u32) -> impl Iterator<Item = &[u8
     let prefix = number.to_be_bytes();
     let pairs = pairs.range(prefix.to_vec()..).take_while(move |(key, _)| key.starts_with(&prefix));
     pairs.map(|(_, value)| &value[..])
-}
-
-/// Sets a thread-local variable until it is dropped, which a panic does, too.
-struct Scope<T: 'static> {
-    variable: &'static LocalKey<RefCell<Option<T>>>,
-    before: Option<T>,
-}
-
-impl<T> Scope<T> {
-    fn enter(variable: &'static LocalKey<RefCell<Option<T>>>, value: Option<T>) -> Self {
-        Self { variable, before: variable.replace(value) }
-    }
-}
-
-impl<T> Drop for Scope<T> {
-    fn drop(&mut self) {
-        self.variable.set(self.before.take());
-    }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 use quorate_replicator::LogTime;
 
 use super::context::Context;
-use super::encoding::{decode_request, encode_limited};
+use super::encoding::{Encoding, decode_request};
 use super::image::Image;
 use super::replicated::Replicated;
 
@@ -24,10 +24,13 @@ pub(crate) trait Value: Any + Send + Sync {
 
     fn handle_deadline(&mut self, context: &Context);
 
-    /// Encodes the whole value for a client. The error continues a sentence.
-    fn download(&self) -> Result<Vec<u8>, String>;
+    /// Runs the migrations after version `from`, up to version `to`.
+    fn migrate(&mut self, from: u32, to: u32, context: Context);
 
-    fn image(&self) -> Result<Image, String>;
+    /// Encodes the whole value for a client. The error continues a sentence.
+    fn download(&self, encoding: Encoding) -> Result<Vec<u8>, String>;
+
+    fn image(&self, encoding: Encoding) -> Result<Image, String>;
 }
 
 impl<T: Replicated> Value for T {
@@ -36,7 +39,9 @@ impl<T: Replicated> Value for T {
         command: &[u8],
         context: &Context,
     ) -> Result<Option<Vec<u8>>, String> {
-        Ok(encode_limited(&self.apply(decode_request(command)?, context)).ok())
+        Ok(Encoding::of(command)
+            .encode_limited(&self.apply(decode_request(command)?, context))
+            .ok())
     }
 
     fn deadline(&self) -> Option<LogTime> {
@@ -47,12 +52,19 @@ impl<T: Replicated> Value for T {
         self.on_deadline(context);
     }
 
-    fn download(&self) -> Result<Vec<u8>, String> {
-        encode_limited(self)
+    fn migrate(&mut self, from: u32, to: u32, mut context: Context) {
+        for (version, migrate) in T::MIGRATIONS.iter().filter(|it| from < it.0 && it.0 <= to) {
+            context = context.with_version(*version);
+            migrate(self, &context);
+        }
     }
 
-    fn image(&self) -> Result<Image, String> {
-        Image::of(self)
+    fn download(&self, encoding: Encoding) -> Result<Vec<u8>, String> {
+        encoding.encode_limited(self)
+    }
+
+    fn image(&self, encoding: Encoding) -> Result<Image, String> {
+        Image::of(self, encoding)
     }
 }
 
@@ -62,6 +74,8 @@ pub(crate) struct Held {
     pub(super) value: Box<dyn Value>,
     /// The generation of the journal in which the value last changed, or 0.
     pub(super) changed_in: u32,
+    /// How checkpoints store it. Its first change under protocol version 5 makes it marked.
+    pub(super) encoding: Encoding,
 }
 
 /// The values of a namespace. It has few, so lookups are linear.
@@ -81,13 +95,17 @@ impl Values {
         self.0.iter().find(|held| held.name == name).map(|held| &*held.value)
     }
 
+    pub(super) fn image(&self, name: &str) -> Option<Result<Image, String>> {
+        self.0.iter().find(|held| held.name == name).map(|held| held.value.image(held.encoding))
+    }
+
     pub(super) fn get_mut(&mut self, name: &[u8]) -> Option<&mut Held> {
         self.0.iter_mut().find(|held| held.name.as_bytes() == name)
     }
 
-    pub(super) fn insert(&mut self, name: &'static str, value: Box<dyn Value>) {
+    pub(super) fn insert(&mut self, name: &'static str, value: Box<dyn Value>, encoding: Encoding) {
         self.0.reserve_exact(1);
-        self.0.push(Held { name, value, changed_in: 0 });
+        self.0.push(Held { name, value, changed_in: 0, encoding });
     }
 
     pub(super) fn remove(&mut self, name: &str) {

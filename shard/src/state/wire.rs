@@ -9,13 +9,16 @@ use quorate_replicator::{Error, ErrorKind, NodeId};
 use serde::Serialize;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
-use super::catalog::{Definition, NOT_ACTIVE, Summary};
-pub use super::encoding::{decode, decode_request, encode, encode_limited};
+pub use super::catalog::MARKED_FROM_PROTOCOL;
+use super::catalog::{Definition, NOT_ACTIVE, Shape, Summary};
+pub use super::encoding::{Encoding, decode, decode_request};
 use super::registry::Type;
 use super::replicated::Replicated;
+pub use super::request::{Request, check_received};
 use super::status::TypeStatus;
 use crate::envelope::{self, Bounded};
 use crate::limits::{MEMBERS_MAX, TYPES_MAX};
+use crate::refusal::Refusal;
 
 /// Every program with this protocol version knows these kinds, even if it has no types.
 pub const FROM_PROTOCOL: u8 = 4;
@@ -31,6 +34,10 @@ pub const REMOVE: u16 = 141;
 pub const ANNOUNCE: u16 = 142;
 /// An [`activation_of`] a type. The reply is nil.
 pub const ACTIVATE: u16 = 143;
+/// The [`definition_of`] a type, which takes effect at the end of its batch. The reply is nil.
+pub const DEFINE: u16 = 144;
+/// A [`shape_announcement`]. The reply is nil.
+pub const ANNOUNCE_SHAPES: u16 = 150;
 
 /// The query `(type, name of the query, query)`. The answer is the encoded answer.
 pub const QUERY: u16 = 145;
@@ -42,6 +49,42 @@ pub const REVISION: u16 = 147;
 pub const TYPES: u16 = 148;
 /// The query nil. The answer is whether the namespace has any value.
 pub const HAS_VALUES: u16 = 149;
+/// Like [`VALUE`], but the value has the marked encoding.
+pub const MARKED_VALUE: u16 = 151;
+
+/// The nesting of a catalog with shapes.
+pub(super) const CATALOG_DEPTH_MAX: usize = 16;
+
+/// The node, and the hash of the shape of each of its types.
+pub(super) type ShapeAnnouncement = (NodeId, Bounded<(String, u64), TYPES_MAX>);
+
+/// Returns the body with which `node` announces the shapes of the `types` that it has announced.
+pub fn shape_announcement(node: NodeId, types: &[TypeStatus]) -> impl Serialize + use<> {
+    let shapes = types.iter().filter_map(|it| Some((it.name.clone(), it.shape.as_ref()?.hash)));
+    let announcement: ShapeAnnouncement = (node, Bounded(shapes.collect()));
+    announcement
+}
+
+/// Like [`activation_of`], but the group also records the type's shape, and migrates its values.
+pub fn definition_of(status: &TypeStatus) -> impl Serialize {
+    (&status.name, &status.definition, status.shape.as_ref().map(|shape| &shape.encoded))
+}
+
+/// Returns the operation with the [`definition_of`] `T`.
+pub fn definition<T: Replicated>() -> Bytes {
+    let own = Type::of::<T>();
+    envelope::encode_op(DEFINE, &(T::NAME, own.definition, own.encoded_shape))
+}
+
+pub(super) fn read_definition(body: &[u8]) -> Result<(&str, Definition, Shape), Refusal> {
+    let (name, definition, shape): (_, Definition, &ByteString) = envelope::decode_body(body)?;
+    let shape: Shape = envelope::decode_nested(shape, CATALOG_DEPTH_MAX)?;
+    if definition.version == 0 || definition.version != shape.version {
+        // This text is hashed into the history and must not change.
+        return Err(Refusal::malformed("its version is invalid"));
+    }
+    Ok((name, definition, shape))
+}
 
 /// The node, the members of its group, and its types.
 pub(super) type Announcement =
@@ -74,24 +117,13 @@ pub fn is_not_active(reason: &str) -> bool {
     reason.starts_with(NOT_ACTIVE)
 }
 
-/// Encodes a command or a query.
-///
-/// # Errors
-///
-/// Its `Serialize` fails.
-pub fn request(request: &impl Serialize) -> Result<Vec<u8>, Error> {
-    encode(request).map_err(|problem| {
-        Error::new(ErrorKind::Invalid, format!("the request cannot be encoded: {problem}"))
-    })
-}
-
 /// Returns the operation of a command.
 ///
 /// # Errors
 ///
-/// As [`request`].
+/// As [`Request::of`].
 pub fn command<T: Replicated>(command: &T::Command) -> Result<Bytes, Error> {
-    Ok(envelope::encode_op(COMMAND, &(T::NAME, ByteString::new(&request(command)?))))
+    Ok(envelope::encode_op(COMMAND, &(T::NAME, ByteString::new(Request::of(command)?.bytes()))))
 }
 
 /// Decodes the answer to a [`command`].

@@ -1,5 +1,7 @@
 //! Replicated types, on a machine that is driven by hand.
 
+mod shapes;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -249,11 +251,12 @@ fn checkpoint_stores_only_the_changed_entries_as_they_were_when_it_began() {
 #[test]
 fn formats_are_fixed() {
     let mut harness = shop();
-    assert_eq!(
-        operation(&stock("a")),
-        b"\x01\x8c\0\x92\xa4shop\xc4\x0b\x81\xa5Stock\x92\xa1a\x01"[..]
-    );
-    assert_eq!(harness.op(&here(), operation(&stock("a"))), b"\x01\0\xc4\x01\xa0"[..]);
+    let plain = Bytes::from_static(b"\x01\x8c\0\x92\xa4shop\xc4\x0b\x81\xa5Stock\x92\xa1a\x01");
+    let marked =
+        Bytes::from_static(b"\x01\x8c\0\x92\xa4shop\xc4\x0c\xc1\x81\xa5Stock\x92\xa1a\x01");
+    assert_eq!(operation(&stock("a")), marked);
+    assert_eq!(shop().op(&here(), marked), b"\x01\0\xc4\x02\xc1\xa0"[..]);
+    assert_eq!(harness.op(&here(), plain), b"\x01\0\xc4\x01\xa0"[..]);
     assert_eq!(
         run(&mut harness, &Command::Draw).unwrap(),
         "12216180688633177473 4358184037153382100"

@@ -49,6 +49,10 @@ pub enum Subject {
     Validators(&'static str),
     /// Several groups between which namespaces move.
     Moves,
+    /// Raft nodes whose application makes mistakes.
+    Mistakes,
+    /// Validators whose application makes mistakes.
+    ValidatorMistakes,
 }
 
 macro_rules! bugs {
@@ -226,6 +230,20 @@ bugs! {
     RouteNotConfirmed, "route-not-confirmed", Moves,
         "a read does not notice a move that its barrier reveals";
     MoveWakesNobody, "move-wakes-nobody", Moves, "watchers keep waiting in the old group";
+    // Mistakes of the application.
+    OwnHashConfirmed, "own-hash-confirmed", Mistakes,
+        "a leader logs its history hash without a majority";
+    TieIgnored, "tie-ignored", Mistakes, "nodes serve although their histories differ";
+    UnconfirmedStored, "unconfirmed-stored", Mistakes,
+        "a state that no majority has confirmed becomes a checkpoint";
+    OutvotingForgotten, "outvoting-forgotten", Mistakes,
+        "a node with a wrong value serves again after a restart";
+    SkippedWithoutAll, "skipped-without-all", Mistakes,
+        "a command is skipped while a member is down";
+    ReplayTakenForFirst, "replay-taken-for-first", Mistakes,
+        "an acknowledged command is skipped, because its replay panics";
+    PromiseForgotten, "promise-forgotten", ValidatorMistakes,
+        "a corrected program runs a command that its node has promised to skip";
     // Watches.
     ExpiryWakesNobody, "expiry-wakes-nobody", Cluster, "an expiring key does not wake its watchers";
     RestOfRevisionSkipped, "rest-of-revision-skipped", Cluster,

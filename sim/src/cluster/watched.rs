@@ -286,6 +286,10 @@ impl Engine for Watched {
         self.engine.compares_snapshots()
     }
 
+    fn trusts_majority(&self) -> bool {
+        self.engine.trusts_majority()
+    }
+
     fn request_snapshot(&mut self) -> Result<(), String> {
         self.engine.request_snapshot()
     }

@@ -2,16 +2,13 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
-use quorate_driver_quorum::simulation::Signatures;
-use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
+use quorate_driver_quorum::{QuorumConfig, QuorumDriver};
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_host::{HostConfig, Hosted, LogConfig, Retain};
 use quorate_replicator::{
-    Clock, ClusterId, Driver, Durability, Env, Event, EventStream, GroupId, NodeId, Replicator,
-    Transport,
+    ClusterId, Driver, Durability, Env, Event, EventStream, GroupId, NodeId, Replicator, Transport,
 };
 use quorate_storage::{Disk, Keep, SimDisk};
 use quorate_transport_memory::{MemoryHub, MemoryTransport};
@@ -21,32 +18,9 @@ use super::machines::Machines;
 use super::network::StallingTransport;
 use super::recorded::Recorded;
 use super::world::{Endpoint, Shared, World, lock};
+use crate::lockstep::{ProcessClock, validators};
 use crate::node::CLUSTER;
 use crate::violation::{Checked, violation};
-
-/// How far the timestamp of a batch may run ahead of a validator's clock.
-const DRIFT_MS: u64 = 500;
-
-/// The time of the runtime, since the start of a process.
-#[derive(Debug)]
-struct ProcessClock {
-    began: Instant,
-    calendar: SystemTime,
-}
-
-impl Clock for ProcessClock {
-    fn now(&self) -> Duration {
-        self.began.elapsed()
-    }
-
-    fn calendar(&self) -> SystemTime {
-        self.calendar + self.now()
-    }
-
-    fn follows_runtime(&self) -> bool {
-        true
-    }
-}
 
 /// The configuration that all nodes of a run share.
 pub(super) struct Settings {
@@ -77,23 +51,6 @@ impl Settings {
         let quorum = has_validators.then(|| validators(&ids));
         Self { ids, host, raft, quorum }
     }
-}
-
-/// Returns the driver of all validators. Fewer than four can tolerate only crashes.
-fn validators(ids: &[NodeId]) -> QuorumDriver {
-    const ED25519: u8 = 1;
-    let key = |id: &NodeId| {
-        let bytes = [vec![ED25519], id.number().to_le_bytes().repeat(4)].concat();
-        SigningKey::from_bytes(&bytes).expect("any 32 bytes are a secret key")
-    };
-    let validator =
-        |id: &NodeId| Validator { key: key(id).public().clone(), node: id.number(), power: 1 };
-    let model = if ids.len() < 4 { FaultModel::Crash } else { FaultModel::Byzantine };
-    let validators = ids.iter().map(validator).collect();
-    let genesis = Genesis::new(CLUSTER, model, Scheme::Ed25519, DRIFT_MS, validators);
-    let (genesis, signatures) = (genesis.expect("the genesis is valid"), Signatures::default());
-    let setup = |id| signatures.of(Setup::new(genesis.clone(), Arc::new(key(id))));
-    QuorumDriver::with_setups(ids.iter().map(|id| (*id, setup(id))))
 }
 
 pub(super) struct Node {

@@ -56,7 +56,8 @@ impl<T: Simulated> Value for Typed<T> {
 
     fn draw(&self, rng: &mut fastrand::Rng) -> Bytes {
         let command = (self.1)(rng, &self.0);
-        let received = wire::encode(&command).and_then(|it| wire::decode::<T::Command>(&it));
+        let received =
+            wire::Encoding::Marked.encode(&command).and_then(|it| wire::decode::<T::Command>(&it));
         if let Err(problem) = received {
             panic!("serde cannot encode and decode the command {command:?}: {problem}");
         }

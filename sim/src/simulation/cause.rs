@@ -9,6 +9,8 @@ pub(super) enum Cause {
     Panic,
     Invariant,
     Generator,
+    ChangedRule,
+    ChangedForm,
     Unknown,
 }
 
@@ -31,15 +33,24 @@ impl Cause {
             ),
             Self::Encoding => (
                 "`Serialize` and `Deserialize` do not match",
-                "make the type decode what it encodes, or no node can restart from its checkpoint",
+                "make the type decode what it encodes, or no node can store a checkpoint",
             ),
             Self::Panic => (
-                "a panic in the type, which would stop its group on every node",
+                "a panic in the type, which would halt its group on every node",
                 "refuse the command in its reply, before it changes anything",
             ),
             Self::Invariant => (
                 "a broken invariant",
                 "check the command in `apply`: other commands may come between a read and a write",
+            ),
+            Self::ChangedRule => (
+                "a rule or a reply that has changed without a new `VERSION`",
+                "raise `VERSION`, and keep the old behaviour while `context.version()` is below it",
+            ),
+            Self::ChangedForm => (
+                "a value or a command that the other program cannot decode",
+                "give new fields a `#[serde(default)]`, rename nothing, and put a new variant \
+                 within a tagged or untagged enum into a new command",
             ),
             Self::Generator => {
                 ("the generator of commands", "see the location of the panic, printed above")

@@ -1,6 +1,7 @@
 //! One simulation of each driver. The searches in `seeds.rs` need an optimised build.
 
 mod simulation;
+mod upgrade;
 
 use quorate_sim::{QuorumSubject, RaftSubject, Scenario, Workload, run, run_cluster, run_with};
 

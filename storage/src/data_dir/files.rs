@@ -33,6 +33,14 @@ pub(super) fn copy_checkpoints(data: &dyn Disk, to: &dyn Disk) -> io::Result<()>
     to.sync_dir(CHECKPOINT_DIR)
 }
 
+pub(super) fn copy_checkpoint(data: &dyn Disk, group: u32, to: &dyn Disk) -> io::Result<()> {
+    let name = format!("g{group}{CHECKPOINT_SUFFIX}");
+    if list_if_exists(data, CHECKPOINT_DIR)?.contains(&name) {
+        copy_file(data, &format!("{CHECKPOINT_DIR}/{name}"), to, &name)?;
+    }
+    Ok(())
+}
+
 /// Durably copies the files in `data` to the directory `root` of `to`. Returns the bytes read.
 pub(super) fn copy_data(data: &dyn Disk, to: &dyn Disk, root: &str) -> io::Result<u64> {
     to.create_dir_all(root)?;

@@ -56,6 +56,16 @@ impl Identity {
         stored.map_or(self.groups, |home: u32| home.min(self.groups))
     }
 
+    /// Returns what a directory with the identity `stored` records when this one opens it.
+    ///
+    /// A new replicated type is left out, so that the previous program can return until the type is
+    /// active. From then on, the log and the checkpoint refuse a program without it.
+    pub(super) fn following(&self, stored: &Self) -> Self {
+        let words = self.machine.split('+');
+        let kept = words.filter(|word| !word.starts_with("type:") || stored.reads_state_of(word));
+        Self { machine: kept.collect::<Vec<_>>().join("+"), ..self.clone() }
+    }
+
     /// Returns whether the state machine has every component of the one named `machine`.
     pub fn reads_state_of(&self, machine: &str) -> bool {
         let has = |word| self.machine.split('+').any(|known| known == word);

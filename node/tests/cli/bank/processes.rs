@@ -12,7 +12,7 @@ pub(super) fn cluster(nodes: usize, driver: &str) -> Cluster {
 }
 
 /// Returns what `transfer` prints if ann has this balance.
-fn ann_has(balance: i64) -> String {
+pub(super) fn ann_has(balance: i64) -> String {
     format!("{{\"ann\": {balance}, \"mint\": -{balance}}}\n")
 }
 

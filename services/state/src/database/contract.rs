@@ -29,7 +29,9 @@ pub type Snapshot = Box<dyn FnOnce(&mut dyn Write) -> Result<()> + Send>;
 /// - **Atomic.** A crash leaves the content and the records as some commit or install left them.
 ///   It may lose the commits since the last flush.
 /// - **An error is no reply.** Refuse a command in its reply. An error or a panic means that this
-///   copy has failed, and stops the group on this node until it is restarted.
+///   copy has failed, and stops the group on this node until it is restarted. After a panic in
+///   `apply`, the operator can skip the command; dropping the database must then discard its open
+///   transaction.
 /// - **Stable.** A node that lags applies old commands with a new program, and must give the same
 ///   replies. New behaviour needs a new command.
 ///

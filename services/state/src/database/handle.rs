@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use quorate_replicator::own_disk::Answer;
 use quorate_replicator::{
-    Attempt, Bytes, Consistency, Error, ErrorKind, Session, SessionError, ShardKey,
+    Attempt, Bytes, Consistency, Error, ErrorKind, ProposeError, Session, SessionError, ShardKey,
 };
 use quorate_shard::kv::ReadOptions;
-use quorate_shard::state::wire::{decode, reply_lost, reply_too_large};
+use quorate_shard::state::wire::{Request, decode, reply_lost, reply_too_large};
 
 use super::contract::Database;
 use super::queries::Queries;
-use super::wire::request;
+use super::wire::payload;
 use crate::retries::{DEFAULT_TIMEOUT, Retries, retry_read};
 use crate::state::decode_answer;
 
@@ -74,8 +74,19 @@ impl<D: Database> Handle<D> {
     ///
     /// Dropping the future leaves the outcome unknown.
     pub async fn propose(&self, command: D::Command) -> Result<D::Reply, Error> {
-        let attempt = self.link()?.session.begin(&self.namespace, request::<D>(&command)?, None);
-        self.submit(attempt).await
+        let mut command = Request::of(&command)?;
+        loop {
+            let attempt = self.link()?.session.begin(&self.namespace, payload::<D>(&command), None);
+            let error = match self.submit(attempt).await {
+                Err(error) => error,
+                reply => return reply,
+            };
+            match error.downcast_ref() {
+                Some(SessionError::Propose(ProposeError::Invalid { reason }))
+                    if command.adapt(reason) => {}
+                _ => return Err(error),
+            }
+        }
     }
 
     /// Continues the [proposal](Self::propose) that has failed with `error`, under the same id.
@@ -123,12 +134,16 @@ impl<D: Database> Handle<D> {
     ///
     /// Cancel safe: it has no effect. A query that has begun runs to its end.
     pub async fn query(&self, query: D::Query) -> Result<D::Answer, Error> {
-        let (queries, query) = (&self.link()?.queries, Bytes::from(request::<D>(&query)?));
-        let ask = |options| queries.ask(&self.namespace, query.clone(), options);
-        match retry_read(self.options, ask).await? {
-            Answer::Encoded(answer) => decode_answer(&answer),
-            Answer::Invalid(problem) => Err(Error::new(ErrorKind::Invalid, problem)),
-            Answer::Failed(problem) => Err(Error::new(ErrorKind::Fault, problem)),
+        let (queries, mut query) = (&self.link()?.queries, Request::of(&query)?);
+        loop {
+            let bytes = Bytes::from(payload::<D>(&query));
+            let ask = |options| queries.ask(&self.namespace, bytes.clone(), options);
+            return match retry_read(self.options, ask).await? {
+                Answer::Encoded(answer) => decode_answer(&answer),
+                Answer::Invalid(problem) if query.adapt(&problem) => continue,
+                Answer::Invalid(problem) => Err(Error::new(ErrorKind::Invalid, problem)),
+                Answer::Failed(problem) => Err(Error::new(ErrorKind::Fault, problem)),
+            };
         }
     }
 

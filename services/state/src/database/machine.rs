@@ -5,16 +5,17 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
+use quorate_replicator::application::{Application, Culprit, Step};
 use quorate_replicator::own_disk::{Answer, Directory, Export, OwnDisk, Readers};
 use quorate_replicator::{
     Batch, BatchFrame, Bytes, CheckpointPairs, CheckpointReader, Frame, GroupId, Outcomes, Pair,
-    RestoreError, StateMachine,
+    RestoreError, ShardKey, StateMachine,
 };
-use quorate_shard::state::Context;
-use quorate_shard::state::wire::encode_limited;
+use quorate_shard::state::wire::{Encoding, check_received};
+use quorate_shard::state::{Codec, Context};
 
 use super::contract::{self, Database};
-use super::wire::decode;
+use super::wire::{body, decode};
 
 /// The state machine of a [`Database`], for `Node::open_with` and `App::with_machine`.
 ///
@@ -28,6 +29,8 @@ pub struct Machine<D: Database> {
     opened: Option<(D, Directory)>,
     /// Why a command has failed. No further command or commit reaches the database.
     failure: Option<String>,
+    /// The slot and the namespace of the running command. They stay after a panic.
+    running: Option<(u32, ShardKey)>,
 }
 
 type Open<D> = dyn Fn(&Path) -> contract::Result<D> + Send + Sync;
@@ -50,7 +53,7 @@ impl<D: Database> Machine<D> {
     fn for_next_group(open: Arc<Open<D>>, readers: Arc<GroupReaders<D>>) -> Self {
         let reader = Slot::<D>::default();
         readers.0.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&reader));
-        Self { open, readers, reader, opened: None, failure: None }
+        Self { open, readers, reader, opened: None, failure: None, running: None }
     }
 
     fn database(&mut self) -> &mut D {
@@ -63,7 +66,7 @@ impl<D: Database> Machine<D> {
         let command = decode::<D, _>("command", &next.frame.payload)?;
         let context = Context::new(next.frame.shard.clone(), batch.position(next), batch.log_time);
         let reply = self.database().apply(command, &context)?;
-        Ok(encode_limited(&reply).unwrap_or_default())
+        Ok(Encoding::of(body::<D>(&next.frame.payload)).encode_limited(&reply).unwrap_or_default())
     }
 
     /// Runs `change` while no query does, and then replaces the reader.
@@ -99,17 +102,27 @@ impl<D: Database> StateMachine for Machine<D> {
         for frame in batch.frames {
             let mut reply = Vec::new();
             if self.failure.is_none() {
+                self.running = Some((frame.slot, frame.frame.shard.clone()));
                 match self.apply_frame(batch, frame).map_err(failed("apply")) {
                     Ok(encoded) => reply = encoded,
                     Err(cause) => self.failure = Some(format!("at index {}, {cause}", batch.index)),
                 }
             }
+            self.running = None;
             outcomes.answer(reply);
         }
     }
 
     fn knows(&self, frame: &Frame) -> Result<(), String> {
         decode::<D, D::Command>("command", &frame.payload).map(drop)
+    }
+
+    fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
+        check_received(Codec::of::<D::Command>(), body::<D>(&frame.payload), protocol)
+    }
+
+    fn application(&mut self) -> Option<&mut dyn Application> {
+        Some(self)
     }
 
     fn begin_checkpoint(&mut self) -> CheckpointPairs {
@@ -133,6 +146,14 @@ impl<D: Database> StateMachine for Machine<D> {
     }
 }
 
+impl<D: Database> Application for Machine<D> {
+    fn take_culprit(&mut self) -> Option<Culprit> {
+        let (slot, namespace) = self.running.take()?;
+        let description = format!("a command of database `{}` in {namespace}", D::NAME);
+        Some(Culprit { step: Step::Frame(slot), description })
+    }
+}
+
 impl<D: Database> OwnDisk for Machine<D> {
     fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, String> {
         let database = (self.open)((*directory).as_ref()).map_err(failed("open"))?;
@@ -140,6 +161,13 @@ impl<D: Database> OwnDisk for Machine<D> {
         let records = self.database().records().map_err(failed("records"))?;
         self.without_reader(|_| Ok(()))?;
         Ok(records.into_iter().map(|(key, value)| (key.into(), value.into())).collect())
+    }
+
+    fn reopen(&mut self) -> Result<Vec<(Bytes, Bytes)>, String> {
+        *self.reader.write().unwrap_or_else(PoisonError::into_inner) = None;
+        let (database, directory) = self.opened.take().ok_or("the database is not open")?;
+        drop(database);
+        self.open(directory)
     }
 
     fn commit(&mut self, records: &[Pair]) -> Result<(), String> {
@@ -186,6 +214,7 @@ impl<D: Database> fmt::Debug for Machine<D> {
 
 impl<D: Database> Readers for GroupReaders<D> {
     fn answer(&self, group: GroupId, query: &[u8]) -> Option<Answer> {
+        let encoding = Encoding::of(body::<D>(query));
         let query = match decode::<D, _>("query", query) {
             Ok(query) => query,
             Err(problem) => return Some(Answer::Invalid(problem)),
@@ -194,11 +223,13 @@ impl<D: Database> Readers for GroupReaders<D> {
         let slot = Arc::clone(slots.get(group.number() as usize)?);
         drop(slots);
         let reader = slot.read().unwrap_or_else(PoisonError::into_inner);
-        Some(match D::query(reader.as_ref()?, query).map(|answer| encode_limited(&answer)) {
-            Ok(Ok(encoded)) => Answer::Encoded(encoded.into()),
-            Ok(Err(problem)) => Answer::Invalid(format!("the answer {problem}")),
-            Err(error) => Answer::Failed(failed("query")(error)),
-        })
+        Some(
+            match D::query(reader.as_ref()?, query).map(|answer| encoding.encode_limited(&answer)) {
+                Ok(Ok(encoded)) => Answer::Encoded(encoded.into()),
+                Ok(Err(problem)) => Answer::Invalid(format!("the answer {problem}")),
+                Err(error) => Answer::Failed(failed("query")(error)),
+            },
+        )
     }
 }
 

@@ -2,23 +2,22 @@
 //!
 //! Commands are stored in the log, so it must not change.
 
-use quorate_replicator::Error;
 use quorate_shard::state::wire;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::contract::Database;
 
 /// Encodes a command or a query for `D`.
-///
-/// # Errors
-///
-/// Its `Serialize` fails.
-pub fn request<D: Database>(request: &impl Serialize) -> Result<Vec<u8>, Error> {
-    Ok([D::NAME.as_bytes(), &[0], &wire::request(request)?].concat())
+pub(super) fn payload<D: Database>(request: &wire::Request) -> Vec<u8> {
+    [D::NAME.as_bytes(), &[0], request.bytes()].concat()
 }
 
-/// Decodes a [`request`] from a client. `what` names its kind.
+/// Returns what follows the name in a request that can be [decoded](decode).
+pub(super) fn body<D: Database>(bytes: &[u8]) -> &[u8] {
+    bytes.get(D::NAME.len() + 1..).unwrap_or_default()
+}
+
+/// Decodes a [`payload`] from a client. `what` names its kind.
 pub(super) fn decode<D: Database, T: DeserializeOwned>(
     what: &str,
     bytes: &[u8],

@@ -34,6 +34,9 @@ struct Arguments {
     /// What the clients use: keys, locks, events, types, slow, database, forming or etcd.
     #[arg(long, value_parser = workload, default_value = "keys")]
     workload: Workload,
+    /// Run whole nodes whose application panics, or differs on one node
+    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
+    mistakes: bool,
     /// The scenario to run; by default each seed picks one. Quorum driver only.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
@@ -99,7 +102,9 @@ fn run_seed(
 ) -> Result<Total, Violation> {
     #[cfg(quorate_planted)]
     let _planted = planted::plant(arguments.bug.as_deref())?;
-    let run = |trace| Total::of(arguments.driver, scenario, arguments.workload, seed, trace);
+    let run = |trace| {
+        Total::of(arguments.driver, scenario, arguments.workload, arguments.mistakes, seed, trace)
+    };
     let total = run(arguments.trace)?;
     if arguments.twice && !total.is_random() && run(false)? != total {
         return Err(Violation { what: "two runs of the same seed differ".into() });
@@ -144,6 +149,7 @@ fn main() -> ExitCode {
         DriverName::Moves => "moves",
     };
     let workload = match arguments.workload {
+        _ if arguments.mistakes => "--mistakes ".into(),
         Workload::Keys => String::new(),
         other => format!("--workload {} ", other.name()),
     };
@@ -153,7 +159,8 @@ fn main() -> ExitCode {
     bar.set_style(style.expect("the template is valid"));
     let began = Instant::now();
     let next = AtomicU64::new(0);
-    let (total, run_times) = (Total::new(arguments.driver), RunTimes::default());
+    let (total, run_times) =
+        (Total::new(arguments.driver, arguments.mistakes), RunTimes::default());
     let progress = Mutex::new(Progress { total, violations: 0, run_times });
     let work = || {
         loop {

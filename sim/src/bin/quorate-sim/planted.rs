@@ -9,8 +9,8 @@ use std::sync::{Mutex, PoisonError};
 use indicatif::ProgressBar;
 use quorate_planted::{Bug, Planted, Subject};
 use quorate_sim::{
-    QuorumSubject, RaftSubject, Scenario, Violation, Workload, run, run_cluster, run_cluster_with,
-    run_with,
+    Driver, QuorumSubject, RaftSubject, Scenario, Violation, Workload, run, run_cluster,
+    run_cluster_with, run_mistakes, run_with,
 };
 
 /// Each bug must be found within this many seeds.
@@ -104,6 +104,8 @@ fn find(bug: Bug, subject: Subject) -> Found {
                 run_cluster_with(&RaftSubject, Workload::Database, seed, None).err()
             }
             Subject::Forming => run_cluster_with(&RaftSubject, Workload::Forming, seed, None).err(),
+            Subject::Mistakes => run_mistakes(Driver::Raft, seed, &mut |_| {}).err(),
+            Subject::ValidatorMistakes => run_mistakes(Driver::Quorum, seed, &mut |_| {}).err(),
             Subject::Moves => quorate_sim::run_moves(seed, &mut |_| {}).err(),
             Subject::Validators(scenario) => {
                 run_cluster(&QuorumSubject::new(Some(scenario_of(scenario))), seed, None).err()
@@ -130,6 +132,7 @@ fn first_of(bug: Bug, subject: Subject) -> u64 {
         (Bug::DamageIsTornTail, _) => 0,
         (_, Subject::Local | Subject::Locks | Subject::Events | Subject::Moves) => 0,
         (_, Subject::LocalDatabase | Subject::Databases | Subject::Forming) => 0,
+        (_, Subject::Mistakes | Subject::ValidatorMistakes) => 0,
         (_, Subject::Cluster | Subject::Validators(_)) => 600,
     }
 }
@@ -143,6 +146,8 @@ fn describe(subject: Subject) -> String {
         Subject::LocalDatabase => "one node, `database`".to_owned(),
         Subject::Databases => "cluster, `database`".to_owned(),
         Subject::Forming => "cluster, `forming`".to_owned(),
+        Subject::Mistakes => "cluster, mistakes".to_owned(),
+        Subject::ValidatorMistakes => "validators, mistakes".to_owned(),
         Subject::Moves => "moves".to_owned(),
         Subject::Validators(scenario) => format!("validators, `{scenario}`"),
     }

@@ -1,8 +1,8 @@
 //! Statistics summed over all seeds.
 
 use quorate_sim::{
-    Changed, ClusterReport, Coverage, MovesReport, QuorumSubject, RaftSubject, Report, Scenario,
-    Subject, Violation, Workload, run_cluster_with, run_groups, run_with,
+    Changed, ClusterReport, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject, Report,
+    Scenario, Subject, Violation, Workload, run_cluster_with, run_groups, run_mistakes, run_with,
 };
 
 use crate::driver_name::DriverName;
@@ -13,12 +13,14 @@ pub(crate) enum Total {
     Local(Report),
     Cluster(ClusterReport),
     Moves(MovesReport, Coverage),
+    Mistakes(Coverage),
 }
 
 impl Total {
     /// Returns an empty total.
-    pub(crate) fn new(driver: DriverName) -> Self {
+    pub(crate) fn new(driver: DriverName, has_mistakes: bool) -> Self {
         match driver {
+            _ if has_mistakes => Self::Mistakes(Coverage::default()),
             DriverName::Local => Self::Local(Report::default()),
             DriverName::Raft | DriverName::Quorum => Self::Cluster(ClusterReport::default()),
             DriverName::Moves => Self::Moves(MovesReport::default(), Coverage::default()),
@@ -30,6 +32,7 @@ impl Total {
         driver: DriverName,
         scenario: Option<Scenario>,
         workload: Workload,
+        has_mistakes: bool,
         seed: u64,
         trace: bool,
     ) -> Result<Self, Violation> {
@@ -38,6 +41,14 @@ impl Total {
                 println!("{line}");
             }
         };
+        if has_mistakes {
+            let driver = match driver {
+                DriverName::Local => Driver::Local,
+                DriverName::Raft | DriverName::Moves => Driver::Raft,
+                DriverName::Quorum => Driver::Quorum,
+            };
+            return run_mistakes(driver, seed, &mut print_line).map(Self::Mistakes);
+        }
         Ok(match driver {
             DriverName::Local => Self::Local(run_with(workload, seed, &mut print_line)?),
             DriverName::Moves => {
@@ -68,6 +79,7 @@ impl Total {
                 total.add(other);
                 cases.add(other_cases);
             }
+            (Self::Mistakes(total), Self::Mistakes(other)) => total.add(other),
             _ => unreachable!("all seeds use the same driver"),
         }
     }
@@ -91,6 +103,11 @@ impl Total {
                     service(&total.service),
                 );
                 (total.frames, faults, summary)
+            }
+            Self::Mistakes(cases) => {
+                let count =
+                    |name| cases.cases().find(|case| case.0 == name).map_or(0, |case| case.1);
+                (count("writes"), count("power cuts"), cases.to_string())
             }
             Self::Moves(total, cases) => {
                 (total.writes, total.faults(), format!("{total}; {cases}"))

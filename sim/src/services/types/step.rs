@@ -43,7 +43,9 @@ impl Step {
             Self::Create => *value = T::default(),
             Self::Deadline(context) => value.on_deadline(&context.clone()),
             Self::Command(command, context) => {
-                return wire::encode(&value.apply(decode::<T>(command), &context.clone())).ok();
+                return wire::Encoding::Marked
+                    .encode(&value.apply(decode::<T>(command), &context.clone()))
+                    .ok();
             }
         }
         None

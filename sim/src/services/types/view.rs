@@ -22,7 +22,7 @@ pub(crate) struct View {
 
 impl View {
     pub(crate) fn of<T: Replicated + Debug>(value: &T) -> Self {
-        let (encoded, deadline) = (wire::encode(value), value.next_deadline());
+        let (encoded, deadline) = (wire::Encoding::Marked.encode(value), value.next_deadline());
         Self { encoded, deadline, text: format!("{value:#?}") }
     }
 

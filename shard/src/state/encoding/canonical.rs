@@ -1,10 +1,12 @@
-//! A serializer that sorts hash tables, whose order differs from node to node.
+//! Sorts the hash tables of the plain encoding, whose order differs from node to node.
 //!
 //! Other maps and sequences keep their order, because it is part of their value.
 
 use std::any::type_name;
 
 use serde::ser::{self, Error as _, Serialize, Serializer};
+
+use super::order::is_hash_table;
 
 /// Wraps a serializer, or one of its states, and passes itself on to all nested values.
 pub(super) struct Canonical<S>(pub(super) S);
@@ -16,13 +18,6 @@ impl<T: Serialize> Serialize for Nested<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.0.serialize(Canonical(serializer))
     }
-}
-
-/// Returns whether `I` is a hash table. To serde, a set is just a sequence, so only its name tells.
-#[inline]
-fn is_hash_table<I>() -> bool {
-    let outer = type_name::<I>().split('<').next().unwrap_or_default();
-    outer.ends_with("HashMap") || outer.ends_with("HashSet")
 }
 
 /// Returns the entries in the order of their encoded keys.
@@ -87,7 +82,7 @@ impl<S: Serializer> Serializer for Canonical<S> {
     where
         I: IntoIterator<Item: Serialize>,
     {
-        if !is_hash_table::<I>() {
+        if !is_hash_table(type_name::<I>()) {
             return self.0.collect_seq(items.into_iter().map(Nested));
         }
         let items = sorted(items.into_iter().map(|item| (item, ()))).map_err(S::Error::custom)?;
@@ -101,7 +96,7 @@ impl<S: Serializer> Serializer for Canonical<S> {
         I: IntoIterator<Item = (K, V)>,
     {
         let nested = |(key, value)| (Nested(key), Nested(value));
-        if !is_hash_table::<I>() {
+        if !is_hash_table(type_name::<I>()) {
             return self.0.collect_map(entries.into_iter().map(nested));
         }
         self.0.collect_map(sorted(entries).map_err(S::Error::custom)?.map(nested))

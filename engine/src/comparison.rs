@@ -1,0 +1,193 @@
+//! Compares the values or the databases of the members, which the history hash does not cover.
+//!
+//! Members take their checkpoints at the same indexes, and send each other a digest of each. Two
+//! that differ then exchange the digests of their values, in order to name one.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use quorate_driver_api::Now;
+use quorate_replicator::application::{Digests, Review};
+use quorate_replicator::own_disk::Export;
+use quorate_replicator::{AdminError, NodeId};
+use quorate_storage::Index;
+
+use crate::completion::{Completion, ResponderId};
+use crate::effects::Sent;
+use crate::notice::{Digest, Notice};
+use crate::status::Status;
+
+/// How far ahead a comparison on demand lies, so that every member learns of it in time.
+pub(crate) const BATCHES_AHEAD: Index = 64;
+
+/// How many digests of each member are kept, because members store checkpoints at their own pace.
+const KEPT: usize = 4;
+
+/// How many values can be named.
+const PARTS_MAX: usize = 64 << 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct Comparison {
+    /// Each with the peers that have got its parts.
+    own: VecDeque<(Index, Digests, BTreeSet<NodeId>)>,
+    peers: BTreeMap<NodeId, VecDeque<Digest>>,
+    /// The peers that differed at their last comparison: its index, and a value that differs.
+    differing: BTreeMap<NodeId, (Index, Option<String>)>,
+    /// The index of the comparison on demand, until this node has reached it.
+    pub(crate) target: Option<Index>,
+    /// The last such index that it has reached.
+    pub(crate) asked_at: Index,
+    /// The callers, each with its index and its deadline.
+    pub(crate) requests: Vec<(ResponderId, Index, Now)>,
+    /// Where and how this node differs from a majority.
+    pub(crate) outvoted: Option<(Index, String)>,
+}
+
+impl Comparison {
+    /// Adds the digests of this node's checkpoint at `index`.
+    pub(crate) fn add_own(
+        &mut self,
+        index: Index,
+        digests: Digests,
+        status: &Status,
+        sends: &mut Vec<Sent>,
+    ) {
+        let Digests { program, total, .. } = digests;
+        sends.extend(
+            Notice::Digest(Digest { index, program, total, parts: None }).to(status.others()),
+        );
+        self.own.truncate(KEPT - 1);
+        self.own.push_front((index, digests, BTreeSet::new()));
+        status.others().for_each(|peer| self.compare(peer, index, status, sends));
+    }
+
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        digest: Digest,
+        status: &Status,
+        sends: &mut Vec<Sent>,
+    ) {
+        self.peers.retain(|node, _| status.others().any(|it| it == *node));
+        let (index, kept) = (digest.index, self.peers.entry(from).or_default());
+        let is_repeat = kept.iter().any(|it| it.index == index && it.parts.is_some());
+        if !is_repeat && digest.parts.as_ref().is_none_or(|parts| parts.len() <= 8 * PARTS_MAX) {
+            kept.truncate(KEPT - 1);
+            kept.push_front(digest);
+            self.compare(from, index, status, sends);
+        }
+    }
+
+    /// Forgets a peer that has given up its state.
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.peers.remove(&node);
+        self.differing.remove(&node);
+    }
+
+    fn of_peer(&self, node: NodeId, index: Index) -> Option<&Digest> {
+        self.peers.get(&node)?.iter().find(|digest| digest.index == index)
+    }
+
+    fn compare(&mut self, node: NodeId, index: Index, status: &Status, sends: &mut Vec<Sent>) {
+        let Some(theirs) = self.of_peer(node, index).cloned() else { return };
+        let is_comparable =
+            |(at, own, _): &&mut (_, Digests, _)| *at == index && own.program == theirs.program;
+        let Some((_, own, informed)) = self.own.iter_mut().find(is_comparable) else { return };
+        if own.total == theirs.total {
+            self.differing.remove(&node);
+            return;
+        }
+        let parts = (own.parts)(PARTS_MAX);
+        if informed.insert(node) {
+            let parts = Some(parts.iter().flat_map(|(_, digest)| digest.to_le_bytes()).collect());
+            sends.extend(Notice::Digest(Digest { total: own.total, parts, ..theirs }).to([node]));
+        }
+        let name = theirs.parts.as_ref().map(|theirs| {
+            let theirs: BTreeSet<_> =
+                theirs.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+            let lacking = parts.into_iter().find(|(_, digest)| !theirs.contains(digest));
+            lacking.map_or_else(|| "a value".into(), |(name, _)| name)
+        });
+        let shares = |voter: &&NodeId| {
+            self.of_peer(**voter, index)
+                .is_some_and(|it| (it.program, it.total) == (theirs.program, theirs.total))
+        };
+        if let Some(name) = &name
+            && status.is_majority(status.voters().iter().filter(shares).count())
+        {
+            self.outvoted =
+                Some((index, format!("at index {index}, {name} differs from the majority's")));
+        }
+        self.differing.insert(node, (index, name));
+    }
+
+    /// Says which members differ from this node, if any do.
+    pub(crate) fn difference(&self, status: &Status) -> Option<String> {
+        self.differing.first_key_value()?;
+        let differing = status.others().filter_map(|node| {
+            let (index, name) = self.differing.get(&node)?;
+            let name = name.as_deref().unwrap_or("the state");
+            Some(format!("at index {index}, {name} differs between {} and {node}", status.node))
+        });
+        differing.reduce(|all, next| format!("{all}; {next}"))
+    }
+
+    /// Answers the callers whose comparison is complete, or whose time is up.
+    #[cold]
+    pub(crate) fn answer(&mut self, now: Now, status: &Status, completed: &mut Vec<Completion>) {
+        for request @ (responder, index, deadline) in std::mem::take(&mut self.requests) {
+            let own = self.own.iter().find(|own| own.0 == index).map(|own| &own.1);
+            let digests = || status.others().map(|node| (node, self.of_peer(node, index)));
+            let silent = digests().find(|(_, digest)| digest.is_none()).map(|(node, _)| node);
+            let silent = own.map_or(Some(status.node), |_| silent);
+            let is_unnamed = self.differing.values().any(|it| *it == (index, None));
+            if (silent.is_some() || is_unnamed) && now < deadline {
+                self.requests.push(request);
+                continue;
+            }
+            let other =
+                digests().find(|(_, it)| it.map(|it| it.program) != own.map(|it| it.program));
+            let answer = match (self.difference(status), silent, other) {
+                (Some(reason), ..) => Err(AdminError::Refused { reason }),
+                (_, Some(node), _) => Err(not_compared(&format!("{node} is down or busy"))),
+                (.., Some((node, _))) => Err(not_compared(&format!("{node} runs another program"))),
+                _ => Ok(()),
+            };
+            completed.push(Completion::Admin(responder, answer));
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Now> {
+        self.requests.iter().map(|(.., deadline)| *deadline).min()
+    }
+}
+
+pub(crate) fn not_compared(reason: &str) -> AdminError {
+    AdminError::Unfinished { reason: format!("not compared: {reason}") }
+}
+
+/// Returns an export that puts the digest of its bytes into `review`.
+pub(crate) fn digesting(export: Export, review: Review) -> Export {
+    Box::new(move |writer| {
+        let mut writer = Hashing(writer, blake3::Hasher::new());
+        export(&mut writer)?;
+        let total = u64::from_le_bytes(writer.1.finalize().as_bytes().as_chunks().0[0]);
+        let parts = Arc::new(move |_| vec![("the database".into(), total)]);
+        review.get_or_init(|| Ok(Digests { program: 0, total, parts }));
+        Ok(())
+    })
+}
+
+struct Hashing<'a>(&'a mut dyn Write, blake3::Hasher);
+
+impl Write for Hashing<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.0.write(bytes)?;
+        self.1.write(&bytes[..written])
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}

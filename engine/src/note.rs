@@ -1,0 +1,84 @@
+//! What a replica must remember about panics and differences across a restart.
+//!
+//! The shell stores the note before it performs any other effect of the turn that has changed it.
+//! The order of the fields is stored, and must not change.
+
+use quorate_driver_api::msgpack;
+use quorate_replicator::application::Step;
+use quorate_replicator::{NodeId, Position};
+use quorate_storage::Index;
+use serde::{Deserialize, Serialize};
+
+/// The note of one group on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Note {
+    /// The panic that has halted the group.
+    pub panic: Option<Panic>,
+    /// This node has never completed the batch at this index.
+    pub(crate) incomplete: Option<Index>,
+    /// The last steps that all members leave out.
+    pub skipped: Vec<Skip>,
+    /// Whether the state is known to differ from that of another member.
+    pub differs: bool,
+    /// The index at which the state differs from the majority's, and the cause of the stop.
+    pub(crate) outvoted: Option<(Index, String)>,
+    /// Whether the operator has set the state aside, so that the node waits for a snapshot.
+    pub is_state_lost: bool,
+}
+
+/// A step of a batch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Skip {
+    /// The position that operators name. A deadline or a migration has the last possible slot.
+    pub position: Position,
+    pub(crate) step: Step,
+}
+
+/// A step that panics.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Panic {
+    /// The step.
+    pub skip: Skip,
+    /// Its type, namespace and position, and the message.
+    pub description: String,
+    /// Why it cannot be skipped now.
+    pub obstacle: Option<Obstacle>,
+    /// The members at the first panic, any of which may have completed the step.
+    pub(crate) members: Vec<NodeId>,
+    pub(crate) is_promised: bool,
+}
+
+/// Why a step cannot be skipped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Obstacle {
+    /// A member is down, lags, or has halted at another step.
+    #[error("{0} has not reported the same panic, and every member must; start it")]
+    Silent(NodeId),
+    /// Skipping could undo an acknowledged write.
+    #[error("{0} may have completed it before, and acknowledged it")]
+    MayHaveCompleted(NodeId),
+    /// Each validator needs the approval of its own operator.
+    #[error("{0} has not agreed yet; under driver quorum, run the same command on each node")]
+    NotApproved(NodeId),
+}
+
+impl Note {
+    /// Returns the note of a replica that gives up its state.
+    #[must_use]
+    pub fn without_state(self) -> Self {
+        Self { skipped: self.skipped, is_state_lost: true, ..Self::default() }
+    }
+
+    /// Encodes the note for the data with the id `store`.
+    pub fn encode(&self, store: [u8; 16]) -> Vec<u8> {
+        let body = msgpack::encode(&(store, self));
+        [blake3::hash(&body).as_bytes(), &body[..]].concat()
+    }
+
+    /// Returns the id of the data and the note, or `None` if the bytes are corrupt.
+    pub fn decode(bytes: &[u8]) -> Option<([u8; 16], Self)> {
+        let (hash, body) = bytes.split_first_chunk::<32>()?;
+        msgpack::decode_all(body).ok().filter(|_| blake3::hash(body) == *hash)
+    }
+}

@@ -1,0 +1,50 @@
+//! Leaves out the steps that the members have agreed to [skip](crate::halt).
+
+use quorate_replicator::application::{Application, Step};
+use quorate_storage::{CheckpointMeta, Index};
+
+use super::{FIRST_EPOCH, GroupState};
+use crate::note::Skip;
+use crate::recovered_checkpoint::RecoveredCheckpoint;
+
+/// The reason for which a skipped command is rejected. It is hashed, and must not change.
+pub(super) const SKIPPED: &str = "an operator has skipped this command, because it panics";
+
+impl GroupState {
+    pub(crate) fn application(&mut self) -> Option<&mut dyn Application> {
+        self.machine.application()
+    }
+
+    /// After a panic at `index`, returns the step that has raised it, and a description.
+    pub(crate) fn take_culprit(&mut self, index: Index) -> Option<(Skip, String)> {
+        let culprit = self.application()?.take_culprit()?;
+        let slot = if let Step::Frame(slot) = culprit.step { slot } else { u32::MAX };
+        Some((
+            Skip { position: self.position_of(index, slot), step: culprit.step },
+            culprit.description,
+        ))
+    }
+
+    /// Passes the skipped deadlines of a batch to the machine, and returns its skipped slots.
+    #[cold]
+    pub(super) fn begin_skips(&mut self, index: Index) -> Vec<u32> {
+        let mut slots = Vec::new();
+        for skip in self.skipped_steps.iter().filter(|skip| skip.position.index == index) {
+            match &skip.step {
+                Step::Frame(slot) => slots.push(*slot),
+                Step::Value(name) => {
+                    self.machine.application().into_iter().for_each(|it| it.skip(name))
+                }
+            }
+        }
+        slots
+    }
+
+    /// Returns a checkpoint of the state before the first batch.
+    pub(crate) fn origin(&self) -> RecoveredCheckpoint {
+        let first = Self::new(self.group, FIRST_EPOCH, self.stand_in(), self.sessions.limits());
+        let meta =
+            CheckpointMeta { position: first.metadata().into(), ..RecoveredCheckpoint::NOTHING };
+        RecoveredCheckpoint::of_database(meta, Vec::new())
+    }
+}

@@ -1,0 +1,147 @@
+//! The files through which a node and its operator handle panics and differing states.
+//!
+//! ```text
+//! g0.note       the note of the group; the node writes it, and the operator's commands read it
+//! g0.approval   the position of the step that the operator wants skipped
+//! set-aside-N/  the states that a repair has replaced
+//! ```
+//!
+//! A file needs neither a quorum nor access rules, and only the operator of that node can write it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quorate_engine::Note;
+use quorate_replicator::{GroupId, OpenError, Position};
+use quorate_storage::{DataDir, Disk, OpenMode, RealDisk, replace_file};
+
+/// A note has a few short texts.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The notes in a data directory.
+#[derive(Debug)]
+pub struct Notes {
+    root: Arc<dyn Disk>,
+    /// The id of the data. A recovery changes it, which voids the notes.
+    store: [u8; 16],
+    /// The directory, if an operator has opened it, who may be another user than the node.
+    path: Option<PathBuf>,
+}
+
+impl Notes {
+    pub(crate) fn of(directory: &DataDir) -> Self {
+        Self { root: directory.root(), store: directory.store(), path: None }
+    }
+
+    /// Opens the notes of a node that may be running.
+    ///
+    /// # Errors
+    ///
+    /// `root` is no data directory, or cannot be read.
+    pub fn open(root: Arc<dyn Disk>) -> io::Result<Self> {
+        Ok(Self { store: DataDir::peek_store(&*root).map_err(io::Error::other)?, root, path: None })
+    }
+
+    /// Like [`open`](Self::open), for a directory in the file system.
+    ///
+    /// # Errors
+    ///
+    /// As `open`.
+    pub fn at(path: &Path) -> io::Result<Self> {
+        Ok(Self { path: Some(path.into()), ..Self::open(Arc::new(RealDisk::new(path)))? })
+    }
+
+    /// Returns whether a process has the directory open.
+    pub fn is_node_running(&self) -> bool {
+        DataDir::is_in_use(&*self.root)
+    }
+
+    /// Returns the note of a group.
+    ///
+    /// # Errors
+    ///
+    /// Its file is unreadable or corrupt.
+    pub fn read(&self, group: GroupId) -> io::Result<Note> {
+        let Some(bytes) = self.file(&format!("{group}.note"))? else { return Ok(Note::default()) };
+        let corrupt = || io::Error::other(format!("{group}.note is corrupt; replace the node"));
+        let (store, note) = Note::decode(&bytes).ok_or_else(corrupt)?;
+        Ok(if store == self.store { note } else { Note::default() })
+    }
+
+    /// Returns the notes that the first `groups` groups have.
+    pub(crate) fn all(&self, groups: u32) -> Result<BTreeMap<GroupId, Note>, OpenError> {
+        let read = self.root.list("").and_then(|names| {
+            let names = BTreeSet::from_iter(names);
+            let noted =
+                (0..groups).map(GroupId::new).filter(|it| names.contains(&format!("{it}.note")));
+            noted.map(|group| Ok((group, self.read(group)?))).collect()
+        });
+        read.map_err(|error| OpenError::Corrupt {
+            problem: format!("cannot read the notes: {error}"),
+        })
+    }
+
+    /// Stores a note. An approval ends with its halt, because two deadlines can share a position.
+    pub(crate) fn write(&self, group: GroupId, note: &Note) -> io::Result<()> {
+        if note.panic.is_none() {
+            self.withdraw(group)?;
+        }
+        self.replace(&format!("{group}.note"), &note.encode(self.store))
+    }
+
+    /// Asks the node to skip the step at `position`.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be written.
+    pub fn approve(&self, position: Position) -> io::Result<()> {
+        self.replace(&format!("{}.approval", position.group), position.to_string().as_bytes())
+    }
+
+    /// Removes the approval of a group, if it has one.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be removed.
+    pub fn withdraw(&self, group: GroupId) -> io::Result<()> {
+        match self.root.remove(&format!("{group}.approval")) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    pub(crate) fn approval(&self, group: GroupId) -> Option<Position> {
+        Position::from_text(str::from_utf8(&self.file(&format!("{group}.approval")).ok()??).ok()?)
+    }
+
+    /// Makes the stopped node get the state of a group from its peers.
+    ///
+    /// # Errors
+    ///
+    /// The note cannot be read or written.
+    pub fn give_up_state(&self, group: GroupId) -> io::Result<()> {
+        self.write(group, &self.read(group)?.without_state())
+    }
+
+    fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
+        replace_file(&*self.root, name, content)?;
+        #[cfg(unix)]
+        if let Some(path) = &self.path {
+            use std::os::unix::fs::{MetadataExt as _, lchown};
+            // The node could not read a file of root.
+            lchown(path.join(name), Some(path.join("MANIFEST").metadata()?.uid()), None)?;
+        }
+        Ok(())
+    }
+
+    fn file(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
+        let file = match self.root.open(name, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        let mut bytes = vec![0; file.len()?.min(FILE_BYTES_MAX) as usize];
+        file.read_at(0, &mut bytes).map(|_| Some(bytes))
+    }
+}

@@ -1,0 +1,173 @@
+//! An operator deals with the mistakes of `tests/programs/bank_with_mistakes.rs`.
+
+use super::processes::ann_has;
+use super::tellers::{Tellers, balances};
+use crate::common::process::{Cluster, Process, wait_until};
+use crate::common::writer::Observer;
+use crate::common::{Ended, TestDir, refused};
+
+const TRAP: [&str; 4] = ["transfer", "mint", "trap", "1"];
+
+fn cluster(size: u64, driver: &str) -> Cluster {
+    let place = TestDir::of_example("bank_with_mistakes");
+    Cluster::in_place(place, size as usize, driver, &[]).with_patient_client()
+}
+
+fn serve(cluster: &Cluster, node: u64, mistake: &str) -> Process {
+    let mut command = cluster.serve_command(node);
+    command.env("MISTAKE", mistake);
+    Process::spawn(command)
+}
+
+/// Runs a command on the machine of a node.
+fn at(cluster: &Cluster, node: u64, line: &str) -> Ended {
+    let mut command = cluster.place.bare();
+    command
+        .args(line.split(' '))
+        .arg("--config")
+        .arg(cluster.node_toml(node))
+        .env("MISTAKE", "panic");
+    Ended::of(command)
+}
+
+fn pay_ann(cluster: &Cluster) -> String {
+    wait_until(|| cluster.run(&["status"]).code == 0);
+    cluster.ok(&["transfer", "mint", "ann", "1"]).out
+}
+
+/// Waits until all nodes have halted, and returns the position.
+fn halted_at(nodes: &mut [Process]) -> String {
+    let position = |line: &String| {
+        let (_, cause) = line.split_once("has halted on")?;
+        Some(cause.split_once("panics at ")?.1.split_once(':')?.0.to_owned())
+    };
+    let mut positions: Vec<_> = nodes.iter_mut().map(|it| it.first("a halt", position)).collect();
+    positions.remove(0)
+}
+
+fn skip(cluster: &Cluster, node: u64, position: &str) {
+    let skipped = at(cluster, node, &format!("skip {position} --within 60s"));
+    assert_eq!(skipped.code, 0, "{skipped:?}");
+}
+
+fn skip_a_command(driver: &str, size: u64, approvals: u64) {
+    let cluster = cluster(size, driver);
+    let mut nodes: Vec<_> = (1..=size).map(|node| serve(&cluster, node, "panic")).collect();
+    assert_eq!(pay_ann(&cluster), ann_has(1));
+    cluster.ok(&["backup", "saved"]);
+    let failed = cluster.run(&TRAP);
+    assert!(failed.code != 0 && failed.err.contains("halted"), "{failed:?}");
+    let position = halted_at(&mut nodes);
+    let words = ["`bank`", "acme/accounts", &position, "the trap is sprung"];
+    let status = cluster.run(&["status"]);
+    assert!(status.code != 0 && words.iter().all(|it| status.out.contains(it)), "{status:?}");
+    refused(&at(&cluster, 1, "skip g0/1/1.7"), 1, &["nothing panics at"]);
+
+    // The skip needs every member, and each remembers that it has never completed the command.
+    if size > 1 {
+        nodes[1].kill();
+        wait_until(|| cluster.run(&["status"]).out.contains("n2 has not reported"));
+        nodes[1] = serve(&cluster, 2, "panic");
+        halted_at(&mut nodes);
+    }
+    (1..=approvals).for_each(|node| skip(&cluster, node, &position));
+    assert_eq!(pay_ann(&cluster), ann_has(2));
+    cluster.ok(&["backup", "saved"]);
+
+    // A corrected program agrees.
+    drop(nodes);
+    let nodes = cluster.serve_all();
+    assert_eq!(pay_ann(&cluster), ann_has(3));
+    cluster.close(nodes);
+    cluster.place.ok("backup verify saved");
+    cluster.place.ok("restore saved");
+    assert_eq!(cluster.place.ok("transfer mint ann 1"), ann_has(3));
+}
+
+#[test]
+fn single_node_skips_a_command_that_panics() {
+    skip_a_command("local", 1, 1);
+}
+
+#[test]
+fn raft_nodes_skip_a_command_that_panics() {
+    skip_a_command("raft", 3, 1);
+}
+
+#[test]
+fn validators_skip_a_command_once_each_operator_approves() {
+    skip_a_command("quorum", 4, 4);
+}
+
+#[test]
+fn deadline_that_panics_is_skipped_and_its_value_can_be_removed() {
+    let cluster = cluster(3, "raft");
+    let mut nodes = cluster.serve_all();
+    cluster.run(&["transfer", "mint", "closing", "1"]);
+    skip(&cluster, 2, &halted_at(&mut nodes));
+    assert_eq!(pay_ann(&cluster), "{\"ann\": 1, \"closing\": 1, \"mint\": -2}\n");
+    cluster.ok(&["type", "remove", "bank", "acme/accounts"]);
+    assert_eq!(pay_ann(&cluster), ann_has(1));
+}
+
+#[test]
+fn acknowledged_command_is_skipped_only_in_a_new_timeline() {
+    let cluster = cluster(1, "raft");
+    let nodes = cluster.serve_all();
+    cluster.ok(&TRAP);
+    pay_ann(&cluster);
+    drop(nodes);
+    let mut nodes = [serve(&cluster, 1, "panic")];
+    let skip = format!("skip {}", halted_at(&mut nodes));
+    refused(&at(&cluster, 1, &skip), 1, &["may have completed", "--accept-data-loss"]);
+    drop(nodes);
+    let skipped = at(&cluster, 1, &format!("{skip} --accept-data-loss"));
+    assert_eq!(skipped.code, 0, "{skipped:?}");
+    assert_eq!(at(&cluster, 1, "transfer mint ann 1").out, ann_has(2));
+}
+
+fn repair_under_load(driver: &str, size: u64, mistake: &str) {
+    let cluster = cluster(size, driver);
+    let mut odd = serve(&cluster, 1, mistake);
+    let _others: Vec<_> = (2..=size).map(|node| cluster.serve(node)).collect();
+    let (observer, tellers) = (Observer::new(&cluster.client_toml()), Tellers::start(&cluster));
+    tellers.await_transfers();
+    if driver == "raft" {
+        cluster.ok(&["member", "transfer", "n1"]);
+    }
+    let correct = cluster.client_of(&[2]);
+    Ended::of(cluster.command_of(&correct, &TRAP));
+    if mistake == "value" {
+        let compared = Ended::of(cluster.command_of(&correct, &["compare"]));
+        assert!(compared.code == 1 && compared.out.contains("acme/accounts"), "{compared:?}");
+    }
+    odd.wait_for("repair");
+    drop(odd);
+    tellers.await_transfers();
+    let repaired = at(&cluster, 1, "repair --group g0");
+    assert_eq!(repaired.code, 0, "{repaired:?}");
+    let mut repaired = serve(&cluster, 1, mistake);
+    repaired.wait_for("is ready");
+    tellers.await_transfers();
+
+    let mut expected = tellers.stop();
+    expected.insert("trap".into(), 1);
+    expected.insert("mint".into(), -expected.values().sum::<i64>());
+    assert_eq!(balances(&cluster.client_of(&[1])), expected);
+    observer.same_history(size as usize);
+    assert_eq!(cluster.ok(&["compare"]).out, "g0\tequal on all members\n");
+}
+
+#[test]
+fn odd_leader_is_repaired_while_the_others_serve() {
+    for mistake in ["reply", "value", "panic"] {
+        repair_under_load("raft", 3, mistake);
+    }
+}
+
+#[test]
+fn odd_validator_is_repaired_while_the_others_serve() {
+    for mistake in ["reply", "value"] {
+        repair_under_load("quorum", 4, mistake);
+    }
+}

@@ -1,0 +1,62 @@
+//! A bank with the mistake that the variable `MISTAKE` names. A transfer to `trap` sets it off.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::process::ExitCode;
+
+use quorate_node::clap::{self, Subcommand};
+use quorate_node::quorate::state::{Context, Replicated};
+use quorate_node::quorate::{LogTime, ShardKey};
+use quorate_node::{App, Invocation};
+use serde::{Deserialize, Serialize};
+
+#[derive(Default, Serialize, Deserialize)]
+struct Bank {
+    balances: BTreeMap<String, i64>,
+    closes_at: Option<LogTime>,
+}
+
+#[derive(Serialize, Deserialize, Subcommand)]
+enum Command {
+    /// Move money
+    Transfer { from: String, to: String, amount: u32 },
+}
+
+impl Replicated for Bank {
+    const NAME: &str = "bank";
+    type Command = Command;
+    type Reply = Result<(), ()>;
+
+    fn apply(&mut self, command: Command, context: &Context) -> Self::Reply {
+        let Command::Transfer { from, to, amount } = command;
+        *self.balances.entry(from).or_default() -= i64::from(amount);
+        self.closes_at = (to == "closing").then(|| context.log_time().plus_ms(100));
+        match std::env::var("MISTAKE").ok().filter(|_| to == "trap").as_deref() {
+            Some("panic") => panic!("the trap is sprung"),
+            Some("reply") => return Err(()),
+            Some("value") => {}
+            _ => *self.balances.entry(to).or_default() += i64::from(amount),
+        }
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Option<LogTime> {
+        self.closes_at
+    }
+
+    fn on_deadline(&mut self, _: &Context) {
+        self.balances.clear();
+        panic!("the bank cannot close");
+    }
+}
+
+async fn send(command: Command, call: &Invocation) -> Result<(), Box<dyn Error>> {
+    let bank = call.state::<Bank>(&ShardKey::new("acme", "accounts")?);
+    bank.propose(command).await?.map_err(|()| "refused")?;
+    println!("{:?}", bank.read(|bank| bank.balances.clone()).await?);
+    Ok(())
+}
+
+fn main() -> ExitCode {
+    App::new("bank").register::<Bank>().commands(send).run()
+}

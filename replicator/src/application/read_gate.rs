@@ -1,0 +1,106 @@
+//! Keeps the thread that runs consensus from waiting for a read of the application.
+//!
+//! Such a read locks its namespace for as long as it likes. It first enters the gate of its group.
+//! The host applies a batch in place only if the gate is empty, and otherwise on a thread that may
+//! wait. That thread waits here and not at the namespace, where it would block reads of keys.
+
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+
+/// A lock for many asynchronous readers and one host.
+#[derive(Debug, Default)]
+pub struct ReadGate {
+    state: Mutex<State>,
+    emptied: Condvar,
+    has_threads: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    readers: usize,
+    /// Whether the host applies batches, or waits to.
+    is_closed: bool,
+    waiting: Vec<Waker>,
+}
+
+impl ReadGate {
+    /// Declares that the host has threads, so that reads may use one, too. A node in lockstep with
+    /// a test has none.
+    pub fn allow_threads(&self) {
+        self.has_threads.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether reads may run on another thread.
+    pub fn has_threads(&self) -> bool {
+        self.has_threads.load(Ordering::Relaxed)
+    }
+
+    /// Waits until a read may begin.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn read(self: Arc<Self>) -> Reading {
+        poll_fn(|context| {
+            let mut state = self.lock();
+            if state.is_closed {
+                state.waiting.push(context.waker().clone());
+                return Poll::Pending;
+            }
+            state.readers += 1;
+            Poll::Ready(())
+        })
+        .await;
+        Reading(self)
+    }
+
+    /// Closes the gate, unless a read is running.
+    pub fn try_close(self: &Arc<Self>) -> Option<Applying> {
+        let mut state = self.lock();
+        state.is_closed = state.readers == 0;
+        state.is_closed.then(|| Applying(Arc::clone(self)))
+    }
+
+    /// Closes the gate, and blocks until the running reads have ended.
+    pub fn close(self: Arc<Self>) -> Applying {
+        let mut state = self.lock();
+        state.is_closed = true;
+        drop(self.emptied.wait_while(state, |state| state.readers > 0));
+        Applying(self)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // Every update is a single step, so poisoning is harmless.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A running read.
+#[derive(Debug)]
+pub struct Reading(Arc<ReadGate>);
+
+impl Drop for Reading {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.readers -= 1;
+        if state.is_closed && state.readers == 0 {
+            self.0.emptied.notify_one();
+        }
+    }
+}
+
+/// Keeps the gate closed.
+#[derive(Debug)]
+pub struct Applying(Arc<ReadGate>);
+
+impl Drop for Applying {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.is_closed = false;
+        let waiting = std::mem::take(&mut state.waiting);
+        drop(state);
+        waiting.into_iter().for_each(Waker::wake);
+    }
+}

@@ -1,0 +1,86 @@
+//! The structure of a plain or marked value, without its type.
+
+use rmp::Marker;
+use rmp_serde::decode::Error;
+
+use super::reader::{Reader, Token, Wanted};
+
+/// A value within some bytes.
+#[derive(Debug)]
+pub struct Outline<'a> {
+    /// Its encoding.
+    pub bytes: &'a [u8],
+    /// Its content, without marks.
+    pub form: Form<'a>,
+}
+
+/// The content of an [`Outline`].
+#[derive(Debug)]
+#[allow(missing_docs, reason = "these are the types of MessagePack")]
+pub enum Form<'a> {
+    Nil,
+    Integer(i128),
+    Text(&'a str),
+    List(Vec<Outline<'a>>),
+    Map(Vec<[Outline<'a>; 2]>),
+    Other,
+}
+
+impl<'a> Outline<'a> {
+    /// Reads the first value of `bytes`.
+    pub fn of(bytes: &'a [u8], depth_max: usize) -> Result<Self, Error> {
+        Self::read(&mut Reader::new(bytes, depth_max + 1))
+    }
+
+    /// Returns the text, if this is a string.
+    pub const fn text(&self) -> Option<&'a str> {
+        if let Form::Text(text) = self.form { Some(text) } else { None }
+    }
+
+    fn read(reader: &mut Reader<'a>) -> Result<Self, Error> {
+        let bytes = reader.rest();
+        let form = match next_token(reader)? {
+            Token::Nil => Form::Nil,
+            Token::Str(text) => Form::Text(text),
+            token @ (Token::List(mut rest) | Token::Map(mut rest)) => {
+                let (is_map, mut items, mut entries) =
+                    (matches!(token, Token::Map(_)), vec![], vec![]);
+                while reader.next_item(&mut rest)? {
+                    match is_map {
+                        true => entries.push([Self::read(reader)?, Self::read(reader)?]),
+                        false => items.push(Self::read(reader)?),
+                    }
+                }
+                reader.end_items(rest)?;
+                if is_map { Form::Map(entries) } else { Form::List(items) }
+            }
+            token => token.integer().map_or(Form::Other, Form::Integer),
+        };
+        Ok(Self { bytes: &bytes[..bytes.len() - reader.rest().len()], form })
+    }
+}
+
+/// Returns the bytes before, between and after the values of an extension type.
+pub fn split_at_extensions(bytes: &[u8]) -> Result<Vec<&[u8]>, Error> {
+    let (mut reader, mut pieces, mut piece) = (Reader::new(bytes, usize::MAX), Vec::new(), bytes);
+    while !reader.is_at_end() {
+        let before = reader.rest().len();
+        if !reader.skip(Marker::Reserved)? && matches!(next_token(&mut reader)?, Token::Extension) {
+            pieces.push(&piece[..piece.len() - before]);
+            piece = reader.rest();
+        }
+    }
+    pieces.push(piece);
+    Ok(pieces)
+}
+
+/// Reads a token. Skips the marks before it, and the content of an extension type.
+fn next_token<'a>(reader: &mut Reader<'a>) -> Result<Token<'a>, Error> {
+    while reader.skip(Marker::Reserved)? {}
+    let token = reader.token(Wanted::Any)?;
+    if let Some(Token::List(mut rest)) = reader.unmarked {
+        while reader.next_item(&mut rest)? {}
+        reader.end_items(rest)?;
+    }
+    Ok(token)
+}

@@ -1,0 +1,78 @@
+//! Keeps a command out of the log if the members would not all read it alike.
+//!
+//! Only the node that receives a command runs these checks, so they may depend on its program.
+
+use quorate_replicator::ShardKey;
+use serde_bytes::Bytes as ByteString;
+
+use super::catalog::{Definition, GroupTypes, NOT_ACTIVE};
+use super::fields::{Fields, TRIALS_MAX, Without, by_name};
+use super::registry::{Registry, Type};
+use super::request::{check_protocol, check_received};
+use super::schema::Schema;
+use super::wire::{ACTIVATE, ANNOUNCE_SHAPES, COMMAND, DEFINE};
+use crate::envelope::{decode_body, open_op};
+
+/// Checks an operation on `namespace`. A malformed one is refused when it is applied.
+pub(crate) fn check(
+    registry: &Registry,
+    types: &GroupTypes,
+    (namespace, operation): (&ShardKey, &[u8]),
+    protocol: u8,
+) -> Result<(), String> {
+    match open_op(operation) {
+        Ok((ANNOUNCE_SHAPES | DEFINE, _)) => check_protocol(protocol),
+        Ok((ACTIVATE, body)) => {
+            let Ok((name, Definition { version, .. })) = decode_body(body) else { return Ok(()) };
+            let active = types.catalog().active.get(name).map(|active| active.version);
+            let own = registry.get(name)?;
+            if active.is_some_and(|active| own.migrates(active, version)) {
+                return Err(format!(
+                    "the migration of type `{name}` needs protocol version 5; upgrade all nodes \
+                     and the operator's program, and unset node.protocol_max"
+                ));
+            }
+            Ok(())
+        }
+        Ok((COMMAND, body)) => {
+            let Ok((name, command)) = decode_body::<(_, &ByteString)>(body) else { return Ok(()) };
+            let own = registry.get(name)?;
+            if let Some(problem) = types.why_unstorable(namespace, own.name) {
+                return Err(format!("{problem}; correct the program, or remove the value"));
+            }
+            check_received(own.codecs.command, command, protocol)?;
+            check_others(own, types, command).map_err(|what| {
+                format!("{NOT_ACTIVE}not all members have announced {what} in the commands of type `{name}`")
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns a part of the command that the active program may lack.
+fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), String> {
+    let (catalog, unknown) = (types.catalog(), Schema::default());
+    let is_newer =
+        catalog.active.get(own.name).is_some_and(|it| it.version < own.definition.version);
+    let active = match catalog.shape(own.name) {
+        Some(shape) if shape.hash == own.shape.hash => return Ok(()),
+        Some(shape) if is_newer || shape.commands != own.shape.commands => &shape.commands,
+        None if is_newer => &unknown,
+        _ => return Ok(()),
+    };
+    let fields = Fields::of(own.codecs.command, command)?;
+    let mut doubts = active.doubts(&fields.outline)?;
+    let declared = own.codecs.command.fields(command);
+    doubts.lacking.retain(|key| declared.contains(key.bytes));
+    doubts.hidden.retain(|key| declared.contains(key.bytes));
+    // The others ignore a new field, which is harmless if it has its default value. A new field
+    // must have a default, so a hidden one without is old.
+    let lacking = by_name(doubts.lacking).into_iter().map(|it| (it, Without::Same));
+    let hidden = by_name(doubts.hidden).into_iter().map(|it| (it, Without::Undecodable));
+    for (trial, ((name, keys), harmless)) in lacking.chain(hidden).enumerate() {
+        if trial == 8 * TRIALS_MAX || ![Without::Same, harmless].contains(&fields.without(&keys)) {
+            return Err(format!("the field `{name}`"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,127 @@
+//! Finds out what a field of an encoded command means to this program, by leaving it out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_replicator::msgpack::{Form, MARK, Outline};
+
+use super::codecs::Codec;
+use super::encoding::Encoding;
+use super::encoding::writer::Header;
+use crate::limits::REQUEST_DEPTH_MAX;
+
+/// Each trial decodes the command, so their number is limited.
+pub(super) const TRIALS_MAX: usize = 32;
+
+/// The key of an entry in a command.
+pub(super) type Key<'a> = &'a Outline<'a>;
+
+/// What happens to a command without some of its fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Without {
+    /// The fields are unknown to this program, or have their default values.
+    Same,
+    Different,
+    /// A field is required.
+    Undecodable,
+}
+
+/// An encoded command, and its type.
+pub(super) struct Fields<'a> {
+    codec: Codec,
+    pub(super) outline: Outline<'a>,
+    /// The command as this program writes it.
+    own: Vec<u8>,
+}
+
+impl<'a> Fields<'a> {
+    pub(super) fn of(codec: Codec, command: &'a [u8]) -> Result<Self, String> {
+        let outline = Outline::of(command, REQUEST_DEPTH_MAX).map_err(|error| error.to_string())?;
+        Ok(Self { codec, outline, own: codec.convert(command, Encoding::Marked)? })
+    }
+
+    /// Returns the command without the entries that have these keys.
+    pub(super) fn omit(&self, keys: &[Key<'_>]) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.outline.bytes.len());
+        write(&self.outline, &keys.iter().map(|key| key.bytes.as_ptr()).collect(), &mut bytes);
+        bytes
+    }
+
+    pub(super) fn without(&self, keys: &[Key<'_>]) -> Without {
+        match self.codec.convert(&self.omit(keys), Encoding::Marked) {
+            Ok(converted) if converted == self.own => Without::Same,
+            Ok(_) => Without::Different,
+            Err(_) => Without::Undecodable,
+        }
+    }
+
+    /// Returns the keys with this name, by their depth.
+    pub(super) fn named(&self, name: &str) -> impl Iterator<Item = Vec<Key<'_>>> {
+        let mut found = BTreeMap::<_, Vec<_>>::new();
+        let mut pending = vec![(0, &self.outline)];
+        while let Some((depth, value)) = pending.pop() {
+            match &value.form {
+                Form::List(items) => pending.extend(items.iter().map(|item| (depth + 1, item))),
+                Form::Map(entries) => {
+                    for [key, value] in entries {
+                        if key.text() == Some(name) {
+                            found.entry(depth).or_default().push(key);
+                        }
+                        pending.push((depth + 1, value));
+                    }
+                }
+                _ => {}
+            }
+        }
+        found.into_values()
+    }
+
+    /// Returns the name of a field that this program ignores.
+    pub(super) fn ignored(&self) -> Option<&str> {
+        let mut dropped = Vec::new();
+        find_dropped(&self.outline, &Outline::of(&self.own, REQUEST_DEPTH_MAX).ok()?, &mut dropped);
+        // An alias is not written again either, but it has an effect.
+        let mut names = by_name(dropped).into_iter().take(TRIALS_MAX);
+        names.find(|(_, keys)| self.without(keys) == Without::Same).map(|(name, _)| name)
+    }
+}
+
+pub(super) fn by_name(keys: Vec<Key<'_>>) -> BTreeMap<&str, Vec<Key<'_>>> {
+    let mut named = BTreeMap::<_, Vec<_>>::new();
+    keys.into_iter()
+        .for_each(|key| named.entry(key.text().unwrap_or_default()).or_default().push(key));
+    named
+}
+
+/// Collects the keys of `sent` that `kept` lacks.
+fn find_dropped<'a>(sent: &'a Outline<'a>, kept: &Outline<'_>, dropped: &mut Vec<Key<'a>>) {
+    match (&sent.form, &kept.form) {
+        _ if sent.bytes == kept.bytes => {}
+        (Form::List(sent), Form::List(kept)) => {
+            sent.iter().zip(kept).for_each(|(sent, kept)| find_dropped(sent, kept, dropped));
+        }
+        (Form::Map(sent), Form::Map(kept)) => {
+            let kept: BTreeMap<_, _> = kept.iter().map(|[key, value]| (key.bytes, value)).collect();
+            for [key, value] in sent {
+                match kept.get(key.bytes) {
+                    Some(kept) => find_dropped(value, kept, dropped),
+                    None => dropped.push(key),
+                }
+            }
+        }
+        _ => {}
+    }
+}
+
+fn write(value: &Outline<'_>, omitted: &BTreeSet<*const u8>, bytes: &mut Vec<u8>) {
+    let (header, length, items): (_, _, Vec<_>) = match &value.form {
+        Form::List(items) => (Header::List, items.len(), items.iter().collect()),
+        Form::Map(entries) => {
+            let kept = entries.iter().filter(|[key, _]| !omitted.contains(&key.bytes.as_ptr()));
+            (Header::Map, kept.clone().count(), kept.flatten().collect())
+        }
+        _ => return bytes.extend_from_slice(value.bytes),
+    };
+    bytes.extend(value.bytes.iter().take_while(|byte| **byte == MARK));
+    header.write(length, bytes);
+    items.into_iter().for_each(|item| write(item, omitted, bytes));
+}

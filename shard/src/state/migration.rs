@@ -1,0 +1,64 @@
+//! Activates the types that a batch has defined, and migrates their values.
+
+use std::sync::{Arc, PoisonError};
+
+use quorate_replicator::{Batch, Outcomes, Position};
+
+use super::change;
+use super::registry::Registry;
+use super::row::TABLES;
+use crate::core::Core;
+use crate::shard::{Shard, State};
+use crate::transact::transact;
+use crate::world::World;
+
+/// The migration of one value.
+pub(crate) struct Migration {
+    pub(crate) shard: Arc<Shard>,
+    name: &'static str,
+    /// The version before and after.
+    versions: (u32, u32),
+}
+
+/// Activates the defined types, and returns the migrations that must follow, in order.
+pub(crate) fn activate(registry: &Registry, core: &mut Core, world: &World) -> Vec<Migration> {
+    let mut migrations = Vec::new();
+    for (name, definition, shape) in std::mem::take(&mut core.types.defined) {
+        let to = definition.version;
+        let from = core.types.group.catalog().define(name, definition, shape);
+        if from > 0 && registry.get(name).is_ok_and(|own| own.migrates(from, to)) {
+            let has_value = |shard: &Arc<Shard>| {
+                shard
+                    .state
+                    .read()
+                    .unwrap_or_else(PoisonError::into_inner)
+                    .values
+                    .get(name)
+                    .is_some()
+            };
+            let shards = world.all().into_iter().filter(has_value);
+            migrations.extend(shards.map(|shard| Migration { shard, name, versions: (from, to) }));
+        }
+    }
+    migrations
+}
+
+impl Migration {
+    pub(crate) fn apply(
+        &self,
+        core: &mut Core,
+        state: &mut State,
+        batch: &Batch<'_>,
+        outcomes: &mut Outcomes,
+    ) {
+        // The next slot is the position of the deadlines in the next batch.
+        let position =
+            Position { index: batch.index, slot: u32::MAX - 1, ..core.types.before_batch };
+        let migrated =
+            transact(core, &self.shard, state, TABLES, batch.log_time, outcomes, |context| {
+                change::migration(self.name, self.versions, position, context);
+                Ok(())
+            });
+        migrated.expect("a migration is never refused");
+    }
+}

@@ -1,0 +1,55 @@
+//! Answers the queries that run code of the application.
+
+use serde_bytes::Bytes as ByteString;
+
+use super::catalog::GroupTypes;
+use super::encoding::Encoding;
+use super::registry::Registry;
+use super::row::{self, TABLE};
+use super::value::Value;
+use super::wire::{MARKED_VALUE, QUERY, VALUE};
+use crate::envelope::{self, decode_body, write_body};
+use crate::refusal::Refusal;
+use crate::shard::ShardView;
+
+/// Returns whether a query is one of these, which may take any time.
+pub(crate) fn reads_value(query: &[u8]) -> bool {
+    matches!(envelope::open_op(query), Ok((QUERY | VALUE | MARKED_VALUE, _)))
+}
+
+/// Appends the answer to such a query.
+pub(crate) fn answer(
+    (registry, types): (&Registry, &GroupTypes),
+    (kind, body): (u16, &[u8]),
+    view: ShardView<'_>,
+    answer: &mut Vec<u8>,
+) -> Result<(), Refusal> {
+    let read = |name, read: &dyn Fn(&dyn Value) -> Result<Vec<u8>, String>| {
+        let read = registry.get(name).and_then(|own| match view.state.values.get(name) {
+            Some(value) => read(value),
+            None => read(&*own.create(types)),
+        });
+        read.map_err(Refusal::malformed)
+    };
+    if kind == QUERY {
+        let (name, query, body): (_, &str, &ByteString) = decode_body(body)?;
+        let encoded = read(name, &|value| {
+            (registry.get(name)?.answer)(value, query, body).unwrap_or_else(|| {
+                Err(format!(
+                    "type `{name}` has no query `{query:.64}`; add it in `Replicated::queries`"
+                ))
+            })
+        })?;
+        write_body(answer, &ByteString::new(&encoded));
+    } else {
+        let (name,) = decode_body(body)?;
+        let encoding = if kind == VALUE { Encoding::Plain } else { Encoding::Marked };
+        let encoded = read(name, &|value| {
+            let advice = "read a part of it with a query";
+            value.download(encoding).map_err(|it| format!("the value of `{name}` {it}; {advice}"))
+        })?;
+        let revision = row::revision(view.get(TABLE, name.as_bytes()));
+        write_body(answer, &(revision, ByteString::new(&encoded)));
+    }
+    Ok(())
+}

@@ -1,0 +1,152 @@
+//! The fields and variants that a type can decode, as far as serde reveals them.
+
+mod discovery;
+mod node;
+mod probe;
+
+use std::collections::BTreeSet;
+
+use quorate_replicator::msgpack::{Form, Outline};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use self::node::{Id, Node};
+
+/// A graph of nodes, whose first is the type itself. An empty one reveals nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Schema(Vec<Node>);
+
+/// The keys of the entries in a value that a schema does not vouch for.
+#[derive(Debug, Default)]
+pub(super) struct Doubts<'a> {
+    /// Fields that it lacks.
+    pub(super) lacking: Vec<&'a Outline<'a>>,
+    /// Entries of a part that it cannot see into.
+    pub(super) hidden: Vec<&'a Outline<'a>>,
+}
+
+impl Schema {
+    pub(super) fn of<T: DeserializeOwned>() -> Self {
+        Self(discovery::nodes(|probe| T::deserialize(probe).map(drop)))
+    }
+
+    fn node(&self, id: Id) -> &Node {
+        self.0.get(id as usize).unwrap_or(&Node::Hidden)
+    }
+
+    /// Compares a value with the schema. The error names a part that the type cannot decode.
+    pub(super) fn doubts<'a>(&self, value: &'a Outline<'a>) -> Result<Doubts<'a>, String> {
+        let mut doubts = Doubts::default();
+        self.walk(0, value, &mut doubts).map(|()| doubts)
+    }
+
+    fn walk<'a>(
+        &self,
+        mut id: Id,
+        value: &'a Outline<'a>,
+        doubts: &mut Doubts<'a>,
+    ) -> Result<(), String> {
+        // Wrappers can form a cycle.
+        for _ in &self.0 {
+            match (self.node(id), &value.form) {
+                (Node::Optional(_), Form::Nil) => return Ok(()),
+                (Node::Optional(inner) | Node::Newtype(inner), _) => id = *inner,
+                _ => break,
+            }
+        }
+        let variant = |name: &str| format!("the variant `{name:.64}`");
+        match (self.node(id), &value.form) {
+            (Node::Integer(min, max), Form::Integer(it))
+                if *it < (*min).into() || *it > (*max).into() =>
+            {
+                Err(format!("a number as large as {it}"))
+            }
+            (Node::Enum(variants), Form::Text(name)) if !variants.contains_key(*name) => {
+                Err(variant(name))
+            }
+            (Node::Enum(variants), Form::Map(entries)) => {
+                entries.iter().try_for_each(|[key, it]| {
+                    let name = key.text().unwrap_or_default();
+                    self.walk(*variants.get(name).ok_or_else(|| variant(name))?, it, doubts)
+                })
+            }
+            (Node::Struct(fields), Form::Map(entries)) => {
+                entries.iter().try_for_each(|[key, it]| {
+                    let field = key.text().and_then(|name| fields.get(name));
+                    doubts.lacking.extend(field.is_none().then_some(key));
+                    field.map_or(Ok(()), |id| self.walk(*id, it, doubts))
+                })
+            }
+            (Node::Tagged(tag, variants), Form::Map(entries)) => {
+                let name = entries.iter().find(|[key, _]| key.text() == Some(tag));
+                let name = name.and_then(|[_, name]| name.text()).unwrap_or_default();
+                let fields = variants.get(name).ok_or_else(|| variant(name))?;
+                entries.iter().try_for_each(|[key, it]| {
+                    let is_known = key.text().is_some_and(|name| fields.contains(name));
+                    doubts.hidden.extend((!is_known).then_some(key));
+                    self.walk(Id::MAX, it, doubts)
+                })
+            }
+            (Node::Map(ids), Form::Map(entries)) => {
+                let mut parts = entries.iter().flat_map(|entry| ids.iter().zip(entry));
+                parts.try_for_each(|(id, it)| self.walk(*id, it, doubts))
+            }
+            (Node::List(id), Form::List(items)) => {
+                items.iter().try_for_each(|it| self.walk(*id, it, doubts))
+            }
+            (Node::Tuple(ids), Form::List(items)) if items.len() <= ids.len() => {
+                ids.iter().zip(items).try_for_each(|(id, it)| self.walk(*id, it, doubts))
+            }
+            (Node::Hidden, Form::List(items)) => {
+                items.iter().try_for_each(|it| self.walk(id, it, doubts))
+            }
+            (Node::Hidden, Form::Map(entries)) => entries.iter().try_for_each(|[key, it]| {
+                doubts.hidden.push(key);
+                self.walk(id, it, doubts)
+            }),
+            (Node::Hidden | Node::Scalar, _)
+            | (Node::Integer(..), Form::Integer(_))
+            | (Node::Enum(_) | Node::Text, Form::Text(_)) => Ok(()),
+            // The plain encoding has another form for some types that are text in JSON.
+            (Node::Text, form) if !matches!(form, Form::Nil) => Ok(()),
+            _ => Err("another type of a field".into()),
+        }
+    }
+
+    /// Returns a field or variant of `other` that this schema is known to lack.
+    pub(super) fn lacks<'a>(&'a self, other: &'a Self) -> Option<&'a str> {
+        let (mut seen, mut pending) = (BTreeSet::new(), vec![(0, 0)]);
+        while let Some(ids @ (own, theirs)) = pending.pop() {
+            match (self.node(own), other.node(theirs)) {
+                _ if !seen.insert(ids) => {}
+                (Node::Optional(own) | Node::Newtype(own), _) => pending.push((*own, theirs)),
+                (_, Node::Optional(theirs) | Node::Newtype(theirs)) => pending.push((own, *theirs)),
+                (Node::List(own), Node::List(theirs)) => pending.push((*own, *theirs)),
+                (Node::Map(own), Node::Map(theirs)) => {
+                    pending.extend(std::iter::zip(*own, *theirs))
+                }
+                (Node::Tuple(own), Node::Tuple(theirs)) => {
+                    pending.extend(own.iter().copied().zip(theirs.clone()))
+                }
+                (Node::Struct(own), Node::Struct(theirs))
+                | (Node::Enum(own), Node::Enum(theirs)) => {
+                    for (name, theirs) in theirs {
+                        let Some(own) = own.get(name) else { return Some(name) };
+                        pending.push((*own, *theirs));
+                    }
+                }
+                (Node::Tagged(_, own), Node::Tagged(_, theirs)) => {
+                    for (name, theirs) in theirs {
+                        let lacking =
+                            own.get(name).map_or(Some(name), |own| theirs.difference(own).next());
+                        if let Some(lacking) = lacking {
+                            return Some(lacking);
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        None
+    }
+}

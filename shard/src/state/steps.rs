@@ -1,0 +1,55 @@
+//! Tracks which code of the application runs, so that an operator can skip the step that panics.
+
+use quorate_replicator::application::{Culprit, Step};
+
+use super::catalog::ValueId;
+
+/// What a value is made to do.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Task {
+    /// Apply the command in this slot.
+    Command(u32),
+    Deadline,
+    Migration,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Steps {
+    /// Stays set after a panic.
+    running: Option<(Task, ValueId)>,
+    /// The names of the steps that the current batch leaves out.
+    pub(crate) skipped: Vec<String>,
+}
+
+impl Steps {
+    /// Notes that a step begins. Returns `false` if it must be left out.
+    pub(super) fn begin(&mut self, task: Task, value: ValueId) -> bool {
+        let runs = self.skipped.is_empty() || !self.skipped.contains(&name(task, &value));
+        self.running = runs.then_some((task, value));
+        runs
+    }
+
+    pub(super) fn end(&mut self) {
+        self.running = None;
+    }
+
+    pub(crate) fn take_culprit(&mut self) -> Option<Culprit> {
+        let (task, value) = self.running.take()?;
+        let description = name(task, &value);
+        let step = match task {
+            Task::Command(slot) => Step::Frame(slot),
+            Task::Deadline | Task::Migration => Step::Value(description.clone()),
+        };
+        Some(Culprit { step, description })
+    }
+}
+
+/// Members store and compare this text, so it must not change.
+fn name(task: Task, (namespace, name): &ValueId) -> String {
+    let task = match task {
+        Task::Command(_) => "a command",
+        Task::Deadline => "the deadline",
+        Task::Migration => "the migration",
+    };
+    format!("{task} of type `{name}` in {namespace}")
+}

@@ -1,0 +1,242 @@
+//! Simulates whole nodes whose application panics or differs, and an operator who responds.
+
+mod cluster;
+mod ledger;
+
+use std::time::Duration;
+
+use quorate_replicator::NodeId;
+
+use self::cluster::{Cluster, GROUP, PATIENCE};
+use self::ledger::{Command, Program, TRIGGER};
+use crate::coverage::Coverage;
+use crate::lockstep::in_paused_time;
+use crate::simulation::Driver;
+use crate::violation::{Checked, Violation, violation};
+
+/// The number of mistakes in a run.
+const EPISODES: usize = 2;
+
+/// Runs one seed, and passes a description of each fault to `trace`.
+///
+/// # Errors
+///
+/// Returns the first violated invariant.
+pub fn run_mistakes(
+    driver: Driver,
+    seed: u64,
+    trace: &mut dyn FnMut(&str),
+) -> Result<Coverage, Violation> {
+    TRIGGER.set(0);
+    in_paused_time(async {
+        let mut cluster = Cluster::draw(driver, seed, trace);
+        let outcome = episodes(&mut cluster).await;
+        for id in cluster.ids.clone() {
+            cluster.crash(id).await;
+        }
+        outcome.map(|()| cluster.cases.with([("writes", cluster.acknowledged.len() as u64)]))
+    })
+}
+
+async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
+    start_all(cluster, Program::Usual).await?;
+    let has_risen = |it: &Cluster<'_>| it.ids.iter().all(|id| it.status(*id).protocol >= Some(5));
+    cluster.until("the protocol version never rises", has_risen).await?;
+    for _ in 0..EPISODES {
+        let ms = cluster.rng.u64(..1500);
+        cluster.run_for(ms).await?;
+        cluster.check_ledgers().await?;
+        match cluster.rng.u8(..if cluster.driver == Driver::Local { 3 } else { 6 }) {
+            0 => panic(cluster, Command::Panic).await,
+            1 => panic(cluster, Command::LightFuse).await,
+            2 => panic_in_replay(cluster).await,
+            3 => odd_value(cluster).await,
+            _ => odd_reply(cluster).await,
+        }?;
+        cluster.may_stop.clear();
+        cluster.serves("the cluster does not go on").await?;
+        if cluster.rng.bool() {
+            start_all(cluster, Program::Usual).await?;
+        }
+    }
+    cluster.check_ledgers().await
+}
+
+async fn start_all(cluster: &mut Cluster<'_>, program: Program) -> Checked {
+    for id in cluster.ids.clone() {
+        cluster.start(id, program).await?;
+    }
+    Ok(())
+}
+
+/// Returns how many steps the nodes have skipped, all together.
+fn skipped(cluster: &Cluster<'_>) -> usize {
+    cluster.ids.iter().map(|id| cluster.note(*id).skipped.len()).sum()
+}
+
+/// Approves the skip of the step at which a node has halted, if it has.
+fn approve(cluster: &Cluster<'_>, id: NodeId) {
+    if let Some(panic) = cluster.note(id).panic {
+        cluster.notes(id).approve(panic.skip.position).expect("the disk works");
+    }
+}
+
+async fn skips_nothing(cluster: &mut Cluster<'_>, when: &str) -> Checked {
+    let before = skipped(cluster);
+    cluster.run_for(1000).await?;
+    if skipped(cluster) == before {
+        Ok(())
+    } else {
+        violation(format!("a step was skipped {when}"))
+    }
+}
+
+/// A command or its deadline panics on all nodes.
+async fn panic(cluster: &mut Cluster<'_>, command: Command) -> Checked {
+    cluster.record(if matches!(command, Command::Panic) {
+        "commands that panic"
+    } else {
+        "deadlines that panic"
+    });
+    let (before, absent) = (skipped(cluster), cluster.any_running());
+    let is_absent = cluster.ids.len() > 2 && cluster.rng.bool();
+    if is_absent {
+        cluster.crash(absent).await;
+    }
+    cluster.send(command, PATIENCE);
+    let all_halt = |it: &Cluster<'_>| it.running.keys().all(|id| it.status(*id).halt.is_some());
+    cluster.until("a node never halts", all_halt).await?;
+    let first = cluster.any_running();
+    if cluster.rng.bool() {
+        cluster.start(first, Program::Usual).await?;
+    }
+    skips_nothing(cluster, "without an approval").await?;
+    approve(cluster, first);
+    if is_absent {
+        skips_nothing(cluster, "while a member was down").await?;
+        cluster.start(absent, Program::Usual).await?;
+    }
+    if cluster.driver == Driver::Quorum {
+        cluster.until("a late node never halts", all_halt).await?;
+        skips_nothing(cluster, "on the word of one validator").await?;
+        let waits =
+            |it: &Cluster<'_>| it.status(first).halt.is_some_and(|it| it.contains("not agreed"));
+        cluster.until("an approval has no effect", waits).await?;
+        cluster.start(first, Program::Corrected).await?;
+        cluster.ids.iter().for_each(|id| approve(cluster, *id));
+    }
+    let ms = cluster.rng.u64(..400);
+    cluster.run_for(ms).await?;
+    cluster.start(first, Program::Usual).await?;
+    cluster.until("the step is never skipped", |it| skipped(it) == before + it.ids.len()).await
+}
+
+/// Adds the entry at which the faulty programs go wrong.
+fn trigger(cluster: &mut Cluster<'_>) -> u64 {
+    cluster.last_entry += 1;
+    TRIGGER.set(cluster.last_entry);
+    cluster.send(Command::Add(cluster.last_entry), PATIENCE);
+    cluster.last_entry
+}
+
+/// A new program panics at a command that the old one has acknowledged.
+async fn panic_in_replay(cluster: &mut Cluster<'_>) -> Checked {
+    cluster.record("panics in a replay");
+    let entry = trigger(cluster);
+    cluster.until("a write is never acknowledged", |it| it.acknowledged.contains(&entry)).await?;
+    cluster.may_stop.extend(cluster.ids.clone());
+    start_all(cluster, Program::Broken).await?;
+    cluster.run_for(1000).await?;
+    cluster.ids.iter().for_each(|id| approve(cluster, *id));
+    skips_nothing(cluster, "although it was acknowledged").await?;
+    start_all(cluster, Program::Usual).await
+}
+
+/// Starts a faulty program on one node, which often leads.
+async fn start_odd(cluster: &mut Cluster<'_>, program: Program) -> Checked<NodeId> {
+    TRIGGER.set(0);
+    let odd = cluster.any_running();
+    cluster.may_stop.insert(odd);
+    cluster.start(odd, program).await?;
+    cluster.serves("a restart stops the cluster").await?;
+    if cluster.running[&odd].replicator.campaign(GROUP, Duration::from_secs(1)).await.is_ok() {
+        cluster.record("odd leaders");
+    }
+    Ok(odd)
+}
+
+async fn repair(cluster: &mut Cluster<'_>, id: NodeId) -> Checked {
+    cluster.record("repairs");
+    cluster.crash(id).await;
+    cluster.notes(id).give_up_state(GROUP).expect("the disk works");
+    cluster.start(id, Program::Usual).await
+}
+
+/// One node gives another reply, perhaps while too few others run to outvote it.
+async fn odd_reply(cluster: &mut Cluster<'_>) -> Checked {
+    cluster.record("odd replies");
+    let odd = start_odd(cluster, Program::OddReply).await?;
+    if cluster.driver == Driver::Raft && (cluster.ids.len() == 2 || cluster.rng.bool()) {
+        return tie(cluster, odd).await;
+    }
+    trigger(cluster);
+    cluster.until("the odd node never stops", |it| it.has_stopped(odd)).await?;
+    cluster.serves("the majority does not go on").await?;
+    repair(cluster, odd).await
+}
+
+async fn tie(cluster: &mut Cluster<'_>, odd: NodeId) -> Checked {
+    cluster.record("ties");
+    let others = cluster.ids.iter().copied().filter(|id| *id != odd);
+    let absent: Vec<_> = others.take((cluster.ids.len() - 1) / 2).collect();
+    for id in &absent {
+        cluster.crash(*id).await;
+    }
+    trigger(cluster);
+    cluster
+        .until("the difference is never noticed", |it| it.status(odd).difference.is_some())
+        .await?;
+    if cluster.running[&odd].replicator.checkpoint(Duration::from_millis(500)).await.is_ok() {
+        return violation("a state without a majority became a checkpoint");
+    }
+    let is_paused =
+        |it: &Cluster<'_>, id| it.status(id).reason.is_some_and(|it| it.contains("majority"));
+    cluster
+        .until("a tie pauses nothing", |it| it.running.keys().all(|id| is_paused(it, *id)))
+        .await?;
+    let is_operator_first = absent.is_empty() || cluster.rng.bool();
+    if is_operator_first {
+        repair(cluster, odd).await?;
+        cluster.serves("the operator cannot end a tie").await?;
+    }
+    for id in absent {
+        cluster.start(id, Program::Usual).await?;
+    }
+    if is_operator_first {
+        return Ok(());
+    }
+    cluster.until("a further voter does not end a tie", |it| it.has_stopped(odd)).await?;
+    repair(cluster, odd).await
+}
+
+/// One node has another value, which no reply shows.
+async fn odd_value(cluster: &mut Cluster<'_>) -> Checked {
+    cluster.record("odd values");
+    let odd = start_odd(cluster, Program::OddValue).await?;
+    // A snapshot would bring the right value.
+    let applied = cluster.ids.iter().map(|id| cluster.status(*id).applied).max();
+    cluster.until("a node never catches up", |it| Some(it.status(odd).applied) >= applied).await?;
+    trigger(cluster);
+    let is_named =
+        |it: &Cluster<'_>| it.status(odd).difference.is_some_and(|it| it.contains("acme/books"));
+    cluster.until("the value is never named", is_named).await?;
+    if cluster.driver == Driver::Raft && cluster.ids.len() > 2 {
+        cluster.until("the odd node never stops", |it| it.has_stopped(odd)).await?;
+        cluster.start(odd, Program::Usual).await?;
+        cluster.run_for(1).await?;
+        if !cluster.has_stopped(odd) {
+            return violation("a restart makes a node forget that its value is wrong");
+        }
+    }
+    repair(cluster, odd).await
+}

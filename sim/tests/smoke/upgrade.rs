@@ -1,0 +1,109 @@
+//! The simulation of an upgrade passes the recipes, and finds the mistakes.
+
+use quorate_shard::state::{Context, Migration, Replicated};
+use quorate_sim::{Driver, Simulation};
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Old {
+    due: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum OldCommand {
+    Order { price: u64 },
+}
+
+impl Replicated for Old {
+    const NAME: &str = "bill";
+    type Command = OldCommand;
+    type Reply = String;
+
+    fn apply(&mut self, OldCommand::Order { price }: OldCommand, _: &Context) -> String {
+        self.due += price;
+        "thanks".into()
+    }
+}
+
+const CORRECT: u8 = 0;
+const REWORDED: u8 = 1;
+const EARLY_RULE: u8 = 2;
+const EARLY_FIELD: u8 = 3;
+const NO_MIGRATION: u8 = 4;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct New<const KIND: u8> {
+    due: u64,
+    #[serde(default)]
+    credit: u64,
+}
+
+/// This differs from serde's default, which stored values get.
+impl<const KIND: u8> Default for New<KIND> {
+    fn default() -> Self {
+        Self { due: 0, credit: 5 }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum Command {
+    Order {
+        price: u64,
+        #[serde(default)]
+        tip: u64,
+    },
+    Pay,
+}
+
+impl<const KIND: u8> Replicated for New<KIND> {
+    const NAME: &str = "bill";
+    const VERSION: u32 = 2;
+    const MIGRATIONS: &[Migration<Self>] =
+        &[(2, |bill, _| bill.credit = u64::from(KIND != NO_MIGRATION))];
+    type Command = Command;
+    type Reply = String;
+
+    fn apply(&mut self, command: Command, context: &Context) -> String {
+        let fee = u64::from(context.version() >= 2 || KIND == EARLY_RULE);
+        self.credit += u64::from(KIND == EARLY_FIELD);
+        match command {
+            Command::Order { price, tip } => self.due += price + tip + fee,
+            Command::Pay => self.due = 0,
+        }
+        if KIND == REWORDED { "thank you" } else { "thanks" }.into()
+    }
+}
+
+fn upgrade<const KIND: u8>() -> Simulation<New<KIND>> {
+    Simulation::<New<KIND>>::new(|random, _| match random.u8(..8) {
+        0 => Command::Pay,
+        _ => Command::Order { price: random.u64(..9), tip: random.u64(..2) },
+    })
+    .upgrade_from::<Old>(|random, _| OldCommand::Order { price: random.u64(..9) })
+    .invariant("each bill has credit", |bill| bill.credit > 0)
+    .driver(Driver::Local)
+    .seeds(0..3)
+}
+
+#[test]
+fn new_default_field_variant_rule_and_migration_split_no_replicas() {
+    let coverage = upgrade::<CORRECT>().try_run().unwrap();
+    for name in ["rollbacks", "old backups", "commands refused until the activation"] {
+        assert!(coverage.cases().any(|(case, _)| case == name), "{name}");
+    }
+}
+
+#[test]
+fn changes_without_a_version_are_found() {
+    for (result, words) in [
+        (upgrade::<REWORDED>().try_run(), ["thank you", "VERSION"]),
+        (upgrade::<EARLY_RULE>().try_run(), ["due", "VERSION"]),
+        (upgrade::<EARLY_FIELD>().try_run(), ["credit", "VERSION"]),
+        (upgrade::<NO_MIGRATION>().try_run(), ["each bill has credit", "invariant"]),
+    ] {
+        let report = result.unwrap_err().to_string();
+        assert!(words.iter().all(|word| report.contains(word)), "{report}");
+    }
+}
