@@ -342,7 +342,11 @@ async fn ready_or_close(
             };
             NodeError::NotReady { within, reason, applied, committed }
         }
-        error => NodeError::Stopped(error),
+        // The owner of the node may see the cause of a halt, which callers do not get.
+        error => {
+            let halt = status.groups.into_iter().find_map(|group| group.halt);
+            NodeError::Stopped(halt.map_or(error, |cause| ReadError::Faulted { cause }))
+        }
     })
 }
 

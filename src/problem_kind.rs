@@ -157,8 +157,8 @@ impl ProblemKind {
                  one stays away, or nodes cannot write, see `quorate type activate --help`."
             }
             Self::GroupHalted => {
-                "Run `quorate skip` with that position on the machine of a node, or start all \
-                 nodes with a corrected program."
+                "The group serves nothing until you act. After a panic, correct the \
+                 program, or see `quorate skip --help`."
             }
             Self::StateDiffers => {
                 "Stop the node that is wrong, run `quorate repair` on its machine, and start it. \

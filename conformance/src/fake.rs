@@ -262,6 +262,14 @@ impl<S: Script> Replicator for FakeReplicator<S> {
         self.0.checkpoint(within).await
     }
 
+    async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
+        let inner = self
+            .0
+            .inner()
+            .ok_or_else(|| AdminError::Unsupported { driver: self.status().driver })?;
+        inner.compare_state(group, within).await
+    }
+
     async fn backup(
         &self,
         request: BackupRequest,

@@ -134,7 +134,8 @@ impl Batcher {
             let log_time = clock.estimate(now).max(state.log_time());
             let protocol = self.upgrade.proposed(state.protocol(), engine.get());
             let confirmed = self.allowance.confirmed.filter(|_| protocol >= ProtocolVersion::V5);
-            let head = BatchHead { log_time, witness: confirmed.unwrap_or(state.history_hash()) };
+            let head =
+                BatchHead { log_time, witness: confirmed.unwrap_or_else(|| state.history_hash()) };
             let (date, encoder) = (clock.calendar.date(now), &mut self.encoder);
             let body =
                 encoder.encode_dated(protocol, &head, date, frames.iter().map(Pending::frame));

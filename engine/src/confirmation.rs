@@ -149,7 +149,9 @@ impl Confirmation {
                 let own = state.history_at(report.index);
                 own.into_iter().for_each(|own| peer.compare(report, own));
                 if asks {
-                    sends.extend(notice(own.unwrap_or(state.history_hash()), false).to([*node]));
+                    sends.extend(
+                        notice(own.unwrap_or_else(|| state.history_hash()), false).to([*node]),
+                    );
                 }
             }
         }

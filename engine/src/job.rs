@@ -114,8 +114,7 @@ impl MachineJob {
         let changes_in_place = matches!(work, Work::Apply(..) | Work::Rewind(_));
         let gate = state.application().and_then(|application| application.read_gate());
         let (_closed, mut panic) = (gate.filter(|_| changes_in_place).map(ReadGate::close), None);
-        let done = catch_panic(|| {
-            match work {
+        let done = catch_panic(|| match work {
             Work::Apply(batches, boundaries) => {
                 let applied;
                 (applied, fault) = apply(&mut state, &batches, boundaries, has_time, &mut panic);
@@ -124,11 +123,15 @@ impl MachineJob {
             }
             Work::Checkpoint { exports } => checkpoint(&mut state, exports),
             Work::Restore(snapshot) => restore(&mut state, *snapshot, stamp),
-            Work::Rewind(rewind) => rewind.run(&mut state, stamp).map(|()| Done::Rewound).map_err(|problem| {
-                let cause = format!("cannot return to the state before the skipped step: {problem}; restart the node");
-                (FaultKind::Other, cause)
-            }),
-        }
+            Work::Rewind(rewind) => {
+                rewind.run(&mut state, stamp).map(|()| Done::Rewound).map_err(|problem| {
+                    let cause = format!(
+                        "cannot return to the state before the skipped step: \
+                 {problem}; restart the node"
+                    );
+                    (FaultKind::Other, cause)
+                })
+            }
         });
         let panicked = |panic: String| (FaultKind::Panic, panic_at(index + 1, &panic));
         match done.map_err(panicked).flatten() {

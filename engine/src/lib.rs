@@ -19,6 +19,7 @@ pub mod engine {
 
 mod admin;
 mod admission;
+mod agreement;
 mod announcement;
 mod apply;
 mod backlog;
@@ -44,6 +45,7 @@ mod forwarding;
 mod frame_outcome;
 mod group_clock;
 mod halt;
+mod halts;
 mod hand_over;
 mod hashed_frame;
 mod history;

@@ -9,6 +9,9 @@ use quorate_replicator::{NodeId, Position};
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
+/// The reason for which a skipped command is rejected. It is hashed, and must not change.
+pub(crate) const SKIPPED: &str = "an operator has skipped this command, because it panics";
+
 /// The note of one group on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

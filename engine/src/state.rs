@@ -25,7 +25,7 @@ use crate::frame_outcome::FrameOutcome;
 use crate::hashed_frame::HashedFrame;
 use crate::history::History;
 use crate::local_metadata::{LocalMetadata, decode_skips};
-use crate::note::Skip;
+use crate::note::{SKIPPED, Skip};
 use crate::panics::catch_panic;
 use crate::sessions::{Lookup, SessionLimits, Sessions};
 use crate::start::StoredCheckpoint;
@@ -285,7 +285,7 @@ impl GroupState {
             let (id, content) = (frame.id, Content::new(&frame, hash));
             let position = self.position_of(index, slot);
             let validate = |frame: &Frame| match !left_out.is_empty() && left_out.contains(&slot) {
-                true => Err(skipping::SKIPPED.into()),
+                true => Err(SKIPPED.into()),
                 false => self.machine.validate(frame),
             };
             let frame_outcome = self.sessions.evaluate(content, position, self.log_time, validate);
@@ -605,11 +605,10 @@ impl GroupState {
     /// local hash at that index is not retained, which happens only just after a restore.
     pub(crate) fn check_witness(&mut self, witness: &HistoryHash) -> bool {
         match self.history.at(witness.index) {
+            // Under an earlier version, it may be the hash of the proposer alone.
+            Some(hash) if hash == witness.history && self.protocol < ProtocolVersion::V5 => {}
             Some(hash) if hash == witness.history => {
-                // Under an earlier version, it may be the hash of the proposer alone.
-                if self.protocol >= ProtocolVersion::V5 {
-                    self.witnessed = self.witnessed.max(witness.index);
-                }
+                self.witnessed = self.witnessed.max(witness.index)
             }
             Some(_) if self.forked_at.is_none_or(|index| witness.index < index) => {
                 self.has_diverged = true;

@@ -38,6 +38,7 @@ mod peer_notes;
 mod pinned;
 mod placement;
 mod proved;
+mod read_threads;
 mod reclaim;
 mod rehearse;
 mod repair;

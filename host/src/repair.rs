@@ -47,7 +47,8 @@ pub fn repair(
     };
     if groups.is_empty() {
         return Err(refused(
-            &"the node has not found its state to be wrong; to replace it anyway, name its group with --group",
+            &"the node has not found its state to be wrong; to replace it anyway, name its \
+             group with --group",
         ));
     }
     let mut paths = (1_u64..).map(|number| data_dir.join(format!("set-aside-{number}")));

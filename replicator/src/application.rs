@@ -5,7 +5,7 @@ mod read_gate;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-pub use read_gate::{Applying, ReadGate, Reading};
+pub use read_gate::{Applying, Read, ReadGate, Reading, RunningRead};
 use serde::{Deserialize, Serialize};
 
 /// A state machine that runs code of the application.

@@ -217,7 +217,7 @@ pub struct GroupStatus {
     /// The timeline of the applied state.
     #[serde(skip)]
     pub timeline: Timeline,
-    /// The panic at which the group has halted. A node reports it among its problems.
+    /// The panic or tie at which the group has halted. A node reports it among its problems.
     #[doc(hidden)]
     #[serde(skip)]
     pub halt: Option<String>,

@@ -64,9 +64,9 @@ impl<T: Replicated<Command: Debug, Reply: Debug> + Debug> Simulation<T> {
     /// Also tests the upgrade from `Old`, the type of the previous program, whose clients send the
     /// commands of `generate`.
     ///
-    /// Each seed then upgrades three replicas one by one, rolls some back, and restores old backups.
-    /// All must give the same replies, and end with the same values. The invariants must hold for
-    /// the migrated values.
+    /// Each seed then upgrades three replicas one by one, rolls some back, and restores old
+    /// backups. All must give the same replies, and end with the same values. The invariants must
+    /// hold for the migrated values.
     ///
     /// # Panics
     ///

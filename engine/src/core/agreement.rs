@@ -8,12 +8,11 @@ use quorate_replicator::{AdminError, NodeId, planted};
 use quorate_storage::Index;
 
 use super::HostCore;
+use crate::agreement::Agreement;
 use crate::batcher::Allowance;
-use crate::comparison::{BATCHES_AHEAD, Comparison, not_compared};
-use crate::completion::{Completion, ResponderId};
-use crate::confirmation::Confirmation;
-use crate::deadline::sooner;
-use crate::effects::{CheckpointJob, Effects};
+use crate::comparison::{BATCHES_AHEAD, not_compared};
+use crate::completion::Completion;
+use crate::effects::Effects;
 use crate::notice::Notice;
 use crate::responders::{Answer, Responder, Responders};
 use crate::stopped::{FaultKind, Stopped};
@@ -23,57 +22,6 @@ const TIE_AFTER: Duration = Duration::from_secs(1);
 
 /// A validator begins no comparison sooner after the last, because a peer may ask out of malice.
 const COMPARISON_PAUSE: Duration = Duration::from_secs(1);
-
-#[derive(Debug)]
-pub(super) struct Agreement {
-    /// See [`Engine::trusts_majority`](quorate_driver_api::Engine::trusts_majority).
-    pub(super) trusts_peers: bool,
-    pub(super) confirmation: Confirmation,
-    pub(super) comparison: Comparison,
-    /// Why the state has no digests, if it has none.
-    not_comparable: Option<&'static str>,
-    may_compare_at: Now,
-    /// The running checkpoint until it is confirmed, and its review.
-    pub(super) held: Option<Box<CheckpointJob>>,
-    pub(super) review: Option<Review>,
-    /// The backups that wait for a confirmation, each with its index and its deadline.
-    waiting: Vec<(ResponderId, Index, Now)>,
-    disputed_since: Option<Now>,
-    /// Describes the tie.
-    pub(super) tie: Option<String>,
-    /// Stops the group in the next turn, after its last reports have been sent.
-    pub(super) verdict: Option<(Index, String)>,
-}
-
-impl Agreement {
-    pub(super) fn new(trusts_peers: bool, not_comparable: Option<&'static str>) -> Self {
-        Self {
-            trusts_peers,
-            confirmation: Confirmation::new(),
-            comparison: Comparison::default(),
-            not_comparable,
-            may_compare_at: Now::ZERO,
-            held: None,
-            review: None,
-            waiting: Vec::new(),
-            disputed_since: None,
-            tie: None,
-            verdict: None,
-        }
-    }
-
-    #[inline]
-    pub(super) fn deadline(&self) -> Option<Now> {
-        sooner(self.comparison.deadline(), self.waiting.iter().map(|it| it.2).min())
-    }
-
-    /// Fails all calls, because the group has stopped.
-    pub(super) fn end(&mut self, error: &AdminError, completed: &mut Vec<Completion>) {
-        let calls = self.waiting.drain(..).chain(self.comparison.requests.drain(..));
-        completed
-            .extend(calls.map(|(responder, ..)| Completion::Admin(responder, Err(error.clone()))));
-    }
-}
 
 #[doc(hidden)]
 impl<C: Responders> HostCore<C> {
@@ -86,6 +34,7 @@ impl<C: Responders> HostCore<C> {
     /// Reports that the running checkpoint was not stored, because it cannot be read back.
     pub fn checkpoint_rejected(&mut self, problem: String) {
         tracing::error!("{} keeps its last checkpoint and its log: {problem}", self.status.group);
+        self.agreement.rejection = Some(problem.clone());
         self.checkpoints.schedule.abandon();
         self.checkpoints
             .end(&AdminError::Refused { reason: problem }, &mut self.responders.completed);
@@ -280,7 +229,8 @@ impl<C: Responders> HostCore<C> {
         });
         if let Some(index) = disputed_since.and_then(|_| confirmation.outvoted_at(&self.status)) {
             let cause = format!(
-                "this node's history at index {index} differs from the majority's ({hashes}): {HISTORY_ADVICE}"
+                "this node's history at index {index} differs from the majority's \
+                 ({hashes}): {HISTORY_ADVICE}"
             );
             self.agreement.verdict = Some((index, self.with_consequences(cause)));
         } else if let Some((index, difference)) = comparison.outvoted.take() {
@@ -298,7 +248,8 @@ impl<C: Responders> HostCore<C> {
         let first = self.agreement.confirmation.confirmed().index.max(self.state.witnessed()) + 1;
         let (first, last) = (self.state.position_of(first, 0), self.state.applied());
         format!(
-            "{cause}. Its answers from {first} to the end of batch {last} may have been wrong; {REPAIR}"
+            "{cause}. Its answers from {first} to the end of batch {last} may have been \
+             wrong; {REPAIR}"
         )
     }
 

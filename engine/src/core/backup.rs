@@ -22,6 +22,11 @@ impl<C: Responders> HostCore<C> {
             let problem = format!("{group} is starting or installing a snapshot; try again");
             return Err(BackupSourceError::new(problem));
         }
+        // A restore would fail in the same way, and such backups would displace the good ones.
+        if let Some(cause) = &self.agreement.rejection {
+            let problem = format!("{group} has no backups until it stores a checkpoint: {cause}");
+            return Err(BackupSourceError::new(problem));
+        }
         // The log does not say that a step was skipped, so a restore would run it.
         if self.halts.skip_in_log(self.log.first()).is_some()
             || self.agreement.confirmation.is_in_dispute()

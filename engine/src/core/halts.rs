@@ -8,6 +8,7 @@ use super::HostCore;
 use crate::database::Stamp;
 use crate::effects::Effects;
 use crate::halt::{Halt, Next, REPEAT_INTERVAL};
+use crate::halts::Halts;
 use crate::job::{MachineJob, Work};
 use crate::note::{Note, Panic, Skip};
 use crate::notice::{Notice, Standing};
@@ -20,53 +21,6 @@ use crate::stopped::FaultKind;
 
 /// How many skipped steps a node remembers for members that were down at the time.
 const SKIPPED_KEPT: usize = 64;
-
-/// The note of a replica, and its halt.
-#[derive(Debug, Default)]
-pub(super) struct Halts {
-    /// Whether the shell stores notes. Otherwise a panic stops the group.
-    pub(super) are_enabled: bool,
-    note: Note,
-    is_note_changed: bool,
-    /// No earlier process can have completed a batch from this index on.
-    first_new: Index,
-    pub(super) current: Option<Box<Halt>>,
-    /// The step that this node's operator wants skipped.
-    approval: Option<Position>,
-    /// The step whose panic has stopped the group.
-    culprit: Option<Skip>,
-}
-
-impl Halts {
-    pub(super) fn new(first_new: Index) -> Self {
-        Self { first_new, ..Self::default() }
-    }
-
-    pub(super) const fn note(&self) -> &Note {
-        &self.note
-    }
-
-    pub(super) const fn change_note(&mut self) -> &mut Note {
-        self.is_note_changed = true;
-        &mut self.note
-    }
-
-    /// Returns the index of the last skipped step, if the log begins at `first` and still has it.
-    #[inline]
-    pub(super) fn skip_in_log(&self, first: Index) -> Option<Index> {
-        Some(self.note.skipped.last()?.position.index).filter(|index| *index >= first)
-    }
-
-    /// Describes the halt, for the operator.
-    pub(super) fn describe(&self) -> Option<String> {
-        self.current.as_ref()?;
-        let Panic { skip, description, obstacle, .. } = self.note.panic.as_ref()?;
-        Some(match obstacle {
-            Some(obstacle) => format!("{description}; it cannot be skipped now: {obstacle}"),
-            None => format!("{description}; `quorate skip {}` goes on without it", skip.position),
-        })
-    }
-}
 
 #[doc(hidden)]
 impl<C: Responders> HostCore<C> {
@@ -194,7 +148,8 @@ impl<C: Responders> HostCore<C> {
     fn halted_for_callers(&self) -> String {
         let group = self.status.group;
         format!(
-            "{group} has halted at a panic of the application; its status names the cause and the way out"
+            "{group} has halted at a panic of the application; its status names the cause \
+             and the way out"
         )
     }
 
@@ -259,8 +214,8 @@ impl<C: Responders> HostCore<C> {
         match next {
             Next::Stop(other) => {
                 let cause = format!(
-                    "{}; {other} has completed it, so start this node with the program of {other}, or \
-                     run `quorate repair` on this node",
+                    "{}; {other} has completed it, so start this node with the program of \
+                     {other}, or run `quorate repair` on this node",
                     panic.description
                 );
                 self.halts.change_note().differs = true;

@@ -2,6 +2,7 @@
 
 use quorate_driver_api::{Deliver, Now};
 use quorate_replicator::AdminError;
+use quorate_replicator::application::{Read, RunningRead};
 use quorate_replicator::own_disk::Export;
 use quorate_storage::Index;
 
@@ -24,8 +25,13 @@ impl<C: Responders> HostCore<C> {
         self.jobs.are_run = true;
         self.jobs.applies = self.state.may_block() || self.state.has_database();
         self.jobs.read_gate = self.state.application().and_then(|it| it.read_gate());
-        self.jobs.read_gate.iter().for_each(|gate| gate.allow_threads());
         self.checkpoints.exports = self.state.has_database().then(Box::default);
+    }
+
+    /// Lets `run` move the application's queries to other threads. Jobs must be enabled.
+    #[doc(hidden)]
+    pub fn run_reads_with(&self, run: fn(Read) -> RunningRead) {
+        self.jobs.read_gate.iter().for_each(|gate| gate.run_with(run));
     }
 
     /// Returns the job to run. Report its result with [`job_finished`](Self::job_finished).

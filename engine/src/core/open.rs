@@ -5,10 +5,9 @@ use quorate_driver_api::{BatchDecoder, Checkpointed, EngineDriver, Now, Opening,
 use quorate_replicator::OpenError;
 
 use super::HostCore;
-use super::agreement::Agreement;
-use super::halts::Halts;
 use crate::admin::Administration;
 use crate::admission::Admission;
+use crate::agreement::Agreement;
 use crate::batcher::Batcher;
 use crate::checkpoints::Checkpoints;
 use crate::compaction::{Compaction, Piece};
@@ -16,6 +15,7 @@ use crate::config::CoreConfig;
 use crate::engine_loop::EngineLoop;
 use crate::forwarding::Forwarder;
 use crate::group_clock::GroupClock;
+use crate::halts::Halts;
 use crate::job::Jobs;
 use crate::log_progress::LogProgress;
 use crate::meter::Meter;

@@ -119,6 +119,7 @@ impl<C: Responders> HostCore<C> {
             return;
         }
         self.engine.queue(self.checkpoints.finish(now, index));
+        self.agreement.rejection = None;
         if let Some(Ok(digests)) =
             self.agreement.review.take().and_then(|review| review.get().cloned())
             && self.state.protocol() >= ProtocolVersion::V5
@@ -159,7 +160,8 @@ impl<C: Responders> HostCore<C> {
         let mark = self.log.take_install(index);
         self.awaits_snapshot = false;
         self.agreement.confirmation.installed();
-        if self.halts.note().is_state_lost {
+        self.agreement.rejection = None;
+        if self.halts.note.is_state_lost {
             self.halts.change_note().is_state_lost = false;
         }
         self.observe_log_time(now, self.state.log_time(), true);

@@ -7,9 +7,6 @@ use super::{FIRST_EPOCH, GroupState};
 use crate::note::Skip;
 use crate::recovered_checkpoint::RecoveredCheckpoint;
 
-/// The reason for which a skipped command is rejected. It is hashed, and must not change.
-pub(super) const SKIPPED: &str = "an operator has skipped this command, because it panics";
-
 impl GroupState {
     pub(crate) fn application(&mut self) -> Option<&mut dyn Application> {
         self.machine.application()

@@ -146,12 +146,12 @@ fn new_data_directory_is_logged_once() {
 fn protocol_max_holds_the_version_back_but_never_lowers_it() {
     let place = TestDir::new();
     place.write("held.toml", "node.protocol_max = 1");
-    for (option, version) in [("--config held.toml ", 1), ("", 4), ("--config held.toml ", 4)] {
+    for (option, version) in [("--config held.toml ", 1), ("", 5), ("--config held.toml ", 5)] {
         run(&place, &format!("quorate {option}kv put o/n k v"), 0);
         assert_mentions(&run(&place, "quorate status", 0).out, &format!("protocol     {version}"));
     }
-    place.write("unknown.toml", "node.protocol_max = 5");
-    assert_mentions(&run(&place, "quorate --config unknown.toml status", 2).err, "from 1 to 4");
+    place.write("unknown.toml", "node.protocol_max = 6");
+    assert_mentions(&run(&place, "quorate --config unknown.toml status", 2).err, "from 1 to 5");
 }
 
 #[test]

@@ -12,7 +12,7 @@ fn help_version_and_advice_name_the_application() {
     let place = TestDir::of_example("counter");
     let version = place.ok("--version");
     let ours = env!("CARGO_PKG_VERSION");
-    assert_eq!(version, format!("counter 7.1 (quorate {ours}, protocol versions 1 to 4)\n"));
+    assert_eq!(version, format!("counter 7.1 (quorate {ours}, protocol versions 1 to 5)\n"));
     let help = place.ok("--help");
     assert!(help.starts_with("Counts frames\n") && help.contains("Commands:\n  next "), "{help}");
     assert!(place.ok("dev --help").contains("  counter dev --nodes 3"));
@@ -95,7 +95,7 @@ fn job_of_a_failed_worker_returns_at_its_deadline() {
 
 #[test]
 fn examples_keep_their_size() {
-    for (name, lines_max) in [("bank", 40), ("job_queue", 100)] {
+    for (name, lines_max) in [("bank", 45), ("job_queue", 100)] {
         let file = format!("{}/../examples/{name}.rs", env!("CARGO_MANIFEST_DIR"));
         let text = fs::read_to_string(file).unwrap();
         let is_head =

@@ -5,16 +5,26 @@
 //! wait. That thread waits here and not at the namespace, where it would block reads of keys.
 
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::pin::Pin;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Poll, Waker};
+
+use bytes::Bytes;
+
+use crate::ReadError;
+
+/// Computes an answer, and may take long.
+pub type Read = Box<dyn FnOnce() -> Result<Bytes, ReadError> + Send>;
+
+/// Waits for a [`Read`] on another thread.
+pub type RunningRead = Pin<Box<dyn Future<Output = Result<Bytes, ReadError>> + Send>>;
 
 /// A lock for many asynchronous readers and one host.
 #[derive(Debug, Default)]
 pub struct ReadGate {
     state: Mutex<State>,
     emptied: Condvar,
-    has_threads: AtomicBool,
+    run: OnceLock<fn(Read) -> RunningRead>,
 }
 
 #[derive(Debug, Default)]
@@ -26,15 +36,27 @@ struct State {
 }
 
 impl ReadGate {
-    /// Declares that the host has threads, so that reads may use one, too. A node in lockstep with
-    /// a test has none.
-    pub fn allow_threads(&self) {
-        self.has_threads.store(true, Ordering::Relaxed);
+    /// Sets the host's way to run a read on another thread. A node in lockstep with a test has
+    /// none.
+    pub fn run_with(&self, run: fn(Read) -> RunningRead) {
+        self.run.get_or_init(|| run);
     }
 
-    /// Returns whether reads may run on another thread.
-    pub fn has_threads(&self) -> bool {
-        self.has_threads.load(Ordering::Relaxed)
+    /// Runs a read within the gate, on another thread if the host has one.
+    ///
+    /// # Errors
+    ///
+    /// The read fails, or the runtime is shutting down.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe, but a read that has begun runs to its end.
+    pub async fn run(self: Arc<Self>, read: Read) -> Result<Bytes, ReadError> {
+        let (run, reading) = (self.run.get().copied(), self.read().await);
+        match run {
+            Some(run) => run(Box::new(move || (read(), reading).0)).await,
+            None => read(),
+        }
     }
 
     /// Waits until a read may begin.

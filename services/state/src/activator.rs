@@ -71,7 +71,7 @@ async fn run(types: Types, report: impl Fn(Option<String>)) {
                     Ok(Progress::Done) => continue,
                     Ok(Progress::Announced) => backoff = BACKOFF,
                     Ok(Progress::HeldBack) => drop(held_back.insert(shard.clone())),
-                    progress => problem = problem.or(progress.err()),
+                    progress => problem = problem.or_else(|| progress.err()),
                 }
                 pending.push(shard);
             }

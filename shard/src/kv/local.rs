@@ -1,5 +1,7 @@
 //! Reads of this node's applied state.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use quorate_replicator::{ReadError, ShardKey};
 
@@ -31,6 +33,17 @@ impl Shards {
 }
 
 impl Local {
+    /// Like [`query`](Self::query), but delays neither the runtime nor consensus.
+    pub(super) async fn slow_query(
+        &self,
+        shard: &ShardKey,
+        query: Bytes,
+    ) -> Result<Bytes, ReadError> {
+        let gate = Arc::clone(&self.shards.world_of(shard)?.read_gate);
+        let (this, shard) = (self.clone(), shard.clone());
+        gate.run(Box::new(move || this.query(&shard, &query))).await
+    }
+
     /// Returns the namespace's revision, or 0 if it was never changed.
     ///
     /// # Errors

@@ -38,7 +38,6 @@ mod reads;
 mod reply;
 mod results;
 mod row;
-mod slow_query;
 mod write_options;
 
 pub use apply::KvExtension;

@@ -42,7 +42,10 @@ pub(crate) fn check(
             }
             check_received(own.codecs.command, command, protocol)?;
             check_others(own, types, command).map_err(|what| {
-                format!("{NOT_ACTIVE}not all members have announced {what} in the commands of type `{name}`")
+                format!(
+                    "{NOT_ACTIVE}not all members have announced {what} in the commands \
+                 of type `{name}`"
+                )
             })
         }
         _ => Ok(()),

@@ -5,7 +5,8 @@
 //! number u32 BE | key        an entry of the map with that number, from 1: (key, value)
 //! ```
 //!
-//! Among the fields, a map is its number in the plain encoding, and a placeholder in the marked one.
+//! Among the fields, a map is its number in the plain encoding, and a placeholder in the marked
+//! one.
 
 use std::fmt;
 use std::sync::Arc;
@@ -81,7 +82,11 @@ impl Image {
         if old.zip(new).is_some_and(|(old, new)| old.encoding() != new.encoding()) {
             return Self::compare(old, None, visit).and_then(|()| Self::compare(None, new, visit));
         }
-        let mut visit = |old, new| (old != new).then(|| visit(old, new)).unwrap_or_default();
+        let mut visit = |old, new| {
+            if old != new {
+                visit(old, new);
+            }
+        };
         for number in 0.. {
             let [old, new] = [old, new].map(|image| image?.chunk(number));
             if old.is_none() && new.is_none() {

@@ -12,6 +12,8 @@ use crate::envelope::{self, decode_body, write_body};
 use crate::refusal::Refusal;
 use crate::shard::ShardView;
 
+type Read<'a> = &'a dyn Fn(&dyn Value) -> Result<Vec<u8>, String>;
+
 /// Returns whether a query is one of these, which may take any time.
 pub(crate) fn reads_value(query: &[u8]) -> bool {
     matches!(envelope::open_op(query), Ok((QUERY | VALUE | MARKED_VALUE, _)))
@@ -24,7 +26,7 @@ pub(crate) fn answer(
     view: ShardView<'_>,
     answer: &mut Vec<u8>,
 ) -> Result<(), Refusal> {
-    let read = |name, read: &dyn Fn(&dyn Value) -> Result<Vec<u8>, String>| {
+    let read = |name, read: Read<'_>| {
         let read = registry.get(name).and_then(|own| match view.state.values.get(name) {
             Some(value) => read(value),
             None => read(&*own.create(types)),

@@ -175,7 +175,10 @@ impl Registry {
             (None, None) => {
                 let default = (own.create)(shape.and_then(|shape| shape.default.as_deref()));
                 return default.map(|_| own).map_err(|problem| {
-                    format!("this program cannot decode the first value of `{name}`: {problem:.200}; {ADD_DEFAULTS}")
+                    format!(
+                        "this program cannot decode the first value of `{name}`: \
+                     {problem:.200}; {ADD_DEFAULTS}"
+                    )
                 });
             }
         };

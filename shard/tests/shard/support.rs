@@ -70,7 +70,7 @@ pub(crate) struct Harness {
     pub(crate) log_time: LogTime,
     /// The size of all payloads so far.
     pub(crate) payload_bytes: usize,
-    outcomes: Outcomes,
+    pub(crate) outcomes: Outcomes,
 }
 
 impl Harness {

@@ -247,6 +247,16 @@ fn checkpoint_stores_only_the_changed_entries_as_they_were_when_it_began() {
     assert_eq!(frozen.stock.get("7"), Some(&2));
 }
 
+type Stored<'a> = [(&'a [u8], &'a [u8]); 2];
+
+#[track_caller]
+fn assert_stores(harness: &mut Harness, expected: Stored<'_>) {
+    harness.checkpoint();
+    let (pairs, prefix) = (harness.store.0.iter(), b"\x05acme\0shop\0shop\0");
+    let pairs = pairs.filter_map(|(key, value)| Some((key.strip_prefix(prefix)?, &value[..])));
+    assert_eq!(pairs.collect::<Vec<_>>(), expected);
+}
+
 /// Logs and checkpoints hold these bytes, and replies are hashed.
 #[test]
 fn formats_are_fixed() {
@@ -256,18 +266,26 @@ fn formats_are_fixed() {
         Bytes::from_static(b"\x01\x8c\0\x92\xa4shop\xc4\x0c\xc1\x81\xa5Stock\x92\xa1a\x01");
     assert_eq!(operation(&stock("a")), marked);
     assert_eq!(shop().op(&here(), marked), b"\x01\0\xc4\x02\xc1\xa0"[..]);
-    assert_eq!(harness.op(&here(), plain), b"\x01\0\xc4\x01\xa0"[..]);
+    assert_eq!(harness.op(&here(), plain.clone()), b"\x01\0\xc4\x01\xa0"[..]);
     assert_eq!(
         run(&mut harness, &Command::Draw).unwrap(),
         "12216180688633177473 4358184037153382100"
     );
-    harness.checkpoint();
-    let prefix = b"\x05acme\0shop\0shop\0";
-    let pairs = harness.store.0.iter();
-    let pairs = pairs.filter_map(|(key, value)| Some((key.strip_prefix(prefix)?, &value[..])));
+    let fields = b"\xc1\x85\xa5stock\xd4\0\0\xa7shelves\x80\xa4seen\x90\xa5alarm\xc0\xa4rung\x90";
+    let marked: Stored<'_> = [(&[0; 8], fields), (b"\0\0\0\x01\xc1\xa1a", b"\xc1\x92\xa1a\x01")];
+    assert_stores(&mut harness, marked);
+
+    // A value of protocol version 4 stays as it is until it changes.
+    let mut old = shop();
+    old.outcomes.set_protocol(4);
+    old.op(&here(), plain);
     let fields = b"\x85\xa5stock\x01\xa7shelves\x80\xa4seen\x90\xa5alarm\xc0\xa4rung\x90";
-    let expected: [(&[u8], &[u8]); 2] = [(&[0; 8], fields), (b"\0\0\0\x01\xa1a", b"\x92\xa1a\x01")];
-    assert_eq!(pairs.collect::<Vec<_>>(), expected);
+    for _ in 0..2 {
+        assert_stores(&mut old, [(&[0; 8], fields), (b"\0\0\0\x01\xa1a", b"\x92\xa1a\x01")]);
+        old = old.restored(builder::<Shop>());
+    }
+    run(&mut old, &Command::Draw).unwrap();
+    assert_stores(&mut old, marked);
 }
 
 #[test]

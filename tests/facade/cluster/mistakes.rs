@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use quorate::state::{Context, IdempotencyKey, Map, Queries, Query, Replicated, State};
 use quorate::testing::{Cluster, MemoryHub};
-use quorate::{Config, ErrorKind, Health, Node, NodeBuilder, NodeId, ShardKey};
+use quorate::{
+    BackupRequest, Config, Consistency, ErrorKind, Health, Node, NodeBuilder, NodeId, ShardKey,
+};
 use quorate_conformance::until;
 use serde::{Deserialize, Serialize};
 
@@ -140,6 +142,8 @@ async fn value_that_is_not_read_back_replaces_no_checkpoint_and_can_be_removed()
             let node = cluster.node(two);
             assert_eq!(other(node).propose(Command::Add(1)).await.unwrap(), count);
             node.checkpoint(MINUTE).await.unwrap_err();
+            let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
+            assert_says(node.replicator().backup(request, MINUTE).await.err().unwrap(), &[cause]);
             assert_says(problem(node, "value_not_storable").await, &["tally", "acme/jobs", cause]);
             assert_says(tally(node).propose(Command::Add(1)).await.unwrap_err(), &["remove"]);
         }

@@ -38,7 +38,7 @@ fn pay_ann(cluster: &Cluster) -> String {
 /// Waits until all nodes have halted, and returns the position.
 fn halted_at(nodes: &mut [Process]) -> String {
     let position = |line: &String| {
-        let (_, cause) = line.split_once("has halted on")?;
+        let (_, cause) = line.split_once("has the problem group_halted")?;
         Some(cause.split_once("panics at ")?.1.split_once(':')?.0.to_owned())
     };
     let mut positions: Vec<_> = nodes.iter_mut().map(|it| it.first("a halt", position)).collect();
@@ -87,6 +87,16 @@ fn skip_a_command(driver: &str, size: u64, approvals: u64) {
 #[test]
 fn single_node_skips_a_command_that_panics() {
     skip_a_command("local", 1, 1);
+}
+
+#[test]
+fn embedded_node_names_its_panic_and_skips_it_at_its_next_start() {
+    let cluster = cluster(1, "local");
+    at(&cluster, 1, &TRAP.join(" "));
+    let status = at(&cluster, 1, "status").err;
+    let advice = status.split('`').find_map(|it| it.strip_prefix("bank skip ")).expect(&status);
+    skip(&cluster, 1, advice);
+    assert_eq!(at(&cluster, 1, "transfer mint ann 1").out, ann_has(1));
 }
 
 #[test]

@@ -65,7 +65,7 @@ impl de::Error for End {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Probe<'a> {
     /// Enters the parts with these numbers, and then ends or becomes another probe.
-    Path(&'a [usize], Option<&'a Probe<'a>>),
+    Path(&'a [usize], Option<&'a Self>),
     /// Makes up a value, for a part that precedes the wanted one.
     Sample(u8),
     Nil,
@@ -74,7 +74,7 @@ pub(super) enum Probe<'a> {
     Text(Name),
     EmptyList,
     /// Keys and values by turns.
-    Entries(&'a [Probe<'a>]),
+    Entries(&'a [Self]),
 }
 
 type Visited<'de, V> = Result<<V as Visitor<'de>>::Value, End>;

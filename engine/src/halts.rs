@@ -1,0 +1,50 @@
+//! What a node knows about the panics of its group, past and present.
+
+use quorate_replicator::Position;
+use quorate_storage::Index;
+
+use crate::halt::Halt;
+use crate::note::{Note, Panic, Skip};
+
+/// The note of a replica, and its halt.
+#[derive(Debug, Default)]
+pub(crate) struct Halts {
+    /// Whether the shell stores notes. Otherwise a panic stops the group.
+    pub(crate) are_enabled: bool,
+    pub(crate) note: Note,
+    pub(crate) is_note_changed: bool,
+    /// No earlier process can have completed a batch from this index on.
+    pub(crate) first_new: Index,
+    pub(crate) current: Option<Box<Halt>>,
+    /// The step that this node's operator wants skipped.
+    pub(crate) approval: Option<Position>,
+    /// The step whose panic has stopped the group.
+    pub(crate) culprit: Option<Skip>,
+}
+
+impl Halts {
+    pub(crate) fn new(first_new: Index) -> Self {
+        Self { first_new, ..Self::default() }
+    }
+
+    pub(crate) const fn change_note(&mut self) -> &mut Note {
+        self.is_note_changed = true;
+        &mut self.note
+    }
+
+    /// Returns the index of the last skipped step, if the log begins at `first` and still has it.
+    #[inline]
+    pub(crate) fn skip_in_log(&self, first: Index) -> Option<Index> {
+        Some(self.note.skipped.last()?.position.index).filter(|index| *index >= first)
+    }
+
+    /// Describes the halt, for the operator.
+    pub(crate) fn describe(&self) -> Option<String> {
+        self.current.as_ref()?;
+        let Panic { skip, description, obstacle, .. } = self.note.panic.as_ref()?;
+        Some(match obstacle {
+            Some(obstacle) => format!("{description}; it cannot be skipped now: {obstacle}"),
+            None => format!("{description}; `quorate skip {}` goes on without it", skip.position),
+        })
+    }
+}
