@@ -18,7 +18,7 @@ pub use quorate_host::{
 pub use quorate_host::{Held, held};
 #[cfg(feature = "hosted")]
 #[doc(hidden)]
-pub use quorate_host::{Notes, repair, shell_word};
+pub use quorate_host::{Notes, repair, shell_word, undo_repair};
 use quorate_replicator::{NodeId, Registry};
 
 #[cfg(feature = "hosted")]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use quorate_driver_api::Now;
 use quorate_replicator::application::{Digests, Review};
 use quorate_replicator::own_disk::Export;
-use quorate_replicator::{AdminError, NodeId};
+use quorate_replicator::{AdminError, NodeId, planted};
 use quorate_storage::Index;
 
 use crate::completion::{Completion, ResponderId};
@@ -34,6 +34,10 @@ pub(crate) struct Comparison {
     peers: BTreeMap<NodeId, VecDeque<Digest>>,
     /// The peers that differed at their last comparison: its index, and a value that differs.
     differing: BTreeMap<NodeId, (Index, Option<String>)>,
+    /// The last index at which a majority had the values of this node.
+    confirmed: Index,
+    /// See [`Note::is_copy`](crate::note::Note::is_copy).
+    pub(crate) is_copy: bool,
     /// The index of the comparison on demand, until this node has reached it.
     pub(crate) target: Option<Index>,
     /// The last such index that it has reached.
@@ -55,7 +59,8 @@ impl Comparison {
     ) {
         let Digests { program, total, .. } = digests;
         sends.extend(
-            Notice::Digest(Digest { index, program, total, parts: None }).to(status.others()),
+            Notice::Digest(Digest { index, program, total, is_copy: self.is_copy, parts: None })
+                .to(status.others()),
         );
         self.own.truncate(KEPT - 1);
         self.own.push_front((index, digests, BTreeSet::new()));
@@ -89,6 +94,28 @@ impl Comparison {
         self.peers.get(&node)?.iter().find(|digest| digest.index == index)
     }
 
+    /// Returns the digests of the other voters that equal `digest`.
+    fn sharing(&self, digest: &Digest, status: &Status) -> impl Iterator<Item = &Digest> {
+        let of_voters = status.voters().iter().filter_map(|it| self.of_peer(*it, digest.index));
+        of_voters.filter(|it| (it.program, it.total) == (digest.program, digest.total))
+    }
+
+    fn votes_for(&self, digest: &Digest, status: &Status) -> usize {
+        planted!(CopyOutvotes, return self.sharing(digest, status).count());
+        self.sharing(digest, status).filter(|it| !it.is_copy).count()
+    }
+
+    /// Returns whether a voter has other values, and no majority has those of this node.
+    pub(crate) fn is_tied(&self, status: &Status) -> bool {
+        let mut differing = status.voters().iter().filter_map(|it| self.differing.get(it));
+        differing.any(|(index, _)| *index > self.confirmed)
+    }
+
+    /// Forgets the comparisons of the state that a snapshot replaces.
+    pub(crate) fn become_copy(&mut self) {
+        (self.own, self.differing, self.is_copy) = (VecDeque::new(), BTreeMap::new(), true);
+    }
+
     fn compare(&mut self, node: NodeId, index: Index, status: &Status, sends: &mut Vec<Sent>) {
         let Some(theirs) = self.of_peer(node, index).cloned() else { return };
         let is_comparable =
@@ -96,12 +123,23 @@ impl Comparison {
         let Some((_, own, informed)) = self.own.iter_mut().find(is_comparable) else { return };
         if own.total == theirs.total {
             self.differing.remove(&node);
+            let is_voter = status.voters().contains(&status.node);
+            self.is_copy &= self.sharing(&theirs, status).count() + usize::from(is_voter)
+                < status.voters().len();
+            if status.is_majority(
+                self.votes_for(&theirs, status) + usize::from(is_voter && !self.is_copy),
+            ) {
+                self.confirmed = self.confirmed.max(index);
+            }
             return;
         }
         let parts = (own.parts)(PARTS_MAX);
         if informed.insert(node) {
             let parts = Some(parts.iter().flat_map(|(_, digest)| digest.to_le_bytes()).collect());
-            sends.extend(Notice::Digest(Digest { total: own.total, parts, ..theirs }).to([node]));
+            sends.extend(
+                Notice::Digest(Digest { total: own.total, is_copy: self.is_copy, parts, ..theirs })
+                    .to([node]),
+            );
         }
         let name = theirs.parts.as_ref().map(|theirs| {
             let theirs: BTreeSet<_> =
@@ -109,12 +147,8 @@ impl Comparison {
             let lacking = parts.into_iter().find(|(_, digest)| !theirs.contains(digest));
             lacking.map_or_else(|| "a value".into(), |(name, _)| name)
         });
-        let shares = |voter: &&NodeId| {
-            self.of_peer(**voter, index)
-                .is_some_and(|it| (it.program, it.total) == (theirs.program, theirs.total))
-        };
         if let Some(name) = &name
-            && status.is_majority(status.voters().iter().filter(shares).count())
+            && status.is_majority(self.votes_for(&theirs, status))
         {
             self.outvoted =
                 Some((index, format!("at index {index}, {name} differs from the majority's")));
@@ -130,7 +164,14 @@ impl Comparison {
             let name = name.as_deref().unwrap_or("the state");
             Some(format!("at index {index}, {name} differs between {} and {node}", status.node))
         });
-        differing.reduce(|all, next| format!("{all}; {next}"))
+        let is_copy = |node: &&NodeId| match self.peers.get(node).and_then(VecDeque::front) {
+            Some(digest) => digest.is_copy,
+            None => **node == status.node && self.is_copy,
+        };
+        let all = differing.reduce(|all, next| format!("{all}; {next}"))?;
+        Some(status.voters().iter().filter(is_copy).fold(all, |all, node| {
+            format!("{all}; {node} has only copied its state, and counts for no majority")
+        }))
     }
 
     /// Answers the callers whose comparison is complete, or whose time is up.

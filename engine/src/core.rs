@@ -274,6 +274,7 @@ impl<C: Responders> HostCore<C> {
     /// Hands out the kinds of output that plain writes and reads do not cause.
     #[cold]
     fn collect_rare_output(&mut self, now: Now, effects: &mut Effects<C>) {
+        self.withhold_tied_snapshots();
         let out = self.engine.output();
         if let Some(log_time) = out.clock.take() {
             self.clock.correct(log_time, now);
@@ -388,6 +389,9 @@ impl<C: Responders> HostCore<C> {
                 }
                 Deliver::Install { index, mark } => {
                     self.drop_held_checkpoint();
+                    if self.agreement.trusts_peers && self.agreement.not_comparable.is_none() {
+                        self.agreement.comparison.become_copy();
+                    }
                     self.log.begin_install(index, mark);
                     effects.install = Some(index);
                 }

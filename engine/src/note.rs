@@ -28,6 +28,9 @@ pub struct Note {
     pub(crate) outvoted: Option<(Index, String)>,
     /// Whether the operator has set the state aside, so that the node waits for a snapshot.
     pub is_state_lost: bool,
+    /// Whether the values have come in a snapshot, and have not equalled those of all voters since.
+    /// Such a copy shares the mistakes of its sender, so it counts for no majority.
+    pub is_copy: bool,
 }
 
 /// A step of a batch.

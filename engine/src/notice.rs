@@ -43,6 +43,8 @@ pub(crate) struct Digest {
     pub(crate) index: Index,
     pub(crate) program: u64,
     pub(crate) total: u64,
+    /// See [`Note::is_copy`](crate::note::Note::is_copy).
+    pub(crate) is_copy: bool,
     /// The digests of its first values, eight bytes each, once it knows that the receiver differs.
     pub(crate) parts: Option<Bytes>,
 }

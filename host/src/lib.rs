@@ -76,7 +76,7 @@ pub use quorate_storage::shell_word;
 pub use quorate_storage::{Disk, LogConfig};
 pub use rehearse::{Rehearsal, RehearsalReport};
 #[doc(hidden)]
-pub use repair::repair;
+pub use repair::{repair, undo_repair};
 pub use restore::{GroupRestored, RestoreInput, RestoreReport};
 pub use snapshots::{
     OnSnapshot, SnapshotDirection, SnapshotProgress, SnapshotReport, Snapshots, SnapshotsConfig,

@@ -53,6 +53,11 @@ impl Notes {
         Ok(Self { path: Some(path.into()), ..Self::open(Arc::new(RealDisk::new(path)))? })
     }
 
+    /// Returns the notes of the same data in another directory.
+    pub(crate) fn copy_in(&self, path: &Path) -> Self {
+        Self { root: Arc::new(RealDisk::new(path)), store: self.store, path: None }
+    }
+
     /// Returns whether a process has the directory open.
     pub fn is_node_running(&self) -> bool {
         DataDir::is_in_use(&*self.root)

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
+use quorate_engine::Note;
 use quorate_replicator::{GroupId, OpenError};
 use quorate_storage::{DataDir, DataDirError, DataMode, Disk as _, Group, RealDisk};
 
@@ -19,52 +20,135 @@ pub fn repair(
     data_dir: &Path,
     group: Option<GroupId>,
 ) -> Result<(Vec<GroupId>, PathBuf), OpenError> {
-    let refused = |problem: &dyn std::fmt::Display| OpenError::Directory {
-        directory: data_dir.display().to_string(),
-        problem: problem.to_string(),
-    };
-    let disk = Arc::new(RealDisk::new(data_dir));
-    let opened = DataDir::peek(&*disk).and_then(|identity| {
-        DataDir::open(disk, &identity.ok_or(DataDirError::NotSetUp)?, DataMode::Existing, [0; 16])
-    });
-    let directory = opened.map_err(|error| refused(&error))?;
-    let (notes, identity) =
-        (Notes::at(data_dir).map_err(|error| refused(&error))?, directory.identity());
-    let groups: Vec<_> = match group {
-        _ if identity.driver == "local" => {
-            return Err(refused(&"driver local has no peers; restore a backup"));
-        }
-        Some(group) if group.number() >= identity.groups => {
-            return Err(refused(&format!("it has no {group}")));
-        }
-        Some(group) => vec![group],
-        None => notes
-            .all(identity.groups)?
-            .into_iter()
-            .filter(|it| it.1.differs)
-            .map(|it| it.0)
-            .collect(),
-    };
+    let node = StoppedNode::open(data_dir)?;
+    let groups =
+        node.groups(group, |note| !note.is_state_lost && (note.differs || group.is_some()))?;
     if groups.is_empty() {
         return Err(refused(
-            &"the node has not found its state to be wrong; to replace it anyway, name its \
-             group with --group",
+            data_dir,
+            match group {
+                Some(_) => "that state is already set aside; start the node",
+                None => {
+                    "the node has not found its state to be wrong; to replace it anyway, name its \
+                 group with --group"
+                }
+            },
         ));
     }
-    let mut paths = (1_u64..).map(|number| data_dir.join(format!("set-aside-{number}")));
-    let aside = paths.find(|path| !path.exists()).expect("some number is unused");
-    let set_aside = |group: &GroupId| {
-        let (number, target) = (Group::new(group.number()), RealDisk::new(&aside));
-        target.create_dir_all("")?;
-        directory.copy_checkpoint(number, &target)?;
-        let database = data_dir.join("database").join(group.to_string());
-        if database.exists() {
-            fs::rename(database, aside.join(group.to_string()))?;
-            directory.root().sync_dir("database")?;
-        }
-        target.sync_dir("")?;
-        notes.give_up_state(*group)
-    };
-    groups.iter().try_for_each(set_aside).map_err(|error: io::Error| refused(&error))?;
+    let aside = node.set_aside(&groups).map_err(|error| refused(data_dir, error))?;
     Ok((groups, aside))
+}
+
+/// Brings back the states that [`repair`] has set aside, and that no snapshot has replaced yet.
+///
+/// # Errors
+///
+/// The node is running, no group waits for a snapshot, its old state is gone, or the disk fails.
+pub fn undo_repair(data_dir: &Path, group: Option<GroupId>) -> Result<Vec<GroupId>, OpenError> {
+    let node = StoppedNode::open(data_dir)?;
+    let groups = node.groups(group, |note| note.is_state_lost)?;
+    if groups.is_empty() {
+        return Err(refused(data_dir, "no repair waits for its snapshot"));
+    }
+    groups
+        .iter()
+        .try_for_each(|it| node.bring_back(*it))
+        .map_err(|error| refused(data_dir, error))?;
+    Ok(groups)
+}
+
+fn refused(path: &Path, problem: impl std::fmt::Display) -> OpenError {
+    OpenError::Directory { directory: path.display().to_string(), problem: problem.to_string() }
+}
+
+/// Begins the name of each directory with old states. A rising number follows.
+const ASIDE: &str = "set-aside-";
+
+struct StoppedNode<'a> {
+    path: &'a Path,
+    directory: DataDir,
+    notes: Notes,
+}
+
+impl<'a> StoppedNode<'a> {
+    fn open(path: &'a Path) -> Result<Self, OpenError> {
+        let disk = Arc::new(RealDisk::new(path));
+        let opened = DataDir::peek(&*disk).and_then(|identity| {
+            DataDir::open(
+                disk,
+                &identity.ok_or(DataDirError::NotSetUp)?,
+                DataMode::Existing,
+                [0; 16],
+            )
+        });
+        let directory = opened.map_err(|error| refused(path, error))?;
+        if directory.identity().driver == "local" {
+            return Err(refused(path, "driver local has no peers; restore a backup"));
+        }
+        Ok(Self { path, directory, notes: Notes::at(path).map_err(|error| refused(path, error))? })
+    }
+
+    /// Returns the groups whose notes fit, among all or `only` one.
+    fn groups(
+        &self,
+        only: Option<GroupId>,
+        fits: impl Fn(&Note) -> bool,
+    ) -> Result<Vec<GroupId>, OpenError> {
+        let count = self.directory.identity().groups;
+        let mut notes = self.notes.all(count)?;
+        match only {
+            Some(group) if group.number() >= count => {
+                Err(refused(self.path, format!("it has no {group}")))
+            }
+            Some(group) => {
+                Ok(Vec::from_iter(fits(notes.entry(group).or_default()).then_some(group)))
+            }
+            None => Ok(notes.into_iter().filter(|it| fits(&it.1)).map(|it| it.0).collect()),
+        }
+    }
+
+    /// Returns the numbers of the earlier repairs.
+    fn repairs(&self) -> io::Result<impl Iterator<Item = u32>> {
+        let names = fs::read_dir(self.path)?.flatten().map(|entry| entry.file_name());
+        Ok(names.filter_map(|name| name.to_str()?.strip_prefix(ASIDE)?.parse().ok()))
+    }
+
+    fn set_aside(&self, groups: &[GroupId]) -> io::Result<PathBuf> {
+        let number = u64::from(self.repairs()?.max().unwrap_or(0)) + 1;
+        let aside = self.path.join(format!("{ASIDE}{number}"));
+        let target = RealDisk::new(&aside);
+        target.create_dir_all("")?;
+        for group in groups {
+            self.directory.copy_checkpoint(Group::new(group.number()), &target)?;
+            self.notes.copy_in(&aside).write(*group, &self.notes.read(*group)?)?;
+            move_database(*group, &self.path.join("database"), &aside)?;
+            self.notes.give_up_state(*group)?;
+        }
+        Ok(aside)
+    }
+
+    /// The checkpoint is still in its place.
+    fn bring_back(&self, group: GroupId) -> io::Result<()> {
+        let aside = |number: u32| self.path.join(format!("{ASIDE}{number}"));
+        let last =
+            self.repairs()?.filter(|it| aside(*it).join(format!("{group}.note")).exists()).max();
+        let aside =
+            aside(last.ok_or_else(|| io::Error::other(format!("no {ASIDE}N has {group}")))?);
+        let note = self.notes.copy_in(&aside).read(group)?;
+        move_database(group, &aside, &self.path.join("database"))?;
+        self.notes.write(group, &note)
+    }
+}
+
+/// Moves the database of a group, if it has one. It replaces the empty one that a start has made.
+fn move_database(group: GroupId, from: &Path, to: &Path) -> io::Result<()> {
+    let [source, target] = [from, to].map(|parent| parent.join(group.to_string()));
+    if !source.exists() {
+        return Ok(());
+    }
+    if target.exists() {
+        fs::remove_dir_all(&target)?;
+    }
+    fs::rename(source, target)?;
+    [to, from].into_iter().try_for_each(|parent| RealDisk::new(parent).sync_dir(""))
 }

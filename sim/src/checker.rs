@@ -204,6 +204,16 @@ impl StateMachine for CheckedMachine {
         self.machine.validate(frame)
     }
 
+    /// The simulated clients cannot encode a refused command again.
+    fn admits(&self, _: &Frame, _: u8) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// The simulated shell stores no notes; `crate::mistakes` runs the real one.
+    fn application(&mut self) -> Option<&mut dyn quorate_replicator::application::Application> {
+        None
+    }
+
     fn checkpoint_bytes(&self) -> u64 {
         // The simulated steps are so small that nearly every state would raise them to the limit.
         self.machine.checkpoint_bytes() / 32

@@ -46,11 +46,12 @@ async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
         let ms = cluster.rng.u64(..1500);
         cluster.run_for(ms).await?;
         cluster.check_ledgers().await?;
-        match cluster.rng.u8(..if cluster.driver == Driver::Local { 3 } else { 6 }) {
+        match cluster.rng.u8(..if cluster.driver == Driver::Local { 3 } else { 7 }) {
             0 => panic(cluster, Command::Panic).await,
             1 => panic(cluster, Command::LightFuse).await,
             2 => panic_in_replay(cluster).await,
             3 => odd_value(cluster).await,
+            4 if cluster.ids.len() == 3 => copied_odd_value(cluster).await,
             _ => odd_reply(cluster).await,
         }?;
         cluster.may_stop.clear();
@@ -219,13 +220,44 @@ async fn tie(cluster: &mut Cluster<'_>, odd: NodeId) -> Checked {
     repair(cluster, odd).await
 }
 
+/// Starts a node that will compute another value, once each node has values of its own.
+async fn start_odd_value(cluster: &mut Cluster<'_>) -> Checked<NodeId> {
+    let odd = start_odd(cluster, Program::OddValue).await?;
+    let applied = cluster.ids.iter().map(|id| cluster.status(*id).applied).max();
+    let is_own =
+        |it: &Cluster<'_>, id| Some(it.status(id).applied) >= applied && !it.note(id).is_copy;
+    cluster.until("a node never catches up", |it| it.ids.iter().all(|id| is_own(it, *id))).await?;
+    Ok(odd)
+}
+
+/// Two nodes have different values, and the third needs a snapshot.
+async fn copied_odd_value(cluster: &mut Cluster<'_>) -> Checked {
+    cluster.record("odd values beside a snapshot");
+    let odd = start_odd_value(cluster).await?;
+    let receiver = cluster.ids[usize::from(cluster.ids[0] == odd)];
+    cluster.crash(receiver).await;
+    let entry = trigger(cluster);
+    cluster.until("a write is never acknowledged", |it| it.acknowledged.contains(&entry)).await?;
+    let both_know = |it: &Cluster<'_>| {
+        it.ids.iter().all(|id| *id == receiver || it.status(*id).difference.is_some())
+    };
+    let is_known_before = cluster.rng.bool();
+    cluster.until("the values are never compared", |it| !is_known_before || both_know(it)).await?;
+    repair(cluster, receiver).await?;
+    cluster.until("a snapshot hides the difference", both_know).await?;
+    cluster.run_for(3000).await?;
+    if is_known_before && !cluster.note(receiver).is_state_lost {
+        return violation("values without a majority became a snapshot");
+    }
+    cluster.crash(odd).await;
+    repair(cluster, receiver).await?;
+    repair(cluster, odd).await
+}
+
 /// One node has another value, which no reply shows.
 async fn odd_value(cluster: &mut Cluster<'_>) -> Checked {
     cluster.record("odd values");
-    let odd = start_odd(cluster, Program::OddValue).await?;
-    // A snapshot would bring the right value.
-    let applied = cluster.ids.iter().map(|id| cluster.status(*id).applied).max();
-    cluster.until("a node never catches up", |it| Some(it.status(odd).applied) >= applied).await?;
+    let odd = start_odd_value(cluster).await?;
     trigger(cluster);
     let is_named =
         |it: &Cluster<'_>| it.status(odd).difference.is_some_and(|it| it.contains("acme/books"));

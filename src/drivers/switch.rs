@@ -1,10 +1,11 @@
 //! Converts a data directory from one driver to another.
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use quorate_host::{GroupSwitched, MakeMachine, SwitchError, SwitchOptions, data_dir_info};
-use quorate_replicator::{NodeId, OpenError, ReadError, StateMachine};
+use quorate_replicator::{GroupId, NodeId, OpenError, ReadError, StateMachine};
 use quorate_shard::kv::Namespace;
 use quorate_shard::{Shards, ShardsBuilder};
 
@@ -57,7 +58,7 @@ impl Drivers {
         extend: &dyn Fn(ShardsBuilder) -> ShardsBuilder,
     ) -> Result<SwitchReport, NodeError> {
         let tracked = TrackedMachines::default();
-        let machine = |_| tracked.create(extend(services::offline_shards(config)));
+        let machine = |group| tracked.create(group, extend(services::offline_shards(config)));
         self.run(config, to, options, &machine, &tracked)
     }
 
@@ -147,20 +148,20 @@ fn compare(left: &[Namespace], found: &[Namespace]) -> Result<(), SwitchError> {
     Err(SwitchError::Differs { found, left })
 }
 
-/// Creates standard state machines, and keeps a handle to each for inspection.
+/// Creates standard state machines, and keeps a handle to the last one of each group.
 #[derive(Default)]
-struct TrackedMachines(RefCell<Vec<Shards>>);
+struct TrackedMachines(RefCell<BTreeMap<GroupId, Shards>>);
 
 impl TrackedMachines {
-    fn create(&self, builder: ShardsBuilder) -> Box<dyn StateMachine> {
+    fn create(&self, group: GroupId, builder: ShardsBuilder) -> Box<dyn StateMachine> {
         let (machine, shards) = builder.build();
-        self.0.borrow_mut().push(shards);
+        self.0.borrow_mut().insert(group, shards);
         Box::new(machine)
     }
 
     fn has_rules_without_keys(&self) -> bool {
         let machines = self.0.borrow();
-        let mut policies = machines.iter().flat_map(Shards::policies);
+        let mut policies = machines.values().flat_map(Shards::policies);
         policies.any(|policy| policy.is_enforced() && !policy.has_keys())
     }
 
@@ -168,7 +169,7 @@ impl TrackedMachines {
     /// handles.
     fn take_namespaces(&self) -> Result<Vec<Namespace>, OpenError> {
         let mut all = Vec::new();
-        for shards in self.0.take() {
+        for shards in self.0.take().into_values() {
             all.extend(
                 namespaces(&shards)
                     .map_err(|error| OpenError::Corrupt { problem: error.to_string() })?,

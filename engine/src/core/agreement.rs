@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_driver_api::{HISTORY_ADVICE, HistoryHash, Message, Now, ProtocolVersion};
+use quorate_driver_api::{HISTORY_ADVICE, HistoryHash, Input, Message, Now, ProtocolVersion};
 use quorate_replicator::application::Review;
 use quorate_replicator::{AdminError, NodeId, planted};
 use quorate_storage::Index;
@@ -154,6 +154,16 @@ impl<C: Responders> HostCore<C> {
         planted!(UnconfirmedStored, confirmed = Index::MAX);
         if let Some(job) = self.agreement.held.take_if(|job| job.index <= confirmed) {
             effects.checkpoint = Some(*job);
+        }
+    }
+
+    /// Fails the snapshots that could replace right values by wrong ones. The engine tries again.
+    pub(super) fn withhold_tied_snapshots(&mut self) {
+        planted!(TieSpreads, return);
+        if self.agreement.trusts_peers && self.agreement.comparison.is_tied(&self.status) {
+            for (to, ..) in std::mem::take(&mut self.engine.output().snapshots) {
+                self.engine.queue(Input::SnapshotSent { to, arrived: false });
+            }
         }
     }
 

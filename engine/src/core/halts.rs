@@ -31,6 +31,7 @@ impl<C: Responders> HostCore<C> {
         let (halts, applied) = (&mut self.halts, self.state.applied());
         halts.first_new = note.incomplete.map_or(halts.first_new, |it| it.min(halts.first_new));
         self.state.skipped_steps.clone_from(&note.skipped);
+        self.agreement.comparison.is_copy = note.is_copy;
         (halts.are_enabled, halts.note) = (true, note);
         // A state from before the difference gets another chance, perhaps with a corrected program.
         let outvoted = halts.note.outvoted.clone().filter(|(index, _)| *index <= applied);
@@ -55,6 +56,9 @@ impl<C: Responders> HostCore<C> {
         if halted_at.is_some_and(|index| index <= applied) {
             let note = self.halts.change_note();
             (note.panic, note.incomplete) = (None, None);
+        }
+        if self.halts.note.is_copy != self.agreement.comparison.is_copy {
+            self.halts.change_note().is_copy = self.agreement.comparison.is_copy;
         }
         std::mem::take(&mut self.halts.is_note_changed).then_some(&self.halts.note)
     }

@@ -82,8 +82,8 @@ impl<C: Responders> HostCore<C> {
             engine.request_snapshot().map_err(|why| OpenError::Corrupt {
                 problem: format!(
                     "the state of {group} was set aside, or its database has lost commits that the \
-                     log, which begins at index {log_first}, no longer has, and {why}; restore the \
-                     data directory from a backup"
+                     log, which begins at index {log_first}, no longer has, and {why}; run \
+                     `quorate repair --undo`, or restore the data directory from a backup"
                 ),
             })?;
         }

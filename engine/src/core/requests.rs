@@ -102,6 +102,20 @@ impl<C: Responders> HostCore<C> {
             let reason = "the members cannot change while a panic has halted the group".into();
             return Err(AdminError::Refused { reason });
         }
+        let adds = matches!(
+            admin,
+            Admin::Change(
+                MemberChange::Add { .. }
+                    | MemberChange::Replace { .. }
+                    | MemberChange::Approve { .. }
+            )
+        );
+        if adds && self.halts.skip_in_log(self.log.first()).is_some() {
+            let reason = "a new member would run a skipped step that is still in the log; try \
+                          again after the next checkpoint, and see the status if none comes"
+                .into();
+            return Err(AdminError::Refused { reason });
+        }
         // An older member would ignore the change, and then have another member list.
         let supported = self.state.protocol().max(self.batcher.upgrade.accepted(self.engine.get()));
         if matches!(admin, Admin::Change(MemberChange::SetData { .. }))

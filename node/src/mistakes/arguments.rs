@@ -13,7 +13,7 @@ Examples:
 
 pub(crate) const REPAIR_HELP: &str = "\
 The node keeps its log and its votes. Its old state goes to set-aside-N in the data directory, and
-it gets a snapshot at its next start. Never repair all nodes that have a state.";
+it gets a snapshot at its next start. If no other node has a state, use --undo.";
 
 pub(crate) const COMPARE_HELP: &str = "\
 Prints one line for each group: equal, the difference, or why it was not compared. The exit code is
@@ -34,6 +34,9 @@ pub(crate) struct RepairArgs {
     /// The group, as in g0 [default: all in which the node has found its state to be wrong]
     #[arg(long, value_parser = group)]
     pub(crate) group: Option<GroupId>,
+    /// Bring the old state back, unless a snapshot has replaced it
+    #[arg(long)]
+    pub(crate) undo: bool,
 }
 
 fn position(text: &str) -> Result<Position, &'static str> {

@@ -13,18 +13,24 @@ pub(crate) fn run(
     arguments: &RepairArgs,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let (groups, aside) =
-        builtin::repair(&config.node.data_dir, arguments.group).map_err(Failure::data)?;
+    let RepairArgs { group, undo } = *arguments;
+    let done = match undo {
+        true => builtin::undo_repair(&config.node.data_dir, group).map(|groups| (groups, None)),
+        false => builtin::repair(&config.node.data_dir, group)
+            .map(|(groups, aside)| (groups, Some(aside.display().to_string()))),
+    };
+    let (groups, aside) = done.map_err(Failure::data)?;
     let (numbers, names): (Vec<_>, Vec<_>) =
         groups.iter().map(|it| (it.number(), it.to_string())).unzip();
-    let (names, aside) = (names.join(", "), aside.display().to_string());
+    let names = names.join(", ");
     print_done(
         output,
         || json!({ "groups": numbers, "set_aside": aside }),
-        || {
-            format!(
+        || match &aside {
+            Some(aside) => format!(
                 "set the state of {names} aside in {aside}; start the node, which gets a snapshot"
-            )
+            ),
+            None => format!("brought the state of {names} back; start the node"),
         },
     );
     Ok(Exit::Done)

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 struct Bank {
     balances: BTreeMap<String, i64>,
     closes_at: Option<LogTime>,
+    #[serde(skip_deserializing)]
+    is_unstorable: bool,
 }
 
 #[derive(Serialize, Deserialize, Subcommand)]
@@ -31,6 +33,7 @@ impl Replicated for Bank {
         let Command::Transfer { from, to, amount } = command;
         *self.balances.entry(from).or_default() -= i64::from(amount);
         self.closes_at = (to == "closing").then(|| context.log_time().plus_ms(100));
+        self.is_unstorable |= to == "unstorable";
         match std::env::var("MISTAKE").ok().filter(|_| to == "trap").as_deref() {
             Some("panic") => panic!("the trap is sprung"),
             Some("reply") => return Err(()),

@@ -238,6 +238,9 @@ bugs! {
         "a state that no majority has confirmed becomes a checkpoint";
     OutvotingForgotten, "outvoting-forgotten", Mistakes,
         "a node with a wrong value serves again after a restart";
+    CopyOutvotes, "copy-outvotes", Mistakes,
+        "a wrong node and the receiver of its snapshot outvote the right one";
+    TieSpreads, "tie-spreads", Mistakes, "values without a majority are sent in a snapshot";
     SkippedWithoutAll, "skipped-without-all", Mistakes,
         "a command is skipped while a member is down";
     ReplayTakenForFirst, "replay-taken-for-first", Mistakes,

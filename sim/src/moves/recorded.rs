@@ -38,6 +38,15 @@ impl StateMachine for Recorded {
         }
     }
 
+    fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
+        self.machines.of(self.group).admits(frame, protocol)
+    }
+
+    /// A shared machine cannot be lent.
+    fn application(&mut self) -> Option<&mut dyn quorate_replicator::application::Application> {
+        None
+    }
+
     fn knows(&self, frame: &Frame) -> Result<(), String> {
         self.machines.of(self.group).knows(frame)
     }

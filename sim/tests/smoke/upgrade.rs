@@ -12,7 +12,12 @@ struct Old {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "kind")]
 enum OldCommand {
-    Order { price: u64 },
+    Order { price: u64, size: OldSize },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum OldSize {
+    Small,
 }
 
 impl Replicated for Old {
@@ -20,7 +25,7 @@ impl Replicated for Old {
     type Command = OldCommand;
     type Reply = String;
 
-    fn apply(&mut self, OldCommand::Order { price }: OldCommand, _: &Context) -> String {
+    fn apply(&mut self, OldCommand::Order { price, .. }: OldCommand, _: &Context) -> String {
         self.due += price;
         "thanks".into()
     }
@@ -31,6 +36,7 @@ const REWORDED: u8 = 1;
 const EARLY_RULE: u8 = 2;
 const EARLY_FIELD: u8 = 3;
 const NO_MIGRATION: u8 = 4;
+const HIDDEN_VARIANT: u8 = 5;
 
 #[derive(Debug, Serialize, Deserialize)]
 struct New<const KIND: u8> {
@@ -51,10 +57,17 @@ impl<const KIND: u8> Default for New<KIND> {
 enum Command {
     Order {
         price: u64,
+        size: Size,
         #[serde(default)]
         tip: u64,
     },
     Pay,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Size {
+    Small,
+    Large,
 }
 
 impl<const KIND: u8> Replicated for New<KIND> {
@@ -69,7 +82,7 @@ impl<const KIND: u8> Replicated for New<KIND> {
         let fee = u64::from(context.version() >= 2 || KIND == EARLY_RULE);
         self.credit += u64::from(KIND == EARLY_FIELD);
         match command {
-            Command::Order { price, tip } => self.due += price + tip + fee,
+            Command::Order { price, tip, .. } => self.due += price + tip + fee,
             Command::Pay => self.due = 0,
         }
         if KIND == REWORDED { "thank you" } else { "thanks" }.into()
@@ -79,9 +92,16 @@ impl<const KIND: u8> Replicated for New<KIND> {
 fn upgrade<const KIND: u8>() -> Simulation<New<KIND>> {
     Simulation::<New<KIND>>::new(|random, _| match random.u8(..8) {
         0 => Command::Pay,
-        _ => Command::Order { price: random.u64(..9), tip: random.u64(..2) },
+        _ => Command::Order {
+            price: random.u64(..9),
+            size: if KIND == HIDDEN_VARIANT { Size::Large } else { Size::Small },
+            tip: random.u64(..2),
+        },
     })
-    .upgrade_from::<Old>(|random, _| OldCommand::Order { price: random.u64(..9) })
+    .upgrade_from::<Old>(|random, _| OldCommand::Order {
+        price: random.u64(..9),
+        size: OldSize::Small,
+    })
     .invariant("each bill has credit", |bill| bill.credit > 0)
     .driver(Driver::Local)
     .seeds(0..3)
@@ -102,6 +122,7 @@ fn changes_without_a_version_are_found() {
         (upgrade::<EARLY_RULE>().try_run(), ["due", "VERSION"]),
         (upgrade::<EARLY_FIELD>().try_run(), ["credit", "VERSION"]),
         (upgrade::<NO_MIGRATION>().try_run(), ["each bill has credit", "invariant"]),
+        (upgrade::<HIDDEN_VARIANT>().try_run(), ["Large", "unknown variant"]),
     ] {
         let report = result.unwrap_err().to_string();
         assert!(words.iter().all(|word| report.contains(word)), "{report}");

@@ -35,12 +35,13 @@ fn pay_ann(cluster: &Cluster) -> String {
     cluster.ok(&["transfer", "mint", "ann", "1"]).out
 }
 
+fn position_in(cause: &str) -> Option<String> {
+    Some(cause.split_once("panics at ")?.1.split_once(':')?.0.to_owned())
+}
+
 /// Waits until all nodes have halted, and returns the position.
 fn halted_at(nodes: &mut [Process]) -> String {
-    let position = |line: &String| {
-        let (_, cause) = line.split_once("has the problem group_halted")?;
-        Some(cause.split_once("panics at ")?.1.split_once(':')?.0.to_owned())
-    };
+    let position = |line: &String| position_in(line.split_once("has the problem group_halted")?.1);
     let mut positions: Vec<_> = nodes.iter_mut().map(|it| it.first("a halt", position)).collect();
     positions.remove(0)
 }
@@ -124,22 +125,58 @@ fn deadline_that_panics_is_skipped_and_its_value_can_be_removed() {
 fn acknowledged_command_is_skipped_only_in_a_new_timeline() {
     let cluster = cluster(1, "raft");
     let nodes = cluster.serve_all();
-    cluster.ok(&TRAP);
-    pay_ann(&cluster);
+    for _ in 0..2 {
+        cluster.ok(&TRAP);
+        pay_ann(&cluster);
+    }
     drop(nodes);
     let mut nodes = [serve(&cluster, 1, "panic")];
     let skip = format!("skip {}", halted_at(&mut nodes));
     refused(&at(&cluster, 1, &skip), 1, &["may have completed", "--accept-data-loss"]);
     drop(nodes);
-    let skipped = at(&cluster, 1, &format!("{skip} --accept-data-loss"));
+    let second = position_in(&at(&cluster, 1, &format!("{skip} --accept-data-loss")).err).unwrap();
+    let skipped = at(&cluster, 1, &format!("{skip} {second} --accept-data-loss"));
     assert_eq!(skipped.code, 0, "{skipped:?}");
-    assert_eq!(at(&cluster, 1, "transfer mint ann 1").out, ann_has(2));
+    assert_eq!(at(&cluster, 1, "transfer mint ann 1").out, ann_has(3));
+}
+
+#[test]
+fn no_member_joins_while_the_log_has_a_skipped_step() {
+    let cluster = cluster(1, "raft");
+    let mut nodes = [serve(&cluster, 1, "panic")];
+    cluster.ok(&["transfer", "mint", "unstorable", "1"]);
+    cluster.run(&TRAP);
+    skip(&cluster, 1, &halted_at(&mut nodes));
+    nodes[0].wait_for("value_not_storable");
+    let add = ["member", "add", "n2=127.0.0.1:1", "--within", "5s"];
+    refused(&cluster.run(&add), 4, &["skipped step"]);
+}
+
+#[test]
+fn repair_of_the_last_state_can_be_undone() {
+    let cluster = cluster(1, "raft");
+    let nodes = cluster.serve_all();
+    pay_ann(&cluster);
+    cluster.close(nodes);
+    refused(&at(&cluster, 1, "repair --undo"), 3, &["no repair waits"]);
+    assert_eq!(at(&cluster, 1, "repair --group g0").code, 0);
+    refused(&at(&cluster, 1, "repair --group g0"), 3, &["already set aside"]);
+    assert!(at(&cluster, 1, "serve").err.contains("repair --undo"));
+    assert_eq!(at(&cluster, 1, "repair --undo").code, 0);
+    let _nodes = cluster.serve_all();
+    assert_eq!(pay_ann(&cluster), ann_has(2));
 }
 
 fn repair_under_load(driver: &str, size: u64, mistake: &str) {
     let cluster = cluster(size, driver);
-    let mut odd = serve(&cluster, 1, mistake);
-    let _others: Vec<_> = (2..=size).map(|node| cluster.serve(node)).collect();
+    let serve = |node| {
+        let mut command = cluster.serve_command(node);
+        command.envs((node == 1).then_some(("MISTAKE", mistake)));
+        // A validator's snapshot waits for the next checkpoint.
+        command.envs((driver == "quorum").then_some(("QUORATE_CHECKPOINT_INTERVAL", "2s")));
+        Process::spawn(command)
+    };
+    let (mut odd, _others) = (serve(1), Vec::from_iter((2..=size).map(serve)));
     let (observer, tellers) = (Observer::new(&cluster.client_toml()), Tellers::start(&cluster));
     tellers.await_transfers();
     if driver == "raft" {
@@ -156,7 +193,7 @@ fn repair_under_load(driver: &str, size: u64, mistake: &str) {
     tellers.await_transfers();
     let repaired = at(&cluster, 1, "repair --group g0");
     assert_eq!(repaired.code, 0, "{repaired:?}");
-    let mut repaired = serve(&cluster, 1, mistake);
+    let mut repaired = serve(1);
     repaired.wait_for("is ready");
     tellers.await_transfers();
 

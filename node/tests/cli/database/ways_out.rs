@@ -56,6 +56,9 @@ async fn rows_that_were_deleted_offline_are_found_and_repaired() {
     odd.close().await.unwrap_err();
     let (groups, aside) = builtin::repair(&config.node.data_dir, None).unwrap();
     assert!(groups == [GROUP] && aside.join("g0/data").exists());
+    assert_eq!(builtin::undo_repair(&config.node.data_dir, None).unwrap(), [GROUP]);
+    assert!(config.node.data_dir.join("database/g0/data").exists());
+    builtin::repair(&config.node.data_dir, None).unwrap();
     nodes.push(open(config).await);
     assert_eq!(count(store(&nodes[2])).await, 1);
     nodes[0].replicator().compare_state(GROUP, PATIENCE).await.unwrap();

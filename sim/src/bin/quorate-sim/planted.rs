@@ -127,7 +127,7 @@ fn scenario_of(name: &str) -> Scenario {
 /// search starts shortly before such a seed.
 fn first_of(bug: Bug, subject: Subject) -> u64 {
     match (bug, subject) {
-        (Bug::NeverWakes, _) => 900,
+        (Bug::NeverWakes, _) => 1300,
         (Bug::SnapshotNotRequested | Bug::PageAfterDecline | Bug::RouteNotConfirmed, _) => 100,
         (Bug::DamageIsTornTail, _) => 0,
         (_, Subject::Local | Subject::Locks | Subject::Events | Subject::Moves) => 0,

@@ -497,6 +497,10 @@ impl Engine for ByzantineEngine {
         self.engine.doubts_log_time()
     }
 
+    fn trusts_majority(&self) -> bool {
+        self.engine.trusts_majority()
+    }
+
     fn compares_snapshots(&self) -> bool {
         self.engine.compares_snapshots()
     }
