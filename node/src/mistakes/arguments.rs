@@ -12,12 +12,12 @@ Examples:
   quorate skip g0/1/42.0 --config n1/node.toml --accept-data-loss    all nodes are stopped";
 
 pub(crate) const REPAIR_HELP: &str = "\
-The node keeps its log and its votes. Its old state goes to set-aside-N in the data directory, and
-it gets a snapshot at its next start. If no other node has a state, use --undo.";
+The node keeps its log and its votes. Its old state goes to set-aside-N in the data directory, \
+and it gets a snapshot at its next start. If no other node has a state, use --undo.";
 
 pub(crate) const COMPARE_HELP: &str = "\
-Prints one line for each group: equal, the difference, or why it was not compared. The exit code is
-1 unless all are equal. Under driver raft, a node that differs from the majority stops.";
+Prints one line for each group: equal, the difference, or why it was not compared. The exit code \
+is 1 unless all are equal. Under driver raft, a node that differs from the majority stops.";
 
 #[derive(Debug, Args)]
 pub(crate) struct SkipArgs {
