@@ -45,6 +45,11 @@ impl<C: Responders> HostCore<C> {
         self.state.is_lent() && self.halts.current.is_none()
     }
 
+    /// Returns whether a job would first wait for a read of the application.
+    pub fn is_being_read(&self) -> bool {
+        self.jobs.read_gate.as_ref().is_some_and(|gate| gate.has_readers())
+    }
+
     /// Returns whether the state is lost, so that the group needs a snapshot even at the index of
     /// its newest checkpoint.
     pub const fn awaits_snapshot(&self) -> bool {

@@ -9,6 +9,10 @@ use super::Rounds;
 use crate::group_slot::GroupSlot;
 use crate::workers::CheckpointWork;
 
+/// How long a job may wait for a query while the node stays ready. Clients leave a node that is not
+/// ready, and would run their query again at the next one.
+const QUERY_GRACE: Duration = Duration::from_secs(60);
+
 impl Rounds {
     /// Performs the core's effects. An error means that the log failed, which stops every group.
     pub(super) fn perform(&mut self, now: Duration, group: usize) -> Result<(), String> {
@@ -102,7 +106,9 @@ impl Rounds {
             core.fail(format!("the thread of the state machine could not start: {error}"), effects);
             return self.schedule.wake(group);
         }
-        self.shared.status_cache().jobs.insert(group, Instant::now());
+        let grace =
+            if self.groups[group].core.is_being_read() { QUERY_GRACE } else { Duration::ZERO };
+        self.shared.status_cache().jobs.insert(group, Instant::now() + grace);
         self.meter.job_started(now, group);
         if let Some(time) = &mut self.runtime_time {
             time.job_started(group);

@@ -78,6 +78,11 @@ impl ReadGate {
         Reading(self)
     }
 
+    /// Returns whether a read is running.
+    pub fn has_readers(&self) -> bool {
+        self.lock().readers > 0
+    }
+
     /// Closes the gate, unless a read is running.
     pub fn try_close(self: &Arc<Self>) -> Option<Applying> {
         let mut state = self.lock();

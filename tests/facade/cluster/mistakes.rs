@@ -226,7 +226,10 @@ async fn node_votes_while_its_query_runs() {
         meet().await;
         let written =
             [tally(one).propose(Command::Add(1)).await, tally(one).propose(Command::Add(0)).await];
+        let waiting = tally(two).within(Duration::from_secs(2)).propose(Command::Add(0)).await;
+        let health = two.status().health;
         meet().await;
+        assert!(waiting.is_err() && health == Health::Ready, "a client would leave: {health}");
         assert_eq!(written.map(Result::unwrap), [1, 2]);
     };
     let tally = tally(two);
