@@ -336,7 +336,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Offers batches to the engine. Returns whether it accepted any.
     fn offer(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
-        if !self.can_advance() {
+        if !self.can_advance() || self.awaits_snapshot {
             return false;
         }
         self.batcher.allowance = self.allowance();

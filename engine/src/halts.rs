@@ -1,10 +1,13 @@
 //! What a node knows about the panics of its group, past and present.
 
 use quorate_replicator::Position;
-use quorate_storage::Index;
+use quorate_storage::{Entry, Index, Tag};
 
 use crate::halt::Halt;
 use crate::note::{Note, Panic, Skip};
+
+/// How many of the last stored indexes are remembered. Earlier ones count as perhaps completed.
+const UNDECIDED_MAX: Index = 64;
 
 /// The note of a replica, and its halt.
 #[derive(Debug, Default)]
@@ -15,6 +18,8 @@ pub(crate) struct Halts {
     pub(crate) is_note_changed: bool,
     /// No earlier process can have completed a batch from this index on.
     pub(crate) first_new: Index,
+    /// The last entries of the earlier processes. Others may have been decided in their place.
+    stored: Vec<(Index, Tag)>,
     pub(crate) current: Option<Box<Halt>>,
     /// The step that this node's operator wants skipped.
     pub(crate) approval: Option<Position>,
@@ -23,8 +28,22 @@ pub(crate) struct Halts {
 }
 
 impl Halts {
-    pub(crate) fn new(first_new: Index) -> Self {
-        Self { first_new, ..Self::default() }
+    /// `entries` is the stored log after the index `applied`.
+    pub(crate) fn new(applied: Index, entries: &[Entry]) -> Self {
+        let last = entries.iter().map(|entry| entry.index).fold(applied, Index::max);
+        let stored = entries.iter().filter(|entry| entry.index + UNDECIDED_MAX > last);
+        Self {
+            first_new: last + 1,
+            stored: stored.map(|it| (it.index, it.tag)).collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether no earlier process can have completed this entry, because it had not got it.
+    pub(crate) fn is_new(&self, entry: &Entry) -> bool {
+        let replaces = self.stored.iter().any(|(index, _)| *index == entry.index);
+        entry.index >= self.first_new
+            || replaces && !self.stored.contains(&(entry.index, entry.tag))
     }
 
     pub(crate) const fn change_note(&mut self) -> &mut Note {

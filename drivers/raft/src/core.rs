@@ -95,6 +95,8 @@ pub(crate) struct Core {
     stepped_down_for_disk: bool,
     /// Whether the host has lost its state, and waits for a snapshot.
     is_state_lost: bool,
+    /// The candidate for which this node campaigns although it has no state.
+    successor: Option<RaftId>,
 }
 
 /// The output of a turn that the engine must process before it can pass it to the host. The engine
@@ -212,6 +214,7 @@ impl Core {
             removed_at: None,
             stepped_down_for_disk: false,
             is_state_lost: false,
+            successor: None,
         })
     }
 

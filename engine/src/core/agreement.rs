@@ -160,7 +160,9 @@ impl<C: Responders> HostCore<C> {
     /// Fails the snapshots that could replace right values by wrong ones. The engine tries again.
     pub(super) fn withhold_tied_snapshots(&mut self) {
         planted!(TieSpreads, return);
-        if self.agreement.trusts_peers && self.agreement.comparison.is_tied(&self.status) {
+        if self.agreement.trusts_peers
+            && (self.awaits_snapshot || self.agreement.comparison.is_tied(&self.status))
+        {
             for (to, ..) in std::mem::take(&mut self.engine.output().snapshots) {
                 self.engine.queue(Input::SnapshotSent { to, arrived: false });
             }

@@ -135,7 +135,10 @@ impl<C: Responders> HostCore<C> {
         }
         let (group, node) = (self.status.group, self.status.node);
         tracing::error!(target: "quorate::fault", "{group} has halted on {node}: {description}");
-        let is_first_attempt = index >= self.halts.first_new;
+        let is_first_attempt = self
+            .engine
+            .next_batches(self.log.durable())
+            .any(|(entry, _)| entry.index == index && self.halts.is_new(entry));
         planted!(ReplayTakenForFirst, is_first_attempt = true);
         let note = self.halts.change_note();
         let earlier = note.panic.take().filter(|earlier| earlier.skip == skip);

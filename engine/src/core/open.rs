@@ -66,8 +66,7 @@ impl<C: Responders> HostCore<C> {
             Compaction::new(config.checkpoint, config.retain, state.applied(), pieces, now)
                 .growing_to(config.checkpoint_log_bytes_max);
 
-        let last_stored =
-            log.entries.iter().map(|entry| entry.index).fold(state.applied(), u64::max);
+        let halts = Halts::new(state.applied(), &log.entries);
         let mut out = Output::default();
         let opening = Opening { group, node, members, incarnation, seed, checkpoint: known, log };
         let refused = |problem| OpenError::Driver { driver: D::NAME.into(), problem };
@@ -115,7 +114,7 @@ impl<C: Responders> HostCore<C> {
             jobs: Jobs::default(),
             awaits_snapshot,
             agreement,
-            halts: Halts::new(last_stored + 1),
+            halts,
             clock,
             reads: Reads::default(),
             subscriptions: Subscriptions::new(group),

@@ -14,6 +14,7 @@ impl Core {
             return self.tick_without_election();
         }
         self.request_snapshot();
+        self.lead_for_successor();
         self.election_timer.enforce(&mut self.raw.raft);
         if self.is_leader() && self.writes.is_stalled(now, self.timing.election_timeout) {
             // Commits now depend on the followers alone. A node with a working disk should lead.
@@ -49,7 +50,9 @@ impl Core {
     /// A candidate scans its log for unapplied membership changes. During a snapshot install, that
     /// scan would start at entries that no longer exist.
     pub(super) fn may_campaign(&self) -> bool {
-        self.is_durable() && !self.incoming.is_installing() && !self.is_state_lost
+        self.is_durable()
+            && !self.incoming.is_installing()
+            && (!self.is_state_lost || self.successor.is_some())
     }
 
     /// Starts an election without waiting for a timeout, if no other node can lead.

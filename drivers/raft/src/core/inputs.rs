@@ -37,6 +37,7 @@ impl Core {
                     self.last_index()
                 ));
             }
+            MessageType::MsgRequestPreVote => self.note_candidate(&message),
             MessageType::MsgReadIndex => self.make_request_id_unique(&mut message),
             _ => {}
         }
@@ -69,7 +70,7 @@ impl Core {
                 None => true,
             },
             // With writes in flight, a transfer target would count its own log too early.
-            MessageType::MsgTimeoutNow => !self.may_campaign(),
+            MessageType::MsgTimeoutNow => self.is_state_lost || !self.may_campaign(),
             // A former leader does not forward read requests. The requester retries.
             MessageType::MsgReadIndex => !self.is_leader(),
             _ => false,

@@ -2,7 +2,8 @@
 //!
 //! A snapshot empties the log, so it must cover every entry that the follower has acknowledged. The
 //! follower therefore stops its log from growing, and asks for a snapshot up to its last entry. It
-//! votes and answers heartbeats meanwhile, but does not campaign.
+//! votes and answers heartbeats meanwhile, but does not campaign. If it has the longer log, though,
+//! the others may be unable to win. It then leads only to pass its log on, and hands over.
 
 use quorate_driver_api::Output;
 use quorate_replicator::planted;
@@ -51,6 +52,26 @@ impl Core {
         (request.from, request.to, request.term) = (self.id(), leader, self.term());
         (request.reject, request.request_snapshot) = (true, self.last_index());
         self.raw.raft.msgs.push(request);
+    }
+
+    /// Remembers a candidate that cannot get the vote of this node, which cannot serve either.
+    pub(super) fn note_candidate(&mut self, request: &Message) {
+        if self.is_state_lost
+            && !self.raw.raft.raft_log.is_up_to_date(request.index, request.log_term)
+        {
+            self.successor = Some(request.from);
+        }
+    }
+
+    /// Hands a leadership without a state over. Call this at each tick.
+    pub(super) fn lead_for_successor(&mut self) {
+        if !self.is_state_lost || !self.is_leader() || self.raw.raft.lead_transferee.is_some() {
+            return;
+        }
+        match self.successor.take() {
+            Some(successor) => self.transfer_leadership(successor),
+            None => self.step_down(),
+        }
     }
 
     /// On the leader, sends `follower` a snapshot up to at least `index`, or first has one made.
