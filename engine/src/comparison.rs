@@ -15,6 +15,7 @@ use quorate_storage::Index;
 
 use crate::completion::{Completion, ResponderId};
 use crate::effects::Sent;
+use crate::note::Note;
 use crate::notice::{Digest, Notice};
 use crate::status::Status;
 
@@ -29,6 +30,8 @@ const PARTS_MAX: usize = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Comparison {
+    /// The id of the executable.
+    pub(crate) build: u64,
     /// Each with the peers that have got its parts.
     own: VecDeque<(Index, Digests, BTreeSet<NodeId>)>,
     peers: BTreeMap<NodeId, VecDeque<Digest>>,
@@ -36,7 +39,7 @@ pub(crate) struct Comparison {
     differing: BTreeMap<NodeId, (Index, Option<String>)>,
     /// The last index at which a majority had the values of this node.
     confirmed: Index,
-    /// See [`Note::is_copy`](crate::note::Note::is_copy).
+    /// See [`Note::is_copy`].
     pub(crate) is_copy: bool,
     /// The index of the comparison on demand, until this node has reached it.
     pub(crate) target: Option<Index>,
@@ -53,10 +56,11 @@ impl Comparison {
     pub(crate) fn add_own(
         &mut self,
         index: Index,
-        digests: Digests,
+        mut digests: Digests,
         status: &Status,
         sends: &mut Vec<Sent>,
     ) {
+        digests.program ^= self.build;
         let Digests { program, total, .. } = digests;
         sends.extend(
             Notice::Digest(Digest { index, program, total, is_copy: self.is_copy, parts: None })
@@ -105,10 +109,18 @@ impl Comparison {
         self.sharing(digest, status).filter(|it| !it.is_copy).count()
     }
 
-    /// Returns whether a voter has other values, and no majority has those of this node.
-    pub(crate) fn is_tied(&self, status: &Status) -> bool {
-        let mut differing = status.voters().iter().filter_map(|it| self.differing.get(it));
-        differing.any(|(index, _)| *index > self.confirmed)
+    /// Returns the voters with other values, unless a majority has had those of this node since.
+    pub(crate) fn ties(&self, status: &Status) -> impl Iterator<Item = (NodeId, Index)> {
+        let differing = self.differing.iter().map(|(node, (index, _))| (*node, *index));
+        differing
+            .filter(|(_, index)| *index > self.confirmed)
+            .filter(|(node, _)| !status.is_ready() || status.voters().contains(node))
+    }
+
+    /// Takes over what an earlier process has noted.
+    pub(crate) fn resume(&mut self, note: &Note) {
+        self.is_copy = note.is_copy;
+        self.differing = note.ties.iter().map(|(node, index)| (*node, (*index, None))).collect();
     }
 
     /// Forgets the comparisons of the state that a snapshot replaces.
@@ -192,7 +204,9 @@ impl Comparison {
             let answer = match (self.difference(status), silent, other) {
                 (Some(reason), ..) => Err(AdminError::Refused { reason }),
                 (_, Some(node), _) => Err(not_compared(&format!("{node} is down or busy"))),
-                (.., Some((node, _))) => Err(not_compared(&format!("{node} runs another program"))),
+                (.., Some((node, _))) => {
+                    Err(not_compared(&format!("{node} runs another build of the program")))
+                }
                 _ => Ok(()),
             };
             completed.push(Completion::Admin(responder, answer));

@@ -26,6 +26,8 @@ pub struct Note {
     pub differs: bool,
     /// The index at which the state differs from the majority's, and the cause of the stop.
     pub(crate) outvoted: Option<(Index, String)>,
+    /// The voters whose values differ without a majority for either side, each with the index.
+    pub(crate) ties: Vec<(NodeId, Index)>,
     /// Whether the operator has set the state aside, so that the node waits for a snapshot.
     pub is_state_lost: bool,
     /// Whether the values have come in a snapshot, and have not equalled those of all voters since.

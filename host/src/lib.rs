@@ -16,6 +16,7 @@
 
 mod appliers;
 mod backup;
+mod build_id;
 mod carried;
 mod command;
 mod config;

@@ -96,6 +96,7 @@ pub(crate) fn start(
         let mut core = driver.open(core, start, env.clock.now())?;
         if !inbox.is_lockstep() {
             core.enable_jobs();
+            core.set_build(*crate::build_id::BUILD);
             core.run_reads_with(crate::read_threads::run);
         }
         core.set_approval(note.panic.as_ref().and_then(|_| notes.approval(group)));

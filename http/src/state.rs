@@ -98,6 +98,13 @@ impl AppState {
         codecs.ok_or_else(|| ApiError::unknown("type", name, known()))
     }
 
+    pub(crate) fn is_being_upgraded(&self, type_name: &str) -> bool {
+        // Each node announces its types in all groups.
+        let shards = self.0.server.served().shards();
+        let types = shards.map(|it| it.types_of(quorate::GroupId::new(0))).unwrap_or_default();
+        types.iter().any(|it| it.name == type_name && it.has_other_programs())
+    }
+
     pub(crate) fn authorizer(&self) -> &Authorizer {
         &self.0.authorizer
     }

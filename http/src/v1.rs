@@ -8,6 +8,7 @@ pub(crate) mod conditions;
 mod frames;
 mod groups;
 pub(crate) mod idempotency;
+mod ignored_fields;
 mod keys;
 mod leases;
 mod lock_reads;

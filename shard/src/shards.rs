@@ -153,7 +153,9 @@ impl Shards {
         groups.flat_map(|group| self.types_of(group)).collect()
     }
 
-    fn types_of(&self, group: GroupId) -> Vec<TypeStatus> {
+    /// Returns the status of each type in one group.
+    #[doc(hidden)]
+    pub fn types_of(&self, group: GroupId) -> Vec<TypeStatus> {
         let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
         let of_world = |world: &Arc<World>| of_group(group, &world.types, &self.extensions.types.0);
         worlds.get(group.number() as usize).map(of_world).unwrap_or_default()

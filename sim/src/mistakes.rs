@@ -243,6 +243,9 @@ async fn copied_odd_value(cluster: &mut Cluster<'_>) -> Checked {
     };
     let is_known_before = cluster.rng.bool();
     cluster.until("the values are never compared", |it| !is_known_before || both_know(it)).await?;
+    if is_known_before && cluster.rng.bool() {
+        cluster.start(odd, Program::OddValue).await?;
+    }
     repair(cluster, receiver).await?;
     cluster.until("a snapshot hides the difference", both_know).await?;
     cluster.run_for(3000).await?;

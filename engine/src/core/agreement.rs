@@ -31,6 +31,11 @@ impl<C: Responders> HostCore<C> {
         self.agreement.review.clone()
     }
 
+    /// Sets the id of the executable. Nodes with different ones do not compare their values.
+    pub const fn set_build(&mut self, build: u64) {
+        self.agreement.comparison.build = build;
+    }
+
     /// Reports that the running checkpoint was not stored, because it cannot be read back.
     pub fn checkpoint_rejected(&mut self, problem: String) {
         tracing::error!("{} keeps its last checkpoint and its log: {problem}", self.status.group);
@@ -161,7 +166,8 @@ impl<C: Responders> HostCore<C> {
     pub(super) fn withhold_tied_snapshots(&mut self) {
         planted!(TieSpreads, return);
         if self.agreement.trusts_peers
-            && (self.awaits_snapshot || self.agreement.comparison.is_tied(&self.status))
+            && (self.awaits_snapshot
+                || self.agreement.comparison.ties(&self.status).next().is_some())
         {
             for (to, ..) in std::mem::take(&mut self.engine.output().snapshots) {
                 self.engine.queue(Input::SnapshotSent { to, arrived: false });

@@ -31,7 +31,7 @@ impl<C: Responders> HostCore<C> {
         let (halts, applied) = (&mut self.halts, self.state.applied());
         halts.first_new = note.incomplete.map_or(halts.first_new, |it| it.min(halts.first_new));
         self.state.skipped_steps.clone_from(&note.skipped);
-        self.agreement.comparison.is_copy = note.is_copy;
+        self.agreement.comparison.resume(&note);
         (halts.are_enabled, halts.note) = (true, note);
         // A state from before the difference gets another chance, perhaps with a corrected program.
         let outvoted = halts.note.outvoted.clone().filter(|(index, _)| *index <= applied);
@@ -59,6 +59,10 @@ impl<C: Responders> HostCore<C> {
         }
         if self.halts.note.is_copy != self.agreement.comparison.is_copy {
             self.halts.change_note().is_copy = self.agreement.comparison.is_copy;
+        }
+        let ties = || self.agreement.comparison.ties(&self.status);
+        if !ties().eq(self.halts.note.ties.iter().copied()) {
+            self.halts.change_note().ties = ties().collect();
         }
         std::mem::take(&mut self.halts.is_note_changed).then_some(&self.halts.note)
     }

@@ -60,6 +60,13 @@ pub(super) async fn propose_command(
 ) -> Result<Json<CommandApplied>, ApiError> {
     let (handle, codecs) = open(&state, Right::Read, &ns, &type_name, query).await?;
     let command = from_json(codecs.command, &body, "command")?;
+    if state.is_being_upgraded(&type_name)
+        && let Some(field) = super::ignored_fields::find(codecs.command, &body, command.bytes())
+    {
+        let message =
+            format!("this node lacks the field `{field:.128}`; wait for the end of the upgrade");
+        return Err(ApiError::new(Code::Unavailable, message));
+    }
     let reply = to_json(codecs.reply, &handle.propose(command).await?).map_err(|problem| {
         let message = format!("the command was applied, but its reply {problem}");
         ApiError::new(Code::ReplyLost, message)

@@ -10,7 +10,8 @@ use crate::nodes::cluster_status::Statuses;
 
 /// What to do about a split.
 pub(crate) const ADVICE: &str = "Writes to one part never reach the other. Take the nodes of one \
-    part out of service, and add new ones to the other; see “Lost quorum” in docs/backup.md.";
+    part out of service, and add new ones to the other; see “Lost quorum” in docs/backup.md. If \
+    only the replies of your program differ, see docs/mistakes.md instead.";
 
 /// The views of one group.
 type Views<'a> = [(NodeId, &'a GroupStatus)];

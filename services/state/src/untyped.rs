@@ -50,14 +50,15 @@ impl Untyped {
     }
 
     pub async fn propose(&self, mut command: Request) -> Result<Vec<u8>, Error> {
-        let kv = self.writer(command.bytes())?;
+        let kv = self.writer(Some(&command))?;
         reply_of(self.write(&kv, Some(&mut command), None).await)
     }
 
-    /// Returns the client that writes `request`.
-    fn writer(&self, request: &[u8]) -> Result<Cow<'_, Kv>, Error> {
+    /// Returns the client that writes `command`, or else a removal.
+    fn writer(&self, command: Option<&Request>) -> Result<Cow<'_, Kv>, Error> {
         let Some(key) = &self.key else { return Ok(Cow::Borrowed(&self.kv)) };
-        let kv = self.kv.once(key, &[self.name.as_bytes(), request].concat(), KEY_TTL);
+        let request = command.map(Request::without_defaults).unwrap_or_default();
+        let kv = self.kv.once(key, &[self.name.as_bytes(), &request].concat(), KEY_TTL);
         kv.map(Cow::Owned).ok_or_else(|| {
             let problem = format!("the key has {} bytes; it must have 1 to 255", key.len());
             Error::new(ErrorKind::Invalid, problem)
@@ -74,7 +75,7 @@ impl Untyped {
     }
 
     pub async fn remove(&self) -> Result<bool, Error> {
-        Ok(self.write(&*self.writer(&[])?, None, None).await?)
+        Ok(self.write(&*self.writer(None)?, None, None).await?)
     }
 
     pub async fn query(&self, name: &str, mut query: Request) -> Result<Vec<u8>, Error> {

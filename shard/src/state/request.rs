@@ -59,6 +59,17 @@ impl Request {
         &self.bytes
     }
 
+    /// Returns the bytes without the fields that have their defaults. A later program, which has
+    /// more such fields, gets the same.
+    pub fn without_defaults(&self) -> Vec<u8> {
+        let Ok(fields) = Fields::of(self.codec, &self.bytes) else { return self.bytes.clone() };
+        let declared = self.codec.fields(&self.bytes);
+        let names = declared.iter().filter_map(|name| rmp_serde::from_slice::<&str>(name).ok());
+        let keys = names.flat_map(|name| fields.named(name));
+        fields
+            .omit(&Vec::from_iter(keys.filter(|it| fields.without(it) == Without::Same).flatten()))
+    }
+
     /// Changes the bytes after a node has refused them for `reason`. Returns whether it could.
     pub fn adapt(&mut self, reason: &str) -> bool {
         let adapted = match reason.split_once(LACKS_FIELD) {

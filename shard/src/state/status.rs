@@ -60,6 +60,14 @@ impl TypeStatus {
             && self.shape.as_ref().is_some_and(|it| it.announced_by.contains(&node))
     }
 
+    /// Returns whether some member has announced another version or shape than this program has.
+    #[doc(hidden)]
+    pub fn has_other_programs(&self) -> bool {
+        let is_same =
+            if self.is_defined() { Self::is_shape_announced_by } else { Self::is_announced_by };
+        self.announced.iter().any(|(node, summary)| summary.is_some() && !is_same(self, *node))
+    }
+
     /// Returns whether the type is current, and the group has its shape and its default.
     #[doc(hidden)]
     pub fn is_defined(&self) -> bool {

@@ -27,6 +27,10 @@ impl Core {
         Ok(())
     }
 
+    pub(crate) const fn is_state_lost(&self) -> bool {
+        self.is_state_lost
+    }
+
     /// Returns whether this node waits for a snapshot, with a log that no longer grows.
     ///
     /// Entries of an earlier term may be missing in the leader's log, and no snapshot would then

@@ -72,9 +72,12 @@ impl HelloSender {
     /// On a learner that knows no leader, requests a hello from all other members.
     ///
     /// A sleeping group that missed the learner's restart would otherwise never contact it. A voter
-    /// needs no hellos, because its vote requests wake the group.
+    /// needs no hellos, because its vote requests wake the group, unless it has no state.
     pub(super) fn query_members_if_leaderless(&self, core: &Core, out: &mut Output) {
-        if core.leader().is_some() || core.removed_at().is_some() || core.is_voter() {
+        if core.leader().is_some()
+            || core.removed_at().is_some()
+            || core.is_voter() && !core.is_state_lost()
+        {
             return;
         }
         for member in core.members().list().iter().filter(|member| member.node != self.local.node) {

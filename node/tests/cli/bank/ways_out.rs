@@ -167,6 +167,20 @@ fn repair_of_the_last_state_can_be_undone() {
     assert_eq!(pay_ann(&cluster), ann_has(2));
 }
 
+#[test]
+fn nodes_of_different_builds_do_not_compare_their_values() {
+    let cluster = cluster(3, "raft");
+    // Another process must write the file, or a child of this one could keep it from running.
+    let (other, mut append) = (cluster.place.copy_binary(), std::process::Command::new("sh"));
+    assert!(append.args(["-c", "echo >> \"$0\""]).arg(&other).status().unwrap().success());
+    let mut odd = cluster.place.bare_of(other);
+    odd.args(cluster.serve_command(1).get_args()).env("MISTAKE", "value");
+    let _nodes = [Process::spawn(odd), cluster.serve(2), cluster.serve(3)];
+    pay_ann(&cluster);
+    cluster.ok(&TRAP);
+    assert!(cluster.run(&["compare"]).out.contains("another build"));
+}
+
 fn repair_under_load(driver: &str, size: u64, mistake: &str) {
     let cluster = cluster(size, driver);
     let serve = |node| {

@@ -103,3 +103,12 @@ pub(super) fn is_hash_table(name: &str) -> bool {
     let outer = name.split('<').next().unwrap_or_default();
     outer.ends_with("HashMap") || outer.ends_with("HashSet")
 }
+
+/// Returns whether a type is a hash table, or an iterator over one, perhaps within adapters.
+#[inline]
+pub(super) fn has_random_order(name: &str) -> bool {
+    let mut outer_types = name.split('<').skip_while(|it| it.starts_with("core::iter::adapters::"));
+    outer_types
+        .next()
+        .is_some_and(|it| is_hash_table(it) || it.starts_with("std::collections::hash::"))
+}

@@ -14,7 +14,7 @@ use std::ops::Range;
 use quorate_replicator::msgpack::MARK;
 use serde::ser::{self, Serialize, Serializer};
 
-use super::order::{Order, Site, is_hash_table};
+use super::order::{Order, Site, has_random_order};
 use super::set_aside::{self, PLACEHOLDER};
 use crate::limits::VALUE_DEPTH_MAX;
 
@@ -212,7 +212,7 @@ impl<'a> Serializer for &'a mut Writer {
     }
 
     fn serialize_seq(self, length: Option<usize>) -> Result<Items<'a>, Error> {
-        let is_set = is_hash_table(self.owner);
+        let is_set = has_random_order(self.owner);
         Ok(Items { is_set, ..self.begin(Header::List, length.unwrap_or(0)) })
     }
 
@@ -274,7 +274,7 @@ impl<'a> Serializer for &'a mut Writer {
             self.bytes.extend_from_slice(&PLACEHOLDER);
             return Ok(());
         }
-        let (entries, must_sort) = (entries.into_iter(), is_hash_table(type_name::<I>()));
+        let (entries, must_sort) = (entries.into_iter(), has_random_order(type_name::<I>()));
         let (mut items, mut unsorted) =
             (self.begin(Header::Map, entries.size_hint().0), Vec::new());
         for (key, value) in entries {

@@ -24,6 +24,7 @@ enum Shape {
     Address(IpAddr),
     Json(Option<Value>),
     Set(HashSet<u8>),
+    Iterated(#[serde(serialize_with = "one_by_one")] HashSet<u8>),
     Options(Option<Option<Option<Box<Self>>>>),
     List(Vec<Self>),
     Table(HashMap<String, Self>),
@@ -103,6 +104,7 @@ fn shape() -> impl Strategy<Value = Shape> {
         any::<u64>().prop_map(Untagged::Number).prop_map(untagged),
         option::of(json).prop_map(Shape::Json),
         hash_set(any::<u8>(), 0..5).prop_map(Shape::Set),
+        hash_set(any::<u8>(), 0..5).prop_map(Shape::Iterated),
         Just(Shape::Internal(Box::new(Internal::Unit))),
         Just(Shape::Adjacent(Box::new(Adjacent::Unit))),
     ];
@@ -206,4 +208,8 @@ fn both_encodings_are_fixed() {
         Encoding::Marked.encode(&value).unwrap(),
         b"\xc1\x93\xc1\xc0\xa71.2.3.4\x81\x01\x02"
     );
+}
+
+fn one_by_one<S: serde::Serializer>(set: &HashSet<u8>, to: S) -> Result<S::Ok, S::Error> {
+    to.collect_seq(set.iter().copied())
 }

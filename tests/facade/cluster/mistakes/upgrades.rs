@@ -130,7 +130,11 @@ impl<const V: u32> Rollout<V> {
         let bill = rollout.bill(3);
         assert_says(bill.propose(order(Method::Cash, 30)).await.unwrap_err(), &["`discount`"]);
         assert_says(bill.propose(order(Method::Card, 0)).await.unwrap_err(), &["`Card`"]);
-        bill.propose(order(Method::Cash, 0)).await.unwrap();
+        bill.with_key("once").propose(order(Method::Cash, 0)).await.unwrap();
+        let old = rollout.0.node(NodeId::new(1));
+        let repeat = OldCommand::Order { price: 100, by: Some(OldMethod::Cash) };
+        old.state::<Old>(&shard()).with_key("once").propose(repeat).await.unwrap();
+        assert!(old.shards().types()[0].has_other_programs());
         rollout.restart(1, true).await;
         rollout.restart(2, true).await;
         bill.propose(order(Method::Card, 30)).await.unwrap();
