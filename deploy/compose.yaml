@@ -3,7 +3,7 @@ name: quorate
 
 x-node: &node
   image: quorate:local
-  build: { context: .., dockerfile: deploy/Containerfile }
+  pull_policy: never
   command: [serve, --data-dir, /var/lib/quorate/data]
   environment:
     QUORATE_SECRET: ${QUORATE_SECRET:?set it to the text of cluster/node/secret.key}
@@ -12,6 +12,7 @@ x-node: &node
 services:
   one:
     <<: *node
+    build: { context: .., dockerfile: deploy/Containerfile }
     volumes: ["one:/var/lib/quorate"]
   two:
     <<: *node

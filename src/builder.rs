@@ -14,11 +14,11 @@ use crate::cold::{self, Cooler};
 use crate::drivers::check_driver_names;
 use crate::node::{Opened, wait_for_replay};
 use crate::problems::Reports;
-#[cfg(feature = "quic")]
-use crate::revocations::Revocations;
 use crate::services::with_verifier;
 use crate::transports::{OpenParams, Transports};
 use crate::{Config, Drivers, Namespaces, Node, NodeError, builtin};
+#[cfg(feature = "quic")]
+use crate::{LifeCycle, life::Life, revocations};
 
 /// Builds a node with custom drivers, transports, shard services or a custom clock.
 #[derive(Debug)]
@@ -169,10 +169,6 @@ impl NodeBuilder {
     }
 
     /// `shards` is the state of `machine`, unless that is a custom one.
-    #[cfg_attr(
-        not(feature = "quic"),
-        allow(unused_variables, reason = "only TLS keys are revoked")
-    )]
     async fn open_replicator(
         self,
         machine: Box<dyn StateMachine>,
@@ -182,6 +178,10 @@ impl NodeBuilder {
         let Self { mut config, drivers, registry, transports, transport, clock, .. } = self;
         config.follow_secret();
         config.check()?;
+        if shards.is_none() && !config.cluster.admin.is_empty() {
+            let problem = "needs access rules, which a custom state machine lacks";
+            return Err(config.problem_with("cluster.admin", problem).into());
+        }
         match &registry {
             Some(registry) => check_driver_names(&config, registry)?,
             None => check_driver_names(&config, &drivers.registry(&config))?,
@@ -207,12 +207,19 @@ impl NodeBuilder {
             Some(transport) => Some(transport),
             None => open_transport(&config, &transports, node, members.clone()).await?,
         };
+        #[cfg(feature = "quic")]
+        let (network, mut life) =
+            (transport.as_ref().and_then(crate::network::transport), LifeCycle::default());
+        #[cfg(feature = "quic")]
+        let had_data = config.node.data_dir.join("MANIFEST").exists();
         let opened = async {
             if let Some(transport) = &transport {
                 reconcile_cluster(&mut config, transport)?;
             }
             #[cfg(feature = "quic")]
-            let revocations = Revocations::load(&config, transport.as_ref(), shards, &reports);
+            if let Some((network, shards)) = network.as_ref().zip(shards) {
+                revocations::enforce(&config, network, shards);
+            }
             // The registry copies `node.cluster`, which the previous step may have set.
             let registry = registry.unwrap_or_else(|| drivers.registry(&config));
             let seed = SessionId::random().map_err(NodeError::Random)?.bytes();
@@ -232,12 +239,20 @@ impl NodeBuilder {
                 (error, _) => config.problem_with("driver.kind", error.to_string()).into(),
             })?;
             #[cfg(feature = "quic")]
-            revocations.into_iter().for_each(Revocations::follow);
-            #[cfg(all(feature = "raft", feature = "quic"))]
-            if let Some(forming) = forming {
-                renewer = Some(forming.start(&replicator, &reports));
+            if let Some(network) = &network {
+                revocations::keep_stored(&config, network, Arc::clone(&reports));
+                let started =
+                    Life::start(&config, had_data, &replicator, network, shards, &reports);
+                life = started.cycle.clone();
+                #[cfg(feature = "raft")]
+                if let Some(forming) = forming {
+                    renewer = Some(forming.start(&config, &replicator, started, &reports));
+                }
             }
-            ready_or_close(replicator, &*clock, config.node.open_within).await
+            let replicator = ready_or_close(replicator, &*clock, config.node.open_within).await?;
+            #[cfg(feature = "quic")]
+            crate::life::settle(&life, config.node.open_within).await;
+            Ok(replicator)
         };
         match opened.await {
             Ok(replicator) => Ok(Opened {
@@ -245,6 +260,8 @@ impl NodeBuilder {
                 transport,
                 clock,
                 reports,
+                #[cfg(feature = "quic")]
+                life,
                 #[cfg(all(feature = "raft", feature = "quic"))]
                 renewer,
             }),

@@ -323,6 +323,16 @@ pub fn own_addresses(config: &Config) -> Result<Vec<String>, NodeError> {
     Ok(network(config)?.peers.remove(&NodeId::new(config.node.id)).into_iter().collect())
 }
 
+/// Returns a TLS identity for a node with a secret that still looks for its cluster.
+#[cfg(feature = "quic")]
+#[doc(hidden)]
+pub fn nameless_identity(config: &Config) -> Result<crate::tls::Identity, NodeError> {
+    #[cfg(feature = "raft")]
+    return crate::forming::Settings::of(config)?.nameless_identity();
+    #[cfg(not(feature = "raft"))]
+    Err(config.problem_with("cluster.secret_file", missing("raft")).into())
+}
+
 /// Checks the common settings, and that this build knows every driver and transport they name.
 fn check_names(config: &Config) -> Result<(), ConfigError> {
     let mut config = config.clone();

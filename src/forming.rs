@@ -9,20 +9,25 @@ mod enrol;
 mod renewer;
 mod settings;
 mod tender;
+mod troubles;
 
 use std::sync::Arc;
 
 use quorate_driver_raft::forming::{AddressBook, founder_ids};
-use quorate_replicator::{Durability, NodeId, Replicator, Transport};
+use quorate_replicator::{Durability, NodeId, OpenError, Replicator, Transport};
 
 pub(crate) use renewer::Renewer;
 pub(crate) use settings::Settings;
 use tender::Tender;
 
+use crate::life::Life;
 use crate::network::Network;
-use crate::note_file::NoteFile;
+use crate::note_file::{DataNote, NoteFile};
 use crate::problems::Reports;
 use crate::{Config, NodeError};
+
+/// The file with the founding that the data belongs to.
+const FOUNDING: &str = "FOUNDING";
 
 /// A node that knows its id and listens, but has no driver yet.
 #[derive(Debug)]
@@ -38,7 +43,8 @@ impl Forming {
     /// Sets the id, the cluster and the founders in `config`, and opens the transport. With an
     /// empty data directory, it first waits for the founders or for a member.
     pub(crate) async fn open(config: &mut Config) -> Result<Self, NodeError> {
-        let settings = Settings::of(config)?;
+        let mut settings = Settings::of(config)?;
+        settings.fit_listen_address().await;
         let file = NoteFile::new(config, "ADDRESSES");
         let stored = match config.node.durability {
             Durability::Disk => quorate_host::data_dir_info(&config.node.data_dir)?,
@@ -46,7 +52,8 @@ impl Forming {
         };
         let numbers = |ids: Vec<NodeId>| ids.into_iter().map(NodeId::number).collect();
         let book = if stored.is_none() && config.node.create_if_missing {
-            let enrolment = enrol::enrol(&settings, config.node.open_within).await?;
+            let enrolment = enrol::enrol(config, &mut settings).await?;
+            (settings.own.founding, settings.own.is_new) = (enrolment.founding, true);
             config.node.id = enrolment.node.number();
             config.node.founders = numbers(enrolment.founders);
             enrolment.addresses
@@ -54,7 +61,9 @@ impl Forming {
             if config.node.founders.is_empty() {
                 config.node.founders = numbers(founder_ids(settings.secret.founders().len()));
             }
-            let mut book = AddressBook::parse(&file.read());
+            settings.own.founding =
+                DataNote::new(config, FOUNDING).read().and_then(|it| it.parse().ok());
+            let mut book = AddressBook::parse(file.read());
             settings.network.peers.iter().for_each(|(node, at)| book.assume(*node, at));
             if book == AddressBook::default() {
                 book = AddressBook::of_founders(settings.secret.founders());
@@ -64,21 +73,51 @@ impl Forming {
         config.node.cluster = settings.secret.cluster().to_string();
         let peers = book.iter().map(|(node, address)| (node, address.to_owned())).collect();
         let (transport, network) = settings.bind(NodeId::new(config.node.id), peers)?;
+        if let Some(address) = book.get(network.node())
+            && runs_at(address, &network, &settings).await
+        {
+            transport.close().await;
+            let problem = format!(
+                "it is a copy of {}, which runs at {address}; for a drill, run `quorate recover` \
+                 on the copy first",
+                network.node()
+            );
+            return Err(OpenError::Directory {
+                directory: config.node.data_dir.display().to_string(),
+                problem,
+            }
+            .into());
+        }
         Ok(Self { transport, network, settings, book, file })
     }
 
     /// Starts the tasks, which end with the transport.
     pub(crate) fn start(
         self,
+        config: &Config,
         replicator: &Arc<dyn Replicator>,
+        life: Arc<Life>,
         reports: &Arc<Reports>,
     ) -> Arc<Renewer> {
         let Self { network, settings, book, file, .. } = self;
         let renewer = Arc::new(Renewer::new(&settings, &network, reports));
         network.spawn(Arc::clone(&renewer).run());
-        let tender = Arc::new(Tender::new(settings, book, &network, replicator));
+        let tender = Arc::new(Tender::new(settings, book, &network, replicator, life));
         network.answer_introductions(Arc::clone(&tender) as _);
-        network.spawn(tender.run(file, Arc::clone(reports)));
+        network.spawn(tender.run(file, DataNote::new(config, FOUNDING), Arc::clone(reports)));
         renewer
     }
+}
+
+/// Returns whether another process is this very member. Both would vote under one name.
+async fn runs_at(address: &str, network: &Network, settings: &Settings) -> bool {
+    if settings.own.founding.is_none() || network.is_at(address).await {
+        return false;
+    }
+    let answers =
+        settings::introduce(network, &settings.own.probe(), [address.into()].into()).await;
+    answers
+        .values()
+        .flatten()
+        .any(|it| (it.node, it.founding) == (Some(network.node()), settings.own.founding))
 }

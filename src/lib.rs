@@ -132,6 +132,8 @@ mod error;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod forming;
 mod leadership;
+#[cfg(feature = "quic")]
+mod life;
 mod measurement;
 #[cfg(feature = "quic")]
 mod network;
@@ -152,6 +154,8 @@ pub mod tls {
         Authority, CertificateInfo, ClusterSecret, CredentialError, Expiry, Identity, Issued,
         Secret, Subject, SubjectError, Validity,
     };
+    #[doc(hidden)]
+    pub use quorate_transport_network::{client_revocation, sha256_hex};
 }
 
 /// Former name of [`NetworkConfig`].
@@ -193,6 +197,9 @@ pub use quorate_certificate as certificate;
 pub use quorate_client::{
     Authorizer, Client, ClientConfig, ClientError, ClientTransport, read_signing_key,
 };
+#[cfg(feature = "quic")]
+#[doc(hidden)]
+pub use quorate_client::{LifeCycle, Stage};
 #[cfg(feature = "local")]
 pub use quorate_driver_local::LocalConfig;
 #[cfg(feature = "quorum")]

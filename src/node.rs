@@ -63,6 +63,8 @@ pub struct Node<S: ?Sized = Namespaces> {
     /// `None` unless the state machine has a database.
     database: Option<Arc<database::Link>>,
     problems: Arc<Problems>,
+    #[cfg(feature = "quic")]
+    life: crate::LifeCycle,
     /// `None` unless the node has a cluster's secret.
     #[cfg(all(feature = "raft", feature = "quic"))]
     renewer: Option<Arc<crate::forming::Renewer>>,
@@ -86,6 +88,8 @@ pub(crate) struct Opened {
     pub(crate) transport: Option<Arc<dyn Transport>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) reports: Arc<Reports>,
+    #[cfg(feature = "quic")]
+    pub(crate) life: crate::LifeCycle,
     #[cfg(all(feature = "raft", feature = "quic"))]
     pub(crate) renewer: Option<Arc<crate::forming::Renewer>>,
 }
@@ -118,6 +122,8 @@ impl Node<()> {
             cooler: None,
             activator: None,
             problems,
+            #[cfg(feature = "quic")]
+            life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]
             renewer: opened.renewer,
             access_staleness_max: Duration::ZERO,
@@ -170,6 +176,8 @@ impl Node<Namespaces> {
             activator,
             database: None,
             problems,
+            #[cfg(feature = "quic")]
+            life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]
             renewer: opened.renewer,
             access_staleness_max,
@@ -270,7 +278,10 @@ impl<S: ?Sized> Node<S> {
                 .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries))),
         };
         let network = self.network()?;
-        let service = service.problems(Arc::clone(&self.problems) as _).addresses(&network);
+        let service = service
+            .problems(Arc::clone(&self.problems) as _)
+            .addresses(&network)
+            .life_cycle(self.life.clone());
         network.serve_clients(Arc::new(service));
         Ok(())
     }
@@ -308,7 +319,19 @@ impl<S: ?Sized> Node<S> {
     ///
     /// Cancel safe: waiting has no side effects.
     pub async fn ready(&self, within: Duration) -> Result<(), ReadError> {
-        wait_for_replay(&self.replicator, &*self.clock, within).await
+        #[cfg(feature = "quic")]
+        let deadline = self.clock.now().saturating_add(within);
+        wait_for_replay(&self.replicator, &*self.clock, within).await?;
+        #[cfg(feature = "quic")]
+        crate::life::settle(&self.life, deadline.saturating_sub(self.clock.now())).await;
+        Ok(())
+    }
+
+    /// Returns the stage of the node, which says what a port may serve.
+    #[cfg(feature = "quic")]
+    #[doc(hidden)]
+    pub fn life_cycle(&self) -> &crate::LifeCycle {
+        &self.life
     }
 
     /// Waits until durable checkpoints cover everything that this node has applied so far.
@@ -343,6 +366,10 @@ impl<S: ?Sized> Node<S> {
     pub fn status(&self) -> Status {
         let mut status = self.replicator.status();
         status.problems = self.problems.find(&status);
+        #[cfg(feature = "quic")]
+        {
+            status.health = self.life.health(status.health);
+        }
         status
     }
 

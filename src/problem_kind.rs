@@ -46,6 +46,14 @@ pub enum ProblemKind {
     StateDiffers,
     /// A value cannot be read back, so its group stores no checkpoints.
     ValueNotStorable,
+    /// A node of another founding or timeline runs at an address of this cluster.
+    ClusterSplit,
+    /// No node reaches a voter, which still counts as a failure.
+    VoterSilent,
+    /// No member is at an address at which new nodes and clients look.
+    SeedsOutdated,
+    /// The stage of the node cannot be written to the data directory.
+    StageNotStored,
 }
 
 impl ProblemKind {
@@ -71,6 +79,10 @@ impl ProblemKind {
         Self::GroupHalted,
         Self::StateDiffers,
         Self::ValueNotStorable,
+        Self::ClusterSplit,
+        Self::VoterSilent,
+        Self::SeedsOutdated,
+        Self::StageNotStored,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -96,6 +108,10 @@ impl ProblemKind {
             Self::GroupHalted => "group_halted",
             Self::StateDiffers => "state_differs",
             Self::ValueNotStorable => "value_not_storable",
+            Self::ClusterSplit => "cluster_split",
+            Self::VoterSilent => "voter_silent",
+            Self::SeedsOutdated => "seeds_outdated",
+            Self::StageNotStored => "stage_not_stored",
         }
     }
 
@@ -167,6 +183,21 @@ impl ProblemKind {
             Self::ValueNotStorable => {
                 "The value takes no commands, and the log grows until the disk is full. Start a \
                  program that can store the value, or delete it with `quorate type remove`."
+            }
+            Self::ClusterSplit => {
+                "Writes to one part never reach the other. Stop the nodes of one part, and empty \
+                 their data directories before they start again."
+            }
+            Self::VoterSilent => {
+                "Start that node. If it is gone for good, remove it before the next failure."
+            }
+            Self::SeedsOutdated => {
+                "Put the addresses of the members into `cluster.join` of all nodes, and into \
+                 `seeds` of the clients."
+            }
+            Self::StageNotStored => {
+                "After a restart, the node may need a quorum for local reads, or serve them under \
+                 older rules. Check the disk; the node tries again."
             }
             Self::JoinFailing => {
                 "The nodes keep trying. Check that the leader reaches the address of the new node, \

@@ -120,7 +120,11 @@ impl Problems {
     fn certificate(&self) -> Found {
         const DAYS_MIN: u64 = 30;
         let expiry = crate::network::transport(self.transport.as_ref()?)?.status().expiry;
-        let owner = if expiry.certificate <= expiry.authority { "node" } else { "authority" };
+        let owner = if expiry.certificate <= expiry.authority {
+            "node"
+        } else {
+            "secret or of the authority"
+        };
         let left = expiry.left(SystemTime::now());
         let when = match left.as_secs() / (24 * 60 * 60) {
             DAYS_MIN.. => return None,

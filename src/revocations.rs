@@ -3,80 +3,63 @@
 //! The node also keeps them in a file, because it accepts connections before it has replayed its
 //! log.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate_replicator::Transport;
 use quorate_shard::Shards;
+use quorate_shard::access::{Policy, PolicyObserver};
 
-use crate::network::{self, Network};
+use crate::network::Network;
 use crate::note_file::NoteFile;
 use crate::problems::Reports;
 use crate::{Config, ProblemKind};
 
-/// How often the node looks for a new policy.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const FILE: &str = "REVOKED";
 
-pub(crate) struct Revocations {
-    /// Weak, because the transport owns the task.
-    network: Weak<Network>,
-    shards: Shards,
-    reports: Arc<Reports>,
-    file: NoteFile,
-    keys: BTreeSet<String>,
+/// How soon the node tries again to write the file.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Weak, because the transport owns the services that own the shards.
+#[derive(Debug)]
+struct Refuser(Weak<Network>);
+
+impl PolicyObserver for Refuser {
+    fn observe(&self, policy: &Policy) {
+        let Some(network) = self.0.upgrade() else { return };
+        let identity = Arc::clone(&network.identities().borrow());
+        let new = policy.revocations().filter(|it| !identity.revoked().contains(*it));
+        let new: Vec<_> = new.map(String::from).collect();
+        if !new.is_empty() {
+            tracing::info!(node = %network.node(), "refuses {} more revoked keys", new.len());
+            network.revoke(new);
+        }
+    }
 }
 
-impl Revocations {
-    /// Makes the transport refuse the stored keys. Returns `None` on a node without TLS or policy.
-    pub(crate) fn load(
-        config: &Config,
-        transport: Option<&Arc<dyn Transport>>,
-        shards: Option<&Shards>,
-        reports: &Arc<Reports>,
-    ) -> Option<Self> {
-        let (network, shards) = (network::transport(transport?)?, shards?.clone());
-        let file = NoteFile::new(config, "REVOKED");
-        let keys: BTreeSet<_> = file.read().lines().map(String::from).collect();
-        network.revoke(keys.clone());
-        Some(Self {
-            network: Arc::downgrade(&network),
-            shards,
-            reports: Arc::clone(reports),
-            file,
-            keys,
-        })
-    }
+/// Makes the transport refuse the stored keys, and those of each policy as it is applied.
+pub(crate) fn enforce(config: &Config, network: &Arc<Network>, shards: &Shards) {
+    network.revoke(NoteFile::new(config, FILE).read().lines().map(String::from));
+    shards.observe_policies(Arc::new(Refuser(Arc::downgrade(network))));
+}
 
-    /// Starts the task that follows the policy. The node must have its directory open.
-    pub(crate) fn follow(self) {
-        if let Some(network) = self.network.upgrade() {
-            network.spawn(self.run());
-        }
-    }
-
-    async fn run(mut self) {
-        let (mut seen, mut is_stored) = (Arc::default(), true);
+/// Starts the task that stores the keys. The node must have its directory open.
+pub(crate) fn keep_stored(config: &Config, network: &Network, reports: Arc<Reports>) {
+    let (mut file, mut identities) = (NoteFile::new(config, FILE), network.identities());
+    network.spawn(async move {
         loop {
-            let policy = self.shards.policies().swap_remove(0);
-            if !Arc::ptr_eq(&seen, &policy) {
-                let new = policy.revoked_keys().filter(|(id, _)| !self.keys.contains(*id));
-                let new: Vec<_> = new.map(|(id, _)| id.to_owned()).collect();
-                if let Some(network) = self.network.upgrade().filter(|_| !new.is_empty()) {
-                    tracing::info!(node = %network.node(), "refuses {} more revoked keys", new.len());
-                    network.revoke(new.clone());
-                    self.keys.extend(new);
-                    is_stored = false;
-                }
-                seen = policy;
+            let text = identities
+                .borrow_and_update()
+                .revoked()
+                .iter()
+                .map(|it| format!("{it}\n"))
+                .collect();
+            let failure = file.write(text).await.err();
+            reports.set(ProblemKind::RevocationNotStored, failure.clone());
+            if failure.is_some() {
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            } else if identities.changed().await.is_err() {
+                return;
             }
-            if !is_stored {
-                let written =
-                    self.file.write(self.keys.iter().map(|id| format!("{id}\n")).collect()).await;
-                is_stored = written.is_ok();
-                self.reports.set(ProblemKind::RevocationNotStored, written.err());
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
+    });
 }

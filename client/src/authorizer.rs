@@ -26,6 +26,7 @@ use quorate_shard::{Kv, Shards};
 pub(crate) use reads::{AuthorizedReads, Barrier};
 pub(crate) use replicator::AuthorizedReplicator;
 use rights::{Need, Rights, STATUS};
+pub(crate) use status::redact;
 
 /// A node as one principal may use it. The servers for lanes and HTTP serve requests through it.
 ///

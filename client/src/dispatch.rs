@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::authorizer::{AuthorizedReads, Authorizer, Barrier};
 use crate::custom_machine;
+use crate::life_cycle::LifeCycle;
 use crate::long_polls::{self, LongPolls};
 use crate::problem_source::ProblemSource;
 use crate::proofs::{self, Proofs};
@@ -31,6 +32,9 @@ const LANE_CALLS_MAX: usize = 4096;
 
 /// Bytes of answers after which a write is sent before more are encoded.
 const WRITE_BYTES: usize = 1 << 20;
+
+/// How much longer than its timeout a proposal waits for a node that is resuming.
+const HOLD_MARGIN: Duration = Duration::from_secs(1);
 
 /// Executes the calls of one lane. It has no handle that could bypass the rights of its client.
 #[derive(Debug)]
@@ -45,6 +49,7 @@ pub(crate) struct Dispatcher {
     problems: Option<Arc<dyn ProblemSource>>,
     /// `None` unless the state machine has a database.
     queries: Option<Arc<dyn Queries>>,
+    life: LifeCycle,
 }
 
 /// The reason why a lane ended.
@@ -115,8 +120,9 @@ impl Dispatcher {
         capacity: Arc<Semaphore>,
         problems: Option<Arc<dyn ProblemSource>>,
         queries: Option<Arc<dyn Queries>>,
+        life: LifeCycle,
     ) -> Self {
-        Self { replicator, client, proofs, capacity, problems, queries }
+        Self { replicator, client, proofs, capacity, problems, queries, life }
     }
 
     /// Runs calls concurrently, and answers them in completion order.
@@ -198,6 +204,23 @@ impl Dispatcher {
         lane: &'a proofs::Lane,
         polls: Option<&'a LongPolls<'_>>,
     ) -> Option<Job<'a, impl Future<Output = Finished<'a>> + use<'a>>> {
+        if !self.life.stage().admits(true) && request.is_proposal() {
+            let held = async move {
+                let began = tokio::time::Instant::now();
+                // The client gives up first, and reports a timeout as at any node without a quorum.
+                if self.life.admit(true, within.saturating_add(HOLD_MARGIN)).await.is_err() {
+                    return protocol::answer(
+                        number,
+                        &Err::<(), _>(ProposeError::Closed { submitted: false }),
+                    );
+                }
+                // This lets the transport end the lane of a client that has turned out revoked.
+                tokio::task::yield_now().await;
+                self.call(number, within.saturating_sub(began.elapsed()), request, capacity, lane)
+                    .await
+            };
+            return Some(Job::Right(held.map(Finished::Encoded).boxed()));
+        }
         match (request, self.client.as_ref().zip(polls)) {
             (Request::Propose(frame), Some((client, _))) => {
                 Some(Job::Left(client.replicator.submit(frame, within).map(move |decision| {

@@ -40,6 +40,7 @@ mod feed;
 pub mod fuzzing;
 mod heights;
 mod known_nodes;
+mod life_cycle;
 mod link;
 mod links;
 mod long_polls;
@@ -61,6 +62,8 @@ pub use authorizer::Authorizer;
 pub use client::Client;
 pub use config::ClientConfig;
 pub use error::ClientError;
+#[doc(hidden)]
+pub use life_cycle::{LifeCycle, Stage};
 pub use problem_source::ProblemSource;
 pub use service::Service;
 pub use signing_key::read_signing_key;

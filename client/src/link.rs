@@ -61,7 +61,8 @@ impl Link {
         if let Some(expected) = expected.filter(|expected| *expected != node) {
             link.close();
             return Err(format!(
-                "expected {expected} at {address}, but found {node}; correct [client.nodes]"
+                "expected {expected} at {address}, but found {node}; unless that node is \
+                 replacing it, correct [client.nodes]"
             ));
         }
         let (learned, members) = watch::channel(BTreeMap::new());

@@ -27,8 +27,8 @@ use crate::transport::Network;
 const STAGGER: Duration = Duration::from_millis(250);
 
 /// Timeout from the first packet to the first status. A silent node must not stop the client from
-/// retrying the others.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
+/// retrying the others. It ends just after that of the handshake, whose error says more.
+const OPEN_TIMEOUT: Duration = Duration::from_millis(5100);
 
 /// The pauses after all nodes have failed.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));

@@ -406,6 +406,19 @@ fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
+impl Request {
+    pub(crate) const fn is_proposal(&self) -> bool {
+        matches!(
+            self,
+            Self::Propose(_)
+                | Self::ProposeMany(_)
+                | Self::ProposeProven(_)
+                | Self::ProposeManyProven(_)
+                | Self::ForCustomMachine(_)
+        )
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use quorate_replicator::{Commit, Decision, Position, ProposeError, Reply, SessionId};

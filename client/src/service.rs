@@ -8,9 +8,11 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
-    Accepted, Cursor, Handler, HandlerError, NodeId, Replicator, Scope, Status,
+    Accepted, AdminError, Consistency, Cursor, Handler, HandlerError, NodeId, ReadError,
+    Replicator, Scope, Status,
 };
 use quorate_shard::Shards;
+use quorate_shard::kv::KvReadError;
 use quorate_state::database::Queries;
 use quorate_transport_network::protocol::Protocol;
 use quorate_transport_network::{
@@ -18,9 +20,10 @@ use quorate_transport_network::{
 };
 use tokio::sync::{Mutex, Semaphore};
 
-use crate::authorizer::Authorizer;
+use crate::authorizer::{Authorizer, redact};
 use crate::backup;
 use crate::dispatch::{Call, Dispatcher, LaneEnd, ended, next};
+use crate::life_cycle::{LifeCycle, Stage};
 use crate::problem_source::ProblemSource;
 use crate::proofs::Proofs;
 use crate::protocol::{self, Notice, Request, SubscriptionMessage};
@@ -36,6 +39,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Batches that a subscriber may be behind before the node waits for it.
 const BATCHES_AHEAD: usize = 8;
+
+/// How long a local read waits for a node that is catching up. A client moves on before that.
+const LOCAL_READ_PATIENCE: Duration = Duration::from_secs(2);
+
+/// How long a removed node keeps its lanes. It may still have to confirm its own removal.
+const REMOVAL_GRACE: Duration = Duration::from_secs(2);
 
 /// Serves clients on one node. Pass it to
 /// [`NetworkTransport::serve_clients`].
@@ -55,6 +64,7 @@ pub struct Service {
     network: Option<Weak<NetworkTransport<dyn Protocol>>>,
     /// The remaining byte budget for requests in flight.
     capacity: Arc<Semaphore>,
+    life: LifeCycle,
 }
 
 impl Service {
@@ -73,6 +83,7 @@ impl Service {
             problems: None,
             queries: None,
             network: None,
+            life: LifeCycle::default(),
             replicator,
             shards: None,
             access_staleness_max: Authorizer::STALENESS_MAX,
@@ -103,6 +114,82 @@ impl Service {
         self
     }
 
+    /// Serves only what the node's stage permits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn life_cycle(mut self, life: LifeCycle) -> Self {
+        self.life = life;
+        self
+    }
+
+    /// Returns the first call of a lane that the node's stage admits, and refuses the others.
+    async fn first_call(
+        &self,
+        sender: &mut LaneSender,
+        receiver: &mut LaneReceiver,
+    ) -> Result<Option<Call>, LaneEnd> {
+        while let Some(call) = next(receiver).await? {
+            let answer = match call.request {
+                _ if self.life.stage().admits(false) => return Ok(Some(call)),
+                Request::Watch => return Ok(Some(call)),
+                Request::ProtocolVersions | Request::MemberData | Request::Problems => {
+                    protocol::answer(call.number, &[(); 0])
+                }
+                Request::ChangeMembers(_) | Request::Transfer { .. } | Request::Campaign { .. } => {
+                    match self.admit(call.within / 2).await {
+                        Ok(()) => return Ok(Some(call)),
+                        Err(reason) => {
+                            let reason = format!("{reason}; try again or ask another node");
+                            protocol::answer(
+                                call.number,
+                                &Err::<(), _>(AdminError::Refused { reason }),
+                            )
+                        }
+                    }
+                }
+                Request::Get { options, .. }
+                | Request::Scan { options, .. }
+                | Request::Query { options, .. }
+                    if options.consistency == Consistency::Local =>
+                {
+                    if self.admit(LOCAL_READ_PATIENCE.min(call.within / 2)).await.is_ok() {
+                        return Ok(Some(call));
+                    }
+                    let Status { node, health, .. } = self.public_status();
+                    let error = ReadError::Unreachable { problem: format!("{node} is {health}") };
+                    protocol::answer(call.number, &Err::<(), _>(KvReadError::Read(error)))
+                }
+                // The status sends the client to another node, where it repeats the call.
+                _ => {
+                    return match self.admit(Duration::MAX).await {
+                        Ok(()) => Ok(Some(call)),
+                        Err(reason) => {
+                            // A client that knows no other node returns at once.
+                            tokio::time::sleep(STATUS_INTERVAL).await;
+                            Err(reason.into())
+                        }
+                    };
+                }
+            };
+            sender.send(answer).await.map_err(ended)?;
+        }
+        Ok(None)
+    }
+
+    /// Returns the status for a client whose rights the node cannot know.
+    fn public_status(&self) -> Status {
+        let mut status = self.replicator.status();
+        status.health = self.life.health(status.health);
+        redact(status, false, self.replicator.metrics().groups.iter().any(|it| it.is_faulted))
+    }
+
+    async fn admit(&self, within: Duration) -> Result<(), &'static str> {
+        let admitted = self.life.admit(false, within).await;
+        // This lets the transport end the lane of a client that has turned out revoked.
+        tokio::task::yield_now().await;
+        admitted
+    }
+
     /// Returns the members whose addresses are known, or none if this node is no member.
     fn member_addresses(&self) -> Vec<(NodeId, String)> {
         let network = self.network.as_ref().and_then(Weak::upgrade);
@@ -112,7 +199,9 @@ impl Service {
             let first = status.groups.first();
             first.is_some_and(|it| it.members.contains(node) || it.learners.contains(node))
         };
-        let addresses = network.filter(|_| is_member(&status.node)).map(|it| it.addresses());
+        let addresses = network
+            .filter(|_| is_member(&status.node) && !self.life.stage().has_ended())
+            .map(|it| it.addresses());
         addresses.into_iter().flatten().filter(|(node, _)| is_member(node)).collect()
     }
 
@@ -145,13 +234,16 @@ impl Service {
         let mut events = replicator.events();
         let mut ticks = tokio::time::interval(STATUS_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut stage = self.life.stage();
         let mut reported: Option<Status> = None;
         let (mut more, mut addresses) = (true, Vec::new());
         loop {
             let mut messages = first.take().map_or_else(Vec::new, |it| protocol::answer(0, &it));
             tokio::select! {
                 _ = ticks.tick() => {}
+                () = self.life.until(move |now| *now != stage) => {}
                 event = events.next(), if more => match event {
+                    Some(_) if !stage.admits(false) => {}
                     Some(event) => messages.extend(protocol::answer(0, &Notice::Event(event))),
                     // The status reports that the node is closing.
                     None => more = false,
@@ -159,7 +251,10 @@ impl Service {
                 // The client sends nothing more on this lane, and only closes it.
                 ended = receiver.next() => return ended.map(drop).map_err(self::ended),
             }
-            let mut status = replicator.status();
+            stage = self.life.stage();
+            let mut status =
+                if stage.admits(false) { replicator.status() } else { self.public_status() };
+            status.health = self.life.health(status.health);
             if !with_added_groups {
                 status.groups.truncate(status.home_groups().len());
                 status.added_groups = 0;
@@ -190,6 +285,20 @@ impl Service {
 #[async_trait]
 impl Clients for Service {
     async fn serve(&self, client: &ClientName, lane: Lane) {
+        let removed = async {
+            self.life.until(Stage::has_ended).await;
+            tokio::time::sleep(REMOVAL_GRACE).await;
+        };
+        tokio::select! {
+            biased;
+            () = self.serve_lane(client, lane) => {}
+            () = removed, if !self.life.stage().has_ended() => {}
+        }
+    }
+}
+
+impl Service {
+    async fn serve_lane(&self, client: &ClientName, lane: Lane) {
         let authorizer = self.shards.as_ref().map(|shards| {
             let (replicator, staleness) = (Arc::clone(&self.replicator), self.access_staleness_max);
             Authorizer::new(replicator, shards, client.as_str(), staleness)
@@ -199,7 +308,7 @@ impl Clients for Service {
             None => Arc::clone(&self.replicator),
         };
         let (mut sender, mut receiver) = lane.split();
-        let served = match next(&mut receiver).await {
+        let served = match self.first_call(&mut sender, &mut receiver).await {
             Ok(Some(Call { number, request: Request::Watch, within, .. })) => {
                 let with_added_groups = number == protocol::WITH_ADDED_GROUPS;
                 let with_timeline = within == protocol::WITH_NEW_NOTICES;
@@ -236,6 +345,7 @@ impl Clients for Service {
                     capacity,
                     self.problems.clone(),
                     self.queries.clone(),
+                    self.life.clone(),
                 );
                 dispatcher.serve(call, &mut sender, &mut receiver).await
             }

@@ -56,6 +56,8 @@ spec:
   # the disruption budget. The script `restart` evicts the pods instead.
   updateStrategy:
     type: OnDelete
+    # This clears the default that Kubernetes has added to an earlier manifest.
+    rollingUpdate: null
   selector:
     matchLabels:
       app.kubernetes.io/name: quorate
@@ -115,7 +117,7 @@ spec:
             - name: https
               containerPort: 7480
               protocol: TCP
-          # Waiting for the founders, or restoring a large checkpoint, may take up to an hour.
+          # Restoring a large checkpoint may take up to an hour.
           startupProbe:
             httpGet: { path: /healthz, port: https, scheme: HTTPS }
             periodSeconds: 2

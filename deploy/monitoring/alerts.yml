@@ -90,6 +90,38 @@ groups:
           summary: "A version or a command of a type is not active in {{ $labels.job }}."
           description: "The status page names the members that it waits for. Finish the upgrade."
 
+      - alert: QuorateClusterSplit
+        expr: max by (job) (quorate_problem{kind="cluster_split"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster {{ $labels.job }} is split."
+          description: "`quorate status` names the nodes, and what to do."
+
+      - alert: QuorateVoterSilent
+        expr: max by (job) (quorate_problem{kind="voter_silent"}) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A voter of {{ $labels.job }} stays silent."
+          description: "`quorate status` names the nodes, and what to do."
+
+      - alert: QuorateSeedsOutdated
+        expr: max by (job) (quorate_problem{kind="seeds_outdated"}) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "New nodes and clients cannot find {{ $labels.job }}."
+          description: "`quorate status` names the nodes, and what to do."
+
+      - alert: QuorateStageNotStored
+        expr: max by (job) (quorate_problem{kind="stage_not_stored"}) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node of {{ $labels.job }} cannot store its stage."
+          description: "`quorate status` names the nodes, and what to do."
+
       - alert: QuorateJoinFailing
         expr: max by (job) (quorate_problem{kind="join_failing"}) == 1
         for: 5m

@@ -257,15 +257,27 @@ tests:
           - { labels: '{alertname="QuorateStateDiffers"}', value: 1 }
           - { labels: '{alertname="QuorateValueNotStorable"}', value: 1 }
 
-  - name: a node that cannot join
+  - name: a cluster that does not heal
     interval: 1m
     input_series:
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="cluster_split"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="voter_silent"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="seeds_outdated"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="stage_not_stored"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="join_failing"}'
         values: 1x120
     promql_expr_test:
       - expr: *firing
         eval_time: 2h
         exp_samples:
+          - { labels: '{alertname="QuorateClusterSplit"}', value: 1 }
+          - { labels: '{alertname="QuorateVoterSilent"}', value: 1 }
+          - { labels: '{alertname="QuorateSeedsOutdated"}', value: 1 }
+          - { labels: '{alertname="QuorateStageNotStored"}', value: 1 }
           - { labels: '{alertname="QuorateJoinFailing"}', value: 1 }
 
   - name: a full disk

@@ -308,6 +308,9 @@ impl<C: Responders> HostCore<C> {
             effects.events.push(Event::Members { group: self.status.group, members });
         }
         effects.evidence.append(&mut out.evidence);
+        if out.has_lost_entries && out.fault.is_some() {
+            self.halts.change_note().lost_entries.clone_from(&out.fault);
+        }
         match out.fault.take() {
             Some(cause) if !out.has_diverged => self.fail_as(FaultKind::Other, cause, effects),
             Some(cause) if self.state.forked_at.is_none() => self.diverged(cause, effects),

@@ -33,6 +33,8 @@ pub struct Note {
     /// Whether the values have come in a snapshot, and have not equalled those of all voters since.
     /// Such a copy shares the mistakes of its sender, so it counts for no majority.
     pub is_copy: bool,
+    /// How the node found out that its disk has lost entries. It must never vote again.
+    pub lost_entries: Option<String>,
 }
 
 /// A step of a batch.
@@ -75,7 +77,12 @@ impl Note {
     /// Returns the note of a replica that gives up its state.
     #[must_use]
     pub fn without_state(self) -> Self {
-        Self { skipped: self.skipped, is_state_lost: true, ..Self::default() }
+        Self {
+            skipped: self.skipped,
+            lost_entries: self.lost_entries,
+            is_state_lost: true,
+            ..Self::default()
+        }
     }
 
     /// Encodes the note for the data with the id `store`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_driver_api::{Engine, EngineStatus, Now};
-use quorate_replicator::{Event, GroupId, GroupStatus, NodeId, Role, Voting};
+use quorate_replicator::{Event, GroupId, GroupStatus, Membership, NodeId, Role, Voting};
 use quorate_storage::Index;
 
 use crate::state::GroupState;
@@ -25,6 +25,7 @@ pub(crate) struct Status {
     engine: EngineStatus,
     member_data: BTreeMap<NodeId, Bytes>,
     voting: Option<Voting>,
+    pub(crate) membership: Membership,
     read_at: Now,
     is_stale: bool,
     has_been_ready: bool,
@@ -40,7 +41,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         group: GroupId,
         node: NodeId,
         driver: &'static str,
@@ -55,6 +56,7 @@ impl Status {
             engine,
             member_data: BTreeMap::new(),
             voting: None,
+            membership: Membership::default(),
             read_at: now,
             is_stale: false,
             has_been_ready: false,
@@ -151,6 +153,7 @@ impl Status {
             self.engine = engine.status();
             self.member_data = engine.member_data();
             self.voting = engine.voting();
+            self.membership = engine.membership();
             self.read_at = now;
         }
         if changed {
@@ -189,6 +192,7 @@ impl Status {
         status.group = self.group;
         status.role = engine.role;
         status.term = engine.term;
+        status.membership = self.membership;
         status.leader = self.proposer;
         // The cached engine status may be stale, but every applied index was decided.
         status.committed = engine.decided.max(state.applied());

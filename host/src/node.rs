@@ -15,7 +15,7 @@ use quorate_replicator::{
     Cursor, DecidedBatch, Decision, Durability, EventStream, Frame, FrameId, FrameRole, GroupId,
     Handler, Health, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError,
     Replicator, ReplicatorExt as _, Resource, Route, Scope, ShardKey, Signer, Status,
-    SubscribeError, Subscription, Transport, routed_barrier,
+    SubscribeError, Subscription, Transport, join_unordered, routed_barrier,
 };
 use quorate_storage::{CheckpointStore, Disk, LogReader};
 use tokio::runtime::Handle;
@@ -34,6 +34,9 @@ use crate::subscription_control::Control;
 use crate::waiters::{AdminAnswer, ProposeManyAnswer, Recipient, Subscriber, Timed};
 use crate::watchdog::Watchdog;
 use crate::{peer_notes, proved, subscriber};
+
+/// How many groups change their members at the same time.
+const CHANGES_AT_ONCE: usize = 1024;
 
 /// The pause after which a proposal checks whether the move of its namespace has ended. It doubles
 /// up to the maximum, since most moves are short, and many proposals may wait for a long one.
@@ -551,19 +554,23 @@ impl Replicator for HostNode {
         within: Duration,
     ) -> Result<(), AdminError> {
         let deadline = self.deadline(within);
-        for group in 0..self.groups as usize {
-            let changed = self.admin(group, Admin::Change(change.clone()), deadline).await;
-            changed.map_err(|error| match error {
-                // Earlier groups have already changed, and a retry completes the rest.
-                error if group > 0 && !matches!(error, AdminError::Unfinished { .. }) => {
-                    let reason = format!(
-                        "the change is complete in {group} of {} groups; g{group}: {error}",
-                        self.groups
-                    );
-                    AdminError::Unfinished { reason }
-                }
-                error => error,
-            })?;
+        let change = |group| self.admin(group, Admin::Change(change.clone()), deadline);
+        // The first group decides whether the change is possible, and a retry completes the rest.
+        change(0).await?;
+        for first in (1..self.groups as usize).step_by(CHANGES_AT_ONCE) {
+            let groups = (first..self.groups as usize).take(CHANGES_AT_ONCE);
+            let changes = groups.map(|group| {
+                let changed = change(group);
+                async move { changed.await.err().map(|error| (group, error)) }
+            });
+            let failed = join_unordered(changes.collect()).await.into_iter().flatten();
+            if let Some((group, error)) = failed.min_by_key(|(group, _)| *group) {
+                let reason = format!(
+                    "the change is complete in {group} of {} groups; g{group}: {error}",
+                    self.groups
+                );
+                return Err(AdminError::Unfinished { reason });
+            }
         }
         Ok(())
     }

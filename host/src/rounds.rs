@@ -153,7 +153,10 @@ impl Rounds {
             slot.core.set_approval(self.notes.approval(id));
         }
         let again = slot.core.turn(now, &mut slot.effects);
-        if let Some(Err(error)) = slot.core.take_note().map(|note| self.notes.write(id, note)) {
+        let note = slot.core.take_note();
+        // All groups share the disk.
+        let lost_entries = note.and_then(|note| note.lost_entries.clone());
+        if let Some(Err(error)) = note.map(|note| self.notes.write(id, note)) {
             // The stored note may still deny what these would acknowledge.
             slot.effects.answers.clear();
             slot.effects.chunks.clear();
@@ -165,7 +168,7 @@ impl Rounds {
         status_cache.publish(group, &slot.core);
         self.meter.turn(now, group, slot, &mut status_cache.metrics);
         drop(status_cache);
-        if let Err(cause) = self.perform(now, group) {
+        if let Some(cause) = self.perform(now, group).err().or(lost_entries) {
             self.fail_all(&cause);
         } else if again {
             self.schedule.wake(group);

@@ -69,6 +69,9 @@ pub(crate) fn start(
     });
     let notes = Notes::of(&opened.directory);
     let mut noted = notes.all(config.all_groups())?;
+    if let Some(problem) = noted.values().find_map(|note| note.lost_entries.clone()) {
+        return Err(OpenError::Corrupt { problem });
+    }
     let (mut slots, mut stores) = (Vec::new(), Vec::new());
     for ((number, stored), mut machine) in (0..).zip(opened.groups).zip(machines) {
         let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));

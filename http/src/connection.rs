@@ -5,6 +5,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::LifeCycle;
 use quorate::tls::{CertificateInfo, Subject};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -25,6 +26,9 @@ const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// The pause after a failed accept. The usual cause, a lack of file descriptors, lasts a while.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
+
+/// How long a request waits for a node that is catching up. That covers an election.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The first byte of a TLS handshake. No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 22;
@@ -50,6 +54,27 @@ pub(crate) enum Handshake {
     Mounted(Option<Principal>),
 }
 
+impl Handshake {
+    /// Waits until the node's stage admits a request of this client, or returns the reason.
+    pub(crate) async fn admit(
+        &self,
+        life: &LifeCycle,
+        credentials: &Credentials,
+        is_write: bool,
+    ) -> Result<(), &'static str> {
+        if life.stage().admits(is_write) {
+            return Ok(());
+        }
+        Box::pin(life.admit(is_write, ADMISSION_TIMEOUT)).await?;
+        match self {
+            Self::Certified { der, .. } if credentials.is_revoked(der) => {
+                Err("the certificate is revoked")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 /// What all connections of a port share.
 #[derive(Debug)]
 pub(crate) struct Acceptor {
@@ -57,6 +82,7 @@ pub(crate) struct Acceptor {
     pub(crate) slots: Arc<Slots>,
     pub(crate) client_timeout: Duration,
     pub(crate) is_closing: watch::Receiver<bool>,
+    pub(crate) life: LifeCycle,
 }
 
 /// A connection after its handshake.

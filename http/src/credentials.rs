@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
-use quorate::tls::Identity;
+use futures_util::future::OptionFuture;
+use quorate::tls::{CertificateInfo, Identity};
 use quorate::{Config, HttpConfig, HttpTls, NetworkConfig, NodeError, ProblemKind, builtin};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -116,23 +117,26 @@ impl Credentials {
         self.node.get().map(|identities| Arc::clone(&identities.borrow()))
     }
 
-    /// Takes the revoked keys of `node`, and with a cluster's secret its TLS certificate. Returns
+    /// Takes the revoked keys of a node, and with a cluster's secret its TLS certificate. Returns
     /// the task that takes the later ones.
     pub(crate) fn follow(
         self: &Arc<Self>,
-        node: &Arc<AnyNode>,
+        identities: Option<watch::Receiver<Arc<Identity>>>,
+        node: Option<&Arc<AnyNode>>,
     ) -> Result<impl Future<Output = ()> + use<>, ServerError> {
-        let identities = node.identities().map(|it| self.node.get_or_init(|| it).clone());
-        if self.has_secret && identities.is_none() {
+        let identities = identities.map(|it| self.node.get_or_init(|| it).clone());
+        if self.has_secret && identities.is_none() && node.is_some() {
             let problem = "the node was opened without the cluster's secret".into();
             return Err(NodeError::Transport { kind: "none".into(), problem }.into());
         }
         self.take_identity()?;
-        let (credentials, node) = (Arc::clone(self), Arc::downgrade(node));
+        let (credentials, node) = (Arc::clone(self), node.map(Arc::downgrade));
         Ok(async move {
             let Some(mut identities) = identities else { return };
             while identities.changed().await.is_ok() {
-                if let (Err(error), Some(node)) = (credentials.take_identity(), node.upgrade()) {
+                if let (Err(error), Some(node)) =
+                    (credentials.take_identity(), node.as_ref().and_then(Weak::upgrade))
+                {
                     let message = format!("the HTTP server cannot reload: {error}");
                     node.report_problem(ProblemKind::HttpReloadFailed, Some(message));
                 }
@@ -163,14 +167,28 @@ impl Credentials {
 
     /// Waits until a client's TLS certificate is no longer trusted, and returns the reason.
     pub(crate) async fn distrust(&self, certificate: &[u8]) -> String {
-        let mut tls = self.tls.subscribe();
+        let (mut tls, mut node) = (self.tls.subscribe(), self.node.get().cloned());
         loop {
+            if self.is_revoked(certificate) {
+                return "the certificate is revoked".into();
+            }
             let trust = tls.borrow_and_update().as_ref().map(|(_, it)| it.trusts_for(certificate));
-            match trust.expect("only a server with TLS gets certificates") {
-                Ok(left) => drop(timeout(left, tls.changed()).await),
+            let left = match trust.expect("only a server with TLS gets certificates") {
+                Ok(left) => left,
                 Err(reason) => return reason,
+            };
+            // The node knows of a revocation before it applies any later write.
+            tokio::select! {
+                _ = timeout(left, tls.changed()) => {}
+                Some(Ok(())) = OptionFuture::from(node.as_mut().map(watch::Receiver::changed)) => {}
             }
         }
+    }
+
+    pub(crate) fn is_revoked(&self, certificate: &[u8]) -> bool {
+        self.of_node().is_some_and(|node| {
+            CertificateInfo::from_der(certificate).is_ok_and(|it| it.is_revoked(node.revoked()))
+        })
     }
 
     /// Returns `None` if the token is unknown.

@@ -18,6 +18,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use quorate::Stage;
 use quorate::access::ROOT;
 use quorate::tls::Subject;
 
@@ -87,12 +88,26 @@ impl Gate {
     ) -> Response {
         let is_stream = routes::is_stream(request.method(), request.uri().path());
         let is_event_source = is_stream && sse::is_event_source(request.headers());
-        let admitted = self.admit(&request, handshake, slot);
+        let (life, path) = (self.routers.life(), request.uri().path());
+        let is_write = !path::is_read(request.method(), path);
+        let in_stage = match routes::is_public(path) {
+            true => Ok(()),
+            false => handshake.admit(life, &self.credentials, is_write).await,
+        };
+        let admitted = in_stage
+            .map_err(|reason| ApiError::new(Code::Unavailable, reason))
+            .and_then(|()| self.admit(&request, handshake, slot));
         let mut response = match admitted {
             Ok((router, token)) => route(router, request, token, is_stream).await,
             Err(error) => ([(CONNECTION, "close")], error).into_response(),
         };
-        if !(is_stream && response.status().is_success()) {
+        if is_stream && response.status().is_success() {
+            let ended = life.until(Stage::has_ended);
+            response = sse::interrupt(response, async move {
+                ended.await;
+                ApiError::new(Code::Unavailable, "this node is no member any more; use another one")
+            });
+        } else {
             slot.finish();
         }
         if is_event_source && response.status() == StatusCode::SERVICE_UNAVAILABLE {

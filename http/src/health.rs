@@ -54,7 +54,7 @@ async fn check_ready(node: &AnyNode) -> Result<(), String> {
 }
 
 fn check_health(node: &AnyNode) -> Result<(), String> {
-    match node.replicator().health() {
+    match node.life_cycle().health(node.replicator().health()) {
         Health::Ready => Ok(()),
         health => Err(public_reason(&health, &node.metrics().groups)),
     }

@@ -40,6 +40,7 @@ mod connection;
 mod credentials;
 mod error;
 mod gate;
+mod guard;
 mod health;
 mod location;
 mod metrics;
@@ -64,6 +65,8 @@ pub use auth::Principal;
 /// The version of axum that [`Mount::router`] and [`Port::serve`] use.
 pub use axum;
 pub use credentials::ValidToken;
+#[doc(hidden)]
+pub use guard::Guard;
 pub use mount::Mount;
 pub use port::{Connection, Port};
 pub use server::{Listener, Server};

@@ -20,11 +20,13 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quorate::tls::Subject;
-use quorate::{ClientConfig, Config, HttpTls, Measurement, NetworkConfig, Node, builtin};
+use quorate::{ClientConfig, Config, HttpTls, Measurement, NetworkConfig, Node, Stage, builtin};
+use tokio::sync::watch;
 
 use crate::coalesce::Coalesced;
 use crate::connection::{Accepted, HEAD_BYTES_MAX, Handshake, Socket, USE_TLS};
 use crate::credentials::{Credentials, ValidToken};
+use crate::guard::Guard;
 use crate::origin::AllowedHosts;
 use crate::served::AnyNode;
 use crate::slots::{Activity, Claim, Usage};
@@ -41,6 +43,9 @@ const WINDOW_BYTES: u32 = 16 << 20;
 /// unread takes memory.
 const UNCLAIMED_REQUESTS_MAX: u32 = 256;
 
+/// The paths that reach the handler at every stage of the node.
+const PROBES: [&str; 5] = ["/health", "/healthz", "/livez", "/readyz", "/version"];
+
 type Handler = Arc<dyn Fn(Request, Connection) -> BoxFuture<'static, Response> + Send + Sync>;
 
 /// A bound address that speaks HTTP/1.1 and HTTP/2, and passes every request to a handler.
@@ -48,8 +53,15 @@ type Handler = Arc<dyn Fn(Request, Connection) -> BoxFuture<'static, Response> +
 /// The port bounds connections and the heads of requests. The handler must authenticate each
 /// request through its [`Connection`], bound its body, and act with the principal's
 /// [rights](quorate::Node::authorizer).
+///
+/// Until its node has caught up, the port answers 503, except at `/health`, `/healthz`, `/livez`,
+/// `/readyz` and `/version`. Once the node is removed, it closes all connections.
 #[derive(Debug)]
-pub struct Port(Listener);
+pub struct Port {
+    listener: Listener,
+    /// Stands in for that of a node.
+    guard: Guard,
+}
 
 impl Port {
     /// Binds `address` for a node. `address` and `tls` replace `http.listen` and `http.tls`.
@@ -93,7 +105,33 @@ impl Port {
         let mut config = config.clone();
         config.http.tls = tls;
         let credentials = Credentials::load_from(&config.http, network, has_secret, true)?;
-        Listener::new(&config, address, credentials).map(Self)
+        Listener::new(&config, address, credentials)
+            .map(|listener| Self { listener, guard: Guard::default() })
+    }
+
+    /// Lets a port without a node follow `guard`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn guarded(self, guard: Guard) -> Self {
+        Self { guard, ..self }
+    }
+
+    /// Answers the probes on `http.listen` for a node with a secret that looks for its cluster.
+    #[doc(hidden)]
+    pub fn serve_probes(config: &Config) -> Result<Server, ServerError> {
+        let address = config.http.address().ok_or(ServerError::NoAddress)?;
+        let identities = Some(watch::channel(Arc::new(builtin::nameless_identity(config)?)).1);
+        let answer = |request: Request, _| {
+            let answer = match request.uri().path() {
+                "/healthz" => (StatusCode::OK, "alive\n"),
+                _ => {
+                    (StatusCode::SERVICE_UNAVAILABLE, "waiting: this node looks for its cluster\n")
+                }
+            };
+            ready(answer.into_response()).boxed()
+        };
+        let port = Self::bind(config, address, config.http.tls)?;
+        port.guarded(Guard { identities, ..Guard::default() }).start("HTTP", None, Arc::new(answer))
     }
 
     /// Starts the port's threads, and answers requests with `handler`.
@@ -126,7 +164,8 @@ impl Port {
         node: Option<Arc<AnyNode>>,
         handler: Handler,
     ) -> Result<Server, ServerError> {
-        self.0.start(name, node.as_ref(), |acceptor, hosts| {
+        let guard = node.as_deref().map_or(self.guard, Guard::of);
+        self.listener.start(name, node.as_ref(), guard, |acceptor, hosts| {
             if let Some(node) = &node {
                 let slots = Arc::clone(&acceptor.slots);
                 node.measure(&format!("port {name}"), move || measure(name, slots.usage()));
@@ -170,13 +209,21 @@ async fn speak(
     handler: Handler,
 ) -> io::Result<()> {
     let (closing, timeout) = (client.closing(), client.0.accepted.acceptor.client_timeout);
+    let removed = client.0.accepted.acceptor.life.until(Stage::has_ended);
     let service = service_fn(move |request: Request<Incoming>| {
         let (client, is_http2) = (client.clone(), request.version() == Version::HTTP_2);
         let response = match client.0.accepted.handshake {
             Handshake::Omitted => {
                 Either::Left(ready((StatusCode::BAD_REQUEST, USE_TLS).into_response()))
             }
-            _ => Either::Right(handler(request.map(Body::new), client.clone())),
+            _ if client.0.accepted.acceptor.life.stage().admits(true)
+                || PROBES.contains(&request.uri().path()) =>
+            {
+                Either::Right(handler(request.map(Body::new), client.clone()))
+            }
+            _ => {
+                Either::Right(when_admitted(request, client.clone(), Arc::clone(&handler)).boxed())
+            }
         };
         response.map(move |response| {
             let Client { accepted, is_claimed, requests, .. } = &*client.0;
@@ -201,10 +248,25 @@ async fn speak(
     let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
     tokio::select! {
         biased;
+        // Clients spread their calls over all addresses that accept a connection.
+        () = removed => return Ok(()),
         () = closing => connection.as_mut().graceful_shutdown(),
         ended = &mut connection => return ended.map_err(io::Error::other),
     }
     connection.await.map_err(io::Error::other)
+}
+
+/// Any request may write, so it waits until the node has caught up.
+async fn when_admitted(
+    request: Request<Incoming>,
+    client: Connection,
+    handler: Handler,
+) -> Response {
+    let Accepted { acceptor, handshake, .. } = &*client.0.accepted;
+    match handshake.admit(&acceptor.life, &acceptor.credentials, true).await {
+        Ok(()) => handler(request.map(Body::new), client).await,
+        Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason).into_response(),
+    }
 }
 
 /// The connection on which a request has reached a [`Port`].

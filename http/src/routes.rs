@@ -55,6 +55,10 @@ impl Routers {
         self.public.clone()
     }
 
+    pub(crate) fn life(&self) -> &quorate::LifeCycle {
+        self.server.node().life_cycle()
+    }
+
     /// Returns the routes of principals, for a request that needs a state of its own.
     pub(crate) fn routes(&self) -> Router<AppState> {
         self.routes.clone()

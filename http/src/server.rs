@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use crate::connection::{Acceptor, Front};
 use crate::credentials::Credentials;
 use crate::gate::Gate;
+use crate::guard::Guard;
 use crate::origin::AllowedHosts;
 use crate::routes::Routers;
 use crate::served::{AnyNode, Served};
@@ -103,7 +104,7 @@ impl Listener {
     /// Not generic, so that it is compiled once.
     fn serve_routes(self, served: Served) -> Result<Server, ServerError> {
         let (node, config) = (Arc::clone(&served.node), self.config.clone());
-        self.start("HTTP", Some(&node), |acceptor, hosts| {
+        self.start("HTTP", Some(&node), Guard::of(&node), |acceptor, hosts| {
             let (slots, is_closing) = (Arc::clone(&acceptor.slots), acceptor.is_closing.clone());
             let routers = Routers::new(ServerState::new(served, config, slots, is_closing));
             let gate = Arc::new(Gate::new(routers, hosts, Arc::clone(&acceptor.credentials)));
@@ -116,6 +117,7 @@ impl Listener {
         self,
         name: &'static str,
         node: Option<&Arc<AnyNode>>,
+        Guard { life, identities }: Guard,
         front: impl FnOnce(&Acceptor, AllowedHosts) -> Front,
     ) -> Result<Server, ServerError> {
         let Self { socket, address, config, hosts, credentials } = self;
@@ -127,14 +129,13 @@ impl Listener {
         let scheme = if config.tls == HttpTls::On { "https" } else { "http" };
         let (closing, is_closing) = watch::channel(false);
         let credentials = Arc::new(credentials);
-        if let Some(node) = node {
-            tokio::spawn(credentials.follow(node)?);
-        }
+        tokio::spawn(credentials.follow(identities, node)?);
         let acceptor = Arc::new(Acceptor {
             credentials: Arc::clone(&credentials),
             slots: Slots::new(name, config.connections_max as usize),
             client_timeout: config.client_timeout,
             is_closing,
+            life,
         });
         let front = front(&acceptor, hosts);
         let accepting = tokio::spawn(connection::accept(socket, acceptor, front));

@@ -1,4 +1,5 @@
-//! The file of named tokens: one `NAME TOKEN` per line, and `#` before comments.
+//! The file of named tokens: one `NAME TOKEN` or `NAME sha256:HASH` per line, and `#` before
+//! comments.
 
 use std::fmt;
 use std::fs::File;
@@ -6,7 +7,9 @@ use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use aws_lc_rs::constant_time::verify_slices_are_equal;
 use quorate::key_file;
+use quorate::tls::sha256_hex;
 
 use crate::{ServerError, auth};
 
@@ -18,7 +21,7 @@ const TOKEN_BYTES_MIN: usize = 32;
 
 /// The names and hashes of the valid tokens.
 #[derive(Default)]
-pub(crate) struct Tokens(Vec<(Arc<str>, blake3::Hash)>);
+pub(crate) struct Tokens(Vec<(Arc<str>, String)>);
 
 impl Tokens {
     pub(crate) fn load(path: &Path) -> Result<Self, ServerError> {
@@ -29,7 +32,8 @@ impl Tokens {
     /// Errors name only the line number, because any word of a wrong line may be a secret.
     fn parse(text: &str) -> Result<Self, String> {
         let mut tokens = Self::default();
-        for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim))
+        {
             if !line.is_empty() && !line.starts_with('#') {
                 tokens.add(line).map_err(|problem| format!("line {number}: {problem}"))?;
             }
@@ -48,24 +52,30 @@ impl Tokens {
                  -hex 32` makes one"
             ));
         }
-        if self.name_of(token.as_bytes()).is_some() {
+        let hash = token
+            .strip_prefix("sha256:")
+            .map_or_else(|| sha256_hex(token.as_bytes()), str::to_ascii_lowercase);
+        if hash.len() != 64 || !hash.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err("a hash has 64 hexadecimal digits".into());
+        }
+        if self.0.iter().any(|(_, known)| *known == hash) {
             return Err("an earlier line has the same token".into());
         }
-        self.0.push((name.into(), blake3::hash(token.as_bytes())));
+        self.0.push((name.into(), hash));
         Ok(())
     }
 
     /// Returns the name of a token. The time taken reveals nothing about the valid tokens.
     pub(crate) fn name_of(&self, token: &[u8]) -> Option<Arc<str>> {
-        let given = blake3::hash(token);
+        let given = sha256_hex(token);
         let mut found = None;
         for (name, hash) in &self.0 {
-            // `blake3::Hash` compares in constant time.
-            if *hash == given {
+            if verify_slices_are_equal(hash.as_bytes(), given.as_bytes()).is_ok() {
                 found = Some(name);
             }
         }
-        found.cloned()
+        // A script may have hashed an empty variable.
+        found.filter(|_| token.len() >= TOKEN_BYTES_MIN).cloned()
     }
 }
 

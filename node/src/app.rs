@@ -21,6 +21,7 @@ use crate::nodes::target::{Target, TargetSpec};
 use crate::nodes::within::Within;
 use crate::process::runtime::in_runtime;
 use crate::tasks::Task;
+use crate::terminal::stderr::without_keys;
 use crate::{dispatch, program};
 
 /// Makes a binary the `quorate` command for the types of an application.
@@ -203,7 +204,14 @@ impl<S: 'static> App<S> {
         program::set_name(name);
         let has_shards = matches!(machine, Machine::Shards(_));
         let definition = definition::complete(own.version(versions(name, version)), has_shards);
-        let matches = definition.clone().get_matches();
+        let matches =
+            definition.clone().try_get_matches().unwrap_or_else(|error| {
+                match without_keys(&error.to_string()) {
+                    text if text == error.to_string() => error.exit(),
+                    text => clap::Error::raw(error.kind(), text.replacen("error: ", "", 1) + "\n")
+                        .exit(),
+                }
+            });
         let command = matches.subcommand_name().expect("clap requires a command");
         if let Some(handler) = handlers.into_iter().find(|it| (it.has_command)(command)) {
             let global = Global { machine, ..parse(&matches) };

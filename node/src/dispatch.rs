@@ -23,7 +23,7 @@ use crate::process::signals;
 use crate::quorum::{audit, validator};
 use crate::running::{config_command, dev, etcd, kill_leader, serve};
 use crate::setup::arguments::CertsCommand;
-use crate::setup::{certs, init_cluster, revoke, rotate};
+use crate::setup::{certs, init_cluster, revoke, rotate, token};
 use crate::stored_data::{backup, driver_command, recover, rehearse, restore, verify};
 use crate::tasks::Task;
 use crate::terminal::progress::Progress;
@@ -168,7 +168,13 @@ pub(crate) fn run(
         Command::Certs(CertsCommand::Show { files }) => certs::show(global, files),
         Command::Certs(CertsCommand::Renew(arguments)) => certs::renew(arguments, output),
         Command::Certs(CertsCommand::NewSecret(of)) => rotate::secret(&of.authority, output),
-        Command::Certs(CertsCommand::Rotate(arguments)) => rotate::authority(arguments, output),
+        Command::Certs(CertsCommand::NewToken(arguments)) => token::run(arguments, output),
+        Command::Certs(CertsCommand::Rotate(arguments)) => {
+            if global.connect.is_some() {
+                in_runtime(revoke::update_record(spec()?, &arguments.of.authority, within))?;
+            }
+            rotate::authority(arguments, output)
+        }
         Command::Certs(CertsCommand::Revoke(arguments)) => {
             in_runtime(revoke::run(spec()?, arguments, within, output))
         }

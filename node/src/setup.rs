@@ -7,4 +7,5 @@ pub(crate) mod founding;
 pub(crate) mod init_cluster;
 pub(crate) mod revoke;
 pub(crate) mod rotate;
+pub(crate) mod token;
 pub(crate) mod tolerance;

@@ -51,3 +51,7 @@ mod tests {
         }
     }
 }
+
+/// Begins the name of a revocation that covers all keys of a client. Policies store it.
+#[doc(hidden)]
+pub const REVOKED_CLIENT: &str = "all keys of client ";

@@ -118,6 +118,8 @@ pub use router::{Route, Router, routed_barrier};
 pub use session::{Attempt, Session, SessionCloseError, SessionError};
 pub use shard_key::{NameError, ShardKey};
 pub use signing::Signer;
+#[doc(hidden)]
+pub use status::Membership;
 pub use status::{Durability, GroupStatus, Health, PeerStatus, Role, Status};
 pub use timeline::{Timeline, TimelineId};
 pub use transport::{

@@ -225,6 +225,10 @@ pub struct GroupStatus {
     #[doc(hidden)]
     #[serde(skip)]
     pub difference: Option<String>,
+    /// What the engine knows about this node's place in the group.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub membership: Membership,
 }
 
 impl GroupStatus {
@@ -261,8 +265,24 @@ impl GroupStatus {
             timeline: Timeline::FIRST,
             halt: None,
             difference: None,
+            membership: Membership::default(),
         }
     }
+}
+
+/// A node's place in its group. An engine that does not tell leaves the default.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(clippy::exhaustive_structs, reason = "only this workspace uses it")]
+pub struct Membership {
+    /// Tells the group from any other that was founded, restored or recovered with its cluster id.
+    pub founding: Option<u64>,
+    /// The index of the last change of the members, if this node is among them.
+    pub listed_at: Option<u64>,
+    /// Whether the node is to vote, or a replacement is unfinished.
+    pub is_pending: bool,
+    /// Whether the node was removed for good.
+    pub is_removed: bool,
 }
 
 /// A node's view of another member.

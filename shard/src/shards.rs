@@ -8,7 +8,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use quorate_replicator::{GroupId, LogTime, ReadError, Route, ShardKey, Status};
 
-use crate::access::{Policy, Published, is_policy_query};
+use crate::access::{Policy, PolicyObserver, Published, READ_REVOCATIONS, is_policy_query};
 use crate::cold::cooling::{Cooling, GroupCooling};
 use crate::cold::status::ColdStatus;
 use crate::envelope;
@@ -73,6 +73,9 @@ impl Shards {
     ///
     /// Same as [`read`](Self::read).
     pub fn query(&self, shard: &ShardKey, query: &[u8]) -> Result<Bytes, ReadError> {
+        if query.starts_with(&envelope::header(READ_REVOCATIONS)) {
+            return Ok(self.policies.answer_revocations(query));
+        }
         if is_policy_query(query) {
             let group = shard.address().unwrap_or_else(|| self.home(shard));
             return Ok(self.policies.answer(group, query));
@@ -309,6 +312,12 @@ impl Shards {
     /// requests that concern the whole cluster.
     pub fn policies(&self) -> Vec<Arc<Policy>> {
         self.policies.all()
+    }
+
+    /// Sets the only observer of the policies, before the node opens.
+    #[doc(hidden)]
+    pub fn observe_policies(&self, observer: Arc<dyn PolicyObserver>) {
+        self.policies.observer.get_or_init(|| observer);
     }
 
     /// Adds the next group's `World` and returns its index.

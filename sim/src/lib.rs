@@ -71,6 +71,7 @@ mod moves;
 mod node;
 mod oracle;
 mod registers;
+mod replacements;
 mod scenario;
 mod services;
 mod short_run;
@@ -79,6 +80,7 @@ mod state_dump;
 mod sweep;
 mod switching;
 mod violation;
+mod whole_nodes;
 mod workload;
 
 pub use coverage::Coverage;
@@ -106,4 +108,5 @@ pub use {
 pub use {
     mistakes::run_mistakes,
     moves::{MovesReport, run_groups, run_moves},
+    replacements::run_replacements,
 };

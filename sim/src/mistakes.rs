@@ -1,18 +1,15 @@
 //! Simulates whole nodes whose application panics or differs, and an operator who responds.
 
-mod cluster;
-mod ledger;
-
 use std::time::Duration;
 
 use quorate_replicator::NodeId;
 
-use self::cluster::{Cluster, GROUP, PATIENCE};
-use self::ledger::{Command, Program, TRIGGER};
 use crate::coverage::Coverage;
 use crate::lockstep::in_paused_time;
 use crate::simulation::Driver;
 use crate::violation::{Checked, Violation, violation};
+use crate::whole_nodes::ledger::{Command, Program, TRIGGER};
+use crate::whole_nodes::{Cluster, GROUP, PATIENCE};
 
 /// The number of mistakes in a run.
 const EPISODES: usize = 2;
@@ -31,10 +28,7 @@ pub fn run_mistakes(
     in_paused_time(async {
         let mut cluster = Cluster::draw(driver, seed, trace);
         let outcome = episodes(&mut cluster).await;
-        for id in cluster.ids.clone() {
-            cluster.crash(id).await;
-        }
-        outcome.map(|()| cluster.cases.with([("writes", cluster.acknowledged.len() as u64)]))
+        cluster.end(outcome).await
     })
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::host_port::{self, AddressError};
+use quorate_shard::access::{Policy, Right};
 use serde::{Deserialize, Serialize};
 
 /// `[cluster]`: lets the nodes of driver `raft` find each other, join and heal by themselves.
@@ -29,9 +30,14 @@ pub struct ClusterConfig {
     pub advertise: String,
     /// The role that the node asks for. A voter stays one.
     pub role: ClusterRole,
-    /// How long a voter must be silent before this node, if it is a spare, replaces it.
+    /// How long a voter must be silent before this node, as a spare or with `replace_silent`,
+    /// replaces it.
     #[serde(with = "crate::duration")]
     pub replace_after: Duration,
+    /// Whether a new voter waits to replace one that does not answer, instead of adding a vote.
+    pub replace_silent: bool,
+    /// The principal that gets the right `admin` on `*`, if the node starts and finds no rules.
+    pub admin: String,
     #[serde(skip)]
     pub(crate) secret: Option<SecretText>,
 }
@@ -72,6 +78,8 @@ impl Default for ClusterConfig {
             advertise: String::new(),
             role: ClusterRole::Voter,
             replace_after: Duration::from_secs(600),
+            replace_silent: false,
+            admin: String::new(),
             secret: None,
         }
     }
@@ -99,6 +107,7 @@ impl ClusterConfig {
             ("cluster.listen", !self.listen.is_empty()),
             ("cluster.advertise", !self.advertise.is_empty()),
             ("cluster.role", self.role != ClusterRole::Voter),
+            ("cluster.admin", !self.admin.is_empty()),
         ];
         let (key, problem) = match set.into_iter().find(|(_, is_set)| *is_set) {
             Some((key, _)) if !self.has_secret() => (key, "needs cluster.secret_file"),
@@ -109,8 +118,19 @@ impl ClusterConfig {
             _ if !self.advertise.is_empty() && !is_address(&self.advertise) => {
                 ("cluster.advertise", "must be HOST:PORT")
             }
+            _ if self.advertise.parse().is_ok_and(|it: SocketAddr| it.ip().is_unspecified()) => {
+                ("cluster.advertise", "must be an address that the other nodes can dial, or empty")
+            }
+            _ if !self.admin.is_empty() && !is_principal(&self.admin) => {
+                ("cluster.admin", "must have at most 64 letters, digits and . _ - @")
+            }
             _ => return None,
         };
         Some((key, problem.into()))
     }
+}
+
+fn is_principal(name: &str) -> bool {
+    let granted = "*".parse().and_then(|all| Policy::default().grant(name, all, &[Right::Admin]));
+    granted.is_ok()
 }

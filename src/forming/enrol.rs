@@ -9,8 +9,8 @@ use quorate_replicator::{Backoff, Bytes, NodeId};
 use quorate_transport_network::Introductions;
 use tokio::time::{Instant, sleep};
 
-use super::settings::{Settings, introduce};
-use crate::NodeError;
+use super::settings::{Settings, introduce, is_from_future};
+use crate::{Config, NodeError};
 
 /// The pauses between two rounds of introductions.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
@@ -18,23 +18,56 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 /// A reason to wait is logged again after this time, if it has changed.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Exchanges introductions as `n0` until the node may found or join. Zero means no timeout.
-pub(super) async fn enrol(settings: &Settings, within: Duration) -> Result<Enrolment, NodeError> {
+/// How long a lone founder listens for the members of a cluster whose data it may have lost. They
+/// look for it each second, and give up each attempt after two.
+const LISTENING_TIME: Duration = Duration::from_secs(4);
+
+/// Exchanges introductions as `n0` until the node may found or join. It begins anew when the secret
+/// or the addresses of the seeds ask for another transport.
+pub(super) async fn enrol(
+    config: &Config,
+    settings: &mut Settings,
+) -> Result<Enrolment, NodeError> {
+    let began = Instant::now();
+    loop {
+        if let Some(enrolment) = attempt(config, settings, began).await? {
+            return Ok(enrolment);
+        }
+    }
+}
+
+async fn attempt(
+    config: &Config,
+    settings: &mut Settings,
+    began: Instant,
+) -> Result<Option<Enrolment>, NodeError> {
+    let within = config.node.open_within;
     let (transport, network) = settings.bind(NodeId::new(0), BTreeMap::new())?;
     let newcomer = Newcomer::new(settings.own.clone(), settings.secret.founders().to_vec());
     let listener =
         Arc::new(Listener { own: settings.own.encode(), newcomer: Mutex::new(newcomer) });
     network.answer_introductions(Arc::clone(&listener) as _);
     network.listen();
-    let (began, mut backoff, mut random) =
-        (Instant::now(), BACKOFF, fastrand::Rng::with_seed(settings.own.process));
+    let (mut backoff, mut random) = (BACKOFF, fastrand::Rng::with_seed(settings.own.process));
     let mut logged: Option<(Instant, String)> = None;
     let enrolled = loop {
-        let answers = introduce(&network, &settings.own, settings.seeds()).await;
+        let mut answers = introduce(&network, &settings.own, settings.seeds()).await;
         answers.values().flatten().for_each(|answer| listener.newcomer().hear(answer));
-        let may_found = settings.secret.found_until().is_some_and(|it| SystemTime::now() < it);
-        let reason = match listener.newcomer().decide(&answers, may_found, &mut random) {
-            Ok(enrolment) => break Ok(enrolment),
+        // In a split cluster, the operator's choice counts.
+        let is_chosen = |address: &String| settings.cluster.join.contains(address);
+        if answers
+            .iter()
+            .any(|(at, it)| is_chosen(at) && it.as_ref().is_ok_and(|it| !it.members.is_empty()))
+        {
+            answers.retain(|address, _| is_chosen(address));
+        }
+        let decided = listener.newcomer().decide(&answers, settings.may_found(), &mut random);
+        let reason = match decided {
+            Ok(it) if it.founders == [it.node] && began.elapsed() < LISTENING_TIME => {
+                sleep(LISTENING_TIME / 8).await;
+                continue;
+            }
+            Ok(enrolment) => break Ok(Some(enrolment)),
             Err(reason) => reason,
         };
         if !within.is_zero() && began.elapsed() >= within {
@@ -46,6 +79,16 @@ pub(super) async fn enrol(settings: &Settings, within: Duration) -> Result<Enrol
             logged = Some((Instant::now(), reason));
         }
         sleep(backoff.pause()).await;
+        // The file may be half written.
+        let Ok(mut next) = Settings::of(config) else { continue };
+        next.fit_listen_address().await;
+        if next.secret.text().expose() != settings.secret.text().expose()
+            || next.network.listen != settings.network.listen
+            || is_from_future(network.status().expiry.certificate, SystemTime::now())
+        {
+            *settings = next;
+            break Ok(None);
+        }
     };
     // The node needs the port for its own identity.
     transport.close().await;

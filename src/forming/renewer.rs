@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use quorate_transport_network::{ClusterSecret, Secret};
 
-use super::settings::{Settings, VALIDITY_DAYS, identity, read_secret};
+use super::settings::{Settings, VALIDITY_DAYS, identity, is_from_future, read_secret};
 use crate::network::Network;
 use crate::problems::Reports;
 use crate::{ClusterConfig, ProblemKind};
@@ -63,7 +63,11 @@ impl Renewer {
         let not_after = network.identities().borrow().not_after();
         // Every update is a single step, so poisoning is harmless.
         let mut issued = self.issued.lock().unwrap_or_else(PoisonError::into_inner);
-        if issued.0.expose() == text.expose() && issued.1 == address && now + LEFT_MIN < not_after {
+        if issued.0.expose() == text.expose()
+            && issued.1 == address
+            && now + LEFT_MIN < not_after
+            && !is_from_future(not_after, now)
+        {
             return Ok(());
         }
         let identity = ClusterSecret::parse(&text)
@@ -102,5 +106,7 @@ mod tests {
         assert!(!renews_after(29) && renews_after(31) && !renews_after(0));
         network.set_address(NodeId::new(1), "db.example:7410".into());
         assert!(renews_after(0) && !renews_after(0));
+        renewer.check(SystemTime::now() - Duration::from_secs(600)).unwrap();
+        assert!(identities.has_changed().unwrap(), "the clock was set back");
     }
 }

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use quorate_driver_raft::forming::{Introduction, RequestedRole};
 use quorate_replicator::{NodeId, Transport, host_port, join_unordered};
 use quorate_transport_network::{
     ClusterSecret, CredentialError, Identity, NetworkConfig, NetworkError, Secret, Validity,
+    has_only_ipv6,
 };
 use quorate_transport_quic::QuicTransport;
 use quorate_transport_tcp::TcpTransport;
@@ -68,7 +69,8 @@ impl Settings {
         let groups = (config.shard.groups, config.shard.added_groups);
         let process = quorate_replicator::SessionId::random().map_err(NodeError::Random)?.bytes();
         let process = u64::from_le_bytes(*process.first_chunk().expect("an id has 16 bytes"));
-        let own = Introduction { process, role, groups, ..Introduction::default() };
+        let replace_after = cluster.replace_silent.then_some(cluster.replace_after);
+        let own = Introduction { process, role, groups, replace_after, ..Introduction::default() };
         let hosts = config.http.allowed_hosts.clone();
         Ok(Self { cluster, secret, network, hosts, own, kind })
     }
@@ -83,6 +85,31 @@ impl Settings {
     pub(super) fn seeds(&self) -> BTreeSet<String> {
         let listed = self.secret.founders().iter().chain(&self.cluster.join);
         listed.chain(self.network.peers.values()).cloned().collect()
+    }
+
+    /// Listens on IPv6, too, if the default address could not reach a seed.
+    pub(super) async fn fit_listen_address(&mut self) {
+        let (seeds, listen) = (self.seeds(), &mut self.network.listen);
+        if self.cluster.listen.is_empty() && listen.ip().is_unspecified() {
+            let lookups = seeds.iter().map(|seed| has_only_ipv6(seed));
+            if join_unordered(lookups.collect()).await.contains(&true) {
+                listen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+            }
+        }
+    }
+
+    pub(super) fn may_found(&self) -> bool {
+        self.secret.found_until().is_some_and(|until| SystemTime::now() < until)
+    }
+
+    /// Returns an identity for a node that has no id yet.
+    pub(crate) fn nameless_identity(&self) -> Result<Identity, NodeError> {
+        let own = self.possible_addresses().filter_map(|it| host_port::split(it).ok());
+        let hosts =
+            own.map(|(host, _)| host.trim_matches(['[', ']']).into()).chain(self.hosts.clone());
+        identity(&self.secret, NodeId::new(0), &Vec::from_iter(hosts), None).map_err(|error| {
+            NodeError::Transport { kind: self.kind.clone(), problem: error.to_string() }
+        })
     }
 
     /// Opens the transport of `node`, with a new TLS certificate.
@@ -130,6 +157,11 @@ pub(super) fn identity(
     let hosts = hosts.iter().map(String::as_str).chain(own).chain(["localhost", "127.0.0.1"]);
     let hosts: Vec<_> = hosts.collect::<BTreeSet<_>>().into_iter().collect();
     secret.identity(node, &hosts, Validity::days(VALIDITY_DAYS))
+}
+
+/// Returns whether the clock was ahead when the node made the certificate with this expiry.
+pub(super) fn is_from_future(not_after: SystemTime, now: SystemTime) -> bool {
+    not_after > now + Duration::from_secs(u64::from(VALIDITY_DAYS) * 24 * 60 * 60 + 60)
 }
 
 /// Sends `own` to all `addresses` at once.

@@ -8,15 +8,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, RequestedRole};
-use quorate_replicator::{Bytes, GroupStatus, NodeId, PeerState, Replicator};
+use quorate_replicator::{Bytes, GroupStatus, NodeId, PeerState, Replicator, Timeline};
 use quorate_transport_network::Introductions;
 use tokio::time::{Instant, sleep};
 
 use super::settings::{Answers, Settings, introduce};
-use crate::ProblemKind;
+use super::troubles::{self, GRACE_PERIOD, Troubles};
+use crate::life::Life;
 use crate::network::Network;
-use crate::note_file::NoteFile;
+use crate::note_file::{DataNote, NoteFile};
 use crate::problems::Reports;
+use crate::{ProblemKind, Stage};
 
 const TICK: Duration = Duration::from_secs(1);
 const SETTLED_INTERVAL: Duration = Duration::from_secs(30);
@@ -27,8 +29,8 @@ const SILENCE: Duration = Duration::from_secs(5);
 /// The timeout of one membership change. The next attempt continues it.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A join that is held up for this long becomes a problem.
-const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// A split counts as ended once the other part has been silent for this long.
+const SPLIT_ENDS_AFTER: Duration = Duration::from_secs(5);
 
 /// The rounds in which a node may miss itself at its address before it takes another one.
 const MISSES_MAX: u32 = 2;
@@ -44,6 +46,7 @@ pub(super) struct Tender {
     /// Weak, so that a dropped node stops.
     replicator: Weak<dyn Replicator>,
     began: Instant,
+    life: Arc<Life>,
     state: Mutex<State>,
 }
 
@@ -51,6 +54,10 @@ pub(super) struct Tender {
 struct State {
     book: AddressBook,
     healer: Healer,
+    /// The nodes that have answered at their addresses in the last round.
+    dialled: BTreeSet<NodeId>,
+    /// Where the other part of a split cluster was last heard, and when.
+    rival: Option<(String, Instant)>,
 }
 
 /// What decides whether a settled node introduces itself again.
@@ -76,59 +83,124 @@ impl Tender {
         mut book: AddressBook,
         network: &Arc<Network>,
         replicator: &Arc<dyn Replicator>,
+        life: Arc<Life>,
     ) -> Self {
         let node = network.node();
         if !settings.cluster.advertise.is_empty() {
             book.set_own(node, &settings.cluster.advertise);
         }
-        let state = Mutex::new(State { book, healer: Healer::new(SILENCE) });
+        let state = Mutex::new(State {
+            book,
+            healer: Healer::new(SILENCE),
+            dialled: BTreeSet::new(),
+            rival: None,
+        });
         let (network, replicator) = (Arc::clone(network), Arc::downgrade(replicator));
-        Self { node, settings, network, replicator, began: Instant::now(), state }
+        Self { node, settings, network, replicator, life, began: Instant::now(), state }
     }
 
     /// Runs until the replicator is gone.
-    pub(super) async fn run(self: Arc<Self>, file: NoteFile, reports: Arc<Reports>) {
-        tokio::join!(self.keep_introducing(&file, &reports), self.keep_healing());
+    pub(super) async fn run(
+        self: Arc<Self>,
+        addresses: NoteFile,
+        founding: DataNote,
+        reports: Arc<Reports>,
+    ) {
+        let troubles = Troubles::new(Arc::clone(&reports));
+        tokio::join!(
+            self.keep_introducing(addresses, founding, troubles),
+            self.keep_healing(&reports)
+        );
     }
 
-    async fn keep_introducing(&self, file: &NoteFile, reports: &Reports) -> Option<()> {
-        let (mut stored, mut trouble_since) = (file.read(), None);
+    async fn keep_introducing(
+        &self,
+        mut addresses: NoteFile,
+        mut founding: DataNote,
+        mut troubles: Troubles,
+    ) -> Option<()> {
         let mut rounds = Rounds { last: self.began, misses: 0, repeats: REPEATS_MAX };
         loop {
             let observed = self.observe()?;
             let own = self.introduction(&observed);
-            let is_due = rounds.misses > 0
-                || rounds.repeats > 0
-                || rounds.last.elapsed() >= SETTLED_INTERVAL;
-            let mut trouble = None;
-            if is_due || !self.is_settled(&observed) {
-                trouble = trouble_of(&own, &self.round(&own, &mut rounds).await?);
-            } else {
+            let mut trouble = match own.founding {
+                Some(id) => founding.write(&id.to_string()).await.err(),
+                None => None,
+            };
+            let is_settled = self.is_settled(&observed);
+            if is_settled {
                 self.state().book.retain(|node| own.members.contains(&node));
+            }
+            if !is_settled || self.is_due(&rounds, &observed) {
+                let answers = self.round(&own, &observed, &mut rounds).await?;
+                trouble = trouble.or_else(|| troubles::of_join(&own, &answers));
+                troubles.set(
+                    ProblemKind::SeedsOutdated,
+                    troubles::of_seeds(&own, &answers, &self.settings.seeds()),
+                );
             }
             let note = self.state().healer.notes().next().map(|(it, note)| format!("{it}: {note}"));
             let text = self.state().book.to_string();
-            if text != stored {
-                match file.write(text.clone()).await {
-                    Ok(()) => stored = text,
-                    Err(error) => trouble = Some(error),
-                }
-            }
-            let trouble = note.or(trouble);
-            trouble_since = trouble.as_ref().map(|_| trouble_since.unwrap_or_else(Instant::now));
-            let is_lasting = trouble_since.is_some_and(|since| since.elapsed() >= GRACE_PERIOD);
-            reports.set(ProblemKind::JoinFailing, trouble.filter(|_| is_lasting));
+            let failure = addresses.write(text).await.err();
+            troubles.set(ProblemKind::JoinFailing, note.or(failure).or(trouble));
+            troubles.reports.set(ProblemKind::ClusterSplit, self.split());
             sleep(TICK).await;
         }
     }
 
+    /// Returns whether a node that is settled itself has a reason for a round.
+    fn is_due(&self, rounds: &Rounds, observed: &Observed) -> bool {
+        let (state, founders) = (self.state(), self.settings.secret.founders());
+        // A lone founder that has lost its disk must hear of its cluster before it founds another.
+        let guards_founder = matches!(founders, [only] if state.book.get(self.node) != Some(only));
+        rounds.misses > 0
+            || rounds.repeats > 0
+            || rounds.last.elapsed() >= SETTLED_INTERVAL
+            || guards_founder && self.settings.may_found()
+            || state.rival.is_some()
+            || state.healer.has_applicant_among(&observed.groups[0].learners)
+    }
+
+    fn split(&self) -> Option<String> {
+        let rival = &mut self.state().rival;
+        rival.take_if(|(_, at)| at.elapsed() >= SPLIT_ENDS_AFTER);
+        Some(format!("the node at {} continues another history of this cluster", rival.as_ref()?.0))
+    }
+
     /// Introduces this node at all addresses that it knows, and takes in the answers.
-    async fn round(&self, own: &Introduction, rounds: &mut Rounds) -> Option<Answers> {
+    async fn round(
+        &self,
+        own: &Introduction,
+        observed: &Observed,
+        rounds: &mut Rounds,
+    ) -> Option<Answers> {
         let mut addresses = self.settings.seeds();
         addresses.extend(self.state().book.iter().map(|(_, address)| address.to_owned()));
-        let answers = introduce(&self.network, own, addresses).await;
+        // A restored or recovered cluster may be a drill, of which production must learn nothing.
+        let is_fork = observed.groups[0].timeline != Timeline::FIRST;
+        let is_of_peer =
+            |at: &String| own.addresses.iter().any(|(node, it)| node != self.node && it == at);
+        let may_tell =
+            |at: &String| !is_fork || is_of_peer(at) || self.settings.cluster.join.contains(at);
+        let ((told, probed), probe) = (addresses.into_iter().partition(may_tell), own.probe());
+        let (mut answers, probed) = tokio::join!(
+            introduce(&self.network, own, told),
+            introduce(&self.network, &probe, probed)
+        );
+        answers.extend(probed);
         let observed = self.observe()?;
         answers.values().flatten().for_each(|answer| self.hear(answer, &observed));
+        let dialled = answers.iter().filter_map(|(at, answer)| {
+            answer
+                .as_ref()
+                .ok()
+                .filter(|it| it.address() == Some(at) && !own.is_foreign_to(it))?
+                .node
+        });
+        self.state().dialled = dialled.collect();
+        if let Some(at) = troubles::rival(own, &answers, self.settings.secret.founders()) {
+            self.state().rival = Some((at.into(), Instant::now()));
+        }
         let is_found = self.find_own_address(&answers, rounds.misses).await;
         let knows_address = |member: &NodeId| {
             let answer = answers.values().flatten().find(|it| it.node == Some(*member));
@@ -144,15 +216,19 @@ impl Tender {
         Some(answers)
     }
 
-    async fn keep_healing(&self) -> Option<()> {
+    async fn keep_healing(&self, reports: &Reports) -> Option<()> {
         loop {
             sleep(TICK).await;
-            let Observed { groups, mut connected, .. } = self.observe()?;
+            let observed = self.observe()?;
+            let (own, Observed { groups, mut connected, .. }) =
+                (self.introduction(&observed), observed);
             connected.insert(self.node);
             let planned = {
-                let State { book, healer } = &mut *self.state();
+                let State { book, healer, .. } = &mut *self.state();
+                healer.hear(self.began.elapsed(), &own);
                 healer.plan(self.began.elapsed(), &groups, &connected, book)
             };
+            reports.set(ProblemKind::VoterSilent, self.silent_voter(&groups[0].members));
             let Some((node, change)) = planned else { continue };
             let (what, replicator) = (change.to_string(), self.replicator.upgrade()?);
             match replicator.change_members(change, CHANGE_TIMEOUT).await {
@@ -163,6 +239,19 @@ impl Tender {
                 }
             }
         }
+    }
+
+    /// On the leader, names a voter that seems gone. One that has a successor gets less time.
+    fn silent_voter(&self, voters: &[NodeId]) -> Option<String> {
+        let (state, after) = (self.state(), self.settings.cluster.replace_after.max(SILENCE));
+        let has_grown = voters.len() > self.settings.secret.founders().len();
+        let after = if has_grown { after.min(GRACE_PERIOD) } else { after };
+        let node = voters
+            .iter()
+            .find(|it| state.healer.silent_for(self.began.elapsed(), **it) >= after)?;
+        Some(format!(
+            "the voter {node} has been silent for {after:?}; `quorate member remove {node}` removes it"
+        ))
     }
 
     fn observe(&self) -> Option<Observed> {
@@ -182,8 +271,13 @@ impl Tender {
     }
 
     fn introduction(&self, observed: &Observed) -> Introduction {
-        let own = Introduction { node: Some(self.node), ..self.settings.own.clone() };
+        let dialled = Some(self.state().dialled.clone());
+        let own = Introduction { node: Some(self.node), dialled, ..self.settings.own.clone() };
         let own = own.with_state(&observed.groups, observed.connected.clone(), &self.state().book);
+        if self.life.end.get().is_some() {
+            // Its list of members is outdated, and it takes over no address.
+            return own.probe();
+        }
         Introduction { is_waiting: own.is_waiting || observed.lacks_group, ..own }
     }
 
@@ -202,7 +296,15 @@ impl Tender {
 
     /// Takes in an introduction or an answer, and passes the addresses on to the transport.
     fn hear(&self, theirs: &Introduction, observed: &Observed) {
-        let State { book, healer } = &mut *self.state();
+        let own = self.introduction(observed);
+        if own.is_foreign_to(theirs) {
+            return self.hear_foreigner(&own, theirs, observed);
+        } else if own.is_removed_according_to(theirs) {
+            self.life.end.get_or_init(|| Stage::Removed);
+        } else if !own.believes(theirs) {
+            return;
+        }
+        let State { book, healer, .. } = &mut *self.state();
         healer.hear(self.began.elapsed(), theirs);
         book.merge(Some(self.node), &theirs.addresses);
         let peers = theirs.peers_for(&observed.groups[0]);
@@ -211,6 +313,23 @@ impl Tender {
                 true => self.network.add_peer(node, address),
                 false => self.network.set_address(node, address.into()),
             }
+        }
+    }
+
+    /// Notices if this node has founded a cluster while the members of the first one were away.
+    fn hear_foreigner(&self, own: &Introduction, theirs: &Introduction, observed: &Observed) {
+        let is_expected = theirs
+            .addresses
+            .iter()
+            .any(|(node, at)| Some(at) == own.address() && Some(node) != theirs.node);
+        // Only a lone founder can found without the others' knowledge.
+        let has_founded = self.settings.own.is_new || self.settings.may_found();
+        let is_lone_founder = has_founded
+            && own.members.len() == 1
+            && self.settings.secret.founders().len() == 1
+            && observed.groups[0].timeline == Timeline::FIRST;
+        if is_expected && is_lone_founder && theirs.members.len() > 1 {
+            self.life.end.get_or_init(|| Stage::Damaged);
         }
     }
 
@@ -255,17 +374,15 @@ impl Introductions for Tender {
         let observed = self.observe().ok_or("the node is shutting down")?;
         self.hear(&theirs, &observed);
         let mut own = self.introduction(&observed);
-        let state = self.state();
+        let mut state = self.state();
+        if own.is_foreign_to(&theirs)
+            && !theirs.members.is_empty()
+            && own.address().is_some_and(|it| theirs.addresses.lists(it))
+        {
+            state.rival = theirs.address().map(|at| (at.into(), Instant::now()));
+        }
         let note = state.healer.notes().find(|(node, _)| Some(*node) == theirs.node);
         own.note = note.map(|(_, note)| note.to_owned()).unwrap_or_default();
         Ok(own.encode())
     }
-}
-
-/// Returns what keeps this node from its role: the leader's note, or why it reaches no member.
-fn trouble_of(own: &Introduction, answers: &Answers) -> Option<String> {
-    let note = answers.values().flatten().map(|it| &it.note).find(|note| !note.is_empty());
-    let is_alone = own.is_waiting && answers.values().flatten().all(|it| it.members.is_empty());
-    let error = answers.values().find_map(|it| it.as_ref().err()).filter(|_| is_alone);
-    note.or(error).cloned()
 }

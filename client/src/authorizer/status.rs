@@ -11,7 +11,7 @@ const FAULT: &str = "the log of the node names the cause";
 /// session's opening. `log_first` becomes 0, which marks the status as redacted.
 ///
 /// If a group `is_faulted`, the reasons may include the cause.
-pub(super) fn redact(mut status: Status, may_write: bool, is_faulted: bool) -> Status {
+pub(crate) fn redact(mut status: Status, may_write: bool, is_faulted: bool) -> Status {
     let reason = |reason: String| {
         if is_faulted { format!("a fault has stopped a group; {FAULT}") } else { reason }
     };

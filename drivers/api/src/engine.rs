@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::{DecidedBatch, NodeId, Voting};
+use quorate_replicator::{DecidedBatch, Membership, NodeId, Voting};
 use quorate_storage::{Body, Index};
 
 use crate::input::Input;
@@ -142,6 +142,12 @@ pub trait Engine: fmt::Debug + Send {
     /// a majority has. Otherwise it carries that of its proposer.
     fn trusts_majority(&self) -> bool {
         false
+    }
+
+    /// Returns this node's place in the group.
+    #[doc(hidden)]
+    fn membership(&self) -> Membership {
+        Membership::default()
     }
 
     /// Gets a snapshot from a peer, because this node has lost its state, but not its log.

@@ -54,6 +54,9 @@ pub struct Output {
     pub fault: Option<String>,
     /// Whether the cause of `fault` is that this node's history differs from the group's.
     pub has_diverged: bool,
+    /// Whether the cause of `fault` is that the disk has lost what this node has acknowledged. The
+    /// host then stops all groups, and never starts on this data again.
+    pub has_lost_entries: bool,
     /// Sequence number of the last write across all turns, assigned by [`Output::write`].
     last_seq: Seq,
 }
@@ -92,6 +95,7 @@ impl Output {
             evidence,
             fault,
             has_diverged: _,
+            has_lost_entries: _,
             last_seq: _,
         } = self;
         writes.is_empty()

@@ -14,7 +14,7 @@ use quorate_driver_api::codec::Reader;
 use quorate_driver_api::{
     Admin, Demand, Engine, EngineStatus, Input, Message, Now, Opening, Output, Placed,
 };
-use quorate_replicator::{NodeId, planted};
+use quorate_replicator::{Membership, NodeId, planted};
 use quorate_storage::{Body, Index};
 
 use crate::admin::AdminRequests;
@@ -271,7 +271,7 @@ impl RaftEngine {
                 self.sleep.wake(self.now, core, &mut self.peers, out);
             }
             match message.request_snapshot {
-                0 => core.receive(message)?,
+                0 => core.receive(message).inspect_err(|_| out.has_lost_entries = true)?,
                 index => core.on_snapshot_request((message.from, message.term), index, out),
             }
         }
@@ -417,6 +417,10 @@ impl Engine for RaftEngine {
 
     fn member_data(&self) -> BTreeMap<NodeId, Bytes> {
         self.participation.core().map(|core| core.members().data()).unwrap_or_default()
+    }
+
+    fn membership(&self) -> Membership {
+        self.participation.core().map(status::membership).unwrap_or_default()
     }
 
     fn trusts_majority(&self) -> bool {

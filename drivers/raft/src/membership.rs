@@ -22,9 +22,7 @@ mod mark;
 mod members;
 mod plan;
 
-#[cfg(test)]
-pub(crate) use self::change::TargetRole;
-pub(crate) use self::change::{Change, ChangeEntry, ConfigOp};
+pub(crate) use self::change::{Change, ChangeEntry, ConfigOp, TargetRole};
 pub(crate) use self::goal::MemberGoal;
 pub(crate) use self::ids::{Founder, Incarnation, NUMBER_MAX, RaftId};
 pub(crate) use self::mark::{Mark, MarkCache};

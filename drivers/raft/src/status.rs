@@ -1,11 +1,11 @@
 //! Engine status: this node's role, its peers' progress, and the reason why it cannot serve.
 
 use quorate_driver_api::{EngineStatus, Now};
-use quorate_replicator::{PeerStatus, Role};
+use quorate_replicator::{Membership, PeerStatus, Role};
 
 use crate::core::{Core, CoreRole, ReplicationState};
 use crate::errors::format_nodes;
-use crate::membership::MemberEntry;
+use crate::membership::{MemberEntry, TargetRole};
 use crate::peers::Peers;
 use crate::sleep::Sleep;
 
@@ -34,6 +34,18 @@ pub(crate) fn of_member(core: &Core, peers: &Peers, sleep: &Sleep, now: Now) -> 
             .collect(),
         reason: reason(core, peers, now),
         ..EngineStatus::new(role)
+    }
+}
+
+pub(crate) fn membership(core: &Core) -> Membership {
+    let (members, own) = (core.members(), core.members().by_raft_id(core.id()));
+    // The id of a directory is random, and a directory founds only once.
+    let founder = core.identity().and_then(|identity| identity.founders.first());
+    Membership {
+        founding: founder.map(|(_, directory)| u64::from_le_bytes(directory.as_chunks().0[0])),
+        listed_at: own.map(|_| members.changed_at()),
+        is_pending: members.is_joint() || own.is_some_and(|it| it.target != TargetRole::Learner),
+        is_removed: core.removed_at().is_some(),
     }
 }
 

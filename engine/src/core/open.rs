@@ -88,7 +88,8 @@ impl<C: Responders> HostCore<C> {
         }
         let log = LogProgress::new(log_first, &out.writes, config.volatile);
         let clock = GroupClock::new(&*engine, config.log_time_drift_max, state.log_time(), now);
-        let status = Status::new(group, node, D::NAME, engine.status(), now);
+        let mut status = Status::new(group, node, D::NAME, engine.status(), now);
+        status.membership = engine.membership();
         let not_comparable = if state.application().is_none() {
             Some("the program has no types and no database; the history hash covers keys")
         } else {

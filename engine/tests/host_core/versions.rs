@@ -91,7 +91,7 @@ fn version_survives_replay_checkpoint_and_driver_switch_on_a_held_node() {
     let mut harness = harness.restart(held());
     assert_eq!((protocol(&harness), harness.core.status().history), (5, history));
     harness.decide(frame(1, 2, "b")).unwrap();
-    assert_eq!(format_of(harness.entries.last().unwrap()), 7);
+    assert_eq!(format_of(harness.entries.last().unwrap()), 9);
     store_all(&mut harness);
     assert_eq!(harness.stored.as_ref().unwrap().index, 3, "nothing is left to replay");
     let harness = harness.restart(held());

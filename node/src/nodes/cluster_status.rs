@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::{GroupStatus, Health, Kv, MemberRole, NodeId, Status};
+use quorate::{Client, GroupStatus, Health, Kv, MemberRole, NodeId, Status};
 
 /// How long to wait for the status of a node.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,4 +32,11 @@ pub(crate) fn status_hint(kv: &Kv) -> String {
 pub(crate) fn members(group: &GroupStatus) -> impl Iterator<Item = (NodeId, MemberRole)> {
     let voters = group.members.iter().map(|node| (*node, MemberRole::Voter));
     voters.chain(group.learners.iter().map(|node| (*node, MemberRole::Learner)))
+}
+
+/// Says in one line where a client reaches each node.
+pub(crate) fn addresses(client: &Client) -> String {
+    let nodes =
+        client.nodes().into_iter().map(|(node, at)| format!("{node} at {}", at.escape_debug()));
+    format!("addresses: {}", nodes.collect::<Vec<_>>().join(", "))
 }

@@ -67,6 +67,14 @@ pub(crate) async fn open_existing(config: Config, machine: &Machine) -> Result<O
 
 /// Opens the configured node, and waits until it serves.
 pub(crate) async fn open(mut config: Config, machine: &Machine) -> Result<Opened, Failure> {
+    let has_data = config.node.durability == Durability::Disk
+        && !matches!(builtin::data_dir_info(&config.node.data_dir), Ok(None));
+    if config.cluster.has_secret() && !has_data {
+        return Err(Failure::usage(
+            "with the cluster's secret, this command would join as a member, and leave a dead one \
+             behind; use --connect, or unset QUORATE_SECRET and cluster.secret_file",
+        ));
+    }
     if config.node.open_within.is_zero() {
         // A command has nothing to do before the node serves.
         config.node.open_within = NodeConfig::default().open_within;

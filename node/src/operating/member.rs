@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::cli::{MemberArgs, MemberCommand, Output};
 use crate::exit::{Exit, Failure, is_forbidden};
 use crate::nodes::address::NodeAt;
-use crate::nodes::cluster_status::{NOT_ASKED, STATUS_TIMEOUT, members, newest};
+use crate::nodes::cluster_status::{NOT_ASKED, STATUS_TIMEOUT, addresses, members, newest};
 use crate::nodes::target::{TargetSpec, connect, list_members};
 use crate::nodes::within::Within;
 use crate::quorum::{change_file, voting_power};
@@ -340,6 +340,7 @@ async fn list(client: &Client, within: Duration, output: Output) -> Result<Exit,
                     "ready": is_ready,
                     "health": health(*status),
                     "data": data(node),
+                    "address": client.nodes().remove(node),
                 })
             }))
         },
@@ -352,5 +353,9 @@ async fn list(client: &Client, within: Duration, output: Output) -> Result<Exit,
             lines.collect::<Vec<_>>().join("\n")
         },
     )?;
+    if output == Output::Text {
+        // Scripts count and parse the lines above.
+        eprint_line(&addresses(client));
+    }
     Ok(Exit::Done)
 }

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use quorate::{GroupId, GroupStatus, Health, NodeId, Role, Status, Timeline};
+use quorate::{GroupId, GroupStatus, Health, NodeId, ProblemKind, Role, Status, Timeline};
 
 use crate::nodes::cluster_status::Statuses;
+use crate::terminal::escape::escaped;
 
 /// What to do about a split.
 pub(crate) const ADVICE: &str = "Writes to one part never reach the other. Take the nodes of one \
@@ -33,6 +34,10 @@ pub(crate) fn signs(statuses: &Statuses) -> Vec<String> {
     }
     signs.extend(groups.values().find_map(|views| different_histories(views)));
     signs.extend(groups.values().find_map(|views| rivals(views)));
+    // The nodes also see a part that is none of their members.
+    let mut problems = known(statuses).flat_map(|status| &status.problems);
+    let reported = problems.find(|it| it.kind == ProblemKind::ClusterSplit.name());
+    signs.extend(reported.map(|problem| escaped(&problem.message).to_string()));
     signs
 }
 

@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 
 use crate::cli::{Output, StatusArgs};
 use crate::exit::{Exit, Failure};
-use crate::nodes::cluster_status::{NOT_ASKED, STATUS_TIMEOUT, Statuses, members, newest};
+use crate::nodes::cluster_status::{
+    NOT_ASKED, STATUS_TIMEOUT, Statuses, addresses, members, newest,
+};
 use crate::nodes::open;
 use crate::nodes::target::{TargetSpec, connect};
 use crate::nodes::within::Within;
@@ -66,7 +68,14 @@ async fn watch(
             // Move the cursor home and clear the screen.
             print!("\x1b[H\x1b[2J");
         }
-        print_as(output, || cluster_json(&statuses), || cluster_text(&statuses))?;
+        let json = || {
+            let mut json = cluster_json(&statuses);
+            for (at, (node, _)) in statuses.iter().enumerate() {
+                json["nodes"][at]["address"] = client.nodes().remove(node).into();
+            }
+            json
+        };
+        print_as(output, json, || format!("{}\n\n{}", cluster_text(&statuses), addresses(client)))?;
         match arguments.watch {
             None => return Ok(exit_code(&statuses)),
             Some(seconds) => {
@@ -146,7 +155,8 @@ fn cluster_text(statuses: &Statuses) -> String {
         for (node, view) in views {
             // A node hides its indexes from a client that may not monitor it.
             if view.log_first == 0 {
-                let hidden = "details need the right read on quorate/status";
+                let hidden =
+                    "details need the right read on quorate/status, and a node that serves";
                 text += &format!("  {:<6} {:<10} {hidden}\n", node.to_string(), view.role);
                 continue;
             }

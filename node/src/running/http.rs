@@ -22,6 +22,15 @@ pub(crate) fn bind(config: &Config, dev_port: Option<u16>) -> Result<Option<List
     listener.map(Some).map_err(Failure::usage)
 }
 
+/// Answers the probes on the configured address, while the node looks for its cluster.
+pub(crate) fn serve_probes(config: &Config) -> Result<Server, Failure> {
+    #[cfg(feature = "http")]
+    let served = quorate_http::Port::serve_probes(config);
+    #[cfg(not(feature = "http"))]
+    let served = Listener::bind(config).map(|listener| match listener {});
+    served.map_err(Failure::usage)
+}
+
 /// Checks the files that a configured server needs.
 pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
     // The etcd API uses the same files.

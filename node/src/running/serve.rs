@@ -76,20 +76,30 @@ pub(crate) async fn run(
     );
     let backups = config.backup.clone();
     Schedule::check(&backups).map_err(backup::failure)?;
-    let listener = http::bind(&config, arguments.dev_http_port)?;
+    let (mut listener, mut probes) = (http::bind(&config, arguments.dev_http_port)?, None);
     let gateway = etcd::bind(&config, machine)?;
     if has_secret && matches!(builtin::data_dir_info(&config.node.data_dir), Ok(None)) {
         builtin::check_start(&config).map_err(open::failure)?;
         // Opening waits for the other founders, which the supervisor may have yet to start.
         supervisor::started();
         supervisor::status("looks for its cluster");
+        if listener.take().is_some() {
+            probes = Some(http::serve_probes(&config)?);
+        }
     }
     let opened = tokio::select! {
-        opened = Opened::new(config, machine) => opened.map_err(open::failure)?,
+        opened = Opened::new(config.clone(), machine) => opened.map_err(open::failure)?,
         _ = shutdown.next() => return Ok(Exit::Done),
     };
     let network_config = network_config.as_ref();
     let node = opened.any();
+    if let Some(probes) = probes {
+        probes.close().await;
+        listener = match http::bind(&config, arguments.dev_http_port) {
+            Ok(listener) => listener,
+            Err(failure) => return open::close(&node, Err(failure)).await,
+        };
+    }
     let network = node.serve_clients().and_then(|()| node.network_status());
     let network = match network {
         Ok(network) => network,
@@ -128,6 +138,7 @@ pub(crate) async fn run(
         let interval = humantime::format_duration(backups.interval);
         status_log.log(&format!("backs up to {} every {interval}", backups.url));
     }
+    let mut stage = node.life_cycle().stage();
     status_log.changed(&node);
     check_certificates(&status_log, network_config);
     supervisor::started();
@@ -149,8 +160,10 @@ pub(crate) async fn run(
                 }
             }
             () = next_event(&mut events) => {}
+            () = node.life_cycle().until(move |now| *now != stage) => {}
             _ = tick.tick() => {}
         }
+        stage = node.life_cycle().stage();
         match status_log.changed(&node).health {
             Health::Faulted { cause } => {
                 tasks.stop().await;
@@ -285,7 +298,9 @@ impl StatusLog {
         // Remember the last leader during an election, so that its re-election is not logged.
         self.leaders = leaders.or_else(|| self.leaders.take());
         match &status.health {
-            Health::Waiting { .. } => self.log_unreachable_peers(node),
+            Health::Waiting { .. } if !node.life_cycle().stage().has_ended() => {
+                self.log_unreachable_peers(node)
+            }
             // Unreachable peers matter only while the node waits.
             _ => self.unreached.clear(),
         }

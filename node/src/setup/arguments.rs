@@ -1,6 +1,6 @@
 //! The options of the commands that create clusters, secrets and TLS certificates.
 
-use std::num::NonZeroU64;
+use std::num::{NonZeroU16, NonZeroU64};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -66,6 +66,23 @@ pub(crate) struct InitClusterArgs {
     /// Further names under which HTTP clients reach every node, such as that of a load balancer
     #[arg(long, value_delimiter = ',', value_name = "HOST,..", value_parser = host_name)]
     pub(crate) http_hosts: Vec<String>,
+    /// With --founders: serve HTTPS on this port, as in 7480
+    #[arg(long, value_name = "PORT", conflicts_with = "nodes")]
+    pub(crate) http: Option<NonZeroU16>,
+    /// With --founders: serve the etcd API on this port, as in 2379
+    #[arg(long, value_name = "PORT", conflicts_with = "nodes")]
+    pub(crate) etcd: Option<NonZeroU16>,
+    /// With --founders: back up each hour to this bucket, or to a directory that all nodes mount
+    #[arg(long, value_name = "URL", conflicts_with = "nodes")]
+    pub(crate) backup: Option<String>,
+    /// With --founders: the first access rule makes this client the administrator; others need
+    /// rules
+    #[arg(long, value_name = "NAME", conflicts_with = "nodes")]
+    pub(crate) admin: Option<String>,
+    /// With --founders: keep the settings and tokens of this node.toml [default: that beside
+    /// --from]
+    #[arg(long, value_name = "FILE", conflicts_with = "nodes")]
+    pub(crate) like: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -93,9 +110,11 @@ pub(crate) enum CertsCommand {
     Renew(RenewArgs),
     /// Make a new secret for the nodes, or the first one of an existing cluster
     NewSecret(AuthorityArgs),
+    /// Print a new token for HTTP and etcd, and add its hash to the tokens of the nodes
+    NewToken(NewTokenArgs),
     /// Replace the authority, the secret and all TLS certificates; the old ones stay valid
     Rotate(RotateArgs),
-    /// Revoke a TLS certificate or a secret for good, and end its connections on all nodes
+    /// Revoke a client, a TLS certificate or a secret for good, and end its connections
     Revoke(RevokeArgs),
 }
 
@@ -104,6 +123,16 @@ pub(crate) struct AuthorityArgs {
     /// The output directory of init-cluster, which holds the certificate authority
     #[arg(long, value_name = "DIR")]
     pub(crate) authority: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct NewTokenArgs {
+    /// The principal
+    #[arg(value_name = "NAME")]
+    pub(crate) name: String,
+    /// The file of http.tokens_file, such as cluster/node/tokens; it is created if it is missing
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tokens: PathBuf,
 }
 
 #[derive(Debug, Args)]
@@ -121,6 +150,12 @@ pub(crate) struct RevokeArgs {
     /// A PEM file, whose first certificate is revoked
     #[arg(value_name = "FILE", group = "what")]
     pub(crate) file: Option<PathBuf>,
+    /// Revoke all certificates that this client has got so far
+    #[arg(long, value_name = "NAME", group = "what", requires = "authority")]
+    pub(crate) client: Option<String>,
+    /// Repeat the revocations that --authority has recorded, after a restore or a recovery
+    #[arg(long, group = "what", requires = "authority")]
+    pub(crate) again: bool,
     /// Remove this node, and revoke its certificate; if it had the secret, make a new one
     #[arg(long, value_name = "n2", group = "what", requires = "authority")]
     pub(crate) node: Option<NodeId>,

@@ -5,6 +5,7 @@
 //! DIR/authority.pem,.key  the certificate authority; keep its key off the nodes
 //! DIR/node/               node.toml, secret.key: for all nodes, if they share a secret
 //! DIR/retired.pem         the replaced secrets and authorities that are not revoked yet
+//! DIR/revoked.txt         a copy of the revocations
 //! DIR/genesis.toml        with driver quorum: the genesis, for auditors
 //! DIR/n1/                 node.toml, node.pem, node.key, authority.pem;
 //!                         with driver quorum also genesis.toml, validator.key
@@ -19,9 +20,12 @@ pub(crate) mod configs;
 pub(crate) mod creation;
 mod growth;
 pub(crate) mod issuer;
+pub(crate) mod revoked;
+pub(crate) mod services;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -32,7 +36,7 @@ use crate::exit::Failure;
 use crate::nodes::address::{Address, NodeAt};
 use crate::setup::arguments::QUIC;
 use crate::setup::founding::{Founding, GENESIS_FILE, QUORUM, read_genesis};
-use crate::terminal::output_file;
+use crate::terminal::output_file::{self, Access, OutputFile};
 
 /// The file that describes the cluster. Existing clusters depend on these file names.
 const CLUSTER_FILE: &str = "cluster.toml";
@@ -48,6 +52,9 @@ pub(crate) const SECRET_FILE: &str = "node/secret.key";
 
 /// The TLS certificates of replaced secrets and authorities.
 pub(crate) const RETIRED_FILE: &str = "retired.pem";
+
+/// The copy of the revocations.
+pub(crate) const REVOKED_FILE: &str = "revoked.txt";
 
 /// A cluster, as its directory describes it.
 #[derive(Clone, Debug)]
@@ -232,4 +239,19 @@ impl Cluster {
 /// Atomically replaces a file that is not secret.
 fn replace(path: &Path, text: impl AsRef<[u8]>) -> Result<(), Failure> {
     output_file::replace(path, text.as_ref()).map_err(|error| Failure::file(path, &error))
+}
+
+pub(crate) fn replace_secret(path: &Path, text: &str) -> Result<(), Failure> {
+    let output = OutputFile::create(path, Access::Secret);
+    let written =
+        output.and_then(|it| it.file().write_all(text.as_bytes()).and_then(|()| it.commit()));
+    written.map_err(|error| Failure::file(path, &error))
+}
+
+/// Reads a file that counts as empty if it is missing.
+pub(crate) fn read_if_present(file: &Path) -> Result<String, Failure> {
+    match fs::read_to_string(file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        read => read.map_err(|error| Failure::file(file, &error)),
+    }
 }

@@ -18,7 +18,10 @@ use crate::quorum::change_file::JOIN_FILE;
 use crate::setup::arguments::{InitClusterArgs, InitNodeArgs};
 use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE};
 use crate::setup::cluster::issuer::Issuer;
-use crate::setup::cluster::{Cluster, RETIRED_FILE, SECRET_FILE, SHARED_DIRECTORY, creation};
+use crate::setup::cluster::services::Services;
+use crate::setup::cluster::{
+    Cluster, RETIRED_FILE, REVOKED_FILE, SECRET_FILE, SHARED_DIRECTORY, creation,
+};
 use crate::setup::founding::{Founding, GENESIS_FILE, GenesisOptions, QUORUM};
 use crate::setup::tolerance;
 use crate::terminal::output::print_done;
@@ -56,7 +59,8 @@ pub(crate) fn cluster(
     // A cluster that grows from a node is founded already.
     let found_until =
         from.is_none().then(|| SystemTime::now() + arguments.found_within.min(FOUND_WITHIN_MAX));
-    creation::create(&cluster, out, clients, *validity_days, found_until)?;
+    let services = cluster.has_secret.then(|| Services::of(&mut cluster, arguments)).transpose()?;
+    creation::create(&cluster, out, clients, *validity_days, services.map(|it| (it, found_until)))?;
     match driver {
         QUORUM => tolerance::warn_if_none(nodes.len(), choice.fault_model),
         DRIVER => tolerance::warn_if_none(nodes.len(), FaultModel::Crash),
@@ -183,7 +187,7 @@ pub(crate) fn check_clients(clients: &[String]) -> Result<(), Failure> {
     for (at, client) in clients.iter().enumerate() {
         let taken = client.parse::<NodeId>().is_ok()
             || ["authority.pem", "authority.key"].contains(&client.trim_end_matches(".retired"))
-            || ["cluster.toml", RETIRED_FILE, ".", ".."].contains(&&client[..]);
+            || ["cluster.toml", RETIRED_FILE, REVOKED_FILE, ".", ".."].contains(&&client[..]);
         if taken || clients[..at].contains(client) {
             return Err(Failure::usage(format!(
                 "client {client:?} collides with another name in the cluster directory; give it \

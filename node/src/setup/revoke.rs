@@ -1,10 +1,10 @@
 //! `quorate certs revoke`: revokes TLS keys in the access policy of a running cluster.
 
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant, SystemTime};
 
 use quorate::access::Policy;
-use quorate::tls::{CertificateInfo, Identity};
+use quorate::tls::{CertificateInfo, Identity, Subject, client_revocation, sha256_hex};
 use quorate::{Client, ClientConfig, MemberChange, NodeId};
 use serde_json::json;
 
@@ -17,7 +17,7 @@ use crate::nodes::within::Within;
 use crate::operating::access;
 use crate::setup::arguments::RevokeArgs;
 use crate::setup::cluster::issuer::Issuer;
-use crate::setup::cluster::{Cluster, RETIRED_FILE, SECRET_FILE};
+use crate::setup::cluster::{Cluster, RETIRED_FILE, SECRET_FILE, revoked};
 use crate::setup::rotate;
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
@@ -46,18 +46,113 @@ pub(crate) async fn run(
     let revoked = revoked?;
     print_done(
         output,
-        || json!({ "revoked": revoked.iter().map(|it| &it.key_id).collect::<Vec<_>>() }),
-        || format!("revoked {}", revoked.iter().map(name).collect::<Vec<_>>().join(", ")),
+        || json!({ "revoked": revoked.iter().map(|it| &it.0).collect::<Vec<_>>() }),
+        || format!("revoked {}", revoked.iter().map(|it| &*it.1).collect::<Vec<_>>().join(", ")),
     );
     Ok(Exit::Done)
 }
 
+/// Copies the revocations of a running cluster into its directory. A rotation may be needed because
+/// no node answers any more, so that is only a warning.
+pub(crate) async fn update_record(
+    spec: TargetSpec,
+    directory: &Path,
+    within: Within,
+) -> Result<Exit, Failure> {
+    let TargetSpec::Remote(config) = spec else { return Ok(Exit::Done) };
+    let updated = async {
+        check_directory(directory, &read(&config.certificate_file)?[0])?;
+        let client = target::connect(*config).await?;
+        let policies = client.access().policies(within.time()).await;
+        client.close().await;
+        revoked::record(directory, &policies.map_err(Failure::service)?[0])
+    };
+    if let Err(failure) = updated.await {
+        eprint_line(&format!(
+            "warning: only the recorded revocations are known: {}\n",
+            failure.message
+        ));
+    }
+    Ok(Exit::Done)
+}
+
+/// Checks that `directory` is that of the cluster of the command's `own` certificate.
+fn check_directory(directory: &Path, own: &CertificateInfo) -> Result<(), Failure> {
+    match Some(Cluster::load(directory)?.id) == own.subject.as_ref().map(Subject::cluster) {
+        true => Ok(()),
+        false => Err(Failure::file(directory, &"it belongs to another cluster than --connect")),
+    }
+}
+
+/// Returns the cluster directory: the given one, or the one in which a certificate lies.
+fn find_directory(
+    arguments: &RevokeArgs,
+    config: &ClientConfig,
+    own: &CertificateInfo,
+) -> Option<PathBuf> {
+    let files = arguments.file.iter().chain([&config.certificate_file]);
+    let above = files.map(|file| file.with_file_name(".."));
+    arguments.authority.clone().into_iter().chain(above).find(|it| check_directory(it, own).is_ok())
+}
+
+/// Returns the id and the name of the revocation of all keys that `name` has got so far.
+async fn of_client(
+    client: &Client,
+    name: &str,
+    directory: &Path,
+    own: &CertificateInfo,
+) -> Result<(String, String), Failure> {
+    let subject = Subject::client(Cluster::load(directory)?.id, name).map_err(Failure::usage)?;
+    if own.subject == Some(subject) {
+        return Err(Failure::usage("this is the command's own client; use another one"));
+    }
+    let statuses = client.statuses(STATUS_TIMEOUT).await;
+    let mut groups = statuses.iter().flat_map(|(_, status)| status).flat_map(|it| &it.groups);
+    if !groups.any(|group| group.protocol >= Some(5)) {
+        return Err(Failure::service(
+            "older nodes would ignore this, so it needs protocol version 5; upgrade all nodes and \
+             make any write, or revoke each certificate by its file",
+        ));
+    }
+    if !directory.join(name).exists() {
+        eprint_line(&format!(
+            "warning: {} has no client {name}; check the name\n",
+            directory.display()
+        ));
+    }
+    let revocation = client_revocation(name, SystemTime::now());
+    Ok((sha256_hex(revocation.as_bytes()), revocation))
+}
+
+/// Says what still lets the holder in.
+fn remaining(arguments: &RevokeArgs, keys: &[CertificateInfo]) -> Option<String> {
+    Some(
+        match (&arguments.client, arguments.node, keys.first().and_then(|it| it.subject.as_ref())) {
+            (Some(name), ..) => {
+                format!("tokens of {name} stay valid until you delete them on each node")
+            }
+            (_, Some(node), _) => format!(
+                "replace each token that {node} had in clear text, and its keys for the backups; \
+             `quorate certs new-token` stores only hashes"
+            ),
+            (.., Some(Subject::Client { name, .. })) => format!(
+                "other keys of {name} stay valid, such as an older one in client.key.old; `quorate \
+             certs revoke --client {name} --authority DIR` revokes them all"
+            ),
+            _ => return None,
+        },
+    )
+}
+
+/// Returns the id and the name of each revocation.
 async fn revoke(
     client: &Client,
     config: &ClientConfig,
     arguments: &RevokeArgs,
     within: Duration,
-) -> Result<Vec<CertificateInfo>, Failure> {
+) -> Result<Vec<(String, String)>, Failure> {
+    let own = read(&config.certificate_file)?.swap_remove(0);
+    arguments.authority.iter().try_for_each(|it| check_directory(it, &own))?;
     // This fails before anything has changed if the client lacks the right, or the nodes a policy.
     client.access().policies(within).await.map_err(|error| access::failure(client.kv(), error))?;
     let directory = arguments.authority.as_deref().unwrap_or_else(|| Path::new(""));
@@ -84,7 +179,6 @@ async fn revoke(
     if ends_rotation {
         keys.extend(read(&directory.join(RETIRED_FILE))?);
     }
-    let own = read(&config.certificate_file)?.swap_remove(0);
     if keys.iter().any(|key| key.key_id == own.key_id) {
         return Err(Failure::usage("this is the command's own certificate; use another client"));
     }
@@ -97,14 +191,35 @@ async fn revoke(
             ))
         })?;
     }
-    let edit = |policy: &mut Policy| {
-        keys.iter().try_for_each(|it| policy.revoke_key(&it.key_id, &name(it)))
-    };
-    client.access().change(edit, within).await.map_err(|it| access::failure(client.kv(), it))?;
+    let mut entries: Vec<_> = keys.iter().map(|it| (it.key_id.clone(), name(it))).collect();
+    if let Some(name) = &arguments.client {
+        entries.push(of_client(client, name, directory, &own).await?);
+    } else if arguments.again {
+        entries.extend(
+            revoked::read(directory)?.revoked_keys().map(|(id, name)| (id.into(), name.into())),
+        );
+    }
+    let edit =
+        |policy: &mut Policy| entries.iter().try_for_each(|(id, name)| policy.revoke_key(id, name));
+    let policy = client
+        .access()
+        .change(edit, within)
+        .await
+        .map_err(|it| access::failure(client.kv(), it))?;
+    match find_directory(arguments, config, &own).map(|it| revoked::record(&it, &policy)) {
+        Some(Ok(())) => {}
+        Some(Err(failure)) => eprint_line(&format!("warning: {}\n", failure.message)),
+        None => eprint_line("without --authority, this is not recorded for `certs rotate`\n"),
+    }
     if ends_rotation {
         Issuer::forget_retired(directory)?;
     }
-    Ok(keys)
+    if arguments.client.is_some() {
+        // The client's next certificate is valid from the next second on.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    remaining(arguments, &keys).iter().for_each(|advice| eprint_line(advice));
+    Ok(entries)
 }
 
 /// Removes a member. An unknown id is an error, unless it `is_known` from a certificate.
@@ -137,7 +252,7 @@ async fn wait_until_unused(
 ) -> Result<(), String> {
     // No member depends on a client, or on a node that is none, so these need not all answer.
     let is_needed = |key: &CertificateInfo| match &key.subject {
-        Some(quorate::tls::Subject::Node { node, .. }) => {
+        Some(Subject::Node { node, .. }) => {
             Some(*node) != removed && member_ids(client).contains(node)
         }
         Some(_) => false,

@@ -225,6 +225,8 @@ fn next(config: &Config, to: &str) -> String {
             steps.push("remove the other nodes from `node.founders`".into());
         }
         steps.push("start the node".into());
+    } else if config.cluster.has_secret() {
+        steps.push("start the node, and then the others, each with an empty directory".into());
     } else {
         steps.push("start the node with a [transport]".into());
         let add = match to {

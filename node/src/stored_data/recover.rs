@@ -56,7 +56,7 @@ pub(crate) fn warn(info: &DataDirInfo) {
     let survivor = info.node;
     eprint_line(&format!(
         "WARNING: recovery makes {survivor} the only member of cluster {}.\n\
-         - Accepted writes that {survivor} lacks are LOST.\n\
+         - Accepted writes that {survivor} lacks are LOST, and so are such revocations.\n\
          - Writes that {survivor} stored without a decision take effect.\n\
          - A new timeline begins: revisions and fencing tokens jump above all earlier ones.\n\
          - Backups of the new timeline need a new location.\n\

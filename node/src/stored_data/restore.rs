@@ -15,6 +15,7 @@ use crate::program;
 use crate::stored_data::backup::arguments::RestoreArgs;
 use crate::stored_data::backup::{failure, group_json, groups_text, time};
 use crate::terminal::output::print_done;
+use crate::terminal::stderr::eprint_line;
 
 pub(crate) async fn run(
     config: Config,
@@ -30,6 +31,13 @@ pub(crate) async fn run(
     options.machine = Some(Arc::new(machine.offline(&config)));
     let repository = Repository::open(url).map_err(failure)?;
     let restored = repository.restore(&config, &options).await.map_err(failure)?;
+    if *keep_identity {
+        eprint_line(
+            "warning: certificates that were revoked after this backup are valid again, and the \
+             access rules are those of the backup; once the node runs, run `quorate certs revoke \
+             --again --authority DIR`\n",
+        );
+    }
     print_done(output, || as_json(&restored), || as_text(&config, &restored, *at));
     Ok(Exit::Done)
 }
@@ -56,11 +64,13 @@ fn as_text(config: &Config, restored: &Restored, at: Option<SystemTime>) -> Stri
     let next = match config.transport.kind.as_str() {
         "none" => format!(
             "use it as a single node{settings}, or grow a cluster: {} init-cluster --from {} \
-             --nodes {}=HOST:PORT,..",
+             --founders HOST:PORT,.. --like OLD/node/node.toml",
             program::name(),
             shell_word(&config.node.data_dir),
-            directory.node
         ),
+        _ if config.cluster.has_secret() => {
+            "start the node, and then the others, each with an empty directory".into()
+        }
         _ => "start the node, and add the others, each with an empty directory".into(),
     };
     format!(

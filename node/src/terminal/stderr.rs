@@ -63,9 +63,20 @@ impl<'w> FormatFields<'w> for EscapedFields {
 /// are indented, so that none can pose as another message.
 pub(crate) fn eprint_line(line: &str) {
     let line = program::rename_in_advice(line.trim_end_matches('\n'));
+    let line = without_keys(&line);
     let line = printable(&line).replace('\n', "\n  ") + "\n";
     // A closed standard error is no reason to stop.
     let _ = Messages.write_all(line.as_bytes());
+}
+
+/// Ends a message where it quotes a private key, which was given in the wrong place.
+pub(crate) fn without_keys(message: &str) -> String {
+    match message.split_once("PRIVATE KEY-----") {
+        Some((before, _)) => {
+            format!("{before}… (a private key is not shown; name its file instead)")
+        }
+        None => message.into(),
+    }
 }
 
 /// Writes a line to standard error, with a timestamp unless it goes to a terminal.

@@ -1,68 +1,17 @@
 //! Clusters with a secret: founding, healing, refusals and revocations, with real processes.
 
+mod credentials;
+mod stages;
+
 use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
 
 use quorate::NodeId;
 use rustix::process::Signal;
 
-use crate::common::process::{PATIENCE, Process, free_addresses, wait_until};
+use crate::common::machines::Machines;
+use crate::common::process::{Process, wait_until};
 use crate::common::writer::{Observer, Writer};
-use crate::common::{Ended, TestDir, refused};
-
-/// The first three addresses are those of the founders.
-struct Machines {
-    place: TestDir,
-    addresses: Vec<String>,
-}
-
-impl Machines {
-    fn new(more: &str) -> Self {
-        let (place, addresses) = (TestDir::new(), free_addresses(6));
-        let founders = addresses[..3].join(",");
-        place.ok(format!("init-cluster --founders {founders} --out cluster {more}").trim_end());
-        let machines = Self { place, addresses };
-        let client =
-            fs::read_to_string(machines.client()).unwrap().replace("groups           = 1\n", "");
-        fs::write(machines.client(), format!("{client}connect_within = \"{PATIENCE:?}\"\n"))
-            .unwrap();
-        machines
-    }
-
-    fn client(&self) -> PathBuf {
-        self.place.path("cluster/client/client.toml")
-    }
-
-    /// The command of every machine. On one host, they differ in their disk and their address.
-    fn command(&self, disk: &str, address: usize) -> Command {
-        let mut command = self.place.bare();
-        command.args(["serve", "--config", "cluster/node/node.toml", "--data-dir", disk]);
-        command.args(["--listen", &self.addresses[address]]);
-        command.env("QUORATE_LOG_SEGMENT_BYTES", (8 << 20).to_string());
-        command
-    }
-
-    fn founders(&self, start: impl Fn(&str, usize) -> Process) -> Vec<Process> {
-        let mut nodes: Vec<_> =
-            (0..).zip(["a", "b", "c"]).map(|(at, disk)| start(disk, at)).collect();
-        nodes.iter_mut().for_each(|node| drop(node.wait_for("is ready")));
-        nodes
-    }
-
-    fn run(&self, client: &str, line: &str) -> Ended {
-        let mut command = self.place.bare();
-        command.args(["--connect", &format!("cluster/{client}/client.toml")]).args(line.split(' '));
-        Ended::of(command)
-    }
-
-    #[track_caller]
-    fn ok(&self, line: &str) -> String {
-        let ended = self.run("client", line);
-        assert_eq!(ended.code, 0, "{line}: {}{}", ended.out, ended.err);
-        ended.out
-    }
-}
+use crate::common::{Ended, refused};
 
 fn voters(observer: &Observer) -> Vec<NodeId> {
     observer.wait_for("answering", |told| Some(told.first()?.groups[0].members.clone()))

@@ -48,6 +48,8 @@ start_unit() {
         set +ex
         # All machines share the loopback interface, so each needs its own port.
         [ -e "state/$unit/secret.key" ] && export QUORATE_CLUSTER_LISTEN="$(cat address)"
+        grep -q '^.etcd' "state/$unit/node.toml" &&
+            export QUORATE_HTTP_LISTEN=127.0.0.1:0 QUORATE_ETCD_LISTEN=127.0.0.1:0
         "$BINARY" serve --config "state/$unit/node.toml" &
         echo $! >"$unit.pid"
         echo >"$unit.started"

@@ -4,6 +4,7 @@
 
 pub(crate) mod imported;
 pub(crate) mod load;
+pub(crate) mod machines;
 pub(crate) mod mount;
 pub(crate) mod process;
 pub(crate) mod relay;

@@ -5,6 +5,7 @@
 
 mod deadlines;
 mod deployment;
+mod healing;
 mod model;
 mod readers;
 mod users;
@@ -235,6 +236,15 @@ fn run_seed(seed: u64) {
 
 #[test]
 fn users_see_one_consistent_history_over_all_operations() {
+    run_seeds(run_seed);
+}
+
+#[test]
+fn healing_cluster_loses_no_write_and_serves_no_intruder() {
+    run_seeds(healing::run_seed);
+}
+
+fn run_seeds(run_seed: fn(u64)) {
     let number = |name| env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let first = number("QUORATE_TEST_SEED");
     let default_count = if first.is_some() { 1 } else { budget(2, 6, 50) };

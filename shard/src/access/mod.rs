@@ -49,3 +49,5 @@ pub(crate) use sizes::{SizeLimits, Totals, footprint};
 pub(crate) use state::{AccessState, Admission};
 pub use wire::{Attributed, is_policy_query, operation_of};
 pub(crate) use wire::{CHANGE, is_change, without_principal};
+#[doc(hidden)]
+pub use {published::PolicyObserver, wire::READ_REVOCATIONS};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_replicator::ShardKey;
+use quorate_replicator::key_file::REVOKED_CLIENT;
 
 use super::denial::Denial;
 use super::limit::{Limit, StoredLimit};
@@ -233,6 +234,13 @@ impl Policy {
     /// Returns the id and the name of each revoked TLS key.
     pub fn revoked_keys(&self) -> impl Iterator<Item = (&str, &str)> {
         self.revoked.iter().map(|(key_id, name)| (key_id.as_str(), name.as_str()))
+    }
+
+    /// Returns what a transport must refuse: the id of a key, or the text that names a client.
+    #[doc(hidden)]
+    pub fn revocations(&self) -> impl Iterator<Item = &str> {
+        self.revoked_keys()
+            .map(|(id, name)| if name.starts_with(REVOKED_CLIENT) { name } else { id })
     }
 
     /// Revokes a TLS key for good: nodes refuse its certificates, and all that it has signed.

@@ -1,10 +1,11 @@
 //! The policies of a node's groups, for readers on other threads.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
 use quorate_replicator::GroupId;
+use quorate_replicator::key_file::REVOKED_CLIENT;
 
 use super::policy::Policy;
 use crate::envelope;
@@ -15,12 +16,21 @@ pub(crate) struct Published {
     /// Whether any group has ever had a policy. Requests skip all checks until then.
     exists: AtomicBool,
     by_group: RwLock<Vec<Arc<Policy>>>,
+    pub(crate) observer: OnceLock<Arc<dyn PolicyObserver>>,
+}
+
+/// Learns of each policy of a node, before any later frame is applied.
+#[doc(hidden)]
+pub trait PolicyObserver: std::fmt::Debug + Send + Sync {
+    /// Runs on the thread that applies the policy.
+    fn observe(&self, policy: &Policy);
 }
 
 impl Published {
     /// Sets the policy of an existing group, or of the next one.
     pub(crate) fn set(&self, group: usize, policy: &Arc<Policy>) {
         if policy.version() > 0 {
+            self.observer.get().into_iter().for_each(|observer| observer.observe(policy));
             self.exists.store(true, Ordering::Release);
         }
         let mut by_group = self.by_group.write().unwrap_or_else(PoisonError::into_inner);
@@ -43,6 +53,22 @@ impl Published {
 
     pub(crate) fn all(&self) -> Vec<Arc<Policy>> {
         self.by_group.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Answers the query [`READ_REVOCATIONS`](super::READ_REVOCATIONS).
+    pub(crate) fn answer_revocations(&self, query: &[u8]) -> Bytes {
+        let asked = envelope::open_op(query).and_then(|(_, it)| envelope::decode_body(it));
+        let ((client, known), policy): ((&str, u64), _) =
+            (asked.unwrap_or_default(), self.of(GroupId::new(0)));
+        let is_relevant = |it: &&str| {
+            it.strip_prefix(REVOKED_CLIENT).is_none_or(|it| it.split(' ').next() == Some(client))
+        };
+        let entries =
+            policy.revocations().filter(is_relevant).take_while(|_| policy.version() != known);
+        let mut answer = Vec::new();
+        envelope::begin_answer(&mut answer);
+        envelope::write_body(&mut answer, &(policy.version(), entries.collect::<Vec<_>>()));
+        answer.into()
     }
 
     /// Answers the query for the policy of a group.

@@ -22,6 +22,10 @@ pub(crate) const CHANGE: u16 = 111;
 pub(super) const READ_POLICY: u16 = 112;
 pub(super) const EDIT: u16 = 113;
 pub(super) const REVOKE: u16 = 116;
+/// Asks for the revocations that can concern one client. The body has its name and a version of
+/// the policy. The answer has the present version, and the revocations if that differs.
+#[doc(hidden)]
+pub const READ_REVOCATIONS: u16 = 117;
 
 /// Separates a principal's signatures from all others. It must not change.
 const DOMAIN: &[u8; 16] = b"quorate.access.1";

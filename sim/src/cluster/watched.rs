@@ -290,6 +290,10 @@ impl Engine for Watched {
         self.engine.trusts_majority()
     }
 
+    fn membership(&self) -> quorate_replicator::Membership {
+        self.engine.membership()
+    }
+
     fn request_snapshot(&mut self) -> Result<(), String> {
         self.engine.request_snapshot()
     }

@@ -192,6 +192,11 @@ fn member(node: &Node, id: NodeId) -> Result<Arc<Peer>, String> {
     node.peer(id).ok_or_else(|| {
         if id == node.id {
             format!("the dialler presented this node's own certificate; is {id} running twice?")
+        } else if node.introductions().is_some() {
+            format!(
+                "{id} is not a peer of {}; the leader adds each new node with the secret",
+                node.id
+            )
         } else {
             format!("{id} is not a peer of {}; add it to the members first", node.id)
         }

@@ -9,10 +9,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::PrivateKeyDer;
 
-use crate::{CredentialError, Secret, Subject, certificate, files};
+use crate::{CertificateInfo, CredentialError, Secret, Subject, certificate, files, pem};
 
 /// How far certificates are backdated, so that a node whose clock is behind accepts them.
 const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
@@ -44,14 +43,38 @@ impl Authority {
     ///
     /// The name is not valid in a certificate.
     pub fn create(name: &str, validity: Validity) -> Result<Self, CredentialError> {
-        let key = KeyPair::generate()?;
         // This name is signed into certificates, and must not change.
-        let mut params = parameters(&format!("quorate authority {name}"), validity);
-        // The one intermediate is the node issuer of a cluster's secret.
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let certificate_pem = params.self_signed(&key)?.pem();
-        Ok(Self { certificate_pem, key })
+        Self::named(&format!("quorate authority {name}"), validity)
+    }
+
+    fn named(common_name: &str, validity: Validity) -> Result<Self, CredentialError> {
+        let key = KeyPair::generate()?;
+        Ok(Self {
+            certificate_pem: of_authority(common_name, validity).self_signed(&key)?.pem(),
+            key,
+        })
+    }
+
+    /// Creates the authority that replaces this one, with the same name and a new key.
+    #[doc(hidden)]
+    pub fn successor(&self, validity: Validity) -> Result<Self, CredentialError> {
+        Self::named(&self.info()?.common_name, validity)
+    }
+
+    /// Certifies the key of `successor`. OpenSSL tries only the first path, which this leads on to
+    /// the old authority. With equal names, that step does not count for the length of the path.
+    pub(crate) fn certify_successor(&self, successor: &Self) -> Result<String, CredentialError> {
+        let (own, next) = (self.info()?, successor.info()?);
+        let validity =
+            Validity { not_before: next.not_before, not_after: own.not_after.min(next.not_after) };
+        let mut params = of_authority(&next.common_name, validity);
+        params.use_authority_key_identifier_extension = true;
+        params.serial_number = Some(random_serial());
+        Ok(params.signed_by(&successor.key, &self.issuer()?)?.pem())
+    }
+
+    fn info(&self) -> Result<CertificateInfo, CredentialError> {
+        CertificateInfo::from_der(&pem::certificates(&self.certificate_pem)?[0])
     }
 
     /// Generates the key of a node issuer, and returns it with a certificate from each authority.
@@ -61,16 +84,14 @@ impl Authority {
     ) -> Result<(Secret, String), CredentialError> {
         let (key, mut chain_pem) = (KeyPair::generate()?, String::new());
         for authority in authorities {
-            let der = CertificateDer::from_pem_slice(authority.certificate_pem.as_bytes())
-                .map_err(|error| CredentialError::Malformed { problem: error.to_string() })?;
-            let validity =
-                Validity { not_after: certificate::not_after(&der)?, ..Validity::days(0) };
+            let validity = Validity { not_after: authority.info()?.not_after, ..Validity::days(0) };
             let mut params = parameters(&format!("quorate nodes {cluster}"), validity);
             let uri = certificate::node_issuer_uri(cluster).try_into()?;
             params.subject_alt_names = vec![SanType::URI(uri)];
             params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
             params.use_authority_key_identifier_extension = true;
+            params.serial_number = Some(random_serial());
             chain_pem += &params.signed_by(&key, &authority.issuer()?)?.pem();
         }
         Ok((Secret(key.serialize_pem()), chain_pem))
@@ -89,9 +110,11 @@ impl Authority {
     ///
     /// A file is unreadable or malformed, or other users can read the key.
     pub fn load(certificate_file: &Path, key_file: &Path) -> Result<Self, CredentialError> {
-        let certificate_pem = files::read_public(certificate_file)?;
-        let key = KeyPair::from_pem(files::read_secret(key_file)?.expose())
-            .map_err(|error| CredentialError::in_file(key_file, error))?;
+        let certificate_pem = pem::tidy(&files::read_public(certificate_file)?, &[]);
+        let key = pem::key(files::read_secret(key_file)?.expose())
+            .map_err(|problem| CredentialError::in_file(key_file, problem))?;
+        let key =
+            KeyPair::try_from(&key).map_err(|error| CredentialError::in_file(key_file, error))?;
         let authority = Self { certificate_pem, key };
         authority.issuer().map_err(|error| match error {
             CredentialError::Making { problem } => {
@@ -230,6 +253,19 @@ impl Issued {
         files::write_secret(key_file, self.key_pem.expose())?;
         files::write_public(certificate_file, &self.certificate_pem)
     }
+}
+
+/// The default follows from the key, which two authorities of one name may both certify.
+fn random_serial() -> rcgen::SerialNumber {
+    fastrand::u64(1 << 62..1 << 63).into()
+}
+
+fn of_authority(common_name: &str, validity: Validity) -> CertificateParams {
+    let mut params = parameters(common_name, validity);
+    // The one intermediate is the node issuer of a cluster's secret.
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
 }
 
 fn parameters(common_name: &str, validity: Validity) -> CertificateParams {

@@ -55,8 +55,16 @@ pub(crate) fn issues_nodes_of(der: &[u8]) -> Option<ClusterId> {
 /// Returns the SHA-256 of the certified public key, in hexadecimal. A hash of the whole certificate
 /// would not identify it, because its holder can alter an ECDSA signature.
 pub(crate) fn key_id(der: &[u8]) -> Result<String, CredentialError> {
-    let hash = digest::digest(&digest::SHA256, parse(der)?.public_key().raw);
-    Ok(hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(sha256_hex(parse(der)?.public_key().raw))
+}
+
+/// Returns the SHA-256 of `bytes`, as `sha256sum` prints it.
+pub fn sha256_hex(bytes: &[u8]) -> String {
+    digest::digest(&digest::SHA256, bytes)
+        .as_ref()
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect()
 }
 
 /// Returns the common names of a certificate's subject and issuer.

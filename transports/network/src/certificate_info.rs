@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use crate::certificate::{self, Certified};
-use crate::{CredentialError, Subject, files, identity};
+use crate::{CredentialError, Subject, files, pem};
 
 /// The contents of a TLS certificate.
 ///
@@ -36,7 +36,7 @@ impl CertificateInfo {
     pub fn read(file: &Path) -> Result<Vec<Self>, CredentialError> {
         let text = files::read_public(file)?;
         let named = |error: CredentialError| CredentialError::in_file(file, error);
-        let certificates = identity::certificates(&text).map_err(named)?;
+        let certificates = pem::certificates(&text).map_err(named)?;
         certificates.iter().map(|der| Self::from_der(der).map_err(named)).collect()
     }
 

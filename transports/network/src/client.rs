@@ -13,9 +13,9 @@ use crate::explain;
 use crate::frame_stream::StreamError;
 use crate::hello::{ClientHello, PROTOCOL, Welcome, greet};
 use crate::lane::{Carrier, Lane, LaneError};
+use crate::names::{self, lookup};
 use crate::node::proved;
 use crate::protocol::{CloseCode, ConnectionError, Endpoint, Protocol, TaskSet};
-use crate::resolve::lookup;
 use crate::subject::{ClientName, Subject};
 use crate::{Identity, Limits, NetworkError};
 
@@ -164,7 +164,15 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
     pub async fn connect(&self, address: &str) -> Result<ClientLink, ConnectError> {
         let within = self.limits.handshake_timeout;
         let dialled = tokio::time::timeout(within, self.find(address)).await;
-        dialled.unwrap_or_else(|_| Err(ConnectError::NoAnswer { address: address.into(), within }))
+        dialled.unwrap_or_else(|_| {
+            Err(match names::delay(address) {
+                Some(cause) => ConnectError::Address {
+                    address: address.into(),
+                    problem: format!("is unknown: {cause}"),
+                },
+                None => ConnectError::NoAnswer { address: address.into(), within },
+            })
+        })
     }
 
     /// Closes all connections, and waits until the client's tasks have stopped. Idempotent.

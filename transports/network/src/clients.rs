@@ -78,6 +78,15 @@ impl ConnectedClients {
         self.present.values().map(|connected| connected.status()).collect()
     }
 
+    /// Closes the connections of revoked clients at once, before they can get another answer.
+    pub(crate) fn close_distrusted(&self, identity: &crate::Identity) {
+        for carrier in self.present.values().map(|connected| &connected.carrier) {
+            if let Err(reason) = identity.trusts_chain_for(&carrier.connection.certificates()) {
+                carrier.end(CloseCode::Distrusted, &reason);
+            }
+        }
+    }
+
     /// Closes all client connections with this reason.
     pub(crate) fn close_all(&self, reason: &str) {
         self.present

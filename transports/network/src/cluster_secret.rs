@@ -1,5 +1,6 @@
 //! The secret of a cluster, with which each node issues its own TLS certificate.
 
+use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
 use std::path::Path;
 use std::time::SystemTime;
@@ -7,11 +8,9 @@ use std::time::SystemTime;
 use aws_lc_rs::hmac;
 use humantime_serde::re::humantime;
 use quorate_replicator::{ClusterId, NodeId, host_port};
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::authority::{Authority, Issued, Validity};
-use crate::{CredentialError, Identity, Secret, Subject, certificate, files};
+use crate::{CredentialError, Identity, Secret, Subject, certificate, files, pem};
 
 // The text of a secret is stored, so these labels must not change.
 const FOUNDERS: &str = "founders:";
@@ -43,6 +42,8 @@ pub struct ClusterSecret {
     /// The certificates of the issuer in PEM, one from each authority.
     chain_pem: String,
     authority_pem: String,
+    /// The further certificates of a listed authority's key, which nodes present after the chain.
+    link_pem: String,
     founders: Vec<String>,
     found_until: Option<SystemTime>,
 }
@@ -64,7 +65,11 @@ impl ClusterSecret {
         let (key, chain_pem) = Authority::create_node_issuer(cluster, authorities)?;
         let trusted: String = authorities.iter().map(|it| it.certificate_pem()).collect();
         check_founders(founders)?;
-        let secret = Self::parse_keys(&format!("{}{chain_pem}{trusted}", key.expose()))?;
+        let link = match authorities {
+            [new, old] => old.certify_successor(new)?,
+            _ => String::new(),
+        };
+        let secret = Self::parse_keys(&format!("{}{chain_pem}{trusted}{link}", key.expose()))?;
         Ok(Self { founders: founders.to_vec(), ..secret })
     }
 
@@ -82,7 +87,7 @@ impl ClusterSecret {
     ///
     /// The text is malformed, or its key and certificates do not match or have expired.
     pub fn parse(text: &Secret) -> Result<Self, CredentialError> {
-        let text = text.expose();
+        let text = &pem::tidy(text.expose(), &[FOUNDERS, FOUND_UNTIL]);
         let value = |label| text.lines().find_map(|line| line.trim().strip_prefix(label));
         let mut secret = Self::parse_keys(text)?;
         let founders = value(FOUNDERS).unwrap_or_default().split(',').map(str::trim);
@@ -97,19 +102,24 @@ impl ClusterSecret {
     fn parse_keys(text: &str) -> Result<Self, CredentialError> {
         let (mut chain_pem, mut authority_pem, mut cluster) = (String::new(), String::new(), None);
         let blocks = text.split_inclusive(END).filter_map(|it| Some(&it[it.find(BEGIN)?..]));
+        let (mut keys, mut link_pem) = (BTreeSet::new(), String::new());
         for block in blocks {
-            let der = CertificateDer::from_pem_slice(block.as_bytes()).map_err(invalid)?;
+            let der = pem::certificates(block).map_err(invalid)?.swap_remove(0);
             let issues_for = certificate::issues_nodes_of(&der);
             cluster = cluster.or(issues_for);
+            if issues_for.is_none() && !keys.insert(certificate::key_id(&der).map_err(invalid)?) {
+                link_pem += &format!("{block}\n");
+            }
             let list = if issues_for.is_some() { &mut chain_pem } else { &mut authority_pem };
             *list += &format!("{block}\n");
         }
         let cluster = cluster.ok_or_else(|| invalid("it has no certificate of a node issuer"))?;
-        let key = PrivateKeyDer::from_pem_slice(text.as_bytes())
-            .map_err(|error| invalid(format!("its key cannot be read: {error}")))?;
+        let key =
+            pem::key(text).map_err(|error| invalid(format!("its key cannot be read: {error}")))?;
         let issuer = Authority::from_parts(chain_pem.clone(), &key).map_err(invalid)?;
         let (founders, found_until) = (Vec::new(), None);
-        let secret = Self { cluster, issuer, chain_pem, authority_pem, founders, found_until };
+        let secret =
+            Self { cluster, issuer, chain_pem, authority_pem, link_pem, founders, found_until };
         secret.identity(NodeId::new(1), &[], Validity::days(1)).map_err(invalid)?;
         Ok(secret)
     }
@@ -168,6 +178,7 @@ impl ClusterSecret {
         let subject = Subject::node(self.cluster, node);
         let mut issued = self.issuer.issue_for_hosts(&subject, hosts, validity)?;
         issued.certificate_pem += &self.chain_pem;
+        issued.certificate_pem += &self.link_pem;
         issued.authority_pem.clone_from(&self.authority_pem);
         Ok(issued)
     }

@@ -12,10 +12,11 @@ use crate::explain;
 use crate::frame_stream::StreamError;
 use crate::hello::{Hello, greet};
 use crate::link::serve;
+use crate::names::{self, lookup};
 use crate::node::{Node, proved};
 use crate::peer::{ConnectionState, Link, Peer};
 use crate::protocol::{CloseCode, Remote};
-use crate::resolve::{fitting, lookup};
+use crate::resolve::fitting;
 
 /// How long a connection must last to reset the backoff.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(1);
@@ -79,9 +80,11 @@ fn silence(node: &Node, peer: &Peer) -> String {
     let (id, at, within) = (peer.id, peer.address(), node.limits.handshake_timeout);
     let silence = format!("{id} at {at} does not answer within {within:?}");
     // A peer that has been connected before is down, rather than set up wrongly.
-    match peer.contact(|contact| contact.connections()) {
-        0 => format!("{silence}; {}", node.silence_advice),
-        _ => silence,
+    let advice =
+        (peer.contact(|contact| contact.connections()) == 0).then_some(node.silence_advice);
+    match names::delay(&at).or(advice) {
+        Some(advice) => format!("{silence}; {advice}"),
+        None => silence,
     }
 }
 
@@ -114,10 +117,11 @@ async fn dial(node: &Arc<Node>, peer: &Arc<Peer>, attempt: u64) -> Result<Arc<Li
     let expected = Subject::node(node.cluster, peer.id);
     if certified.subject != expected {
         let found = certified.subject.short_name();
-        let reason = format!(
-            "{found} is at {address}, where {} should be; check the table of peers",
-            peer.id
-        );
+        let advice = match node.introductions() {
+            Some(_) => "the nodes settle that by themselves",
+            None => "check the table of peers",
+        };
+        let reason = format!("{found} is at {address}, where {} should be; {advice}", peer.id);
         connection.close(CloseCode::Greeting, &reason);
         return Err(because(reason));
     }

@@ -37,6 +37,10 @@ pub(crate) fn write_secret(path: &Path, text: &str) -> Result<(), CredentialErro
 }
 
 fn open(path: &Path) -> Result<File, CredentialError> {
+    if path.to_string_lossy().contains("-----BEGIN ") {
+        let problem = "a setting that names a file has the text of a key or certificate instead";
+        return Err(CredentialError::in_file(Path::new("…"), problem));
+    }
     File::open(path).map_err(|error| match error.kind() {
         ErrorKind::NotFound => CredentialError::in_file(
             path,

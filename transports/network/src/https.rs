@@ -4,8 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -13,7 +12,7 @@ use rustls::version::TLS13;
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 
 use crate::verifier::PeerVerifier;
-use crate::{CredentialError, Identity, files, identity};
+use crate::{CredentialError, Identity, files, pem};
 
 impl Identity {
     /// Returns a server configuration in which a client may present a certificate of this cluster.
@@ -55,10 +54,10 @@ impl Identity {
         certificate_file: &Path,
         key_file: &Path,
     ) -> Result<CertifiedKey, CredentialError> {
-        let chain = identity::certificates(&files::read_public(certificate_file)?)
+        let chain = pem::certificates(&files::read_public(certificate_file)?)
             .map_err(|error| CredentialError::in_file(certificate_file, error))?;
         let unusable = |problem: String| CredentialError::in_file(key_file, problem);
-        let key = PrivateKeyDer::from_pem_slice(files::read_secret(key_file)?.expose().as_bytes())
+        let key = pem::key(files::read_secret(key_file)?.expose())
             .map_err(|error| unusable(format!("the key cannot be read: {error}")))?;
         CertifiedKey::from_der(chain, key, &self.provider).map_err(|error| {
             unusable(format!("the key does not match {}: {error}", certificate_file.display()))

@@ -9,18 +9,14 @@ use std::time::{Duration, SystemTime};
 use aws_lc_rs::hmac;
 use quorate_replicator::{ClusterId, NodeId};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
 
 use crate::authority::Issued;
 use crate::certificate::{self, Certified};
+use crate::pem::{self, certificates};
 use crate::verifier::PeerVerifier;
 use crate::{CredentialError, Secret, Subject, files};
-
-/// The maximum number of certificates per file. A file lists several authorities while one is being
-/// replaced.
-const CERTIFICATES_MAX: usize = 8;
 
 /// A TLS certificate with its key and its authority.
 ///
@@ -69,7 +65,7 @@ impl Identity {
         }
         // This provider prefers the hybrid post-quantum key exchange.
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let key = PrivateKeyDer::from_pem_slice(key_pem.expose().as_bytes())
+        let key = pem::key(key_pem.expose())
             .map_err(|error| unusable(format!("its key cannot be read: {error}")))?;
         let source = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
         let key = CertifiedKey::from_der(chain, key, &provider)
@@ -77,6 +73,9 @@ impl Identity {
         let authority_not_after = authorities.iter().map(|der| certificate::not_after(der));
         let authority_not_after =
             authority_not_after.collect::<Result<Vec<_>, _>>()?.into_iter().max();
+        let issuers = key.cert.iter().filter(|der| certificate::issues_nodes_of(der).is_some());
+        let of_issuer = issuers.filter_map(|der| certificate::not_after(der).ok()).max();
+        let authority_not_after = authority_not_after.into_iter().chain(of_issuer).min();
         let verifier = PeerVerifier::new(certified.subject.cluster(), &authorities, &provider)?;
         verifier.check_own(&key.cert).map_err(unusable)?;
         Ok(Self {
@@ -218,7 +217,7 @@ impl fmt::Debug for Identity {
 pub struct Expiry {
     /// When the local certificate expires.
     pub certificate: SystemTime,
-    /// When the last of the trusted authorities expires.
+    /// When the last of the trusted authorities expires, or the secret if that comes first.
     pub authority: SystemTime,
 }
 
@@ -226,21 +225,5 @@ impl Expiry {
     /// Returns the time from `now` until the earlier expiry, or zero if that has passed.
     pub fn left(&self, now: SystemTime) -> Duration {
         self.certificate.min(self.authority).duration_since(now).unwrap_or_default()
-    }
-}
-
-/// Parses the certificates in PEM text. The result is never empty.
-pub(crate) fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, CredentialError> {
-    let malformed = |problem: String| CredentialError::Malformed { problem };
-    let certificates = CertificateDer::pem_slice_iter(pem.as_bytes())
-        .take(CERTIFICATES_MAX + 1)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| malformed(error.to_string()))?;
-    match certificates.len() {
-        0 => Err(malformed(
-            "no PEM certificate found; expected `-----BEGIN CERTIFICATE-----`".into(),
-        )),
-        1..=CERTIFICATES_MAX => Ok(certificates),
-        _ => Err(malformed(format!("found more than {CERTIFICATES_MAX} PEM certificates"))),
     }
 }

@@ -12,9 +12,10 @@ use crate::explain;
 use crate::frame_stream::StreamError;
 use crate::hello::greet;
 use crate::introductions::Introductions;
+use crate::names::lookup;
 use crate::node::Node;
 use crate::protocol::{CloseCode, Connection, SendStream};
-use crate::resolve::{fitting, lookup};
+use crate::resolve::fitting;
 
 /// Returns whether the remote end has proved in the TLS handshake that it has the secret.
 pub(crate) fn has_secret(node: &Node, connection: &dyn Connection) -> bool {

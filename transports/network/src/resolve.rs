@@ -1,18 +1,8 @@
-//! Resolves `host:port` to socket addresses.
+//! Selects among the socket addresses of a `host:port`.
 
 use std::net::{Ipv6Addr, SocketAddr, UdpSocket};
 
-/// Resolves `host:port` to at least one address. The error is a phrase to append to the address.
-pub(crate) async fn lookup(address: &str) -> Result<Vec<SocketAddr>, String> {
-    let found = tokio::net::lookup_host(address)
-        .await
-        .map_err(|error| format!("cannot be found: {error}; write it as host:port"))?;
-    let found: Vec<_> = found.collect();
-    if found.is_empty() {
-        return Err("has no address; check the name".into());
-    }
-    Ok(found)
-}
+use crate::names::lookup;
 
 /// Selects the address to dial after `failed` failures, rotating through those that a socket bound
 /// to `local` can reach.
@@ -48,6 +38,17 @@ pub(crate) async fn source(address: &str, local: SocketAddr) -> Option<SocketAdd
     let socket = UdpSocket::bind((local.ip(), 0)).ok()?;
     socket.connect((to.ip(), 9)).ok()?;
     Some(SocketAddr::new(socket.local_addr().ok()?.ip().to_canonical(), local.port()))
+}
+
+/// Returns whether a socket that is bound to `local` has `address`.
+pub(crate) async fn is_local(address: &str, local: SocketAddr) -> bool {
+    let is_own = |at: &SocketAddr| {
+        *at == local
+            || local.ip().is_unspecified()
+                && at.port() == local.port()
+                && UdpSocket::bind((at.ip(), 0)).is_ok()
+    };
+    lookup(address).await.is_ok_and(|found| found.iter().any(is_own))
 }
 
 #[cfg(test)]

@@ -7,8 +7,10 @@
 //! 1. A client is not a peer: it can use only lanes, whatever it sends.
 //! 2. All tasks of a connection end with the connection.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
 use std::time::SystemTime;
 
 use tokio::task::JoinSet;
@@ -73,14 +75,18 @@ pub(crate) async fn serve(guard: ClientGuard) {
     let reason = loop {
         connected.lanes.store(lanes.len(), Ordering::Relaxed);
         tokio::select! {
+            // A key that was revoked during its handshake gets no lane.
+            biased;
+            reason = &mut distrusted, if !carrier.has_ended() => {
+                carrier.end(CloseCode::Distrusted, &reason);
+            }
             reason = carrier.closed() => break reason,
             // Streams above the lane limit wait here. A client can open some with the stream credit
             // that it got before its hello.
             streams = connection.accept_bi(), if lanes.len() < lanes_max => {
                 let Ok((send, recv)) = streams else { continue };
                 let lane = Lane::new(carrier, send, recv, None);
-                let (clients, name) = (Arc::clone(clients), name.clone());
-                lanes.spawn(async move { clients.serve(&name, lane).await });
+                lanes.spawn(serve_lane(Arc::clone(clients), Arc::clone(connected), lane));
             }
             stream = connection.accept_uni() => {
                 if stream.is_ok() {
@@ -91,9 +97,6 @@ pub(crate) async fn serve(guard: ClientGuard) {
                 }
             }
             Some(_) = lanes.join_next() => {}
-            reason = &mut distrusted, if !carrier.has_ended() => {
-                carrier.end(CloseCode::Distrusted, &reason);
-            }
         }
     };
     // If the endpoint has closed the connection, this sends the close at once.
@@ -103,4 +106,14 @@ pub(crate) async fn serve(guard: ClientGuard) {
     }
     tracing::info!(node = %node.id, client = %name, %from, "client disconnected: {reason}");
     lanes.shutdown().await;
+}
+
+/// Takes no further step once the node has ended the connection, so that a waiting call of a
+/// revoked client stays without effect.
+async fn serve_lane(clients: Arc<dyn Clients>, connected: Arc<ConnectedClient>, lane: Lane) {
+    let mut served = clients.serve(&connected.name, lane);
+    poll_fn(|context| {
+        if connected.carrier.has_ended() { Poll::Ready(()) } else { served.as_mut().poll(context) }
+    })
+    .await;
 }

@@ -236,6 +236,8 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
     /// connections.
     pub fn revoke(&self, keys: impl IntoIterator<Item = String>) {
         self.node.change_identity(|identity| identity.clone().refusing(keys));
+        let identity = self.node.identity();
+        self.node.connected_clients().close_distrusted(&identity);
     }
 
     /// Returns the identity, and each later one.
@@ -292,9 +294,15 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
         tokio::time::timeout(within, introduced).await.unwrap_or_else(|_| {
             Err(format!(
                 "{address} does not answer within {within:?}; {}",
-                self.node.silence_advice
+                crate::names::delay(address).unwrap_or(self.node.silence_advice)
             ))
         })
+    }
+
+    /// Returns whether this node listens on `address` itself, without a translation between.
+    #[doc(hidden)]
+    pub async fn is_at(&self, address: &str) -> bool {
+        resolve::is_local(address, self.node.listens_on).await
     }
 
     /// Returns the address from which this node reaches `address`, with the port that it listens

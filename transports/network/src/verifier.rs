@@ -26,7 +26,7 @@ use rustls::{
 };
 
 use crate::certificate::{self, Certified};
-use crate::{CredentialError, Subject};
+use crate::{CertificateInfo, CredentialError, Subject};
 
 /// The number of intermediates that are tried. A node issuer has one from each of two authorities.
 const INTERMEDIATES_MAX: usize = 2;
@@ -167,6 +167,12 @@ impl PeerVerifier {
                     Ok(()) => self.check_path(der, through.first(), authority, now),
                     // Another authority may have signed it.
                     Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => continue,
+                    // An authority has the same name as the one that it replaces.
+                    Err(Error::InvalidCertificate(CertificateError::BadSignature))
+                        if problem.is_some() =>
+                    {
+                        continue;
+                    }
                     Err(error) => Err(self.explain(der, &error)),
                 };
                 match checked {
@@ -215,7 +221,7 @@ impl PeerVerifier {
         }
         let is_revoked = |der: &[u8]| {
             !self.revoked.is_empty()
-                && certificate::key_id(der).is_ok_and(|id| self.revoked.contains(&id))
+                && CertificateInfo::from_der(der).is_ok_and(|it| it.is_revoked(&self.revoked))
         };
         if is_revoked(der) {
             return Err(format!("{} is revoked", whose(der)));

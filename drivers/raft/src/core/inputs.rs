@@ -32,7 +32,7 @@ impl Core {
             {
                 return Err(format!(
                     "this node has lost entries: it acknowledged index {}, but its log ends at {}; \
-                     remove this node and add it again with an empty directory",
+                     empty its data directory; without a secret, also remove and add the node",
                     message.commit,
                     self.last_index()
                 ));

@@ -52,6 +52,11 @@ impl AddressBook {
         self.0.iter().map(|(node, (_, address))| (*node, address.as_str()))
     }
 
+    /// Returns whether some node has this address.
+    pub fn lists(&self, address: &str) -> bool {
+        self.iter().any(|(_, listed)| listed == address)
+    }
+
     /// Adds an address from the configuration, unless the node has one.
     pub fn assume(&mut self, node: NodeId, address: &str) {
         self.insert(node, 0, address);

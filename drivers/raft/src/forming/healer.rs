@@ -5,8 +5,9 @@
 //! its address, or else votes in addition. A spare instead waits for any voter to fall silent.
 //!
 //! 1. Only a silent member is replaced or removed, and only for a node that answers.
-//! 2. A voter leaves the first group only in exchange for another, so their number never falls.
+//! 2. A voter leaves the first group only in exchange for another, which may vote already.
 //! 3. Each change follows from the members alone, so any leader can continue after another.
+//! 4. Only a node that a majority of the voters can dial gets a vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -38,9 +39,7 @@ pub struct Healer {
 #[derive(Debug, Default)]
 struct Applicant {
     heard_at: Now,
-    role: RequestedRole,
-    is_waiting: bool,
-    address: String,
+    last: Introduction,
     /// Applicants take turns, so that one whose change fails delays no other for good.
     tried_at: Now,
     note: String,
@@ -60,10 +59,9 @@ impl Healer {
         }
         let has_room =
             self.applicants.len() < 2 * MEMBERS_MAX || self.applicants.contains_key(&node);
-        if let Some(address) = theirs.address().filter(|_| has_room) {
+        if theirs.address().is_some() && has_room {
             let applicant = self.applicants.entry(node).or_default();
-            (applicant.heard_at, applicant.address) = (now, address.into());
-            (applicant.role, applicant.is_waiting) = (theirs.role, theirs.is_waiting);
+            (applicant.heard_at, applicant.last) = (now, theirs.clone());
         }
     }
 
@@ -92,7 +90,7 @@ impl Healer {
             }
         }
         let view = View { now, groups, connected, book, healer: self };
-        let steps = self.applicants.iter().map(|(node, it)| (*node, view.step(*node, it)));
+        let steps = self.applicants.iter().map(|(node, it)| (*node, view.step(*node, &it.last)));
         let steps: Vec<_> = steps.collect();
         // A change reaches the first group first, so this member is left from an interrupted one.
         let left = members.into_iter().find(|it| !has(first, *it) && view.is_silent(*it));
@@ -111,6 +109,17 @@ impl Healer {
         };
         self.applicants.get_mut(&node)?.tried_at = now;
         Some((node, change))
+    }
+
+    /// Returns whether one of `learners` has just asked for more than it has.
+    pub fn has_applicant_among(&self, learners: &[NodeId]) -> bool {
+        let mut applicants = learners.iter().filter_map(|node| self.applicants.get(node));
+        applicants.any(|it| it.last.role == RequestedRole::Voter)
+    }
+
+    /// On the leader, returns for how long no node has reached a member.
+    pub fn silent_for(&self, now: Now, node: NodeId) -> Duration {
+        self.answered_at.get(&node).map_or(Duration::ZERO, |at| now.saturating_sub(*at))
     }
 
     /// Records why the change for `node` has failed.
@@ -137,7 +146,7 @@ struct View<'a> {
 impl View<'_> {
     fn silent_for(&self, node: NodeId) -> Duration {
         planted!(ReplacesAnswering, return Duration::MAX);
-        self.healer.answered_at.get(&node).map_or(Duration::ZERO, |at| self.now.saturating_sub(*at))
+        self.healer.silent_for(self.now, node)
     }
 
     fn is_silent(&self, node: NodeId) -> bool {
@@ -145,16 +154,18 @@ impl View<'_> {
     }
 
     /// Returns the next change for an applicant, if any, or what keeps it from its role.
-    fn step(&self, node: NodeId, applicant: &Applicant) -> Result<Option<MemberChange>, String> {
-        let (first, address) = (&self.groups[0], applicant.address.as_str());
+    fn step(&self, node: NodeId, applicant: &Introduction) -> Result<Option<MemberChange>, String> {
+        let (first, address) = (&self.groups[0], applicant.address().unwrap_or_default());
         let votes = |node| self.groups.iter().any(|group| group.members.contains(&node));
         let votes_first = |node| first.members.contains(&node);
-        if self.groups.iter().all(|group| group.members.contains(&node)) {
-            return Ok(None);
-        }
         let at_address = self.healer.answered_at.keys().copied();
         let at_address = at_address.filter(|it| *it != node && self.book.get(*it) == Some(address));
         let (voters, learners): (Vec<_>, Vec<_>) = at_address.partition(|it| votes(*it));
+        if self.groups.iter().all(|group| group.members.contains(&node)) {
+            // The name of the lost voter may have reached its successor only after the promotion.
+            let old = voters.into_iter().find(|old| applicant.is_new && self.is_silent(*old));
+            return Ok(old.map(|node| MemberChange::Remove { node }));
+        }
         let is_member = self.groups.iter().all(|group| has(group, node));
         if !is_member && !applicant.is_waiting {
             // It was removed, and stays out until its directory is emptied.
@@ -176,18 +187,44 @@ impl View<'_> {
         }
         let replace = |old| MemberChange::Replace { old, new: node, address: listed };
         let old_self = voters.into_iter().find(|old| !(votes_first(*old) && votes_first(node)));
-        match (old_self, applicant.role) {
-            (Some(old), _) if self.is_silent(old) => Ok(Some(replace(old))),
-            (Some(old), _) => Err(format!(
-                "{old} has the same address, {address}, and is replaced only if it stays silent"
-            )),
-            (None, RequestedRole::Spare(after)) if !votes_first(node) => {
-                let is_lost = |it: &NodeId| self.is_silent(*it) && self.silent_for(*it) >= after;
-                Ok(first.members.iter().copied().find(is_lost).map(replace))
+        let lost = |after| {
+            first
+                .members
+                .iter()
+                .copied()
+                .find(|it| self.is_silent(*it) && self.silent_for(*it) >= after)
+        };
+        let missed = first.members.iter().find(|voter| !reaches(applicant, **voter));
+        let change = match (old_self, applicant.role, applicant.replace_after.zip(missed)) {
+            (Some(old), ..) if self.is_silent(old) => Some(replace(old)),
+            (Some(old), ..) => {
+                return Err(format!(
+                    "{old} has the same address, {address}, and is replaced only if it stays silent"
+                ));
             }
-            (None, _) => Ok(Some(MemberChange::Promote { node })),
+            _ if votes_first(node) => Some(MemberChange::Promote { node }),
+            (_, RequestedRole::Spare(after), _) => lost(after).map(replace),
+            (.., Some((after, missed))) => Some(lost(after).map(replace).ok_or_else(|| {
+                format!(
+                    "it waits for {missed} to answer, and replaces it after {after:?} of silence; \
+                 if {missed} is gone, `quorate member remove {missed}` ends the wait"
+                )
+            })?),
+            _ => Some(MemberChange::Promote { node }),
+        };
+        let voters = first.members.iter().filter_map(|voter| self.healer.applicants.get(voter));
+        let is_reached =
+            2 * voters.filter(|it| reaches(&it.last, node)).count() > first.members.len();
+        if change.is_some() && !votes_first(node) && !is_reached {
+            return Err(format!("most voters cannot dial it at {address}; check --advertise"));
         }
+        Ok(change)
     }
+}
+
+/// Returns whether the sender can dial `node`. An earlier release tells only of its connections.
+fn reaches(sender: &Introduction, node: NodeId) -> bool {
+    sender.dialled.as_ref().unwrap_or(&sender.connected).contains(&node)
 }
 
 fn has(group: &GroupStatus, node: NodeId) -> bool {
@@ -210,6 +247,8 @@ mod tests {
         groups: Vec<GroupStatus>,
         connected: Vec<u64>,
         nine: Introduction,
+        /// The voters that can dial node 9.
+        diallers: Vec<u64>,
     }
 
     impl Leader {
@@ -227,7 +266,7 @@ mod tests {
             let nine = Introduction { node: Some(node(9)), role, addresses, ..Default::default() };
             let (healer, groups) =
                 (Healer::new(Duration::from_secs(SILENCE)), groups.iter().map(group).collect());
-            Self { healer, now: 0, groups, connected: vec![1, 2, 9], nine }
+            Self { healer, now: 0, groups, connected: vec![1, 2, 9], nine, diallers: vec![1, 2] }
         }
 
         /// Returns the first change within `seconds`.
@@ -237,6 +276,14 @@ mod tests {
                 self.now += 1;
                 let now = Duration::from_secs(self.now);
                 self.healer.hear(now, &self.nine);
+                for voter in &self.diallers {
+                    let addresses = AddressBook::parse(&format!("n{voter} 0 m{voter}:1"));
+                    let (node, dialled) = (Some(node(*voter)), Some([node(9)].into()));
+                    self.healer.hear(
+                        now,
+                        &Introduction { node, dialled, addresses, ..Default::default() },
+                    );
+                }
                 let connected = self.connected.iter().copied().map(node).collect();
                 Some(self.healer.plan(now, &self.groups, &connected, &book)?.1.to_string())
             })
@@ -284,6 +331,35 @@ mod tests {
         leader.groups[0].term += 1;
         assert_eq!(leader.run(60), None);
         assert_eq!(leader.run(1).unwrap(), "replace n3 by n9");
+    }
+
+    #[test]
+    fn a_node_that_most_voters_cannot_dial_gets_no_vote() {
+        for address in ["c:1", "d:1"] {
+            let mut leader = Leader::new(&[WITH_LEARNER], address, RequestedRole::Voter);
+            leader.diallers.pop();
+            assert_eq!(leader.run(99), None);
+            assert!(leader.healer.notes().any(|(_, note)| note.contains("cannot dial")));
+        }
+    }
+
+    #[test]
+    fn a_newcomer_may_replace_a_silent_voter_instead_of_adding_a_vote() {
+        let mut leader = Leader::new(&[WITH_LEARNER], "d:1", RequestedRole::Voter);
+        leader.nine.replace_after = Some(Duration::from_secs(60));
+        leader.nine.dialled = Some([1, 2].map(node).into());
+        assert_eq!(leader.run(60), None);
+        assert_eq!(leader.run(1).unwrap(), "replace n3 by n9");
+        leader.nine.dialled = Some([1, 2, 3].map(node).into());
+        assert_eq!(leader.run(1).unwrap(), "promote n9");
+    }
+
+    #[test]
+    fn only_a_new_voter_displaces_the_one_whose_address_it_gets() {
+        let mut leader = Leader::new(&[(&[1, 2, 3, 9], &[])], "c:1", RequestedRole::Voter);
+        assert_eq!(leader.run(99), None);
+        leader.nine.is_new = true;
+        assert_eq!(leader.run(1).unwrap(), "remove n3");
     }
 
     #[test]

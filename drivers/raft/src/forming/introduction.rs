@@ -38,6 +38,17 @@ pub struct Introduction {
     pub addresses: AddressBook,
     /// In an answer of the leader, why the receiver does not have its role yet.
     pub note: String,
+    /// The founding that the node belongs to, or is joining. Earlier releases lack this field and
+    /// the following ones.
+    pub founding: Option<u64>,
+    /// The index of the last change of the first group's members, if the node is among them.
+    pub listed_at: Option<u64>,
+    /// The nodes that have answered at their addresses in its last round.
+    pub dialled: Option<BTreeSet<NodeId>>,
+    /// Whether the process has begun with an empty directory.
+    pub is_new: bool,
+    /// After how much silence of a voter the node replaces that one, instead of adding a vote.
+    pub replace_after: Option<Duration>,
 }
 
 /// The role that a node asks for.
@@ -64,7 +75,42 @@ impl Introduction {
         let (members, mut addresses) = (members(groups), book.clone());
         addresses.retain(|node| members.contains(&node) || Some(node) == self.node);
         let is_waiting = groups.iter().any(|group| group.members.is_empty());
-        Self { is_waiting, members, connected, addresses, ..self }
+        let first = groups.first().map(|group| group.membership).unwrap_or_default();
+        let (founding, listed_at) = (first.founding.or(self.founding), first.listed_at);
+        Self { is_waiting, members, connected, addresses, founding, listed_at, ..self }
+    }
+
+    /// Returns an introduction that asks who answers, and passes on nothing.
+    #[must_use]
+    pub fn probe(&self) -> Self {
+        Self {
+            process: self.process,
+            groups: self.groups,
+            founding: self.founding,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the two nodes are known to belong to different foundings.
+    pub fn is_foreign_to(&self, other: &Self) -> bool {
+        self.founding.zip(other.founding).is_some_and(|(one, other)| one != other)
+    }
+
+    /// Returns whether this node may take in what another one says.
+    pub fn believes(&self, theirs: &Self) -> bool {
+        // A member of an earlier release names no founding, but its own members list this node.
+        let is_stranger = theirs.founding.is_none()
+            && self.listed_at.is_some()
+            && !theirs.members.is_empty()
+            && self.node.is_some_and(|node| !theirs.members.contains(&node));
+        !self.is_foreign_to(theirs) && !is_stranger
+    }
+
+    /// Returns whether the other node has a later list of members, which lacks this one.
+    pub fn is_removed_according_to(&self, theirs: &Self) -> bool {
+        self.founding == theirs.founding
+            && self.listed_at.is_some_and(|own| Some(own) < theirs.listed_at)
+            && self.node.is_some_and(|node| !theirs.members.contains(&node))
     }
 
     /// Returns the address of the sender, if it knows it.
@@ -96,12 +142,17 @@ impl Introduction {
             }
         };
         writer.u32(self.groups.0).u32(self.groups.1).bool(self.is_waiting);
-        for nodes in [&self.members, &self.connected] {
-            writer.count(nodes.len().min(NODES_MAX));
-            nodes.iter().take(NODES_MAX).for_each(|node| _ = writer.node(*node));
-        }
+        write_nodes(&mut writer, &self.members);
+        write_nodes(&mut writer, &self.connected);
         self.addresses.write(&mut writer);
-        writer.short_bytes(printable(&self.note).as_bytes()).finish()
+        writer.short_bytes(printable(&self.note).as_bytes());
+        let after = self.replace_after.map(|it| it.as_millis().try_into().unwrap_or(u64::MAX));
+        for number in [self.founding, self.listed_at, after] {
+            writer.bool(number.is_some()).u64(number.unwrap_or(0));
+        }
+        writer.bool(self.is_new).bool(self.dialled.is_some());
+        self.dialled.iter().for_each(|nodes| write_nodes(&mut writer, nodes));
+        writer.finish()
     }
 
     /// Decodes an introduction. A later version may append fields, which are ignored.
@@ -117,7 +168,7 @@ impl Introduction {
         let nodes = |reader: &mut Reader<'_>| {
             (0..reader.count(NODES_MAX, 8)?).map(|_| reader.node()).collect::<Result<_, _>>()
         };
-        Ok(Self {
+        let released = Self {
             process: reader.u64()?,
             node: Some(reader.u64()?).filter(|number| *number != 0).map(NodeId::new),
             role: match reader.u8()? {
@@ -132,6 +183,19 @@ impl Introduction {
             connected: nodes(&mut reader)?,
             addresses: AddressBook::read(&mut reader)?,
             note: printable(&reader.text(4 * NOTE_CHARS_MAX)?),
+            ..Self::default()
+        };
+        if reader.is_at_end() {
+            return Ok(released);
+        }
+        let mut number = || Ok::<_, Malformed>(reader.bool()?.then_some(reader.u64()?));
+        Ok(Self {
+            founding: number()?,
+            listed_at: number()?,
+            replace_after: number()?.map(Duration::from_millis),
+            is_new: reader.bool()?,
+            dialled: reader.bool()?.then(|| nodes(&mut reader)).transpose()?,
+            ..released
         })
     }
 }
@@ -139,6 +203,11 @@ impl Introduction {
 /// Returns the voters and learners of all `groups`.
 pub(super) fn members(groups: &[GroupStatus]) -> BTreeSet<NodeId> {
     groups.iter().flat_map(|group| group.members.iter().chain(&group.learners)).copied().collect()
+}
+
+fn write_nodes(writer: &mut Writer, nodes: &BTreeSet<NodeId>) {
+    writer.count(nodes.len().min(NODES_MAX));
+    nodes.iter().take(NODES_MAX).for_each(|node| _ = writer.node(*node));
 }
 
 /// Makes a note safe to log.

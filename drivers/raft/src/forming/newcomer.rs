@@ -27,6 +27,8 @@ pub struct Newcomer {
     member: Option<Introduction>,
     /// A node that joins a cluster, and so proves that there is one.
     joining: Option<NodeId>,
+    /// Whether a node of a founded cluster has probed this address.
+    is_probed: bool,
 }
 
 /// How a newcomer begins.
@@ -38,6 +40,8 @@ pub struct Enrolment {
     pub founders: Vec<NodeId>,
     /// The addresses of its peers.
     pub addresses: AddressBook,
+    /// The founding that it joins, if it is known.
+    pub founding: Option<u64>,
 }
 
 /// Returns the ids of this many founders. There is at least one, because a node without any
@@ -49,7 +53,7 @@ pub fn founder_ids(count: usize) -> Vec<NodeId> {
 impl Newcomer {
     /// `own` has no node.
     pub const fn new(own: Introduction, founders: Vec<String>) -> Self {
-        Self { own, founders, member: None, joining: None }
+        Self { own, founders, member: None, joining: None, is_probed: false }
     }
 
     /// Takes in an introduction or an answer.
@@ -57,6 +61,7 @@ impl Newcomer {
         if !theirs.members.is_empty() {
             self.member = Some(theirs.clone());
         }
+        self.is_probed |= theirs.founding.is_some();
         let is_joining = |node: &NodeId| node.number() > self.founders.len() as u64;
         self.joining = theirs.node.filter(is_joining).or(self.joining);
     }
@@ -73,11 +78,27 @@ impl Newcomer {
         random: &mut fastrand::Rng,
     ) -> Result<Enrolment, String> {
         let founders = founder_ids(self.founders.len());
-        if let Some(member) = &self.member {
+        let members = answers.iter().filter_map(|(at, answer)| Some((at, answer.as_ref().ok()?)));
+        let mut members = members.filter(|(_, it)| !it.members.is_empty());
+        let asked = members.clone().max_by_key(|(_, it)| (it.founding.is_some(), it.listed_at));
+        if let Some((one, member)) = asked
+            && let Some((other, _)) = members.find(|(_, it)| it.is_foreign_to(member))
+        {
+            return Err(format!(
+                "the cluster is split: {one} and {other} continue different histories; stop the \
+                 wrong one, or name the right one with --join"
+            ));
+        }
+        if let Some(member) = asked.map(|(_, member)| member).or(self.member.as_ref()) {
             self.check_groups(member)?;
             let mut ids = std::iter::repeat_with(|| NodeId::new(random.u64(JOINING_IDS)));
             let node = ids.find(|id| !member.members.contains(id)).expect("the ids never end");
-            return Ok(Enrolment { node, founders, addresses: member.addresses.clone() });
+            return Ok(Enrolment {
+                node,
+                founders,
+                addresses: member.addresses.clone(),
+                founding: member.founding,
+            });
         }
         let answer = |address: &String| answers.get(address)?.as_ref().ok();
         let is_own =
@@ -86,6 +107,11 @@ impl Newcomer {
         let own: Vec<_> = listed().filter(|(_, address)| is_own(address)).collect();
         let obstacle = match (&own[..], self.joining) {
             (_, Some(node)) => format!("{node} is joining one, so it founds none"),
+            _ if self.is_probed => {
+                "a restored or recovered one runs elsewhere, so it founds none; \
+                                    to join that, name it with --join"
+                    .into()
+            }
             _ if !may_found => "its secret does not permit a founding, or no longer; for a new \
                                 cluster, run `quorate init-cluster` again"
                 .into(),
@@ -98,7 +124,7 @@ impl Newcomer {
                 if are_all {
                     answers.values().flatten().try_for_each(|theirs| self.check_groups(theirs))?;
                     let addresses = AddressBook::of_founders(&self.founders);
-                    return Ok(Enrolment { node: *node, founders, addresses });
+                    return Ok(Enrolment { node: *node, founders, addresses, founding: None });
                 }
                 "all founders are needed to found one".into()
             }

@@ -9,6 +9,7 @@ use quorate::{ClusterId, Config, SessionId, builtin};
 
 use super::configs::{NODE_FILE, node_toml};
 use super::issuer::{Issuer, create_atomically};
+use super::services::Services;
 use super::{Cluster, growth};
 use crate::exit::Failure;
 use crate::machine::Machine;
@@ -123,7 +124,8 @@ fn checked(cluster: Cluster, nodes: &[NodeAt]) -> Result<Cluster, Failure> {
     Ok(cluster)
 }
 
-/// Creates the cluster directory with all its files. `found_until` is for its secret, if any.
+/// Creates the cluster directory with all its files. With a secret, `shared` has the
+/// settings of the nodes, and the end of their permit.
 ///
 /// # Errors
 ///
@@ -133,7 +135,7 @@ pub(crate) fn create(
     directory: &Path,
     clients: &[String],
     days: u32,
-    found_until: Option<SystemTime>,
+    shared: Option<(Services, Option<SystemTime>)>,
 ) -> Result<(), Failure> {
     if fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Failure::usage(format!(
@@ -148,8 +150,9 @@ pub(crate) fn create(
         if let Some(founding) = &cluster.founding {
             founding.write_genesis(directory)?;
         }
-        if cluster.has_secret {
+        if let Some((services, found_until)) = shared {
             issuer.new_secret(directory, found_until)?;
+            services.write(&directory.join(super::SHARED_DIRECTORY))?;
         }
         for (node, address) in cluster.nodes.iter().filter(|_| !cluster.has_secret) {
             let node = NodeAt { node: *node, address: address.clone() };

@@ -1,14 +1,18 @@
 //! The certificate authority of a cluster, and the directories that it issues.
 
+use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use quorate::tls::{Authority, CertificateInfo, ClusterSecret, Issued, Subject, Validity};
 
 use super::configs::{NODE_FILE, client_toml, node_toml, shared_toml};
-use super::{AUTHORITY_FILE, Cluster, RETIRED_FILE, SECRET_FILE, SHARED_DIRECTORY, replace};
+use super::{
+    AUTHORITY_FILE, Cluster, RETIRED_FILE, SECRET_FILE, SHARED_DIRECTORY, read_if_present, replace,
+    replace_secret, revoked,
+};
 use crate::exit::Failure;
 use crate::nodes::address::NodeAt;
 use crate::setup::founding;
@@ -36,6 +40,7 @@ pub(crate) struct Issuer<'a> {
     cluster: &'a Cluster,
     /// When the authority expires; `None` for a new authority.
     until: Option<SystemTime>,
+    revocations: BTreeSet<String>,
 }
 
 impl<'a> Issuer<'a> {
@@ -45,7 +50,7 @@ impl<'a> Issuer<'a> {
             .map_err(Failure::service)?;
         let [certificate, key] = authority_files(directory);
         authority.save(&certificate, &key).map_err(Failure::usage)?;
-        Ok(Self { authority, previous: None, cluster, until: None })
+        Ok(Self { authority, previous: None, cluster, until: None, revocations: BTreeSet::new() })
     }
 
     /// Loads the certificate authority from the cluster directory.
@@ -65,6 +70,7 @@ impl<'a> Issuer<'a> {
             previous: previous.transpose().map_err(Failure::usage)?,
             cluster,
             until,
+            revocations: revoked::read(directory)?.revocations().map(String::from).collect(),
         })
     }
 
@@ -81,10 +87,8 @@ impl<'a> Issuer<'a> {
                 directory.display()
             )));
         }
-        let today = humantime::format_rfc3339(SystemTime::now()).to_string();
-        let name = format!("{} {}", self.cluster.id, &today[..10]);
         let next =
-            Authority::create(&name, Validity::days(AUTHORITY_DAYS)).map_err(Failure::service)?;
+            self.authority.successor(Validity::days(AUTHORITY_DAYS)).map_err(Failure::service)?;
         retire(directory, self.authority.certificate_pem())?;
         let ([certificate, key], [old_certificate, old_key]) =
             (authority_files(directory), previous_files(directory));
@@ -141,13 +145,20 @@ impl<'a> Issuer<'a> {
     }
 
     /// Renews the node or client in `directory`, and replaces the authorities that it trusts.
-    /// Returns `false` if the directory has neither.
+    /// Returns `false` if the directory has neither, or its certificate is revoked.
     pub(crate) fn take_over(&self, directory: &Path, days: u32) -> Result<bool, Failure> {
         let has = |kind: &&str| directory.join(format!("{kind}.pem")).exists();
         let Some(kind) = ["node", "client"].into_iter().find(has) else { return Ok(false) };
         let old = CertificateInfo::read(&directory.join(format!("{kind}.pem")));
-        let subject = old.map_err(Failure::usage)?.swap_remove(0).subject;
-        let Some(subject) = subject.filter(|it| it.cluster() == self.cluster.id) else {
+        let old = old.map_err(Failure::usage)?.swap_remove(0);
+        if old.is_revoked(&self.revocations) {
+            eprint_line(&format!(
+                "{} is revoked, and gets no new certificate\n",
+                directory.display()
+            ));
+            return Ok(false);
+        }
+        let Some(subject) = old.subject.filter(|it| it.cluster() == self.cluster.id) else {
             return Ok(false);
         };
         replace(&directory.join(AUTHORITY_FILE), self.trusted_by(kind))?;
@@ -212,11 +223,7 @@ impl<'a> Issuer<'a> {
     /// Adds the authority to those that `file` trusts. The others stay: while an authority is being
     /// replaced, peers still have TLS certificates of the old one.
     fn add_trust(&self, file: &Path) -> Result<(), Failure> {
-        let trusted = match fs::read_to_string(file) {
-            Ok(trusted) => trusted,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(Failure::file(file, &error)),
-        };
+        let trusted = read_if_present(file)?;
         let own = self.authority.certificate_pem();
         if certificates(&trusted).next().is_none() {
             return replace(file, own);
@@ -242,6 +249,9 @@ impl<'a> Issuer<'a> {
         let mut validity = Validity::days(days);
         // Peers refuse a TLS certificate once its authority has expired.
         validity.not_after = self.until.map_or(validity.not_after, |at| validity.not_after.min(at));
+        if let Some(until) = subject.revoked_until(&self.revocations) {
+            validity.not_before = validity.not_before.max(until + Duration::from_secs(1));
+        }
         let hosts = self.hosts_of(subject);
         let issued = match (subject, &self.previous) {
             // Through a node issuer that both authorities sign, the holders of either accept it.
@@ -301,10 +311,7 @@ fn previous_files(directory: &Path) -> [PathBuf; 2] {
 /// Adds a TLS certificate to those that `certs revoke --retired` revokes.
 fn retire(directory: &Path, certificate: &str) -> Result<(), Failure> {
     let file = directory.join(RETIRED_FILE);
-    let retired = match fs::read_to_string(&file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        read => read.map_err(|error| Failure::file(&file, &error))?,
-    };
+    let retired = read_if_present(&file)?;
     if certificates(&retired).count() >= RETIRED_MAX {
         return Err(Failure::usage(format!(
             "{} is full; run `quorate certs revoke --retired` first",
@@ -312,13 +319,6 @@ fn retire(directory: &Path, certificate: &str) -> Result<(), Failure> {
         )));
     }
     replace(&file, format!("{retired}{}\n", certificate.trim_end()))
-}
-
-fn replace_secret(path: &Path, text: &str) -> Result<(), Failure> {
-    let output = OutputFile::create(path, Access::Secret);
-    let written =
-        output.and_then(|it| it.file().write_all(text.as_bytes()).and_then(|()| it.commit()));
-    written.map_err(|error| Failure::file(path, &error))
 }
 
 /// Writes `.gitignore`, unless the operator has one in the directory.

@@ -103,7 +103,10 @@ impl Front {
         let level = if path == "/livez" { Consistency::Local } else { Consistency::Linearizable };
         let shard = ShardKey::new("quorate", "ready").expect("both names are valid");
         let barrier = self.kv.session().replicator().read_barrier(&shard, level, HEALTH_TIMEOUT);
-        let is_healthy = barrier.await.is_ok();
+        let is_ready = |node: &Arc<quorate::Node>| {
+            path == "/livez" || node.life_cycle().stage().reason().is_none()
+        };
+        let is_healthy = barrier.await.is_ok() && self.shared.node.as_ref().is_none_or(is_ready);
         let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         let reason = if is_healthy { "" } else { "RAFT NO LEADER" };
         if path == "/health" {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate::tls::{CertificateInfo, Subject};
+use quorate::tls::{CertificateInfo, Identity, Subject};
 use quorate::{Client, ClientConfig, Config, ErrorKind, HttpTls, Kv, Node, builtin};
 use quorate_http::{Port, Server, ServerError};
 
@@ -108,6 +108,10 @@ impl Gateway {
     /// # Errors
     ///
     /// As [`bind`](Self::bind) and [`serve`](Self::serve).
+    ///
+    /// # Panics
+    ///
+    /// With TLS, outside of a tokio runtime.
     pub fn serve_client(
         config: &Config,
         settings: &ClientConfig,
@@ -124,7 +128,16 @@ impl Gateway {
         else {
             return Err(GatewayError::NoClient);
         };
-        let port = Port::bind_for_client(config, address, config.etcd.tls, settings)?;
+        let mut port = Port::bind_for_client(config, address, config.etcd.tls, settings)?;
+        if config.etcd.tls == HttpTls::On {
+            let own = Identity::load(
+                &settings.authority_file,
+                &settings.certificate_file,
+                &settings.key_file,
+            )
+            .map_err(ServerError::from)?;
+            port = port.guarded(crate::revocations::follow(client.kv().clone(), own));
+        }
         Self { port, config: config.clone() }.start(client.kv().clone(), None, Some(name))
     }
 

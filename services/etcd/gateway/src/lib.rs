@@ -47,6 +47,7 @@ mod lease;
 mod maintenance;
 mod range;
 mod respond;
+mod revocations;
 mod routes;
 mod schema;
 mod stats;

@@ -12,4 +12,6 @@ pub(crate) enum DriverName {
     Quorum,
     /// Whole nodes with several groups of Raft or validators, between which namespaces move.
     Moves,
+    /// Whole Raft nodes with several groups, whose members are added and replaced.
+    Replacements,
 }

@@ -147,6 +147,7 @@ fn main() -> ExitCode {
         DriverName::Raft => "raft",
         DriverName::Quorum => "quorum",
         DriverName::Moves => "moves",
+        DriverName::Replacements => "replacements",
     };
     let workload = match arguments.workload {
         _ if arguments.mistakes => "--mistakes ".into(),

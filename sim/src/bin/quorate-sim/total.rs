@@ -2,7 +2,8 @@
 
 use quorate_sim::{
     Changed, ClusterReport, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject, Report,
-    Scenario, Subject, Violation, Workload, run_cluster_with, run_groups, run_mistakes, run_with,
+    Scenario, Subject, Violation, Workload, run_cluster_with, run_groups, run_mistakes,
+    run_replacements, run_with,
 };
 
 use crate::driver_name::DriverName;
@@ -13,14 +14,15 @@ pub(crate) enum Total {
     Local(Report),
     Cluster(ClusterReport),
     Moves(MovesReport, Coverage),
-    Mistakes(Coverage),
+    WholeNodes(Coverage),
 }
 
 impl Total {
     /// Returns an empty total.
     pub(crate) fn new(driver: DriverName, has_mistakes: bool) -> Self {
         match driver {
-            _ if has_mistakes => Self::Mistakes(Coverage::default()),
+            _ if has_mistakes => Self::WholeNodes(Coverage::default()),
+            DriverName::Replacements => Self::WholeNodes(Coverage::default()),
             DriverName::Local => Self::Local(Report::default()),
             DriverName::Raft | DriverName::Quorum => Self::Cluster(ClusterReport::default()),
             DriverName::Moves => Self::Moves(MovesReport::default(), Coverage::default()),
@@ -44,13 +46,14 @@ impl Total {
         if has_mistakes {
             let driver = match driver {
                 DriverName::Local => Driver::Local,
-                DriverName::Raft | DriverName::Moves => Driver::Raft,
+                DriverName::Raft | DriverName::Moves | DriverName::Replacements => Driver::Raft,
                 DriverName::Quorum => Driver::Quorum,
             };
-            return run_mistakes(driver, seed, &mut print_line).map(Self::Mistakes);
+            return run_mistakes(driver, seed, &mut print_line).map(Self::WholeNodes);
         }
         Ok(match driver {
             DriverName::Local => Self::Local(run_with(workload, seed, &mut print_line)?),
+            DriverName::Replacements => Self::WholeNodes(run_replacements(seed, &mut print_line)?),
             DriverName::Moves => {
                 let (report, cases) = run_groups(seed, &mut print_line)?;
                 Self::Moves(report, cases)
@@ -79,7 +82,7 @@ impl Total {
                 total.add(other);
                 cases.add(other_cases);
             }
-            (Self::Mistakes(total), Self::Mistakes(other)) => total.add(other),
+            (Self::WholeNodes(total), Self::WholeNodes(other)) => total.add(other),
             _ => unreachable!("all seeds use the same driver"),
         }
     }
@@ -104,7 +107,7 @@ impl Total {
                 );
                 (total.frames, faults, summary)
             }
-            Self::Mistakes(cases) => {
+            Self::WholeNodes(cases) => {
                 let count =
                     |name| cases.cases().find(|case| case.0 == name).map_or(0, |case| case.1);
                 (count("writes"), count("power cuts"), cases.to_string())

@@ -501,6 +501,10 @@ impl Engine for ByzantineEngine {
         self.engine.trusts_majority()
     }
 
+    fn membership(&self) -> quorate_replicator::Membership {
+        self.engine.membership()
+    }
+
     fn compares_snapshots(&self) -> bool {
         self.engine.compares_snapshots()
     }

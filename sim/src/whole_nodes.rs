@@ -1,5 +1,7 @@
 //! Whole nodes under a steady load, and the checks that hold at all times.
 
+pub(crate) mod ledger;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -21,46 +23,48 @@ use quorate_transport_memory::{LinkFaults, MemoryHub, MemoryTransport};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::ledger::{Command, Ledger, Program};
+use self::ledger::{Command, Ledger, Program};
 use crate::coverage::Coverage;
 use crate::lockstep::{ProcessClock, validators};
 use crate::node::CLUSTER;
 use crate::simulation::Driver;
 use crate::violation::{Checked, violation};
 
-pub(super) const GROUP: GroupId = GroupId::new(0);
+pub(crate) const GROUP: GroupId = GroupId::new(0);
 
 /// How long the cluster may take for anything that must happen.
-pub(super) const PATIENCE: Duration = Duration::from_secs(90);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
-pub(super) struct Node {
-    pub(super) replicator: Arc<dyn Replicator>,
-    pub(super) ledger: State<Ledger>,
+pub(crate) struct Node {
+    pub(crate) replicator: Arc<dyn Replicator>,
+    pub(crate) ledger: State<Ledger>,
     transport: Arc<MemoryTransport>,
     _activator: Activator,
 }
 
-pub(super) struct Cluster<'a> {
-    pub(super) driver: Driver,
-    pub(super) rng: Rng,
-    pub(super) ids: Vec<NodeId>,
-    pub(super) running: BTreeMap<NodeId, Node>,
+pub(crate) struct Cluster<'a> {
+    pub(crate) driver: Driver,
+    pub(crate) rng: Rng,
+    pub(crate) ids: Vec<NodeId>,
+    pub(crate) running: BTreeMap<NodeId, Node>,
     /// The nodes with a faulty program or state. No other may stop.
-    pub(super) may_stop: BTreeSet<NodeId>,
-    pub(super) acknowledged: BTreeSet<u64>,
-    pub(super) last_entry: u64,
-    pub(super) cases: Coverage,
+    pub(crate) may_stop: BTreeSet<NodeId>,
+    pub(crate) acknowledged: BTreeSet<u64>,
+    pub(crate) last_entry: u64,
+    pub(crate) cases: Coverage,
     writes: JoinSet<Option<u64>>,
     disks: BTreeMap<NodeId, SimDisk>,
-    hub: MemoryHub,
-    host: HostConfig,
+    seed: u64,
+    founders: Vec<NodeId>,
+    pub(crate) hub: MemoryHub,
+    pub(crate) host: HostConfig,
     quorum: Option<QuorumDriver>,
-    began: Instant,
+    pub(crate) began: Instant,
     trace: &'a mut dyn FnMut(&str),
 }
 
 impl<'a> Cluster<'a> {
-    pub(super) fn draw(driver: Driver, seed: u64, trace: &'a mut dyn FnMut(&str)) -> Self {
+    pub(crate) fn draw(driver: Driver, seed: u64, trace: &'a mut dyn FnMut(&str)) -> Self {
         let mut rng = Rng::with_seed(seed);
         let size = match driver {
             Driver::Local => 1,
@@ -79,8 +83,10 @@ impl<'a> Cluster<'a> {
         let faults = LinkFaults::none().delay(delay).loss(if rng.bool() { 0.0 } else { 0.02 });
         hub.set_faults(&faults).expect("the faults are valid");
         Self {
-            disks: ids.iter().map(|id| (*id, SimDisk::new(seed))).collect(),
+            disks: BTreeMap::new(),
+            seed,
             quorum: (driver == Driver::Quorum).then(|| validators(&ids)),
+            founders: ids.clone(),
             running: BTreeMap::new(),
             may_stop: BTreeSet::new(),
             acknowledged: BTreeSet::new(),
@@ -97,21 +103,22 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    pub(super) fn record(&mut self, case: &'static str) {
+    pub(crate) fn record(&mut self, case: &'static str) {
         self.cases.count(case);
         (self.trace)(&format!("{:?}: {case}", self.began.elapsed()));
     }
 
     /// Starts a node, after cutting its power if it runs.
-    pub(super) async fn start(&mut self, id: NodeId, program: Program) -> Checked {
+    pub(crate) async fn start(&mut self, id: NodeId, program: Program) -> Checked {
         self.crash(id).await;
         (self.trace)(&format!("{id} starts as {program:?}"));
         let clock =
             ProcessClock { began: Instant::now(), calendar: UNIX_EPOCH + self.began.elapsed() };
         let (mut env, transport) = (Env::new(id, "sim", Arc::new(clock), 0), self.hub.connect(id));
-        (env.members, env.transport) = (self.ids.clone(), Some(Arc::clone(&transport) as _));
+        (env.members, env.transport) = (self.founders.clone(), Some(Arc::clone(&transport) as _));
         let (mut host, mut raft) = (self.host.clone(), RaftConfig::default());
-        host.disk = Some(Arc::new(self.disks[&id].clone()));
+        host.disk =
+            Some(Arc::new(self.disks.entry(id).or_insert_with(|| SimDisk::new(self.seed)).clone()));
         (raft.election_timeout, raft.heartbeat_interval) =
             (Duration::from_millis(200), Duration::from_millis(50));
         let (machine, shards) = program.register(Shards::builder()).build();
@@ -135,7 +142,7 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    pub(super) async fn crash(&mut self, id: NodeId) {
+    pub(crate) async fn crash(&mut self, id: NodeId) {
         let Some(node) = self.running.remove(&id) else { return };
         self.cases.count("power cuts");
         (self.trace)(&format!("{id} loses power; it was {}", node.replicator.health()));
@@ -146,28 +153,36 @@ impl<'a> Cluster<'a> {
         let _ = node.replicator.close().await;
     }
 
-    pub(super) fn any_running(&mut self) -> NodeId {
+    /// Stops all nodes, and returns what the run has covered.
+    pub(crate) async fn end(mut self, outcome: Checked) -> Checked<Coverage> {
+        for id in self.ids.clone() {
+            self.crash(id).await;
+        }
+        outcome.map(|()| self.cases.with([("writes", self.acknowledged.len() as u64)]))
+    }
+
+    pub(crate) fn any_running(&mut self) -> NodeId {
         *self.rng.choice(self.running.keys()).expect("a node is running")
     }
 
-    pub(super) fn notes(&self, id: NodeId) -> Notes {
+    pub(crate) fn notes(&self, id: NodeId) -> Notes {
         Notes::open(Arc::new(self.disks[&id].clone())).expect("the node has started before")
     }
 
-    pub(super) fn note(&self, id: NodeId) -> Note {
+    pub(crate) fn note(&self, id: NodeId) -> Note {
         self.notes(id).read(GROUP).expect("a note is replaced atomically")
     }
 
-    pub(super) fn status(&self, id: NodeId) -> GroupStatus {
+    pub(crate) fn status(&self, id: NodeId) -> GroupStatus {
         self.running[&id].replicator.status().groups.remove(0)
     }
 
-    pub(super) fn has_stopped(&self, id: NodeId) -> bool {
+    pub(crate) fn has_stopped(&self, id: NodeId) -> bool {
         matches!(self.running[&id].replicator.health(), Health::Faulted { .. })
     }
 
     /// Proposes a command at any node.
-    pub(super) fn send(&mut self, command: Command, within: Duration) {
+    pub(crate) fn send(&mut self, command: Command, within: Duration) {
         let id = self.any_running();
         let ledger = self.running[&id].ledger.within(within);
         let entry = if let Command::Add(entry) = command { Some(entry) } else { None };
@@ -191,12 +206,12 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    pub(super) async fn run_for(&mut self, ms: u64) -> Checked {
+    pub(crate) async fn run_for(&mut self, ms: u64) -> Checked {
         let end = Instant::now() + Duration::from_millis(ms);
         self.until("time stands still", |_| Instant::now() >= end).await
     }
 
-    pub(super) async fn until(
+    pub(crate) async fn until(
         &mut self,
         failure: &str,
         is_done: impl Fn(&Self) -> bool,
@@ -219,13 +234,13 @@ impl<'a> Cluster<'a> {
     }
 
     /// Waits until a new write is acknowledged.
-    pub(super) async fn serves(&mut self, failure: &str) -> Checked {
+    pub(crate) async fn serves(&mut self, failure: &str) -> Checked {
         let before = self.last_entry;
         self.until(failure, |it| it.acknowledged.last() > Some(&before)).await
     }
 
     /// Checks that each node has every acknowledged entry once, and no trace of a panic.
-    pub(super) async fn check_ledgers(&mut self) -> Checked {
+    pub(crate) async fn check_ledgers(&mut self) -> Checked {
         self.serves("the cluster takes no writes").await?;
         let is_ready = |node: &Node| node.replicator.health() == Health::Ready;
         self.until("a node is never ready", |it| it.running.values().all(is_ready)).await?;

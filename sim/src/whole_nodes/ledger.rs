@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 
 thread_local! {
     /// The entry at which the faulty programs of this run go wrong.
-    pub(super) static TRIGGER: Cell<u64> = const { Cell::new(0) };
+    pub(crate) static TRIGGER: Cell<u64> = const { Cell::new(0) };
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Program {
+pub(crate) enum Program {
     Usual,
     /// Panics at nothing.
     Corrected,
@@ -25,7 +25,7 @@ pub(super) enum Program {
 }
 
 impl Program {
-    pub(super) fn register(self, shards: ShardsBuilder) -> ShardsBuilder {
+    pub(crate) fn register(self, shards: ShardsBuilder) -> ShardsBuilder {
         match self {
             Self::Usual => shards.register::<Ledger>(),
             Self::Corrected => shards.register::<Ledger<{ Self::Corrected as u8 }>>(),
@@ -38,15 +38,15 @@ impl Program {
 
 /// Counts how often each entry was added, which must be once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Ledger<const PROGRAM: u8 = 0> {
-    pub(super) entries: Map<u64, u8>,
+pub(crate) struct Ledger<const PROGRAM: u8 = 0> {
+    pub(crate) entries: Map<u64, u8>,
     /// Set by a step just before it panics.
-    pub(super) is_half_changed: bool,
+    pub(crate) is_half_changed: bool,
     fuse: Option<LogTime>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) enum Command {
+pub(crate) enum Command {
     Add(u64),
     Panic,
     /// Sets a deadline that panics.

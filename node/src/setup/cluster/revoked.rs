@@ -1,0 +1,29 @@
+//! The cluster directory's copy of the revocations: a line with the id and the name of each.
+//!
+//! Commands that issue certificates run without the cluster, and a restore may lose revocations.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use quorate::access::Policy;
+
+use super::{REVOKED_FILE, read_if_present, replace};
+use crate::exit::Failure;
+
+/// Returns a policy that has only the recorded revocations.
+pub(crate) fn read(directory: &Path) -> Result<Policy, Failure> {
+    let (file, mut policy) = (directory.join(REVOKED_FILE), Policy::default());
+    for line in read_if_present(&file)?.lines().filter(|line| !line.trim().is_empty()) {
+        let (id, name) = line.split_once(' ').unwrap_or((line, ""));
+        policy.revoke_key(id, name).map_err(|error| Failure::file(&file, &error))?;
+    }
+    Ok(policy)
+}
+
+/// Adds the revocations of `policy`.
+pub(crate) fn record(directory: &Path, policy: &Policy) -> Result<(), Failure> {
+    let earlier = read(directory)?;
+    let all: BTreeSet<_> = earlier.revoked_keys().chain(policy.revoked_keys()).collect();
+    let text: String = all.iter().map(|(id, name)| format!("{id} {name}\n")).collect();
+    replace(&directory.join(REVOKED_FILE), text)
+}

@@ -1,0 +1,120 @@
+//! The settings of the shared `node.toml` that come from options, or from an earlier cluster.
+
+use std::fs;
+use std::path::Path;
+
+use quorate::{Config, builtin};
+use toml::{Table, Value};
+
+use super::configs::{NODE_FILE, shared_toml};
+use super::{Cluster, replace, replace_secret};
+use crate::exit::Failure;
+use crate::setup::arguments::{InitClusterArgs, QUIC};
+use crate::terminal::stderr::eprint_line;
+
+const TOKENS_FILE: &str = "tokens";
+
+/// The settings that concern one machine, or the members of the earlier cluster.
+const NOT_KEPT: [(&str, &[&str]); 5] = [
+    ("node", &["id", "cluster", "founders", "create_if_missing"]),
+    ("cluster", &["join", "advertise", "role"]),
+    ("shard", &["added_groups"]),
+    ("etcd", &["client_urls"]),
+    ("driver", &["kind"]),
+];
+
+/// The contents of the shared directory, without the secret.
+#[derive(Debug)]
+pub(crate) struct Services {
+    config: String,
+    tokens: Option<String>,
+}
+
+impl Services {
+    /// Also gives `cluster` the transport of the earlier one.
+    pub(crate) fn of(cluster: &mut Cluster, arguments: &InitClusterArgs) -> Result<Self, Failure> {
+        let beside = cluster.from.as_ref().map(|(_, data)| data.with_file_name(NODE_FILE));
+        let beside =
+            beside.filter(|file| file.with_file_name("secret.key").exists() && file.exists());
+        let (mut table, mut tokens) = match arguments.like.as_ref().or(beside.as_ref()) {
+            Some(file) => inherit(file, cluster)?,
+            None => Default::default(),
+        };
+        let base = shared_toml(cluster);
+        for (name, keys) in base.parse::<Table>().expect("the program has written it") {
+            section(&mut table, &name).extend(keys.as_table().cloned().unwrap_or_default());
+        }
+        section(&mut table, "cluster").entry("replace_silent").or_insert(true.into());
+        if let Some(admin) = arguments.admin.as_ref().filter(|it| !arguments.clients.contains(it)) {
+            return Err(Failure::usage(format!("--admin {admin} must be one of --clients")));
+        }
+        let all = if cluster.nodes.values().any(|it| it.host().starts_with('[')) {
+            "[::]"
+        } else {
+            "0.0.0.0"
+        };
+        if arguments.http.or(arguments.etcd).is_some() {
+            tokens.get_or_insert_with(|| "# `quorate certs new-token` adds a line.\n".into());
+        }
+        for (name, key, value) in [
+            ("http", "listen", arguments.http.map(|port| format!("{all}:{port}"))),
+            ("http", "tokens_file", tokens.as_ref().map(|_| TOKENS_FILE.into())),
+            ("etcd", "listen", arguments.etcd.map(|port| format!("{all}:{port}"))),
+            ("backup", "url", arguments.backup.clone()),
+            ("cluster", "admin", arguments.admin.clone()),
+        ] {
+            section(&mut table, name).extend(value.map(|value| (key.into(), value.into())));
+        }
+        table.retain(|_, keys| keys.as_table().is_some_and(|keys| !keys.is_empty()));
+        let comment = base.split_once("\n\n").map_or("", |(comment, _)| comment);
+        let config = format!("{comment}\n\n{table}");
+        // Report a mistake now, and not at the first start.
+        let parsed = Config::builder().text(NODE_FILE, config.clone()).build();
+        parsed.and_then(|config| builtin::check(&config)).map_err(Failure::usage)?;
+        Ok(Self { config, tokens })
+    }
+
+    pub(super) fn write(&self, shared: &Path) -> Result<(), Failure> {
+        self.tokens
+            .iter()
+            .try_for_each(|tokens| replace_secret(&shared.join(TOKENS_FILE), tokens))?;
+        replace(&shared.join(NODE_FILE), &self.config)
+    }
+}
+
+/// Returns the settings and the tokens of an earlier cluster.
+fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Option<String>), Failure> {
+    let read = |file: &Path| fs::read_to_string(file).map_err(|error| Failure::file(file, &error));
+    let text = read(file)?;
+    let config = Config::builder()
+        .text(file.display().to_string(), text.clone())
+        .build()
+        .map_err(Failure::usage)?;
+    if !config.cluster.has_secret() {
+        return Err(Failure::file(file, &"--like needs the file of a node with a secret"));
+    }
+    let mut table: Table = text.parse().map_err(|error| Failure::file(file, &error))?;
+    for (name, keys) in NOT_KEPT {
+        section(&mut table, name).retain(|key, _| !keys.contains(&key));
+    }
+    if cluster.transport == QUIC {
+        cluster.transport.clone_from(&config.transport.kind);
+    }
+    eprint_line(&format!("keeps the settings of {}\n", file.display()));
+    if let Some(Value::String(url)) =
+        section(&mut table, "backup").get_mut("url").filter(|it| it.as_str() != Some(""))
+    {
+        // A location takes the backups of one cluster. A bucket must keep its name.
+        let old = url.trim_end_matches('/');
+        let is_bucket = old.split_once("://").is_some_and(|(_, path)| !path.contains('/'));
+        *url = format!("{old}{}{:.8}", if is_bucket { '/' } else { '-' }, cluster.id.to_string());
+        eprint_line(&format!("unless --backup is given, the new cluster backs up to {url}\n"));
+    }
+    let tokens = Some(config.http.tokens_file).filter(|it| !it.as_os_str().is_empty());
+    Ok((table, tokens.map(|it| read(&file.with_file_name("").join(it))).transpose()?))
+}
+
+fn section<'a>(table: &'a mut Table, name: &str) -> &'a mut Table {
+    let section = table.entry(name).or_insert_with(|| Table::new().into());
+    section.as_table_mut().expect("the file is a valid configuration")
+}

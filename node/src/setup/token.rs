@@ -1,0 +1,28 @@
+//! `quorate certs new-token`: makes a token, of which the nodes get only a hash.
+
+use quorate::certificate::hex;
+use quorate::tls::{Subject, sha256_hex};
+use quorate::{ClusterId, SessionId};
+use serde_json::json;
+
+use crate::cli::Output;
+use crate::exit::{Exit, Failure};
+use crate::setup::arguments::NewTokenArgs;
+use crate::setup::cluster::{read_if_present, replace_secret};
+use crate::terminal::output::print_as;
+use crate::terminal::stderr::eprint_line;
+
+pub(crate) fn run(
+    NewTokenArgs { name, tokens }: &NewTokenArgs,
+    output: Output,
+) -> Result<Exit, Failure> {
+    // Tokens and certificates name the same principals.
+    Subject::client(ClusterId::new([0; 16]), name).map_err(Failure::usage)?;
+    let half = || SessionId::random().map(|it| hex(&it.bytes())).map_err(Failure::service);
+    let token = half()? + &half()?;
+    let earlier: String = read_if_present(tokens)?.lines().flat_map(|line| [line, "\n"]).collect();
+    replace_secret(tokens, &format!("{earlier}{name} sha256:{}\n", sha256_hex(token.as_bytes())))?;
+    print_as(output, || json!({ "name": name, "token": token }), || token.clone())?;
+    eprint_line(&format!("copy {} to each node, and kill -HUP its process\n", tokens.display()));
+    Ok(Exit::Done)
+}

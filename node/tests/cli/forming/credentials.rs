@@ -1,0 +1,131 @@
+//! Revocations, rotations and restores, as curl sees them with the TLS library of the system.
+
+use std::fs;
+
+use crate::common::Ended;
+use crate::common::machines::{Machines, SITES};
+use crate::common::process::{Process, wait_until};
+
+const READ: &str = "/v1/ns/a/b/kv/k";
+const ETCD_PUT: &str = r#"/v3/kv/put -d {"key":"YQ=="}"#;
+
+fn one(more: &str) -> (Machines, Process) {
+    let machines = Machines::with_founders(1, &format!("--clients client,app {more}"));
+    let node = machines.ready("a", 0);
+    machines.ok("kv put a/b k v");
+    (machines, node)
+}
+
+#[test]
+fn revoked_client_stays_out_with_all_its_keys_until_it_gets_a_new_one() {
+    let (machines, mut node) = one("");
+    let renew = |old: &str| {
+        machines.copy("cluster/app", &format!("cluster/{old}"));
+        machines.place.ok("certs renew --authority cluster --client app");
+    };
+    renew("first");
+    machines.ok("backup saved");
+    machines.ok("certs revoke --client app --authority cluster");
+    renew("second");
+    let answers =
+        |site, request| ["first", "second", "app"].map(|it| machines.curl(it, site, request));
+    assert_eq!([answers(0, READ), answers(0, ETCD_PUT)], [[0, 0, 200]; 2]);
+
+    machines.place.ok("init-node n9=127.0.0.1:1 --authority cluster");
+    let mut gateway =
+        machines.line("--connect cluster/app/client.toml --config g.toml etcd-gateway");
+    machines.place.write(
+        "g.toml",
+        "[http]\ncertificate_file = 'cluster/n9/node.pem'\nkey_file = 'cluster/n9/node.key'",
+    );
+    gateway.env("QUORATE_ETCD_LISTEN", &machines.addresses[2 * SITES + 1]);
+    let mut gateway = Process::spawn(gateway);
+    gateway.wait_for("has the etcd API");
+    assert_eq!(answers(1, ETCD_PUT).map(|status| status == 200), [false, false, true]);
+
+    node.kill();
+    let restore =
+        machines.line("restore saved --keep-identity --config cluster/node/node.toml --data-dir b");
+    assert!(Ended::of(restore).err.contains("certs revoke --again"));
+    let _node = machines.ready("b", 0);
+    machines.ok("certs revoke --again --authority cluster");
+    assert_eq!(answers(0, READ), [0, 0, 200]);
+
+    assert!(
+        machines.run("client", "certs revoke cluster/app/client.pem").err.contains("--client app")
+    );
+    let rotated = Ended::of(machines.line("certs rotate --authority cluster"));
+    assert_eq!(rotated.err.matches("gets no new certificate").count(), 3, "{rotated:?}");
+}
+
+#[test]
+fn old_and_new_files_work_during_a_rotation() {
+    let (machines, _node) = one("");
+    for old in ["first", "second"] {
+        machines.copy("cluster/app", old);
+        let old = format!("../{old}");
+        machines.place.ok("certs rotate --authority cluster");
+        assert_eq!(machines.curl(&old, 0, READ), 200);
+        wait_until(|| machines.curl("app", 0, READ) == 200);
+        assert_eq!([READ, ETCD_PUT].map(|it| machines.curl(&old, 0, it)), [200; 2]);
+        assert_eq!(machines.run(&old, "kv get a/b k").out, "v");
+        machines.ok("certs revoke --retired --authority cluster");
+        wait_until(|| machines.curl(&old, 0, READ) == 0);
+        assert_eq!(machines.curl("app", 0, READ), 200);
+    }
+}
+
+#[test]
+fn empty_node_takes_a_new_secret() {
+    let (machines, _node) = one("");
+    machines.place.ok(&format!("init-cluster --founders {} --out other", machines.addresses[0]));
+    let mut new = machines.command("b", 1);
+    new.args(["--secret", "other/node/secret.key"]);
+    let mut new = Process::spawn(new);
+    new.wait_for("has the secret of cluster");
+    machines.copy("cluster/node/secret.key", "other/node/secret.key");
+    new.wait_for("is ready");
+}
+
+#[test]
+fn services_rule_and_hashed_tokens_come_from_init_cluster_and_outlast_a_restore() {
+    let (machines, node) =
+        one("--http 7480 --etcd 2379 --admin client --backup saved --transport tcp");
+    let token = machines.place.ok("certs new-token client --tokens cluster/node/tokens");
+    let read = |file: &str| fs::read_to_string(machines.place.path(file)).unwrap();
+    let with = |token: &str| machines.curl("app", 0, &format!("{READ} -u any:{}", token.trim()));
+    node.signal(rustix::process::Signal::HUP);
+    wait_until(|| with(&token) == 200);
+    let tokens = read("cluster/node/tokens");
+    assert_eq!(
+        (machines.curl("app", 0, READ), with(tokens.rsplit(' ').next().unwrap())),
+        (403, 401)
+    );
+
+    wait_until(|| {
+        Ended::of(machines.line("backup list cluster/node/saved")).out.contains("timeline")
+    });
+    machines.place.ok("restore cluster/node/saved --driver raft --data-dir cluster/node/data");
+    machines.place.ok("init-cluster --from cluster/node/data --founders 127.0.0.1:1 --out next");
+    let settings = read("next/node/node.toml");
+    assert!(
+        [":7480", ":2379", "saved-", "admin", "tcp"].iter().all(|it| settings.contains(it)),
+        "{settings}"
+    );
+    assert_eq!(read("next/node/tokens"), tokens);
+}
+
+#[test]
+fn key_in_the_wrong_place_is_not_printed() {
+    let machines = Machines::new("");
+    for file in ["cluster/node/secret.key", "cluster/client/client.key"] {
+        let text = fs::read_to_string(machines.place.path(file)).unwrap();
+        let part = text.lines().skip_while(|line| !line.contains("PRIVATE")).nth(2).unwrap();
+        for line in ["serve --secret", "serve --config", "status --connect", "certs show"] {
+            let mut command = machines.line(line);
+            command.arg(&text);
+            let ended = Ended::of(command);
+            assert!(ended.code == 2 && !ended.err.contains(part), "{line}: {ended:?}");
+        }
+    }
+}

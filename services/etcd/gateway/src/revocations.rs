@@ -1,0 +1,51 @@
+//! Lets a gateway beside a client refuse the certificates that the cluster has revoked.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::shard::access::READ_REVOCATIONS;
+use quorate::shard::kv::{Kv, KvReadError, ReadOptions};
+use quorate::tls::Identity;
+use quorate::{LifeCycle, ShardKey, Stage};
+use quorate_http::Guard;
+use tokio::sync::watch;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Starts the task, which ends with the guard. The port serves only while the list is recent.
+pub(crate) fn follow(kv: Kv, own: Identity) -> Guard {
+    let (name, life) = (own.subject().short_name(), LifeCycle::new(Stage::CatchingUp));
+    let identity = watch::Sender::new(Arc::new(own));
+    let guard = Guard { life: life.clone(), identities: Some(identity.subscribe()) };
+    let (shard, mut known) = (ShardKey::new("quorate", "ready").expect("both names are valid"), 0);
+    let mut has_warned = false;
+    tokio::spawn(async move {
+        while !identity.is_closed() {
+            let (asked, options) = ((&name, known), ReadOptions::default().within(POLL_TIMEOUT));
+            let answer =
+                kv.ask::<(u64, Vec<String>)>(&shard, READ_REVOCATIONS, &asked, options).await;
+            // Nodes of an earlier release refuse the question.
+            let may_serve = matches!(answer, Ok(_) | Err(KvReadError::Refused(_)));
+            match answer {
+                Ok((version, _)) if version == known => has_warned = false,
+                Ok((version, revoked)) => {
+                    identity
+                        .send_modify(|it| *it = Arc::new(Identity::clone(it).refusing(revoked)));
+                    known = version;
+                }
+                Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                    tracing::warn!("cannot learn the revoked certificates: {error}");
+                }
+                Err(_) => {}
+            }
+            life.enter(if may_serve {
+                Stage::Serving { awaits_vote: false }
+            } else {
+                Stage::CatchingUp
+            });
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    });
+    guard
+}

@@ -1,0 +1,247 @@
+//! Moves a node with a network transport through its [stages](Stage), and remembers them.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use quorate_client::{LifeCycle, Stage};
+use quorate_replicator::{
+    Consistency, GroupStatus, Health, NodeId, ReadError, Replicator, ReplicatorExt as _, Session,
+    Status, join_unordered,
+};
+use quorate_shard::Shards;
+use quorate_shard::access::{Access, Caller, Policy, Right};
+use quorate_shard::kv::Kv;
+use tokio::time::{sleep, timeout};
+
+use crate::network::Network;
+use crate::note_file::DataNote;
+use crate::problems::Reports;
+use crate::{ClusterRole, Config, Error, ProblemKind};
+
+/// How often a node looks at its status until it is ready, and afterwards.
+const INTERVALS: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(250)];
+
+/// The timeout of one attempt to confirm that the node has caught up.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+// The file `STAGE` stores these words. The version of the access policy follows the second.
+const NEW: &str = "new";
+const CAUGHT_UP: &str = "caught-up ";
+const REMOVED: &str = "removed";
+const DAMAGED: &str = "damaged";
+
+/// The only writer of a node's stage.
+#[derive(Debug)]
+pub(crate) struct Life {
+    pub(crate) cycle: LifeCycle,
+    /// The last stage, once the engine or a peer has shown that the node is in it.
+    pub(crate) end: OnceLock<Stage>,
+    /// Weak, so that a dropped node stops.
+    replicator: Weak<dyn Replicator>,
+    network: Weak<Network>,
+    shards: Option<Shards>,
+    reports: Arc<Reports>,
+    /// The role that a node with a secret asks for, unless it is a founder.
+    role: Option<ClusterRole>,
+    admin: String,
+    home_groups: usize,
+    /// The version of the policy in the last process that had caught up, if any had.
+    known_policy: Option<u64>,
+}
+
+impl Life {
+    /// Starts the task, which ends with the transport. `had_data` is about the time before opening.
+    pub(crate) fn start(
+        config: &Config,
+        had_data: bool,
+        replicator: &Arc<dyn Replicator>,
+        network: &Arc<Network>,
+        shards: Option<&Shards>,
+        reports: &Arc<Reports>,
+    ) -> Arc<Self> {
+        let (note, status) = (DataNote::new(config, "STAGE"), replicator.status());
+        let known_policy = match note.read() {
+            Some(text) => text.strip_prefix(CAUGHT_UP).and_then(|version| version.parse().ok()),
+            // An earlier release or a restore has written the directory.
+            None => (had_data && is_listed(&status)).then_some(0),
+        };
+        let is_joiner =
+            config.cluster.has_secret() && !config.node.founders.contains(&config.node.id);
+        let life = Arc::new(Self {
+            cycle: LifeCycle::new(Stage::CatchingUp),
+            end: match note.read() {
+                Some(REMOVED) => Stage::Removed.into(),
+                Some(DAMAGED) => Stage::Damaged.into(),
+                _ => OnceLock::new(),
+            },
+            replicator: Arc::downgrade(replicator),
+            network: Arc::downgrade(network),
+            shards: shards.cloned(),
+            reports: Arc::clone(reports),
+            role: is_joiner.then_some(config.cluster.role),
+            admin: config.cluster.admin.clone(),
+            home_groups: status.home_groups().len(),
+            known_policy,
+        });
+        life.enter(life.early_stage(&status));
+        let own = Arc::clone(&life);
+        network.spawn(async move {
+            tokio::select! {
+                _ = own.live() => {}
+                () = own.keep_stored(note) => {}
+            }
+        });
+        life
+    }
+
+    /// Runs until the replicator is gone.
+    async fn live(&self) -> Option<()> {
+        let mut catching_up = std::pin::pin!(self.catch_up());
+        while timeout(INTERVALS[0], &mut catching_up).await.is_err() {
+            self.enter(self.early_stage(&self.status()?));
+        }
+        while self.awaits_vote(&self.status()?) {
+            self.enter(Stage::Serving { awaits_vote: true });
+            sleep(INTERVALS[0]).await;
+        }
+        loop {
+            // The health is cheaper than the status of all groups. A validator can be added again.
+            let is_member =
+                self.replicator.upgrade()?.health() == Health::Ready || is_listed(&self.status()?);
+            self.enter(if is_member {
+                Stage::Serving { awaits_vote: false }
+            } else {
+                Stage::Removed
+            });
+            sleep(INTERVALS[1]).await;
+        }
+    }
+
+    fn enter(&self, stage: Stage) {
+        self.cycle.enter(self.end.get().copied().unwrap_or(stage));
+    }
+
+    fn status(&self) -> Option<Status> {
+        let status = self.replicator.upgrade()?.status();
+        if status.groups.first()?.membership.is_removed {
+            self.end.get_or_init(|| Stage::Removed);
+        }
+        Some(status)
+    }
+
+    /// Returns the stage of a process that has not caught up yet.
+    fn early_stage(&self, status: &Status) -> Stage {
+        if self.known_policy.is_none_or(|known| self.policy_version() < known)
+            || self.lacks_first_rule()
+        {
+            let waits = self.role.is_some() && status.groups.iter().all(|it| it.members.is_empty());
+            if waits { Stage::Waiting } else { Stage::CatchingUp }
+        } else if status.active_groups().all(|group| group.halt.is_some()) {
+            // Writes fail at once, and should say why.
+            Stage::Serving { awaits_vote: false }
+        } else {
+            Stage::Resuming
+        }
+    }
+
+    /// Returns a number that grows with each change of any group's policy.
+    fn policy_version(&self) -> u64 {
+        self.shards.iter().flat_map(Shards::policies).map(|policy| policy.version()).sum()
+    }
+
+    /// Completes when the node has the rules and revocations from before its start.
+    async fn catch_up(&self) -> Option<()> {
+        loop {
+            let replicator = self.replicator.upgrade()?;
+            let shards = replicator.shard_of_each_active_group();
+            let barriers = shards
+                .iter()
+                .map(|it| replicator.read_barrier(it, Consistency::Linearizable, ATTEMPT_TIMEOUT));
+            let passed = join_unordered(barriers.collect()).await;
+            // Each group has all revocations, so one without a quorum need not hold up a member.
+            let has_rules = self.cycle.stage().admits(false)
+                || passed.iter().all(|it| matches!(it, Ok(_) | Err(ReadError::Faulted { .. })));
+            if has_rules && passed.iter().any(Result::is_ok) {
+                match self.grant_admin(replicator).await {
+                    Ok(()) => return Some(()),
+                    Err(error) => {
+                        tracing::warn!("cannot make the rule for cluster.admin yet: {error}")
+                    }
+                }
+                sleep(INTERVALS[1]).await;
+            }
+            sleep(INTERVALS[0]).await;
+        }
+    }
+
+    /// Returns whether `cluster.admin` is set, but some group allows everyone everything.
+    fn lacks_first_rule(&self) -> bool {
+        // An added group may not be founded yet.
+        let policies = self.shards.iter().flat_map(Shards::policies);
+        !self.admin.is_empty() && policies.take(self.home_groups).any(|it| !it.is_enforced())
+    }
+
+    /// Makes the first rule, before any client is served.
+    async fn grant_admin(&self, replicator: Arc<dyn Replicator>) -> Result<(), Error> {
+        let Some(shards) = self.shards.as_ref().filter(|_| self.lacks_first_rule()) else {
+            return Ok(());
+        };
+        let session = Session::new(Arc::new(Caller::embedded(replicator, shards)))?;
+        let grant = |policy: &mut Policy| match policy.is_enforced() {
+            false => policy.grant(&self.admin, "*".parse()?, &[Right::Admin]),
+            true => Ok(()),
+        };
+        Access::new(Kv::new(Arc::new(session), shards)).change(grant, ATTEMPT_TIMEOUT).await?;
+        Ok(())
+    }
+
+    fn awaits_vote(&self, status: &Status) -> bool {
+        let addresses = self.network.upgrade().map(|it| it.addresses()).unwrap_or_default();
+        let has_own_address = |it: &NodeId| addresses.get(it) == addresses.get(&status.node);
+        let is_to_vote = |group: &GroupStatus| match self.role {
+            Some(ClusterRole::Voter) => true,
+            Some(ClusterRole::Spare) => group.members.iter().any(has_own_address),
+            _ => false,
+        };
+        !is_listed(status)
+            || status.active_groups().any(|it| {
+                it.membership.is_pending || is_to_vote(it) && !it.members.contains(&status.node)
+            })
+    }
+
+    async fn keep_stored(&self, mut note: DataNote) {
+        loop {
+            let stage = self.cycle.stage();
+            let text = match (self.end.get(), stage, self.known_policy) {
+                (Some(Stage::Damaged), ..) => Some(DAMAGED.into()),
+                (Some(_), ..) => Some(REMOVED.into()),
+                (_, Stage::Serving { .. }, _) => {
+                    Some(format!("{CAUGHT_UP}{}", self.policy_version()))
+                }
+                (.., known) => known.is_none().then(|| NEW.into()),
+            };
+            if let Some(text) = text {
+                self.reports.set(ProblemKind::StageNotStored, note.write(&text).await.err());
+            }
+            let _ = timeout(INTERVALS[1], self.cycle.until(|now| *now != stage)).await;
+        }
+    }
+}
+
+/// Gives a node that has caught up some time to become ready, too.
+pub(crate) async fn settle(cycle: &LifeCycle, within: Duration) {
+    let is_settled = |stage: &Stage| stage.reason().is_none() || stage.has_ended();
+    if !within.is_zero() && !is_settled(&cycle.stage()) {
+        let _ = timeout(within, cycle.until(is_settled)).await;
+    }
+}
+
+/// Returns whether the node counts itself among the members.
+fn is_listed(status: &Status) -> bool {
+    status
+        .groups
+        .iter()
+        .take(1)
+        .flat_map(|it| it.members.iter().chain(&it.learners))
+        .any(|it| *it == status.node)
+}

@@ -1,0 +1,108 @@
+//! Looks up host names, so that a slow name server delays only the first connection to each.
+//!
+//! A lookup outlasts the dial that has begun it. Later dials take the last answer unless a new one
+//! comes soon. An outdated address is harmless, because TLS identifies the other end.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// How long a dial waits for a new answer, if there is an earlier one.
+const PATIENCE: Duration = Duration::from_millis(200);
+
+/// How long a starting node waits to learn which kind of socket it needs.
+const START_PATIENCE: Duration = Duration::from_secs(12);
+
+/// The number of names whose answers are kept.
+const NAMES_MAX: usize = 1024;
+
+type Answer = Result<Vec<SocketAddr>, String>;
+
+#[derive(Default)]
+struct Name {
+    last: Option<Answer>,
+    is_asked: bool,
+}
+
+/// The table belongs to the process, like the resolver behind it.
+fn names() -> MutexGuard<'static, BTreeMap<String, watch::Sender<Name>>> {
+    static NAMES: Mutex<BTreeMap<String, watch::Sender<Name>>> = Mutex::new(BTreeMap::new());
+    // Every update is a single step, so poisoning is harmless.
+    NAMES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Resolves `host:port` to at least one address. The error is a phrase to append to the address.
+pub(crate) async fn lookup(address: &str) -> Answer {
+    match address.parse() {
+        Ok(address) => Ok(vec![address]),
+        Err(_) => lookup_with(address, |it| it.to_socket_addrs().map(Vec::from_iter)).await,
+    }
+}
+
+async fn lookup_with(
+    address: &str,
+    resolve: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
+) -> Answer {
+    let name = {
+        let mut names = names();
+        if names.len() >= NAMES_MAX && !names.contains_key(address) {
+            names.pop_first();
+        }
+        names.entry(address.into()).or_default().clone()
+    };
+    if name.send_if_modified(|name| !std::mem::replace(&mut name.is_asked, true)) {
+        let (asked, address) = (name.clone(), address.to_owned());
+        // A thread of the runtime would delay its shutdown.
+        let ask = move || answer(&asked, resolve(&address));
+        if let Err(error) = std::thread::Builder::new().name("quorate-lookup".into()).spawn(ask) {
+            answer(&name, Err(error));
+        }
+    }
+    let patience = if matches!(name.borrow().last, Some(Ok(_))) { PATIENCE } else { Duration::MAX };
+    drop(timeout(patience, name.subscribe().wait_for(|name| !name.is_asked)).await);
+    name.borrow().last.clone().expect("only a name with an answer has a timeout")
+}
+
+fn answer(name: &watch::Sender<Name>, found: io::Result<Vec<SocketAddr>>) {
+    let last = Some(match found {
+        Ok(found) if found.is_empty() => Err("has no address; check the name".into()),
+        found => found.map_err(|error| format!("cannot be found: {error}; write it as host:port")),
+    });
+    name.send_replace(Name { last, is_asked: false });
+}
+
+/// Returns the cause of a dial's timeout, if the name server is to blame.
+pub(crate) fn delay(address: &str) -> Option<&'static str> {
+    let is_known = matches!(names().get(address)?.borrow().last, Some(Ok(_)));
+    (!is_known).then_some("the name server has not answered for it yet")
+}
+
+/// Returns whether `host:port` is known to have no IPv4 address.
+pub async fn has_only_ipv6(address: &str) -> bool {
+    let found = timeout(START_PATIENCE, lookup(address)).await;
+    matches!(found, Ok(Ok(found)) if found.iter().all(SocketAddr::is_ipv6))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn slow_answer_serves_the_next_dials() {
+        let (name, at) = ("slow.test:1", vec![SocketAddr::from(([127, 0, 0, 1], 1))]);
+        let ask = || {
+            let (server, answers) = std::sync::mpsc::channel();
+            (server, lookup_with(name, move |_| answers.recv().map_err(io::Error::other)))
+        };
+        let (server, first) = ask();
+        assert!(timeout(Duration::ZERO, first).await.is_err() && delay(name).is_some());
+        server.send(at.clone()).unwrap();
+        let [(_silent, second), (_silent_too, third)] = [ask(), ask()];
+        assert_eq!((second.await, third.await, delay(name)), (Ok(at.clone()), Ok(at), None));
+    }
+}

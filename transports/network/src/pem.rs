@@ -1,0 +1,87 @@
+//! Reads PEM text as people paste it. The errors never quote it, because it may hold a key.
+
+use rustls::pki_types::pem::{Error, PemObject as _};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::CredentialError;
+
+/// The maximum number of certificates per file. A file lists several authorities while one is being
+/// replaced.
+const CERTIFICATES_MAX: usize = 8;
+
+/// Removes byte order marks and indents. A text of one line gets its breaks back, also before each
+/// of `labels`.
+pub(crate) fn tidy(text: &str, labels: &[&str]) -> String {
+    let mut text = text.replace('\u{feff}', "");
+    if !text.trim().contains('\n') {
+        text = text.replace("\\r", "").replace("\\n", "\n").replace('\r', "\n");
+        for end in ["KEY-----", "CERTIFICATE-----"] {
+            text = text.replace(end, &format!("{end}\n"));
+        }
+        for start in ["-----BEGIN ", "-----END "].iter().chain(labels) {
+            text = text.replace(start, &format!("\n{start}"));
+        }
+    }
+    text.lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .flat_map(|line| [line, "\n"])
+        .collect()
+}
+
+pub(crate) fn key(text: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
+    PrivateKeyDer::from_pem_slice(tidy(text, &[]).as_bytes()).map_err(|error| describe(&error))
+}
+
+/// Parses the certificates in PEM text. The result is never empty.
+pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, CredentialError> {
+    let malformed = |problem: String| CredentialError::Malformed { problem };
+    let certificates = CertificateDer::pem_slice_iter(tidy(text, &[]).as_bytes())
+        .take(CERTIFICATES_MAX + 1)
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| malformed(describe(&error).into()))?;
+    match certificates.len() {
+        0 => Err(malformed(
+            "no PEM certificate found; expected `-----BEGIN CERTIFICATE-----`".into(),
+        )),
+        1..=CERTIFICATES_MAX => Ok(certificates),
+        _ => Err(malformed(format!("found more than {CERTIFICATES_MAX} PEM certificates"))),
+    }
+}
+
+const fn describe(error: &Error) -> &'static str {
+    match error {
+        Error::NoItemsFound => "the text has no unencrypted key in PEM format",
+        Error::MissingSectionEnd { .. } => "the PEM text is cut off",
+        _ => "the PEM text is malformed; check its line breaks",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use quorate_replicator::ClusterId;
+
+    use crate::{Authority, ClusterSecret, Identity, Secret, Subject, Validity};
+
+    #[test]
+    fn pasted_credentials_are_read_and_damaged_ones_are_not_quoted() {
+        let (cluster, validity) = (ClusterId::new([1; 16]), Validity::days(1));
+        let authority = Authority::create("test", validity).unwrap();
+        let secret = ClusterSecret::generate(cluster, &[&authority], &["a:1".into()]).unwrap();
+        let secret = secret.permit_founding(SystemTime::now()).text();
+        let client = authority.issue(&Subject::client(cluster, "app").unwrap(), validity).unwrap();
+        for line_break in ["\n", "\r\n", "\r", "\n\t ", " ", "", "\\n", "\\r\\n"] {
+            let paste = |text: &str| format!("\u{feff}{}", text.replace('\n', line_break));
+            let read = ClusterSecret::parse(&Secret::new(paste(secret.expose()))).unwrap();
+            assert!(read.founders() == ["a:1"] && read.found_until().is_some(), "{line_break:?}");
+            let (trusted, key) =
+                (paste(authority.certificate_pem()), paste(client.key_pem().expose()));
+            Identity::from_pem(&trusted, &paste(client.certificate_pem()), &Secret::new(key))
+                .unwrap();
+        }
+        let damaged = client.key_pem().expose().replacen('\n', " ", 2);
+        assert!(super::key(&damaged).unwrap_err().contains("line breaks"));
+    }
+}

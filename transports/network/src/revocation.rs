@@ -1,0 +1,39 @@
+//! Matches certificates against revocations. Each is the id of a key, or names a client and a time.
+
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
+use humantime_serde::re::humantime;
+use quorate_replicator::key_file::REVOKED_CLIENT;
+
+use crate::{CertificateInfo, Subject};
+
+/// Returns the revocation of all certificates of a client whose validity begins up to this second.
+pub fn client_revocation(name: &str, until: SystemTime) -> String {
+    format!("{}{}", prefix(name), humantime::format_rfc3339_seconds(until))
+}
+
+/// Policies store this text.
+fn prefix(name: &str) -> String {
+    format!("{REVOKED_CLIENT}{name} up to ")
+}
+
+impl Subject {
+    /// Returns the time up to which all keys of this client are revoked.
+    #[doc(hidden)]
+    pub fn revoked_until(&self, revocations: &BTreeSet<String>) -> Option<SystemTime> {
+        let Self::Client { name, .. } = self else { return None };
+        let prefix = prefix(name);
+        let times = revocations.range(prefix.clone()..).map_while(|it| it.strip_prefix(&prefix));
+        times.filter_map(|time| humantime::parse_rfc3339(time).ok()).max()
+    }
+}
+
+impl CertificateInfo {
+    /// Returns whether one of `revocations` covers this certificate.
+    #[doc(hidden)]
+    pub fn is_revoked(&self, revocations: &BTreeSet<String>) -> bool {
+        let until = self.subject.as_ref().and_then(|subject| subject.revoked_until(revocations));
+        revocations.contains(&self.key_id) || Some(self.not_before) <= until
+    }
+}
