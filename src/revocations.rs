@@ -63,3 +63,13 @@ pub(crate) fn keep_stored(config: &Config, network: &Network, reports: Arc<Repor
         }
     });
 }
+
+/// Makes the restored directory of `config` refuse what `policy` revokes.
+///
+/// # Errors
+///
+/// The file cannot be written.
+pub async fn store_revocations(config: &Config, policy: &Policy) -> std::io::Result<()> {
+    let text = policy.revocations().flat_map(|it| [it, "\n"]).collect();
+    NoteFile::new(config, FILE).write(text).await.map_err(std::io::Error::other)
+}

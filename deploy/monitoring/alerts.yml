@@ -90,7 +90,7 @@ groups:
           summary: "A version or a command of a type is not active in {{ $labels.job }}."
           description: "The status page names the members that it waits for. Finish the upgrade."
 
-      - alert: QuorateClusterSplit
+      - alert: QuorateOtherFounding
         expr: max by (job) (quorate_problem{kind="cluster_split"}) == 1
         for: 1m
         labels: { severity: critical }

@@ -274,7 +274,7 @@ tests:
       - expr: *firing
         eval_time: 2h
         exp_samples:
-          - { labels: '{alertname="QuorateClusterSplit"}', value: 1 }
+          - { labels: '{alertname="QuorateOtherFounding"}', value: 1 }
           - { labels: '{alertname="QuorateVoterSilent"}', value: 1 }
           - { labels: '{alertname="QuorateSeedsOutdated"}', value: 1 }
           - { labels: '{alertname="QuorateStageNotStored"}', value: 1 }

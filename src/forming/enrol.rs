@@ -22,6 +22,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// look for it each second, and give up each attempt after two.
 const LISTENING_TIME: Duration = Duration::from_secs(4);
 
+/// How long a node waits for `cluster.join` before it joins a cluster without those addresses.
+/// They may be those of a drill that is starting, or just outdated.
+const JOIN_PATIENCE: Duration = Duration::from_secs(120);
+
 /// Exchanges introductions as `n0` until the node may found or join. It begins anew when the secret
 /// or the addresses of the seeds ask for another transport.
 pub(super) async fn enrol(
@@ -61,11 +65,26 @@ async fn attempt(
         {
             answers.retain(|address, _| is_chosen(address));
         }
+        let is_unchosen = |it: &Enrolment| {
+            let (join, patience) =
+                (&settings.cluster.join, if within.is_zero() { JOIN_PATIENCE } else { within / 2 });
+            let is_elsewhere =
+                !answers.keys().all(is_chosen) && !join.iter().any(|at| it.addresses.lists(at));
+            !join.is_empty()
+                && is_elsewhere
+                && !it.founders.contains(&it.node)
+                && began.elapsed() < patience
+        };
         let decided = listener.newcomer().decide(&answers, settings.may_found(), &mut random);
         let reason = match decided {
             Ok(it) if it.founders == [it.node] && began.elapsed() < LISTENING_TIME => {
                 sleep(LISTENING_TIME / 8).await;
                 continue;
+            }
+            Ok(it) if is_unchosen(&it) => {
+                "no member answers at the addresses of --join; if that lasts, \
+                                           this node joins the cluster of the founders"
+                    .into()
             }
             Ok(enrolment) => break Ok(Some(enrolment)),
             Err(reason) => reason,

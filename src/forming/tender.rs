@@ -54,6 +54,8 @@ pub(super) struct Tender {
 struct State {
     book: AddressBook,
     healer: Healer,
+    /// The founding that this node wants to join.
+    founding: Option<u64>,
     /// The nodes that have answered at their addresses in the last round.
     dialled: BTreeSet<NodeId>,
     /// Where the other part of a split cluster was last heard, and when.
@@ -94,6 +96,7 @@ impl Tender {
             healer: Healer::new(SILENCE),
             dialled: BTreeSet::new(),
             rival: None,
+            founding: settings.own.founding,
         });
         let (network, replicator) = (Arc::clone(network), Arc::downgrade(replicator));
         Self { node, settings, network, replicator, life, began: Instant::now(), state }
@@ -271,8 +274,10 @@ impl Tender {
     }
 
     fn introduction(&self, observed: &Observed) -> Introduction {
+        let founding = self.state().founding;
         let dialled = Some(self.state().dialled.clone());
-        let own = Introduction { node: Some(self.node), dialled, ..self.settings.own.clone() };
+        let own =
+            Introduction { node: Some(self.node), dialled, founding, ..self.settings.own.clone() };
         let own = own.with_state(&observed.groups, observed.connected.clone(), &self.state().book);
         if self.life.end.get().is_some() {
             // Its list of members is outdated, and it takes over no address.
@@ -316,8 +321,21 @@ impl Tender {
         }
     }
 
-    /// Notices if this node has founded a cluster while the members of the first one were away.
+    /// Notices if the member that this node waits for was recovered, or if this node has founded a
+    /// cluster while the members of the first one were away.
     fn hear_foreigner(&self, own: &Introduction, theirs: &Introduction, observed: &Observed) {
+        if let Some((node, at)) = theirs
+            .node
+            .zip(theirs.address())
+            .filter(|_| own.members.is_empty() && theirs.listed_at.is_some())
+        {
+            let (mut state, join) = (self.state(), &self.settings.cluster.join);
+            if state.book.get(node) == Some(at)
+                && (join.is_empty() || join.iter().any(|it| it == at))
+            {
+                state.founding = theirs.founding;
+            }
+        }
         let is_expected = theirs
             .addresses
             .iter()

@@ -25,6 +25,7 @@ use crate::setup::cluster::{
 use crate::setup::founding::{Founding, GENESIS_FILE, GenesisOptions, QUORUM};
 use crate::setup::tolerance;
 use crate::terminal::output::print_done;
+use crate::terminal::stderr::eprint_line;
 
 /// The default driver, because a cluster usually has several nodes.
 const DRIVER: &str = "raft";
@@ -61,6 +62,11 @@ pub(crate) fn cluster(
         from.is_none().then(|| SystemTime::now() + arguments.found_within.min(FOUND_WITHIN_MAX));
     let services = cluster.has_secret.then(|| Services::of(&mut cluster, arguments)).transpose()?;
     creation::create(&cluster, out, clients, *validity_days, services.map(|it| (it, found_until)))?;
+    if from.is_some() && clients.len() > 1 {
+        eprint_line(
+            "warning: each of --clients has its rights in the data again, even a revoked one\n",
+        );
+    }
     match driver {
         QUORUM => tolerance::warn_if_none(nodes.len(), choice.fault_model),
         DRIVER => tolerance::warn_if_none(nodes.len(), FaultModel::Crash),

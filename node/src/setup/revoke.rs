@@ -47,7 +47,15 @@ pub(crate) async fn run(
     print_done(
         output,
         || json!({ "revoked": revoked.iter().map(|it| &it.0).collect::<Vec<_>>() }),
-        || format!("revoked {}", revoked.iter().map(|it| &*it.1).collect::<Vec<_>>().join(", ")),
+        || match revoked.is_empty() {
+            true => {
+                "nothing was recorded; the record now has the revocations of the cluster".into()
+            }
+            false => format!(
+                "revoked {}",
+                revoked.iter().map(|it| &*it.1).collect::<Vec<_>>().join(", ")
+            ),
+        },
     );
     Ok(Exit::Done)
 }
@@ -129,7 +137,7 @@ fn remaining(arguments: &RevokeArgs, keys: &[CertificateInfo]) -> Option<String>
     Some(
         match (&arguments.client, arguments.node, keys.first().and_then(|it| it.subject.as_ref())) {
             (Some(name), ..) => {
-                format!("tokens of {name} stay valid until you delete them on each node")
+                format!("tokens of {name} stay valid until you delete them from each tokens file")
             }
             (_, Some(node), _) => format!(
                 "replace each token that {node} had in clear text, and its keys for the backups; \
@@ -182,15 +190,6 @@ async fn revoke(
     if keys.iter().any(|key| key.key_id == own.key_id) {
         return Err(Failure::usage("this is the command's own certificate; use another client"));
     }
-    if !arguments.force {
-        wait_until_unused(client, config, &keys, arguments.node, within).await.map_err(|problem| {
-            let next = if ends_rotation { rotate::revocation(directory) } else { "run this again".into() };
-            Failure::service(format!(
-                "nothing is revoked yet, because {problem}; give the members their new keys, or use \
-                 --force, and {next}"
-            ))
-        })?;
-    }
     let mut entries: Vec<_> = keys.iter().map(|it| (it.key_id.clone(), name(it))).collect();
     if let Some(name) = &arguments.client {
         entries.push(of_client(client, name, directory, &own).await?);
@@ -198,6 +197,23 @@ async fn revoke(
         entries.extend(
             revoked::read(directory)?.revoked_keys().map(|(id, name)| (id.into(), name.into())),
         );
+    }
+    // No member depends on a client, or on a node that is none, so these need not all answer.
+    let is_needed = |key: &CertificateInfo| match &key.subject {
+        Some(Subject::Node { node, .. }) => {
+            Some(*node) != arguments.node && member_ids(client).contains(node)
+        }
+        Some(_) => false,
+        None => true,
+    };
+    if !arguments.force && (arguments.again || keys.iter().any(is_needed)) {
+        wait_until_unused(client, config, &entries, arguments.node, within).await.map_err(|problem| {
+            let next = if ends_rotation { rotate::revocation(directory) } else { "run this again".into() };
+            Failure::service(format!(
+                "nothing is revoked yet, because {problem}; give the members their new keys, or use \
+                 --force, and {next}"
+            ))
+        })?;
     }
     let edit =
         |policy: &mut Policy| entries.iter().try_for_each(|(id, name)| policy.revoke_key(id, name));
@@ -237,7 +253,8 @@ async fn remove(
     match is_known {
         true => Ok(()),
         false => Err(Failure::usage(format!(
-            "{node} is not a member; if it had the secret, run `certs new-secret`"
+            "{node} is not a member; if it had the secret, run `certs new-secret`, and then \
+             `certs revoke --retired`, which alone completes an interrupted attempt"
         ))),
     }
 }
@@ -246,28 +263,17 @@ async fn remove(
 async fn wait_until_unused(
     client: &Client,
     config: &ClientConfig,
-    keys: &[CertificateInfo],
+    keys: &[(String, String)],
     removed: Option<NodeId>,
     within: Duration,
 ) -> Result<(), String> {
-    // No member depends on a client, or on a node that is none, so these need not all answer.
-    let is_needed = |key: &CertificateInfo| match &key.subject {
-        Some(Subject::Node { node, .. }) => {
-            Some(*node) != removed && member_ids(client).contains(node)
-        }
-        Some(_) => false,
-        None => true,
-    };
-    if !keys.iter().any(is_needed) {
-        return Ok(());
-    }
     let identity =
         Identity::load(&config.authority_file, &config.certificate_file, &config.key_file);
     let identity = identity.map_err(|error| error.to_string())?;
-    let identity = identity.refusing(keys.iter().map(|key| key.key_id.clone()));
+    let identity = identity.refusing(keys.iter().map(|(id, _)| id.clone()));
     let mut config = config.clone();
     config.connect_within = STATUS_TIMEOUT;
-    let began = Instant::now();
+    let (began, mut has_told) = (Instant::now(), false);
     loop {
         let problem = match Client::connect_as(identity.clone(), config.clone()).await {
             Ok(strict) => {
@@ -286,7 +292,14 @@ async fn wait_until_unused(
             Some(problem) if began.elapsed() >= within => {
                 return Err(format!("a member would be cut off ({problem})"));
             }
-            Some(_) => tokio::time::sleep(CHECK_INTERVAL).await,
+            Some(problem) => {
+                if !std::mem::replace(&mut has_told, true) {
+                    eprint_line(&format!(
+                        "waits until neither a member nor this client needs these keys: {problem}\n"
+                    ));
+                }
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
         }
     }
 }

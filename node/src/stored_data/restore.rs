@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use quorate::Config;
 use quorate::builtin::shell_word;
+use quorate::{Config, builtin};
 use quorate_backup::{Repository, RestoreOptions, RestorePoint, Restored};
 use serde_json::{Value, json};
 
@@ -12,6 +12,7 @@ use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::program;
+use crate::setup::cluster::revoked;
 use crate::stored_data::backup::arguments::RestoreArgs;
 use crate::stored_data::backup::{failure, group_json, groups_text, time};
 use crate::terminal::output::print_done;
@@ -23,7 +24,11 @@ pub(crate) async fn run(
     arguments: &RestoreArgs,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let RestoreArgs { url, id, at, keep_identity } = arguments;
+    let RestoreArgs { url, id, at, keep_identity, revoked } = arguments;
+    let read = |file: &std::path::Path| {
+        revoked::parse(file, &std::fs::read_to_string(file).map_err(|it| Failure::file(file, &it))?)
+    };
+    let revoked = revoked.as_deref().map(read).transpose()?;
     let mut options = RestoreOptions::default();
     options.point =
         id.map(RestorePoint::Backup).or_else(|| at.map(RestorePoint::Moment)).unwrap_or_default();
@@ -31,12 +36,16 @@ pub(crate) async fn run(
     options.machine = Some(Arc::new(machine.offline(&config)));
     let repository = Repository::open(url).map_err(failure)?;
     let restored = repository.restore(&config, &options).await.map_err(failure)?;
+    if let Some(policy) = &revoked {
+        builtin::store_revocations(&config, policy).await.map_err(Failure::data)?;
+    }
     if *keep_identity {
-        eprint_line(
-            "warning: certificates that were revoked after this backup are valid again, and the \
-             access rules are those of the backup; once the node runs, run `quorate certs revoke \
-             --again --authority DIR`\n",
-        );
+        let place = if revoked.is_some() { " on other nodes" } else { "" };
+        eprint_line(&format!(
+            "warning: keys that were revoked after this backup are valid \
+             again{place}; before you start other nodes, run `quorate certs revoke --again \
+             --authority DIR`, and check the access rules\n"
+        ));
     }
     print_done(output, || as_json(&restored), || as_text(&config, &restored, *at));
     Ok(Exit::Done)

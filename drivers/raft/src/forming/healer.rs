@@ -162,8 +162,11 @@ impl View<'_> {
         let at_address = at_address.filter(|it| *it != node && self.book.get(*it) == Some(address));
         let (voters, learners): (Vec<_>, Vec<_>) = at_address.partition(|it| votes(*it));
         if self.groups.iter().all(|group| group.members.contains(&node)) {
-            // The name of the lost voter may have reached its successor only after the promotion.
-            let old = voters.into_iter().find(|old| applicant.is_new && self.is_silent(*old));
+            // A lost member may fall silent, or its name may arrive, only after the promotion.
+            let old = voters
+                .into_iter()
+                .chain(learners)
+                .find(|old| applicant.is_new && self.is_silent(*old));
             return Ok(old.map(|node| MemberChange::Remove { node }));
         }
         let is_member = self.groups.iter().all(|group| has(group, node));
@@ -360,6 +363,9 @@ mod tests {
         assert_eq!(leader.run(99), None);
         leader.nine.is_new = true;
         assert_eq!(leader.run(1).unwrap(), "remove n3");
+        leader.groups[0].members.remove(2);
+        leader.groups[0].learners.push(node(8));
+        assert_eq!(leader.run(99).unwrap(), "remove n8");
     }
 
     #[test]

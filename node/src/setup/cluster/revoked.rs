@@ -12,10 +12,16 @@ use crate::exit::Failure;
 
 /// Returns a policy that has only the recorded revocations.
 pub(crate) fn read(directory: &Path) -> Result<Policy, Failure> {
-    let (file, mut policy) = (directory.join(REVOKED_FILE), Policy::default());
-    for line in read_if_present(&file)?.lines().filter(|line| !line.trim().is_empty()) {
+    let file = directory.join(REVOKED_FILE);
+    parse(&file, &read_if_present(&file)?)
+}
+
+/// Like [`read`], for the `text` of a `file`.
+pub(crate) fn parse(file: &Path, text: &str) -> Result<Policy, Failure> {
+    let mut policy = Policy::default();
+    for line in text.lines().filter(|line| !line.trim().is_empty()) {
         let (id, name) = line.split_once(' ').unwrap_or((line, ""));
-        policy.revoke_key(id, name).map_err(|error| Failure::file(&file, &error))?;
+        policy.revoke_key(id, name).map_err(|error| Failure::file(file, &error))?;
     }
     Ok(policy)
 }

@@ -91,6 +91,9 @@ pub(crate) struct RestoreArgs {
     /// Keep the cluster id of the backup, and so its certificates; all old nodes must be gone
     #[arg(long)]
     pub(crate) keep_identity: bool,
+    /// Refuse the keys in this revoked.txt of the cluster directory from the first start on
+    #[arg(long, value_name = "FILE", requires = "keep_identity")]
+    pub(crate) revoked: Option<PathBuf>,
 }
 
 /// Requires the `Z`, so that no local time is mistaken for UTC.

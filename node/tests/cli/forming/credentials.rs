@@ -44,12 +44,15 @@ fn revoked_client_stays_out_with_all_its_keys_until_it_gets_a_new_one() {
     assert_eq!(answers(1, ETCD_PUT).map(|status| status == 200), [false, false, true]);
 
     node.kill();
-    let restore =
-        machines.line("restore saved --keep-identity --config cluster/node/node.toml --data-dir b");
+    let restore = machines.line(
+        "restore saved --keep-identity --revoked cluster/revoked.txt \
+         --config cluster/node/node.toml --data-dir b",
+    );
     assert!(Ended::of(restore).err.contains("certs revoke --again"));
     let _node = machines.ready("b", 0);
-    machines.ok("certs revoke --again --authority cluster");
     assert_eq!(answers(0, READ), [0, 0, 200]);
+    machines.ok("certs revoke --again --authority cluster");
+    assert!(machines.ok("access list").contains("all keys of client app"));
 
     assert!(
         machines.run("client", "certs revoke cluster/app/client.pem").err.contains("--client app")

@@ -112,6 +112,23 @@ fn status_fails_on_a_split_and_no_node_joins_by_chance() {
 }
 
 #[test]
+fn waiting_node_joins_the_recovered_member_and_not_production_in_place_of_a_drill() {
+    let (machines, mut nodes) = three();
+    let mut of_drill = machines.command("e", 4);
+    of_drill.args(["--join", &machines.addresses[5]]);
+    Process::spawn(of_drill).wait_for("no member answers at the addresses of --join");
+    nodes.truncate(1);
+    let mut emptied = machines.start("d", 1);
+    emptied.wait_for("waits for the leader to add it");
+    nodes.clear();
+    machines.place.ok(
+        "recover --survivor n1 --accept-data-loss --config cluster/node/node.toml --data-dir a",
+    );
+    let _survivor = machines.start("a", 0);
+    emptied.wait_for("is ready");
+}
+
+#[test]
 fn no_member_comes_of_a_local_command_or_of_an_address_that_nobody_can_dial() {
     let machines = Machines::new("");
     let put = machines.line("kv put a/b k v --config cluster/node/node.toml");
