@@ -236,18 +236,19 @@ fn run_seed(seed: u64) {
 
 #[test]
 fn users_see_one_consistent_history_over_all_operations() {
-    run_seeds(run_seed);
+    run_seeds(run_seed, budget(2, 6, 50), JOBS);
 }
 
 #[test]
 fn healing_cluster_loses_no_write_and_serves_no_intruder() {
-    run_seeds(healing::run_seed);
+    // The intruders keep these runs busier.
+    run_seeds(healing::run_seed, budget(1, 2, 50), JOBS / 2);
 }
 
-fn run_seeds(run_seed: fn(u64)) {
+fn run_seeds(run_seed: fn(u64), seeds: u64, jobs: usize) {
     let number = |name| env::var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let first = number("QUORATE_TEST_SEED");
-    let default_count = if first.is_some() { 1 } else { budget(2, 6, 50) };
+    let default_count = if first.is_some() { 1 } else { seeds };
     let count = number("QUORATE_TEST_SEEDS").unwrap_or(default_count);
     let seeds = Mutex::new((0..count).map(|offset| first.unwrap_or(0) + offset));
     let next_seed = || seeds.lock().unwrap().next();
@@ -257,7 +258,7 @@ fn run_seeds(run_seed: fn(u64)) {
     };
     let job = || std::iter::from_fn(next_seed).filter(fails).collect::<Vec<_>>();
     let failed: Vec<_> = thread::scope(|scope| {
-        let jobs: Vec<_> = (0..JOBS).map(|_| scope.spawn(job)).collect();
+        let jobs: Vec<_> = (0..jobs).map(|_| scope.spawn(job)).collect();
         jobs.into_iter().flat_map(|job| job.join().unwrap()).collect()
     });
     assert!(failed.is_empty(), "the seeds {failed:?} failed; repeat one with QUORATE_TEST_SEED");

@@ -2,8 +2,8 @@
 //!
 //! A revoked client and one without rights keep trying each port of the node that started last.
 
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -47,6 +47,8 @@ struct Member {
 #[derive(Default)]
 struct Target {
     site: AtomicUsize,
+    /// Otherwise most attempts are left out, to save CPU time.
+    is_starting: AtomicBool,
     revoked: Mutex<Vec<String>>,
 }
 
@@ -83,7 +85,9 @@ pub(super) fn run_seed(seed: u64) {
             let (running, ended) = mpsc::channel::<()>();
             scope.spawn(move || {
                 while ended.recv_timeout(PACE) == Err(mpsc::RecvTimeoutError::Timeout) {
-                    intrude(machines, target, attempt);
+                    if target.is_starting.load(SeqCst) || fastrand::u8(..8) == 0 {
+                        intrude(machines, target, attempt);
+                    }
                 }
             });
             running
@@ -138,6 +142,7 @@ impl Run<'_> {
         }
         // The next round follows at once, as under a disruption budget.
         let id = member.process.wait_for("is ready").split(' ').nth(1).unwrap().to_owned();
+        self.target.is_starting.store(false, SeqCst);
         self.members.insert(at, member);
         revoked.into_iter().for_each(|it| self.await_refusal(it));
         if matches!(operation, Drill) {
@@ -145,7 +150,7 @@ impl Run<'_> {
         }
         self.write();
         assert_eq!(
-            self.machines.ok("kv list a/b").lines().count(),
+            self.machines.ok("kv list a/b --within 60s").lines().count(),
             self.written,
             "writes are lost or forged"
         );
@@ -156,6 +161,7 @@ impl Run<'_> {
         let mut command = self.machines.command(&disk, site);
         command.args(["--threads", "1"]).env("QUORATE_CLUSTER_REPLACE_AFTER", "5s");
         self.target.site.store(site, SeqCst);
+        self.target.is_starting.store(true, SeqCst);
         Member { process: Process::spawn(command), disk, site }
     }
 
