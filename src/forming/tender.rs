@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_driver_raft::forming::{AddressBook, Healer, Introduction, RequestedRole};
-use quorate_replicator::{Bytes, GroupStatus, NodeId, PeerState, Replicator, Timeline};
+use quorate_replicator::{Bytes, GroupStatus, NodeId, PeerState, Replicator};
 use quorate_transport_network::Introductions;
 use tokio::time::{Instant, sleep};
 
@@ -135,7 +135,7 @@ impl Tender {
                 self.state().book.retain(|node| own.members.contains(&node));
             }
             if !is_settled || self.is_due(&rounds, &observed) {
-                let answers = self.round(&own, &observed, &mut rounds).await?;
+                let answers = self.round(&own, &mut rounds).await?;
                 trouble = trouble.or_else(|| troubles::of_join(&own, &answers));
                 troubles.set(
                     ProblemKind::SeedsOutdated,
@@ -171,20 +171,15 @@ impl Tender {
     }
 
     /// Introduces this node at all addresses that it knows, and takes in the answers.
-    async fn round(
-        &self,
-        own: &Introduction,
-        observed: &Observed,
-        rounds: &mut Rounds,
-    ) -> Option<Answers> {
+    async fn round(&self, own: &Introduction, rounds: &mut Rounds) -> Option<Answers> {
         let mut addresses = self.settings.seeds();
         addresses.extend(self.state().book.iter().map(|(_, address)| address.to_owned()));
         // A restored or recovered cluster may be a drill, of which production must learn nothing.
-        let is_fork = observed.groups[0].timeline != Timeline::FIRST;
+        let is_chosen =
+            |at: &String| own.members.len() > 1 && self.settings.cluster.join.contains(at);
         let is_of_peer =
             |at: &String| own.addresses.iter().any(|(node, it)| node != self.node && it == at);
-        let may_tell =
-            |at: &String| !is_fork || is_of_peer(at) || self.settings.cluster.join.contains(at);
+        let may_tell = |at: &String| !own.is_fork || is_of_peer(at) || is_chosen(at);
         let ((told, probed), probe) = (addresses.into_iter().partition(may_tell), own.probe());
         let (mut answers, probed) = tokio::join!(
             introduce(&self.network, own, told),
@@ -253,7 +248,8 @@ impl Tender {
             .iter()
             .find(|it| state.healer.silent_for(self.began.elapsed(), **it) >= after)?;
         Some(format!(
-            "the voter {node} has been silent for {after:?}; `quorate member remove {node}` removes it"
+            "the voter {node} has been silent for {after:?}; `quorate member remove {node}` \
+             removes it"
         ))
     }
 
@@ -303,7 +299,7 @@ impl Tender {
     fn hear(&self, theirs: &Introduction, observed: &Observed) {
         let own = self.introduction(observed);
         if own.is_foreign_to(theirs) {
-            return self.hear_foreigner(&own, theirs, observed);
+            return self.hear_foreigner(&own, theirs);
         } else if own.is_removed_according_to(theirs) {
             self.life.end.get_or_init(|| Stage::Removed);
         } else if !own.believes(theirs) {
@@ -323,30 +319,18 @@ impl Tender {
 
     /// Notices if the member that this node waits for was recovered, or if this node has founded a
     /// cluster while the members of the first one were away.
-    fn hear_foreigner(&self, own: &Introduction, theirs: &Introduction, observed: &Observed) {
-        if let Some((node, at)) = theirs
-            .node
-            .zip(theirs.address())
-            .filter(|_| own.members.is_empty() && theirs.listed_at.is_some())
-        {
-            let (mut state, join) = (self.state(), &self.settings.cluster.join);
-            if state.book.get(node) == Some(at)
-                && (join.is_empty() || join.iter().any(|it| it == at))
-            {
-                state.founding = theirs.founding;
-            }
+    fn hear_foreigner(&self, own: &Introduction, theirs: &Introduction) {
+        let (mut state, join) = (self.state(), &self.settings.cluster.join);
+        let is_awaited = theirs.node.zip(theirs.address()).is_some_and(|(node, at)| {
+            state.book.get(node) == Some(at) && (join.is_empty() || join.iter().any(|it| it == at))
+        });
+        if is_awaited && own.members.is_empty() && theirs.listed_at.is_some() {
+            state.founding = theirs.founding;
         }
-        let is_expected = theirs
-            .addresses
-            .iter()
-            .any(|(node, at)| Some(at) == own.address() && Some(node) != theirs.node);
         // Only a lone founder can found without the others' knowledge.
-        let has_founded = self.settings.own.is_new || self.settings.may_found();
-        let is_lone_founder = has_founded
-            && own.members.len() == 1
-            && self.settings.secret.founders().len() == 1
-            && observed.groups[0].timeline == Timeline::FIRST;
-        if is_expected && is_lone_founder && theirs.members.len() > 1 {
+        let may_have_founded =
+            self.settings.secret.founders().len() == 1 && (own.is_new || self.settings.may_found());
+        if may_have_founded && own.is_in_place_of_member(theirs) {
             self.life.end.get_or_init(|| Stage::Damaged);
         }
     }

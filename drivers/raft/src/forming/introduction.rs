@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_driver_api::codec::{Malformed, Reader, Writer};
-use quorate_replicator::{GroupStatus, NodeId};
+use quorate_replicator::{GroupStatus, NodeId, Timeline};
 
 use super::addresses::AddressBook;
 use crate::membership::MEMBERS_MAX;
@@ -47,6 +47,8 @@ pub struct Introduction {
     pub dialled: Option<BTreeSet<NodeId>>,
     /// Whether the process has begun with an empty directory.
     pub is_new: bool,
+    /// Whether its data has been restored or recovered, so that it may be a drill.
+    pub is_fork: bool,
     /// After how much silence of a voter the node replaces that one, instead of adding a vote.
     pub replace_after: Option<Duration>,
 }
@@ -77,7 +79,8 @@ impl Introduction {
         let is_waiting = groups.iter().any(|group| group.members.is_empty());
         let first = groups.first().map(|group| group.membership).unwrap_or_default();
         let (founding, listed_at) = (first.founding.or(self.founding), first.listed_at);
-        Self { is_waiting, members, connected, addresses, founding, listed_at, ..self }
+        let is_fork = groups.first().is_some_and(|group| group.timeline != Timeline::FIRST);
+        Self { is_waiting, is_fork, members, connected, addresses, founding, listed_at, ..self }
     }
 
     /// Returns an introduction that asks who answers, and passes on nothing.
@@ -104,6 +107,16 @@ impl Introduction {
             && !theirs.members.is_empty()
             && self.node.is_some_and(|node| !theirs.members.contains(&node));
         !self.is_foreign_to(theirs) && !is_stranger
+    }
+
+    /// Returns whether this node is a cluster of its own where an earlier founding misses a member.
+    pub fn is_in_place_of_member(&self, theirs: &Self) -> bool {
+        let is_here = |(node, at)| Some(at) == self.address() && Some(node) != theirs.node;
+        let are_originals = self.is_foreign_to(theirs) && !self.is_fork && !theirs.is_fork;
+        are_originals
+            && self.members.len() == 1
+            && theirs.listed_at.is_some()
+            && theirs.addresses.iter().any(is_here)
     }
 
     /// Returns whether the other node has a later list of members, which lacks this one.
@@ -150,7 +163,7 @@ impl Introduction {
         for number in [self.founding, self.listed_at, after] {
             writer.bool(number.is_some()).u64(number.unwrap_or(0));
         }
-        writer.bool(self.is_new).bool(self.dialled.is_some());
+        writer.bool(self.is_new).bool(self.is_fork).bool(self.dialled.is_some());
         self.dialled.iter().for_each(|nodes| write_nodes(&mut writer, nodes));
         writer.finish()
     }
@@ -194,6 +207,7 @@ impl Introduction {
             listed_at: number()?,
             replace_after: number()?.map(Duration::from_millis),
             is_new: reader.bool()?,
+            is_fork: reader.bool()?,
             dialled: reader.bool()?.then(|| nodes(&mut reader)).transpose()?,
             ..released
         })
@@ -213,4 +227,41 @@ fn write_nodes(writer: &mut Writer, nodes: &BTreeSet<NodeId>) {
 /// Makes a note safe to log.
 fn printable(note: &str) -> String {
     note.chars().filter(|it| !it.is_control()).take(NOTE_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(node: u64, founding: u64, book: &str) -> Introduction {
+        let addresses = AddressBook::parse(book);
+        Introduction {
+            node: Some(NodeId::new(node)),
+            members: addresses.iter().map(|(node, _)| node).collect(),
+            founding: Some(founding),
+            listed_at: Some(0),
+            addresses,
+            ..Introduction::default()
+        }
+    }
+
+    #[test]
+    fn drill_with_the_address_of_production_is_no_reason_to_stop_that() {
+        let (alone, first) = (member(1, 7, "n1 0 a:1"), member(2, 8, "n1 0 a:1\nn2 0 b:1"));
+        assert!(alone.is_in_place_of_member(&first) && !first.is_in_place_of_member(&alone));
+        let drill =
+            Introduction::decode(&Introduction { is_fork: true, ..first }.encode()).unwrap();
+        assert!(!alone.is_in_place_of_member(&drill) && !alone.believes(&drill));
+    }
+
+    #[test]
+    fn earlier_release_is_believed_only_by_its_members() {
+        const APPENDED_BYTES: usize = 3 * 9 + 3;
+        let own = member(1, 7, "n1 0 a:1\nn2 0 b:1");
+        for (book, is_believed) in [("n1 0 a:1\nn2 0 b:1", true), ("n2 1 c:1", false)] {
+            let bytes = member(2, 8, book).encode();
+            let theirs = Introduction::decode(&bytes[..bytes.len() - APPENDED_BYTES]).unwrap();
+            assert_eq!(own.believes(&theirs), is_believed);
+        }
+    }
 }
