@@ -468,13 +468,13 @@ fn mistakes_with_nodes_and_directories_are_reported() {
     nodes[1].wait_for("is ready");
     cluster.ok(&["member", "remove", "n3"]);
     nodes[2] = cluster.serve(3);
-    let line = nodes[2].wait_for("cannot reach n1");
-    mistakes.logged(
-        "a node that was removed starts again",
-        &line,
-        "n3 is not a peer of n1",
-        "add it to the members",
-    );
+    // The others tell it for ten seconds, and then refuse it.
+    let told =
+        [["was removed", "empty its data"], ["n3 is not a peer of", "add it to the members"]];
+    let find =
+        |line: &String| Some((line.clone(), told.into_iter().find(|it| line.contains(it[0]))?));
+    let (line, [cause, advice]) = nodes[2].first("the removal", find);
+    mistakes.logged("a node that was removed starts again", &line, cause, advice);
 
     // Mistakes with the directories of stopped nodes.
     nodes.iter_mut().for_each(Process::kill);

@@ -130,7 +130,22 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
         deserialize_ignored_any deserialize_unit deserialize_unit_struct(&str)
         deserialize_map deserialize_struct(&str, &[&str]) deserialize_bytes deserialize_byte_buf
-        deserialize_char deserialize_str deserialize_string deserialize_identifier
+        deserialize_char
+    }
+
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Visited<'de, V> {
+        match self.reader.short_text() {
+            Some(text) => visitor.visit_borrowed_str(text),
+            None => self.visit(Wanted::Any, visitor),
+        }
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Visited<'de, V> {
+        self.deserialize_str(visitor)
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Visited<'de, V> {
+        self.deserialize_str(visitor)
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Visited<'de, V> {

@@ -96,6 +96,16 @@ impl<'de> Reader<'de> {
         self.rest.is_empty()
     }
 
+    /// Reads a string of up to 31 bytes, if one follows. Names are such, and a token costs more.
+    #[inline]
+    pub(super) fn short_text(&mut self) -> Option<&'de str> {
+        let ([marker @ 0xa0..=0xbf, rest @ ..], None) = (self.rest, &self.unmarked) else {
+            return None;
+        };
+        let (text, rest) = rest.split_at_checked(usize::from(marker & 0x1f))?;
+        str::from_utf8(text).ok().inspect(|_| self.rest = rest)
+    }
+
     pub(super) fn token(&mut self, wanted: Wanted) -> Result<Token<'de>, Error> {
         use Marker as M;
         if let Some(token) = self.unmarked.take() {
@@ -185,6 +195,7 @@ impl<'de> Reader<'de> {
     }
 
     /// Moves to the next item, and returns whether there is one.
+    #[inline]
     pub(super) fn next_item(&mut self, rest: &mut Rest<'de>) -> Result<bool, Error> {
         let (token, after) = match *rest {
             Rest::Encoded { left: 0, .. } | Rest::Bytes([]) => return Ok(false),
@@ -235,6 +246,7 @@ impl<'de> Reader<'de> {
     }
 
     /// Reads the length that `marker` holds or announces.
+    #[inline]
     fn length(&mut self, marker: Marker) -> Result<u32, Error> {
         use Marker as M;
         Ok(match marker {
@@ -247,6 +259,7 @@ impl<'de> Reader<'de> {
         })
     }
 
+    #[inline]
     fn content(&mut self, marker: Marker) -> Result<&'de [u8], Error> {
         let length = self.length(marker)?;
         self.take(length)
