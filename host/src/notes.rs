@@ -70,8 +70,10 @@ impl Notes {
     /// Its file is unreadable or corrupt.
     pub fn read(&self, group: GroupId) -> io::Result<Note> {
         let Some(bytes) = self.file(&format!("{group}.note"))? else { return Ok(Note::default()) };
-        let corrupt = || io::Error::other(format!("{group}.note is corrupt; replace the node"));
-        let (store, note) = Note::decode(&bytes).ok_or_else(corrupt)?;
+        let (store, note) = Note::decode(&bytes).ok_or_else(|| {
+            let problem = format!("{group}.note is corrupt; replace the node");
+            io::Error::new(io::ErrorKind::InvalidData, problem)
+        })?;
         Ok(if store == self.store { note } else { Note::default() })
     }
 
@@ -83,8 +85,12 @@ impl Notes {
                 (0..groups).map(GroupId::new).filter(|it| names.contains(&format!("{it}.note")));
             noted.map(|group| Ok((group, self.read(group)?))).collect()
         });
-        read.map_err(|error| OpenError::Corrupt {
-            problem: format!("cannot read the notes: {error}"),
+        read.map_err(|error| {
+            let problem = format!("cannot read the notes: {error}");
+            match error.kind() {
+                io::ErrorKind::InvalidData => OpenError::Corrupt { problem },
+                _ => OpenError::Directory { directory: "of this node".into(), problem },
+            }
         })
     }
 
