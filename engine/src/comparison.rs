@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_driver_api::Now;
 use quorate_replicator::application::{Digests, Review};
@@ -21,6 +22,10 @@ use crate::status::Status;
 
 /// How far ahead a comparison on demand lies, so that every member learns of it in time.
 pub(crate) const BATCHES_AHEAD: Index = 64;
+
+/// The shortest time after which a comparison on demand begins again. A member misses one if the
+/// notice is lost, or if it still stores an earlier checkpoint at that index.
+const REPEAT_AFTER: Duration = Duration::from_secs(2);
 
 /// How many digests of each member are kept, because members store checkpoints at their own pace.
 const KEPT: usize = 4;
@@ -45,8 +50,10 @@ pub(crate) struct Comparison {
     pub(crate) target: Option<Index>,
     /// The last such index that it has reached.
     pub(crate) asked_at: Index,
-    /// The callers, each with its index and its deadline.
+    /// The callers, each with the first index that counts for it, and its deadline.
     pub(crate) requests: Vec<(ResponderId, Index, Now)>,
+    /// When the first attempt for the last caller began, and when the next is due.
+    pub(crate) attempts: Option<(Now, Now)>,
     /// Where and how this node differs from a majority.
     pub(crate) outvoted: Option<(Index, String)>,
 }
@@ -186,10 +193,24 @@ impl Comparison {
         }))
     }
 
+    /// Returns whether the callers need an attempt now. The pauses double.
+    pub(crate) fn is_attempt_due(&mut self, now: Now, is_storing: bool) -> bool {
+        let (first, due) = self.attempts.get_or_insert((now, now));
+        let is_due = *due <= now;
+        if is_due || is_storing {
+            *due = now + (now - *first).max(REPEAT_AFTER);
+        }
+        is_due && !is_storing
+    }
+
     /// Answers the callers whose comparison is complete, or whose time is up.
     #[cold]
     pub(crate) fn answer(&mut self, now: Now, status: &Status, completed: &mut Vec<Completion>) {
-        for request @ (responder, index, deadline) in std::mem::take(&mut self.requests) {
+        for request @ (responder, first, deadline) in std::mem::take(&mut self.requests) {
+            let attempts = self.own.iter().map(|own| own.0).filter(|index| *index >= first);
+            let reports =
+                |at: &Index| status.others().filter_map(|it| self.of_peer(it, *at)).count();
+            let index = attempts.rev().max_by_key(reports).unwrap_or(first);
             let own = self.own.iter().find(|own| own.0 == index).map(|own| &own.1);
             let digests = || status.others().map(|node| (node, self.of_peer(node, index)));
             let silent = digests().find(|(_, digest)| digest.is_none()).map(|(node, _)| node);
@@ -214,7 +235,8 @@ impl Comparison {
     }
 
     pub(crate) fn deadline(&self) -> Option<Now> {
-        self.requests.iter().map(|(.., deadline)| *deadline).min()
+        let deadline = self.requests.iter().map(|(.., deadline)| *deadline).min()?;
+        Some(self.attempts.map_or(deadline, |(_, due)| due.min(deadline)))
     }
 }
 

@@ -156,6 +156,9 @@ impl<C: Responders> HostCore<C> {
         if self.admin.has_requests() {
             self.route_admin_requests(now, effects);
         }
+        if !self.agreement.comparison.requests.is_empty() {
+            self.attempt_comparison(now, effects);
+        }
         let mut frames_left = APPLY_FRAMES_PER_TURN;
         loop {
             self.feed_engine(now);

@@ -41,6 +41,11 @@ impl<C: Responders> HostCore<C> {
         tracing::error!("{} keeps its last checkpoint and its log: {problem}", self.status.group);
         self.agreement.rejection = Some(problem.clone());
         self.checkpoints.schedule.abandon();
+        for (responder, ..) in self.agreement.comparison.requests.drain(..) {
+            self.responders
+                .completed
+                .push(Completion::Admin(responder, Err(not_compared(&problem))));
+        }
         self.checkpoints
             .end(&AdminError::Refused { reason: problem }, &mut self.responders.completed);
     }
@@ -74,15 +79,28 @@ impl<C: Responders> HostCore<C> {
                 not_compared("it needs protocol version 5")
             }
             _ => {
-                let ahead =
-                    self.state.applied().max(self.engine.get().status().decided) + BATCHES_AHEAD;
-                let index = *self.agreement.comparison.target.get_or_insert(ahead);
-                effects.sends.extend(Notice::CompareAt(index).to(self.status.others()));
                 let responder = self.responders.insert(Responder::Admin(responder));
-                return self.agreement.comparison.requests.push((responder, index, deadline));
+                let request = (responder, self.last_decided() + 1, deadline);
+                self.agreement.comparison.attempts = None;
+                return self.agreement.comparison.requests.push(request);
             }
         };
         effects.answers.push(Answer::Admin(responder, Err(error)));
+    }
+
+    fn last_decided(&self) -> Index {
+        self.state.applied().max(self.engine.get().status().decided)
+    }
+
+    /// Asks all members for their digests at an index that lies ahead, if an attempt is due.
+    #[cold]
+    pub(super) fn attempt_comparison(&mut self, now: Now, effects: &mut Effects<C>) {
+        let is_storing = self.checkpoints.schedule.running().is_some();
+        if self.agreement.comparison.is_attempt_due(now, is_storing) {
+            let ahead = self.last_decided() + BATCHES_AHEAD;
+            let index = *self.agreement.comparison.target.get_or_insert(ahead);
+            effects.sends.extend(Notice::CompareAt(index).to(self.status.others()));
+        }
     }
 
     pub(super) fn receive_notice(

@@ -142,6 +142,8 @@ async fn value_that_is_not_read_back_replaces_no_checkpoint_and_can_be_removed()
             let node = cluster.node(two);
             assert_eq!(other(node).propose(Command::Add(1)).await.unwrap(), count);
             node.checkpoint(MINUTE).await.unwrap_err();
+            let compared = node.replicator().compare_state(GROUP, MINUTE).await;
+            assert_says(compared.unwrap_err(), &["not compared", cause]);
             let request = BackupRequest { consistency: Consistency::Local, previous: Vec::new() };
             assert_says(node.replicator().backup(request, MINUTE).await.err().unwrap(), &[cause]);
             assert_says(problem(node, "value_not_storable").await, &["tally", "acme/jobs", cause]);
@@ -183,6 +185,20 @@ async fn tie_pauses_the_service_until_a_third_voter_decides() {
     fault(one).await;
     two.ready(MINUTE).await.unwrap();
     assert_eq!(tally(two).propose(Command::Add(1)).await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn comparison_that_a_member_has_missed_is_repeated() {
+    let cluster = raft().await;
+    let [_, two, three] = nodes(&cluster);
+    for cut_off in [two, three] {
+        cluster.partition(&[id(cut_off)]);
+        let heal = async {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            cluster.heal();
+        };
+        tokio::join!(two.replicator().compare_state(GROUP, MINUTE), heal).0.unwrap();
+    }
 }
 
 #[tokio::test(start_paused = true)]
