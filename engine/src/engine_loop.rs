@@ -117,6 +117,11 @@ impl EngineLoop {
         self.engine.forwarded_by(batch, node);
     }
 
+    /// See [`Engine::postpone_snapshot`].
+    pub(crate) fn postpone_snapshot(&mut self) {
+        self.engine.postpone_snapshot();
+    }
+
     /// See [`Engine::trim_log`].
     pub(crate) fn trim_log(&mut self, below: Index) {
         self.engine.trim_log(below, &mut self.out);

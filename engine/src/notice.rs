@@ -26,6 +26,8 @@ pub(crate) enum Notice {
     },
     /// The sender has no state, and waits for a snapshot.
     Stateless,
+    /// The leader's answer to `Stateless` while one of its values cannot be stored.
+    NoSnapshot,
     /// Asks for a digest at an index that lies ahead.
     CompareAt(Index),
     Digest(Digest),

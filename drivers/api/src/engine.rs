@@ -164,6 +164,11 @@ pub trait Engine: fmt::Debug + Send {
         Err("the driver has no other copy of the state".into())
     }
 
+    /// Reports that the leader cannot make the requested snapshot before it has decided further
+    /// batches, for which it may need this node. The host repeats the call while that holds.
+    #[doc(hidden)]
+    fn postpone_snapshot(&mut self) {}
+
     /// Checks, using only local data, that this node has delivered every batch that its group has
     /// decided. If so, another driver can take over from this node's state.
     ///

@@ -95,6 +95,8 @@ pub(crate) struct Core {
     stepped_down_for_disk: bool,
     /// Whether the host has lost its state, and waits for a snapshot.
     is_state_lost: bool,
+    /// For how many ticks the log may grow meanwhile, because the leader can make no snapshot.
+    postponed_ticks: u8,
     /// The candidate for which this node campaigns although it has no state.
     successor: Option<RaftId>,
 }
@@ -214,6 +216,7 @@ impl Core {
             removed_at: None,
             stepped_down_for_disk: false,
             is_state_lost: false,
+            postponed_ticks: 0,
             successor: None,
         })
     }

@@ -431,6 +431,12 @@ impl Engine for RaftEngine {
         self.participation.core_mut().ok_or("this node is not a member")?.lose_state()
     }
 
+    fn postpone_snapshot(&mut self) {
+        if let Some(core) = self.participation.core_mut() {
+            core.postpone_snapshot();
+        }
+    }
+
     fn knows_all(&self) -> Result<(), String> {
         switch::check_has_all_commits(self.node, self.participation.core())
     }

@@ -117,6 +117,7 @@ impl<C: Responders> HostCore<C> {
             trusts_peers,
             may_compare_at,
             not_comparable,
+            rejection,
             ..
         } = &mut self.agreement;
         match Notice::decode(message) {
@@ -126,6 +127,12 @@ impl<C: Responders> HostCore<C> {
             Some(Notice::Stateless) if is_member => {
                 confirmation.set_stateless(from);
                 comparison.forget(from);
+                if rejection.is_some() && self.status.leads_others() {
+                    effects.sends.extend(Notice::NoSnapshot.to([from]));
+                }
+            }
+            Some(Notice::NoSnapshot) if is_member && self.awaits_snapshot => {
+                self.engine.postpone_snapshot();
             }
             Some(Notice::CompareAt(index)) if is_member && not_comparable.is_none() => {
                 let is_near = index <= self.state.applied() + 8 * BATCHES_AHEAD;

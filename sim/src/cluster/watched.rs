@@ -298,6 +298,10 @@ impl Engine for Watched {
         self.engine.request_snapshot()
     }
 
+    fn postpone_snapshot(&mut self) {
+        self.engine.postpone_snapshot();
+    }
+
     fn knows_all(&self) -> Result<(), String> {
         self.engine.knows_all()
     }

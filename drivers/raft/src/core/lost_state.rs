@@ -14,6 +14,9 @@ use raft::eraftpb::{Message, MessageType};
 use super::{BACKLOG_BYTES_MAX, Core};
 use crate::membership::RaftId;
 
+/// How long a postponement lasts, unless the host repeats it.
+const POSTPONED_TICKS: u8 = 10;
+
 impl Core {
     /// # Errors
     ///
@@ -31,6 +34,11 @@ impl Core {
         self.is_state_lost
     }
 
+    /// Lets the log grow for a while. The request for a snapshot follows its last entry.
+    pub(crate) const fn postpone_snapshot(&mut self) {
+        self.postponed_ticks = POSTPONED_TICKS;
+    }
+
     /// Returns whether this node waits for a snapshot, with a log that no longer grows.
     ///
     /// Entries of an earlier term may be missing in the leader's log, and no snapshot would then
@@ -44,12 +52,14 @@ impl Core {
     /// Returns whether an append must be dropped, because the log must not grow.
     pub(super) fn would_outgrow_snapshot(&self, append: &Message) -> bool {
         self.awaits_snapshot()
+            && self.postponed_ticks == 0
             && append.term == self.term()
             && append.entries.last().is_some_and(|entry| entry.index > self.last_index())
     }
 
     /// Asks the leader for the snapshot. Call this at each tick, because the request can be lost.
     pub(super) fn request_snapshot(&mut self) {
+        self.postponed_ticks = self.postponed_ticks.saturating_sub(1);
         let Some(leader) = self.leader().filter(|_| self.awaits_snapshot()) else { return };
         let mut request = Message::default();
         request.set_msg_type(MessageType::MsgAppendResponse);

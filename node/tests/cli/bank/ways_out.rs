@@ -153,6 +153,23 @@ fn no_member_joins_while_the_log_has_a_skipped_step() {
 }
 
 #[test]
+fn repaired_voter_helps_to_remove_the_value_that_prevents_its_snapshot() {
+    let cluster = cluster(2, "raft");
+    let (mut correct, mut odd) = (cluster.serve(1), serve(&cluster, 2, "reply"));
+    pay_ann(&cluster);
+    cluster.ok(&["transfer", "mint", "unstorable", "1"]);
+    cluster.run(&TRAP);
+    odd.wait_for("none has a majority");
+    drop(odd);
+    assert_eq!(at(&cluster, 2, "repair").code, 0);
+    let mut repaired = cluster.serve(2);
+    correct.wait_for("value_not_storable");
+    cluster.ok(&["type", "remove", "bank", "acme/accounts"]);
+    repaired.wait_for("is ready");
+    assert_eq!(pay_ann(&cluster), ann_has(1));
+}
+
+#[test]
 fn repair_of_the_last_state_can_be_undone() {
     let cluster = cluster(1, "raft");
     let nodes = cluster.serve_all();
