@@ -134,7 +134,10 @@ impl<'a> StoppedNode<'a> {
             self.repairs()?.filter(|it| aside(*it).join(format!("{group}.note")).exists()).max();
         let aside =
             aside(last.ok_or_else(|| io::Error::other(format!("no {ASIDE}N has {group}")))?);
-        let note = self.notes.copy_in(&aside).read(group)?;
+        let mut note = self.notes.copy_in(&aside).read(group)?;
+        // These concern the log, which has stayed in use.
+        let Note { skipped, lost_entries, .. } = self.notes.read(group)?;
+        (note.skipped, note.lost_entries) = (skipped, lost_entries);
         move_database(group, &aside, &self.path.join("database"))?;
         self.notes.write(group, &note)
     }

@@ -2,6 +2,9 @@
 
 use std::fs;
 
+use quorate::GroupId;
+use quorate::builtin::Notes;
+
 use crate::common::machines::Machines;
 use crate::common::process::{Process, wait_until};
 use crate::common::writer::Observer;
@@ -79,6 +82,25 @@ fn copy_of_a_member_starts_neither_beside_it_nor_after_a_rollback() {
     machines.start("copy", 2).wait_for("lost entries");
     drop(nodes);
     refused(&Ended::of(machines.command("copy", 2)), 3, &["lost entries"]);
+}
+
+#[test]
+fn undoing_a_repair_does_not_forget_lost_entries() {
+    let (machines, mut nodes) = three();
+    machines.ok("member transfer n1");
+    nodes[2].kill();
+    machines.copy("c", "copy");
+    let repair = "repair --group g0 --config cluster/node/node.toml --data-dir copy";
+    machines.place.ok(repair);
+    nodes[2] = machines.ready("c", 2);
+    machines.ok("kv put a/b k later");
+    Observer::new(&machines.client()).whole(3);
+    nodes[2].kill();
+    machines.start("copy", 2).wait_for("lost entries");
+    drop(nodes);
+    machines.place.ok(&format!("{repair} --undo"));
+    let note = Notes::at(&machines.place.path("copy")).unwrap().read(GroupId::new(0)).unwrap();
+    assert!(note.lost_entries.is_some(), "the node would vote again");
 }
 
 #[test]
