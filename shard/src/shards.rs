@@ -8,7 +8,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use quorate_replicator::{GroupId, LogTime, ReadError, Route, ShardKey, Status};
 
-use crate::access::{Policy, PolicyObserver, Published, READ_REVOCATIONS, is_policy_query};
+use crate::access::{Policy, PolicyObserver, Published, is_policy_query, is_revocations_query};
 use crate::cold::cooling::{Cooling, GroupCooling};
 use crate::cold::status::ColdStatus;
 use crate::envelope;
@@ -73,7 +73,7 @@ impl Shards {
     ///
     /// Same as [`read`](Self::read).
     pub fn query(&self, shard: &ShardKey, query: &[u8]) -> Result<Bytes, ReadError> {
-        if query.starts_with(&envelope::header(READ_REVOCATIONS)) {
+        if is_revocations_query(query) {
             return Ok(self.policies.answer_revocations(query));
         }
         if is_policy_query(query) {

@@ -270,9 +270,7 @@ fn need_of_get<'a>(shard: &'a ShardKey, key: &[u8]) -> Need<'a> {
 fn need_of_query<'a>(shard: &'a ShardKey, query: &[u8]) -> Need<'a> {
     if access::is_policy_query(query) {
         Need::ClusterAdmin(shard)
-    } else if quorate_shard::envelope::open_op(query)
-        .is_ok_and(|it| it.0 == access::READ_REVOCATIONS)
-    {
+    } else if access::is_revocations_query(query) {
         Need::Position(shard)
     } else {
         Need::Namespace(Right::Read, shard)

@@ -69,9 +69,9 @@ async fn watch(
             print!("\x1b[H\x1b[2J");
         }
         let json = || {
-            let mut json = cluster_json(&statuses);
+            let (mut json, mut addresses) = (cluster_json(&statuses), client.nodes());
             for (at, (node, _)) in statuses.iter().enumerate() {
-                json["nodes"][at]["address"] = client.nodes().remove(node).into();
+                json["nodes"][at]["address"] = addresses.remove(node).into();
             }
             json
         };

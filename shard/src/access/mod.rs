@@ -50,4 +50,7 @@ pub(crate) use state::{AccessState, Admission};
 pub use wire::{Attributed, is_policy_query, operation_of};
 pub(crate) use wire::{CHANGE, is_change, without_principal};
 #[doc(hidden)]
-pub use {published::PolicyObserver, wire::READ_REVOCATIONS};
+pub use {
+    published::PolicyObserver,
+    wire::{READ_REVOCATIONS, is_revocations_query},
+};

@@ -106,6 +106,12 @@ pub fn is_policy_query(query: &[u8]) -> bool {
     query.starts_with(&header(READ_POLICY))
 }
 
+/// Returns whether a query is [`READ_REVOCATIONS`], which reads nothing of its namespace.
+#[doc(hidden)]
+pub fn is_revocations_query(query: &[u8]) -> bool {
+    query.starts_with(&header(READ_REVOCATIONS))
+}
+
 /// Returns the bytes that a principal signs to claim a session.
 pub(super) fn claim_bytes(principal: &str, session: SessionId) -> Vec<u8> {
     [DOMAIN, session.as_bytes(), principal.as_bytes()].concat()

@@ -60,11 +60,9 @@ pub(crate) fn key_id(der: &[u8]) -> Result<String, CredentialError> {
 
 /// Returns the SHA-256 of `bytes`, as `sha256sum` prints it.
 pub fn sha256_hex(bytes: &[u8]) -> String {
-    digest::digest(&digest::SHA256, bytes)
-        .as_ref()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    let hash = digest::digest(&digest::SHA256, bytes);
+    let halves = hash.as_ref().as_chunks().0;
+    format!("{:032x}{:032x}", u128::from_be_bytes(halves[0]), u128::from_be_bytes(halves[1]))
 }
 
 /// Returns the common names of a certificate's subject and issuer.
@@ -132,4 +130,13 @@ fn moment(unix: i64) -> SystemTime {
 
 fn malformed(problem: impl std::fmt::Display) -> CredentialError {
     CredentialError::Malformed { problem: problem.to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn hash_is_that_of_sha256sum_with_its_leading_zeros() {
+        let expected = "0d6f9709edaeba4bebf576d6b886b8c7083374f521f5256bf571add42fc7465c";
+        assert_eq!(super::sha256_hex(b"559"), expected);
+    }
 }
