@@ -75,7 +75,7 @@ impl<C: Responders> HostCore<C> {
             (Some(stopped), _) => stopped.admin_error(),
             (_, Some(reason)) => not_compared(reason),
             _ if !self.status.has_others() => not_compared("the group has no other member"),
-            _ if self.state.protocol() < ProtocolVersion::V5 => {
+            _ if self.agreed_protocol() < ProtocolVersion::V5 => {
                 not_compared("it needs protocol version 5")
             }
             _ => {

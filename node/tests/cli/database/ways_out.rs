@@ -4,7 +4,7 @@ use quorate::builtin::{self, Notes};
 use quorate::database::Database as _;
 use quorate::{GroupId, Node};
 use quorate_conformance::database::Redb;
-use quorate_conformance::until;
+use quorate_conformance::{until, until_async};
 
 use super::{
     Failing, append, close_all, config_in, config_of, count, fault_of, machine, open, open_all,
@@ -37,7 +37,8 @@ async fn rows_that_were_deleted_offline_are_found_and_repaired() {
     let cluster = Cluster::new(3, "raft");
     let (mut nodes, config) = (open_all(&cluster).await, config_of(&cluster, 3));
     store(&nodes[2]).propose(append()).await.unwrap();
-    nodes[0].replicator().compare_state(GROUP, PATIENCE).await.unwrap();
+    let compare = || nodes[0].replicator().compare_state(GROUP, PATIENCE);
+    until_async("all have announced protocol 5", PATIENCE, compare, Result::is_ok).await.unwrap();
     nodes.pop().unwrap().close().await.unwrap();
 
     let mut no_rows = Vec::new();
