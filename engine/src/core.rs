@@ -503,7 +503,7 @@ impl<C: Responders> HostCore<C> {
     /// Refreshes the status, and reacts to the changes of this turn.
     fn report(&mut self, now: Now, effects: &mut Effects<C>) {
         let is_new = self.status.refresh(now, self.engine.get(), &mut effects.events);
-        self.clock.set_has_proposer(self.status.proposer().is_some(), now);
+        self.clock.pause_if_down(self.status.proposer().is_some(), self.engine.get(), now);
         if self.admission.is_storage_full()
             && self.status.leads_others()
             && let Some(step_down) = self.admin.step_down(now, is_new)

@@ -104,10 +104,10 @@ impl GroupClock {
         if was_behind { self.reading(now) } else { None }
     }
 
-    /// Pauses the clock while the group has no proposer.
-    pub(crate) fn set_has_proposer(&mut self, has_proposer: bool, now: Now) {
-        // Members that compare clocks detect downtime themselves, so their clocks never pause.
-        self.clock.set_running(has_proposer || self.is_managed, now);
+    /// Pauses the clock while the group can decide nothing.
+    pub(crate) fn pause_if_down(&mut self, has_proposer: bool, engine: &dyn Engine, now: Now) {
+        let is_running = if self.is_managed { !engine.is_log_time_paused() } else { has_proposer };
+        self.clock.set_running(is_running, now);
     }
 
     /// Returns the time until a batch is overdue on every correct clock, if the engine manages the

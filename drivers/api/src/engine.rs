@@ -129,6 +129,13 @@ pub trait Engine: fmt::Debug + Send {
         false
     }
 
+    /// Returns whether the clock that the engine manages stands still, because too few members are
+    /// reachable to decide anything.
+    #[doc(hidden)]
+    fn is_log_time_paused(&self) -> bool {
+        false
+    }
+
     /// Returns whether members compare the [seals](Input::Sealed) of their snapshots. A node then
     /// refuses a database whose snapshots differ between nodes. The host calls this once.
     fn compares_snapshots(&self) -> bool {

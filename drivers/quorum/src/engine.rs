@@ -96,6 +96,7 @@ impl Engine for QuorumEngine {
             return;
         }
         let (view, log, keys) = (&self.view, &self.log, &self.keys);
+        let may_lose_quorum = matches!(input, Input::Peer { .. });
         match input {
             Input::Message { from, message } => self.on_message(from, &message, out),
             Input::Timer(timer) => self.on_timer(timer, out),
@@ -139,6 +140,9 @@ impl Engine for QuorumEngine {
             Input::Peer { node, alive } => self.on_liveness(node, alive, out),
             // The host holds back each message and delivery until its write is durable.
             Input::Durable(_) => {}
+        }
+        if may_lose_quorum || self.consensus.is_clock_paused() {
+            self.consensus.pause_clock(self.catch_up.peers().lack_quorum(&self.view), now);
         }
     }
 
@@ -192,6 +196,10 @@ impl Engine for QuorumEngine {
 
     fn log_time_drift_max(&self) -> Option<Duration> {
         Some(Duration::from_millis(self.view.genesis.log_time_drift_max_ms()))
+    }
+
+    fn is_log_time_paused(&self) -> bool {
+        self.consensus.is_clock_paused()
     }
 
     fn doubts_log_time(&self) -> bool {

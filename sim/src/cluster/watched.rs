@@ -278,6 +278,10 @@ impl Engine for Watched {
         self.engine.log_time_drift_max()
     }
 
+    fn is_log_time_paused(&self) -> bool {
+        self.engine.is_log_time_paused()
+    }
+
     fn doubts_log_time(&self) -> bool {
         self.engine.doubts_log_time()
     }

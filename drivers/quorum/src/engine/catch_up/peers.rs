@@ -44,6 +44,13 @@ impl Peer {
 }
 
 impl Peers {
+    /// Returns whether so many validators are reported as unreachable that the rest is no quorum.
+    pub(crate) fn lack_quorum(&self, view: &View) -> bool {
+        let is_down = |node| self.get(NodeId::new(node)).is_some_and(|peer| peer.is_down);
+        let rest = view.validators().validators().iter().filter(|known| !is_down(known.node));
+        !view.validators().is_quorum(rest.map(|known| known.power).sum(), view.fault_model)
+    }
+
     pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         self.get(node).is_some_and(|peer| !peer.is_down)
     }

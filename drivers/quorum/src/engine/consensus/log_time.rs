@@ -18,6 +18,8 @@
 //! - A candidate that is far behind both the local clock and enough other clocks is
 //!   [withheld](super::suspicion). Otherwise a Byzantine proposer could stall log time for its
 //!   whole turn, and no lease would expire.
+//! - A clock pauses while its validator cannot reach a quorum, because nobody can renew a lease
+//!   then. The honest validators are a quorum, so the others cannot cause that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,6 +44,7 @@ const READING_AGE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Clock {
     /// `None` until the host reports the first reading.
     own: Option<Reading>,
+    is_paused: bool,
     /// The log time that each validator last reported.
     peers: BTreeMap<NodeId, Reading>,
     queried_at: Option<Now>,
@@ -69,6 +72,21 @@ impl Clock {
         self.own = Some(Reading { log_time, received_at: now });
     }
 
+    fn own_at(&self, now: Now) -> Option<LogTime> {
+        self.own.map(|own| if self.is_paused { own.log_time } else { own.at(now) })
+    }
+
+    pub(super) const fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    pub(super) fn pause(&mut self, is_paused: bool, now: Now) {
+        if is_paused != self.is_paused {
+            self.own = self.own_at(now).map(|log_time| Reading { log_time, received_at: now });
+            self.is_paused = is_paused;
+        }
+    }
+
     pub(super) fn forget(&mut self, node: NodeId) {
         self.peers.remove(&node);
     }
@@ -94,9 +112,9 @@ impl Clock {
     /// Sends the local clock reading to the other validators, and asks for theirs.
     pub(super) fn query_peers(&mut self, view: &View, out: &mut Output) {
         let is_recent = self.queried_at.is_some_and(|at| view.now < at + QUERY_INTERVAL);
-        if let Some(own) = self.own.filter(|_| !is_recent) {
+        if let Some(own) = self.own_at(view.now).filter(|_| !is_recent) {
             self.queried_at = Some(view.now);
-            send::urgent(view.others(), message::time(&view.chain, own.at(view.now), true), out);
+            send::urgent(view.others(), message::time(&view.chain, own, true), out);
         }
     }
 
@@ -111,7 +129,7 @@ impl Clock {
         out: &mut Output,
     ) -> bool {
         self.peers.insert(from, Reading { log_time, received_at: view.now });
-        let Some(own) = self.own.map(|own| own.at(view.now)) else { return false };
+        let Some(own) = self.own_at(view.now) else { return false };
         if asks {
             send::urgent(vec![from], message::time(&view.chain, own, false), out);
         }
@@ -129,7 +147,7 @@ impl Clock {
     /// Returns whether enough peers' clocks are near or ahead of the local clock. If so, a batch
     /// far behind the local clock is stalling log time.
     pub(super) fn is_confirmed(&self, view: &View) -> bool {
-        let Some(own) = self.own.map(|own| own.at(view.now)) else { return false };
+        let Some(own) = self.own_at(view.now) else { return false };
         let reading = |node: NodeId| Some((self.time_of(node, view.now)?, node.number()));
         let highest = view.highest_honest(view.others().into_iter().filter_map(reading));
         highest.is_some_and(|time| time.plus_ms(view.genesis.log_time_drift_max_ms()) >= own)

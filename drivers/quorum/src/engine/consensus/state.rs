@@ -125,6 +125,14 @@ impl Consensus {
         self.clock.set(log_time, now);
     }
 
+    pub(crate) const fn is_clock_paused(&self) -> bool {
+        self.clock.is_paused()
+    }
+
+    pub(crate) fn pause_clock(&mut self, is_paused: bool, now: Now) {
+        self.clock.pause(is_paused, now);
+    }
+
     /// Handles a validator's clock reading.
     pub(crate) fn on_time(
         &mut self,
