@@ -201,7 +201,7 @@ impl<C: Responders> HostCore<C> {
         if self.halts.current.is_some() {
             self.tend_halt(now, effects);
         }
-        if self.jobs.applies || self.jobs.waits_for_read {
+        if self.jobs.applies || self.jobs.takes_next_batch {
             self.lend_for_batches();
         }
         self.report(now, effects);
@@ -369,8 +369,11 @@ impl<C: Responders> HostCore<C> {
                 Deliver::Batch { .. } if self.awaits_snapshot => {}
                 Deliver::Batch { entry, mark, proof } => {
                     let closed = self.jobs.read_gate.as_ref().map(|gate| gate.try_close());
-                    if let Some(None) = closed {
-                        self.jobs.waits_for_read = true;
+                    if self.jobs.are_run {
+                        self.jobs.reservation = self.state.reserve(&entry, &mut self.decoder);
+                    }
+                    if self.jobs.reservation.is_some() || matches!(closed, Some(None)) {
+                        self.jobs.takes_next_batch = true;
                         self.engine.put_back(Deliver::Batch { entry, mark, proof });
                         break;
                     }
@@ -586,6 +589,7 @@ impl<C: Responders> HostCore<C> {
         effects.checkpoint = None;
         effects.install = None;
         self.engine.cancel();
+        self.jobs.reservation = None;
         let completed = &mut self.responders.completed;
         self.pool.end(|submitted| stopped.propose_error(submitted), completed);
         self.reads.end(&stopped.read_error(), completed);

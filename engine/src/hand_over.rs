@@ -92,7 +92,8 @@ impl Inheritance {
 
 /// Makes `state` continue in `timeline`.
 pub(crate) fn fork(state: &mut GroupState, timeline: Timeline) -> Result<(), HandOverError> {
-    catch_panic(|| state.begin_timeline(timeline)).map_err(|panic| panicked(&panic))
+    let begun = catch_panic(|| state.begin_timeline(timeline)).map_err(|panic| panicked(&panic))?;
+    begun.map_err(|cause| HandOverError::Faulted { cause })
 }
 
 fn panicked(panic: &str) -> HandOverError {

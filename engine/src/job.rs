@@ -29,8 +29,10 @@ pub(crate) struct Jobs {
     pub(crate) applies: bool,
     /// Present if reads of the application can block the machine.
     pub(crate) read_gate: Option<Arc<ReadGate>>,
-    /// Whether such a read is running, so that a job must apply the next batches.
-    pub(crate) waits_for_read: bool,
+    /// Whether a job must apply the next batch, which is slow or would wait for such a read.
+    pub(crate) takes_next_batch: bool,
+    /// The machine's guard for a slow batch.
+    pub(crate) reservation: Option<Box<dyn fmt::Debug + Send>>,
     /// Whether a job has applied batches since the last turn.
     pub(crate) has_applied: bool,
     /// The job that the shell has not taken yet.
@@ -58,6 +60,7 @@ impl fmt::Debug for Jobs {
 pub struct MachineJob {
     state: Box<GroupState>,
     work: Work,
+    pub(crate) reservation: Option<Box<dyn fmt::Debug + Send>>,
 }
 
 #[derive(Debug)]
@@ -101,7 +104,7 @@ impl fmt::Debug for FinishedJob {
 
 impl MachineJob {
     pub(crate) const fn new(state: Box<GroupState>, work: Work) -> Self {
-        Self { state, work }
+        Self { state, work, reservation: None }
     }
 
     /// Does the work, and catches its panics. Blocks for as long as the machine does.
@@ -109,7 +112,7 @@ impl MachineJob {
     /// A database commits `stamp`, which the caller must read after it has taken the job. Between
     /// batches, `has_time` says whether to apply another before the first are answered.
     pub fn run(self, stamp: Stamp, has_time: &mut dyn FnMut() -> bool) -> FinishedJob {
-        let Self { mut state, work } = self;
+        let Self { mut state, work, reservation: _reservation } = self;
         let (index, mut fault) = (state.applied(), None);
         let changes_in_place = matches!(work, Work::Apply(..) | Work::Rewind(_));
         let gate = state.application().and_then(|application| application.read_gate());

@@ -406,13 +406,15 @@ impl GroupState {
     }
 
     /// Continues in a forked timeline. [`begin_epoch`](Self::begin_epoch) must follow.
-    pub(crate) fn begin_timeline(&mut self, timeline: Timeline) {
+    pub(crate) fn begin_timeline(&mut self, timeline: Timeline) -> Result<(), String> {
+        self.machine.check_timeline(&timeline)?;
         self.timeline = timeline;
         self.raise_protocol(ProtocolVersion::V4);
         // Nodes of two timelines then never agree on a hash, even before their next frames.
         let forked = [&self.history.hash()[..], &msgpack::encode(&timeline)].concat();
         self.history = History::new(self.applied(), blake3::hash(&forked).into());
         self.machine.begin_timeline(&timeline);
+        Ok(())
     }
 
     /// Starts the next epoch at a dedicated index that holds no frames.

@@ -1,5 +1,6 @@
 //! The state machine, which applies accepted frames.
 
+use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -57,7 +58,7 @@ use crate::{Frame, GroupId, LogTime, Pair, Position, RestoreError, Router, Timel
 ///     }
 /// }
 /// ```
-pub trait StateMachine: std::fmt::Debug + Send + 'static {
+pub trait StateMachine: fmt::Debug + Send + 'static {
     /// Applies one batch. Must call [`answer`](Outcomes::answer) exactly once per frame, in order.
     ///
     /// Deadlines that are due must be handled at the start of every batch. This includes empty
@@ -203,6 +204,27 @@ pub trait StateMachine: std::fmt::Debug + Send + 'static {
     #[doc(hidden)]
     fn checkpoint_may_block(&self) -> bool {
         false
+    }
+
+    /// Returns whether the host should offer each batch to [`reserve`](Self::reserve).
+    #[doc(hidden)]
+    fn has_slow_batches(&self) -> bool {
+        false
+    }
+
+    /// Returns a guard if the next batch may take so long that it needs a thread of its own. The
+    /// host drops the guard once it has applied the batch.
+    #[doc(hidden)]
+    fn reserve(&self, frames: &[Frame], log_time: LogTime) -> Option<Box<dyn fmt::Debug + Send>> {
+        let _ = (frames, log_time);
+        None
+    }
+
+    /// Returns why the machine cannot [begin](Self::begin_timeline) this timeline, if it cannot.
+    #[doc(hidden)]
+    fn check_timeline(&self, timeline: &Timeline) -> Result<(), String> {
+        let _ = timeline;
+        Ok(())
     }
 
     /// Checks a frame on the node that receives it, after `knows` and `validate`. The result may

@@ -6,6 +6,7 @@ use crate::access::{AccessState, Verifier};
 use crate::cold::cooling::Cooling;
 use crate::core::Core;
 use crate::extensions::Extensions;
+use crate::fork::JumpClock;
 use crate::history_budget::HistoryBudget;
 use crate::kv::KvExtension;
 use crate::retention::Retention;
@@ -25,6 +26,7 @@ pub struct ShardsBuilder {
     history_bytes: u64,
     cold: Option<(Box<dyn ColdFile>, ColdLimits)>,
     verifier: Option<Verifier>,
+    jump_clock: Arc<JumpClock>,
 }
 
 impl Shards {
@@ -38,6 +40,7 @@ impl Shards {
             history_bytes: 0,
             cold: None,
             verifier: None,
+            jump_clock: Arc::default(),
         }
     }
 }
@@ -119,6 +122,14 @@ impl ShardsBuilder {
         self
     }
 
+    /// Sets the clock by which revisions jump in a restore or a recovery.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn jump_clock(mut self, clock: Arc<JumpClock>) -> Self {
+        self.jump_clock = clock;
+        self
+    }
+
     /// Returns the machine to pass to a driver, and a handle for reading its shards.
     ///
     /// # Panics
@@ -128,7 +139,7 @@ impl ShardsBuilder {
     pub fn build(mut self) -> (ShardMachine, Shards) {
         self.extensions.push(Arc::new(self.rules.clone()));
         let mut extensions = Extensions::new(self.extensions, self.rules);
-        extensions.types = self.types;
+        (extensions.types, extensions.jump_clock) = (self.types, self.jump_clock);
         let extensions = Arc::new(extensions);
         let cooling =
             self.cold.map(|(file, limits)| Cooling::new(file, limits, Arc::clone(&extensions)));

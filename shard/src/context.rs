@@ -91,6 +91,14 @@ impl<'a> ShardContext<'a> {
         self.state.jumps.floor()
     }
 
+    /// Makes an existing namespace jump to `revision`, unless it has reached that. The operation
+    /// must write, and must not be refused afterwards.
+    #[doc(hidden)]
+    pub fn jump_to(&mut self, revision: u64) {
+        self.state.jumps = self.state.jumps.with(self.state.revision, revision);
+        self.state.revision = self.state.revision.max(revision);
+    }
+
     /// See [`ShardView::has_skipped`].
     pub fn has_skipped(&self, revision: u64) -> bool {
         self.state.jumps.skips(revision)

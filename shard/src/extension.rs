@@ -4,6 +4,7 @@ use std::fmt;
 use std::ops::RangeInclusive;
 
 use crate::access::Permission;
+use crate::effort::Effort;
 use crate::{Refusal, ShardContext, ShardView, Table};
 
 /// The first operation kind available to applications. Lower kinds are reserved for current and
@@ -71,6 +72,20 @@ pub trait Extension: fmt::Debug + Send + Sync + 'static {
     fn permission(&self, kind: u16, body: &[u8]) -> Permission {
         let _ = (kind, body);
         Permission::ReadWrite
+    }
+
+    /// Returns whether operations of `kind` only extend leases, so that they have a rate of their
+    /// own. The result is replicated.
+    #[doc(hidden)]
+    fn is_renewal(&self, kind: u16) -> bool {
+        let _ = kind;
+        false
+    }
+
+    /// Returns the estimates of an extension whose work can be slow.
+    #[doc(hidden)]
+    fn effort(&self) -> Option<&dyn Effort> {
+        None
     }
 
     /// Returns the extension's tables.

@@ -1,8 +1,11 @@
 //! The extensions of a machine.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use crate::access::Permission;
+use crate::fork::JumpClock;
 use crate::idempotency::replies::Replies;
 use crate::layout::TABLE_MAX;
 use crate::moves::step::is_step;
@@ -16,6 +19,9 @@ pub(crate) struct Extensions {
     list: Vec<Arc<dyn Extension>>,
     pub(crate) rules: RuleBook,
     pub(crate) types: TypesExtension,
+    pub(crate) jump_clock: Arc<JumpClock>,
+    /// Whether the node has had an operation or a row of an extension whose work can be slow.
+    may_be_slow: AtomicBool,
 }
 
 impl Extensions {
@@ -47,7 +53,8 @@ impl Extensions {
                 assert!(shared.is_none(), "{} and {} share a table", one.name(), other.name());
             }
         }
-        Self { list, rules, types: TypesExtension::default() }
+        let (types, jump_clock, may_be_slow) = Default::default();
+        Self { list, rules, types, jump_clock, may_be_slow }
     }
 
     /// Returns the machine's name: the joined names of its required extensions and its types.
@@ -74,6 +81,22 @@ impl Extensions {
             Err(_) if is_step(operation) => Permission::ClusterAdmin,
             Err(_) => Permission::ReadWrite,
         }
+    }
+
+    pub(crate) fn is_renewal(&self, operation: &[u8]) -> bool {
+        self.of_op(operation).is_ok_and(|(extension, kind, _)| extension.is_renewal(kind))
+    }
+
+    #[inline]
+    pub(crate) fn note_use(&self, extension: &dyn Extension) {
+        if extension.effort().is_some() {
+            self.may_be_slow.store(true, Relaxed);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn may_be_slow(&self) -> bool {
+        self.may_be_slow.load(Relaxed)
     }
 
     pub(crate) fn is_disposable(&self, table: u8) -> bool {

@@ -1,6 +1,7 @@
 //! Raises the revisions of a group above all that a lost timeline can have issued.
 
 use std::sync::PoisonError;
+use std::sync::atomic::AtomicBool;
 use std::time::UNIX_EPOCH;
 
 use quorate_replicator::Timeline;
@@ -19,18 +20,54 @@ const CLOCK_STEP: u64 = 1000;
 /// The shortest jump without a usable clock: a month of 100,000 writes per second to one namespace.
 const MARGIN: u64 = 1 << 38;
 
+/// The coarse clock starts in 2026, and ticks 50,000 times a second.
+const COARSE_START_MICROS: u64 = 1_767_225_600_000_000;
+const COARSE_TICK_MICROS: u64 = 20;
+
+/// The highest floor by the coarse clock, in the year 2083. It leaves room below 10^14.
+const COARSE_MAX: u64 = 90_000_000_000_000;
+
+/// The clock by which revisions jump.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct JumpClock {
+    /// Whether revisions must keep at most 14 digits.
+    pub is_coarse: bool,
+    /// A jump sets this if the data has a key space of the etcd API.
+    pub has_key_space: AtomicBool,
+}
+
+/// Refuses a jump whose revisions would have too many digits.
+pub(crate) fn check(world: &World, timeline: &Timeline, clock: &JumpClock) -> Result<(), String> {
+    let highest = highest(world);
+    if clock.is_coarse && floor_above(highest, timeline, clock) > COARSE_MAX {
+        return Err(format!(
+            "the data has reached revision {highest}, and revisions must never fall; omit \
+             --short-revisions"
+        ));
+    }
+    Ok(())
+}
+
+fn highest(world: &World) -> u64 {
+    let shards = world.all().into_iter();
+    let revisions =
+        shards.map(|it| it.state.read().unwrap_or_else(PoisonError::into_inner).revision);
+    revisions.fold(world.floor(), u64::max)
+}
+
 /// Makes all namespaces of `world` continue above a new floor, including those created later.
 ///
 /// Only heads change, so cold namespaces stay cold, and an unfinished move can continue.
-pub(crate) fn begin_timeline(world: &World, journal: &mut Journal, timeline: &Timeline) {
-    let shards = world.all();
-    let mut highest = world.floor();
-    for shard in &shards {
-        highest = highest.max(shard.state.read().unwrap_or_else(PoisonError::into_inner).revision);
-    }
-    let floor = floor_above(highest, timeline);
+pub(crate) fn begin_timeline(
+    world: &World,
+    journal: &mut Journal,
+    timeline: &Timeline,
+    clock: &JumpClock,
+) {
+    let floor = floor_above(highest(world), timeline, clock);
     world.raise_floor(floor);
-    for shard in &shards {
+    for shard in &world.all() {
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
         // An incomplete copy gets the jump of its source with the last page.
         if state.phase().is_readable() {
@@ -43,13 +80,17 @@ pub(crate) fn begin_timeline(world: &World, journal: &mut Journal, timeline: &Ti
 
 /// Returns the revision at which `timeline` begins, in a group that has reached `highest`.
 ///
-/// No namespace sustains a write per microsecond. The clock is therefore ahead of every earlier
+/// No namespace sustains a write per tick. The clock is therefore ahead of every earlier
 /// timeline, including other restores of the same backup, of which the state knows nothing.
-fn floor_above(highest: u64, timeline: &Timeline) -> u64 {
+fn floor_above(highest: u64, timeline: &Timeline, clock: &JumpClock) -> u64 {
     let began = timeline.began().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let plausible = highest.saturating_add(CLOCK_STEP + 1).max(MARGIN)..=CLOCK_MAX;
-    let by_clock = u64::try_from(began.as_micros()).ok().filter(|it| plausible.contains(it));
-    by_clock.unwrap_or_else(|| {
+    let micros = u64::try_from(began.as_micros()).unwrap_or(u64::MAX);
+    let (ticks, ticks_max) = match clock.is_coarse {
+        true => (micros.saturating_sub(COARSE_START_MICROS) / COARSE_TICK_MICROS, COARSE_MAX),
+        false => (micros, CLOCK_MAX),
+    };
+    let plausible = highest.saturating_add(CLOCK_STEP + 1).max(MARGIN)..=ticks_max;
+    Some(ticks).filter(|it| plausible.contains(it)).unwrap_or_else(|| {
         // The random id keeps two restores of one backup apart.
         let mut spread = Fingerprint::new();
         spread.write(timeline.id.to_string().as_bytes());

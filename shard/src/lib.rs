@@ -130,6 +130,8 @@
 //! ```
 
 pub mod access;
+#[doc(hidden)]
+pub mod effort;
 pub mod envelope;
 pub mod kv;
 pub mod limits;
@@ -159,6 +161,7 @@ mod key;
 mod layout;
 mod machine;
 mod mark;
+mod occupancy;
 mod placement;
 mod placements;
 mod protocol_probe;
@@ -199,3 +202,8 @@ pub use shard::ShardView;
 pub use shards::Shards;
 pub use state_limit::StateLimit;
 pub use table::Table;
+#[doc(hidden)]
+pub use {
+    fork::JumpClock,
+    occupancy::{Occupancy, Occupied},
+};

@@ -1,7 +1,10 @@
 //! The state machine: frames in, answers out.
 
+mod slow_work;
+
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Waker;
 
 use quorate_replicator::application::{Application, Culprit, ReadGate, Review};
@@ -123,6 +126,7 @@ impl ShardMachine {
         let is_new = known.is_none();
         let unused = || Shard::new(name.clone(), State::above(self.world.floor()));
         let shard = known.unwrap_or_else(unused);
+        let mut work = self.start_work();
         let mut state = self.world.write(&shard);
         let from = state.revision + 1;
         for (number, item) in run.iter().enumerate() {
@@ -131,7 +135,8 @@ impl ShardMachine {
             }
             let (frame, before) = (&item.frame, footprint(&state));
             let at = (batch.log_time, batch.position(item));
-            match self.core.access.admit(frame, batch.log_time, self.core.protocol) {
+            let is_renewal = |operation: &[u8]| self.extensions.is_renewal(operation);
+            match self.core.access.admit(frame, batch.log_time, self.core.protocol, is_renewal) {
                 Ok(admission) if access::is_change(admission.operation) => {
                     self.change_policy(frame, admission, &shard, &mut state, at, outcomes);
                 }
@@ -139,6 +144,7 @@ impl ShardMachine {
                 Err(denial) => outcomes.answer(envelope::encode_refusal(&denial.into())),
             }
             self.totals.changed(name, before, footprint(&state));
+            work = work.map(|start| self.end_work(start, frame, outcomes));
         }
         if !is_new && !state.exists() {
             self.world.remove(name);
@@ -268,6 +274,7 @@ impl ShardMachine {
             }
             Err(refusal) => return outcomes.answer(envelope::encode_refusal(&refusal)),
         };
+        self.extensions.note_use(extension);
         let Self { core, world, totals, answer, .. } = self;
         let limits = |limit| totals.limits(core.access.policy(), limit, world, shard.key(), state);
         let limits = admission.limit.map(limits).unwrap_or_default();
@@ -451,8 +458,15 @@ impl StateMachine for ShardMachine {
         self.core.bytes
     }
 
+    fn check_timeline(&self, timeline: &Timeline) -> Result<(), String> {
+        fork::check(&self.world, timeline, &self.extensions.jump_clock)
+    }
+
     fn begin_timeline(&mut self, timeline: &Timeline) {
-        fork::begin_timeline(&self.world, &mut self.core.journal, timeline);
+        let clock = &self.extensions.jump_clock;
+        // Only the key spaces of the etcd API have slow work.
+        clock.has_key_space.fetch_or(self.extensions.may_be_slow(), Relaxed);
+        fork::begin_timeline(&self.world, &mut self.core.journal, timeline, clock);
     }
 
     fn name(&self) -> String {
@@ -479,6 +493,14 @@ impl StateMachine for ShardMachine {
     fn may_block(&self) -> bool {
         // Loading a cold shard is one bounded read, which is not worth a thread switch per round.
         false
+    }
+
+    fn has_slow_batches(&self) -> bool {
+        self.extensions.may_be_slow()
+    }
+
+    fn reserve(&self, frames: &[Frame], log_time: LogTime) -> Option<Box<dyn fmt::Debug + Send>> {
+        Some(Box::new(self.occupy(frames, log_time)?))
     }
 
     fn checkpoint_may_block(&self) -> bool {

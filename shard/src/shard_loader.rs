@@ -113,6 +113,7 @@ impl<'a> ShardLoader<'a> {
             ))
         })?;
         let bytes = row.get(HEADER_BYTES..).ok_or_else(|| damaged("row", &self.shard))?;
+        self.extensions.note_use(extension);
         extension.check_row(table, key, bytes).map_err(|problem| {
             let (shard, name) = (&self.shard, extension.name());
             RestoreError::new(format!(

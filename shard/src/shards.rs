@@ -11,9 +11,11 @@ use quorate_replicator::{GroupId, LogTime, ReadError, Route, ShardKey, Status};
 use crate::access::{Policy, PolicyObserver, Published, is_policy_query, is_revocations_query};
 use crate::cold::cooling::{Cooling, GroupCooling};
 use crate::cold::status::ColdStatus;
+use crate::effort::{Accountant, SLOW_ROWS};
 use crate::envelope;
 use crate::extension::Awaited;
 use crate::extensions::Extensions;
+use crate::occupancy::Occupancy;
 use crate::placement::{Placement, Role};
 use crate::refusal::Refusal;
 use crate::route::route;
@@ -39,12 +41,14 @@ pub struct Shards {
     extensions: Arc<Extensions>,
     cooling: Option<Arc<Cooling>>,
     pub(crate) policies: Arc<Published>,
+    occupancy: Arc<Occupancy>,
+    pub(crate) accountant: Arc<OnceLock<Box<dyn Accountant>>>,
 }
 
 impl Shards {
     pub(crate) fn new(extensions: Arc<Extensions>, cooling: Option<Arc<Cooling>>) -> Self {
-        let (worlds, home_groups, policies) = Default::default();
-        Self { worlds, home_groups, extensions, cooling, policies }
+        let (worlds, home_groups, policies, occupancy, accountant) = Default::default();
+        Self { worlds, home_groups, extensions, cooling, policies, occupancy, accountant }
     }
 
     /// Calls `read` with a consistent view of one shard. Returns `None` if the shard was never
@@ -100,6 +104,38 @@ impl Shards {
         };
         let answer = world.read_or_empty(shard, answer)?;
         Ok(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)))
+    }
+
+    /// Returns the namespaces that slow work has locked.
+    #[doc(hidden)]
+    pub const fn occupancy(&self) -> &Arc<Occupancy> {
+        &self.occupancy
+    }
+
+    /// Returns whether a query needs a thread of its own.
+    #[doc(hidden)]
+    pub fn is_slow_query(&self, shard: &ShardKey, query: &[u8]) -> bool {
+        let Ok((extension, kind, body)) = self.extensions.of_op(query) else { return false };
+        let Some(effort) = extension.effort() else { return false };
+        let rows = self.read(shard, |view| effort.of_request(kind, body, view));
+        rows.is_ok_and(|rows| rows >= Some(SLOW_ROWS))
+    }
+
+    /// Returns the accountant of the node, which the first call creates.
+    ///
+    /// # Panics
+    ///
+    /// If that call has named another type.
+    #[doc(hidden)]
+    pub fn accountant<T: Accountant + Default>(&self) -> &T {
+        let accountant: &dyn Any = &**self.accountant.get_or_init(|| Box::<T>::default());
+        accountant.downcast_ref().expect("a node has one accountant")
+    }
+
+    /// Returns whether an operation only extends leases.
+    #[doc(hidden)]
+    pub fn is_renewal(&self, payload: &[u8]) -> bool {
+        self.extensions.is_renewal(crate::access::operation_of(payload))
     }
 
     /// Calls `read` with the value of `T` in a namespace, or with the default if it has none.

@@ -243,6 +243,18 @@ impl StateMachine for CheckedMachine {
         self.machine.router()
     }
 
+    fn has_slow_batches(&self) -> bool {
+        self.machine.has_slow_batches()
+    }
+
+    fn reserve(&self, frames: &[Frame], at: LogTime) -> Option<Box<dyn std::fmt::Debug + Send>> {
+        self.machine.reserve(frames, at)
+    }
+
+    fn check_timeline(&self, timeline: &quorate_replicator::Timeline) -> Result<(), String> {
+        self.machine.check_timeline(timeline)
+    }
+
     fn checkpoint_may_block(&self) -> bool {
         self.machine.checkpoint_may_block()
     }

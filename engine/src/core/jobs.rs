@@ -36,7 +36,9 @@ impl<C: Responders> HostCore<C> {
 
     /// Returns the job to run. Report its result with [`job_finished`](Self::job_finished).
     pub fn take_job(&mut self) -> Option<MachineJob> {
-        self.jobs.next.take_if(|_| !self.status.is_stopped())
+        let mut job = self.jobs.next.take_if(|_| !self.status.is_stopped())?;
+        job.reservation = self.jobs.reservation.take();
+        Some(job)
     }
 
     /// Returns whether a job has the state machine, so that [`admits`](Self::admits) checks only
@@ -160,7 +162,7 @@ impl<C: Responders> HostCore<C> {
     /// Returns whether the next delivery is left to a job.
     #[inline]
     pub(super) fn is_next_for_job(&self) -> bool {
-        (self.jobs.applies || self.jobs.waits_for_read)
+        (self.jobs.applies || self.jobs.takes_next_batch)
             && !self.awaits_snapshot
             && self.engine.next_batches(self.log.durable()).next().is_some()
     }
@@ -169,13 +171,14 @@ impl<C: Responders> HostCore<C> {
     /// candidates get to see the state between any two jobs.
     pub(super) fn lend_for_batches(&mut self) {
         if self.can_advance() && self.is_next_for_job() {
-            let batches = self.engine.next_batches(self.log.durable()).take(JOB_BATCHES_MAX);
+            let count = if self.jobs.reservation.is_some() { 1 } else { JOB_BATCHES_MAX };
+            let batches = self.engine.next_batches(self.log.durable()).take(count);
             let last = self.agreement.comparison.target.filter(|it| *it > self.state.applied());
             let batches = batches.take_while(|(entry, _)| last.is_none_or(|it| entry.index <= it));
             let batches = batches.map(|(entry, mark)| (entry.clone(), mark.clone())).collect();
             let work = Work::Apply(batches, self.checkpoints.schedule.boundaries());
             self.jobs.lend(&mut self.state, work);
         }
-        self.jobs.waits_for_read = false;
+        self.jobs.takes_next_batch = false;
     }
 }

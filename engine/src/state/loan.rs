@@ -3,11 +3,14 @@
 //! The lender keeps the position, the history hash and the skipped slots. With them, it goes on
 //! serving status, read barriers and subscribers as of the last batch before the job.
 
+use std::fmt::Debug;
 use std::sync::Arc;
 
+use quorate_driver_api::BatchDecoder;
 use quorate_replicator::{
     Batch, CheckpointPairs, CheckpointReader, Outcomes, RestoreError, Router, StateMachine,
 };
+use quorate_storage::{Body, Entry};
 
 use super::GroupState;
 use crate::history::History;
@@ -28,6 +31,18 @@ impl GroupState {
     /// See [`StateMachine::checkpoint_may_block`].
     pub(crate) fn checkpoint_may_block(&self) -> bool {
         self.machine.checkpoint_may_block()
+    }
+
+    /// See [`StateMachine::reserve`].
+    #[inline]
+    pub(crate) fn reserve(
+        &self,
+        entry: &Entry,
+        decoder: &mut BatchDecoder,
+    ) -> Option<Box<dyn Debug + Send>> {
+        let Body::Frames(bytes) = &entry.body else { return None };
+        let batch = self.machine.has_slow_batches().then(|| decoder.decode(bytes))?.ok()?;
+        self.machine.reserve(&batch.frames, batch.head.log_time)
     }
 
     /// Returns the state for a job. It has only the skipped slots that the job adds.

@@ -2,15 +2,21 @@
 
 use std::ops::RangeInclusive;
 
+use quorate_shard::access::Permission;
+use quorate_shard::effort::Effort;
 use quorate_shard::envelope::{Bounded, decode_body, write_body};
 use quorate_shard::limits::PAGE_BYTES_MAX;
 use quorate_shard::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
 use serde_bytes::Bytes as ByteString;
 
+use crate::effort::Estimates;
+use crate::grace::{self, GRACE_KEY};
 use crate::head::{HEAD_KEY, Head, SWEEP_KEY};
+use crate::import::{self, IMPORT_KEY};
 use crate::limits::RENEWALS_MAX;
 use crate::meter::Meter;
-use crate::protocol::{self, Follow, Range, Summary};
+use crate::protocol::import::{IMPORT, IMPORTED};
+use crate::protocol::{self, Follow, KeyRange, PROTOCOL_5, Range, Summary};
 use crate::rows::{ATTACHED, KEYS, LEASES, META, TABLES, VERSIONS, Version};
 use crate::{events, leases, parts, read, sweep, txn};
 
@@ -33,7 +39,20 @@ impl Extension for Etcd {
     }
 
     fn knows(&self, kind: u16) -> bool {
-        (protocol::TXN..=protocol::KEEP_ALIVE).contains(&kind)
+        (protocol::TXN..=IMPORT).contains(&kind)
+    }
+
+    fn permission(&self, kind: u16, _: &[u8]) -> Permission {
+        // The revision that an import sets can become the floor of all namespaces.
+        if kind == IMPORT { Permission::ClusterAdmin } else { Permission::ReadWrite }
+    }
+
+    fn is_renewal(&self, kind: u16) -> bool {
+        kind == protocol::KEEP_ALIVE
+    }
+
+    fn effort(&self) -> Option<&dyn Effort> {
+        Some(&Estimates)
     }
 
     fn tables(&self) -> &'static [Table] {
@@ -48,7 +67,15 @@ impl Extension for Etcd {
         answer: &mut Vec<u8>,
     ) -> Result<(), Refusal> {
         let revision = |context: &ShardContext<'_>| Head::load(context.view()).revision;
+        if !matches!(kind, IMPORT | protocol::STAGE) {
+            import::check_open(context.view())?;
+        }
         match kind {
+            IMPORT if context.protocol() >= PROTOCOL_5 => {
+                let (run, step) = decode_body(body)?;
+                let is_complete = import::apply(context, run, step)?;
+                write_body(answer, &(revision(context), is_complete));
+            }
             protocol::TXN => write_body(answer, &txn::apply(body, context)?),
             protocol::STAGE => {
                 let (id, part): (u64, &ByteString) = decode_body(body)?;
@@ -88,7 +115,16 @@ impl Extension for Etcd {
     ) -> Result<(), Refusal> {
         let head = &Head::load(view);
         let Head { revision, compacted, history_bytes, .. } = *head;
+        if kind != IMPORTED {
+            import::check_open(view)?;
+        }
         match kind {
+            IMPORTED => {
+                let key: &ByteString = decode_body(body)?;
+                let rest = Range::new(KeyRange { key, ..KeyRange::ALL });
+                let page = read::scan(view, &rest, i64::MAX, PAGE_BYTES_MAX, &mut Meter::page());
+                write_body(answer, &(revision, page));
+            }
             protocol::SUMMARY => {
                 let (swept, bytes) = (head.cursor.revision - 1, view.state_bytes());
                 write_body(answer, &(revision, Summary { compacted, swept, bytes, history_bytes }));
@@ -121,17 +157,23 @@ impl Extension for Etcd {
 
     fn due(&self, table: u8, key: &[u8], context: &mut ShardContext<'_>) {
         let done = match (table, key.try_into()) {
+            (META, _) if key == GRACE_KEY => grace::expire(context),
             (META, _) => sweep::step(context),
             (LEASES, Ok(id)) => leases::end(context, i64::from_be_bytes(id)).map(drop),
             _ => Ok(()),
         };
-        // Neither needs room, so only the rows of a corrupt checkpoint can make them fail.
+        // None needs room, so only the rows of a corrupt checkpoint can make them fail.
         drop(done);
     }
 
     fn check_row(&self, table: u8, key: &[u8], row: &[u8]) -> Result<(), String> {
         let is_valid = match table {
-            META => (key == HEAD_KEY && Head::is_valid_row(row)) || key == SWEEP_KEY,
+            META => match key {
+                HEAD_KEY => Head::is_valid_row(row),
+                GRACE_KEY => row.len() == 16,
+                IMPORT_KEY => row.len() == 8,
+                _ => key == SWEEP_KEY,
+            },
             VERSIONS | KEYS => Version::is_valid_row(table, key, row),
             LEASES => leases::is_valid_row(key, row),
             ATTACHED => key.len() > 8 && row.is_empty(),

@@ -35,7 +35,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
-    const EMPTY: Self = Self {
+    pub(crate) const EMPTY: Self = Self {
         revision: 1,
         compacted: 0,
         released: 0,
@@ -74,16 +74,6 @@ impl Head {
             Err(Failure::Compacted)
         } else {
             Ok(())
-        }
-    }
-
-    /// Lets the sweep shrink the history if it takes more than a quarter of `space`, which is the
-    /// room that live data leaves.
-    pub(crate) fn limit_history(&mut self, space: u64) {
-        let allowed = space / 4;
-        if self.history_bytes > allowed {
-            // A little more than necessary, so that not every write starts a sweep.
-            self.history_target = allowed - allowed / 8;
         }
     }
 

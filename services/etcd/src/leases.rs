@@ -1,8 +1,10 @@
 //! Leases, whose keys are deleted when they end.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use bytes::{Buf as _, Bytes};
+use quorate_replicator::LogTime;
 use quorate_shard::{Refusal, ShardContext, ShardView};
 
 use crate::head::Head;
@@ -25,9 +27,14 @@ pub(crate) fn exists(view: ShardView<'_>, id: i64) -> bool {
     view.get(LEASES, &id.to_be_bytes()).is_some()
 }
 
-fn store(context: &mut ShardContext<'_>, id: i64, ttl: i64) -> Result<(), Refusal> {
+/// Returns the deadline and the row of a lease that runs from now on.
+fn running(context: &ShardContext<'_>, ttl: i64) -> (LogTime, [[u8; 8]; 2]) {
     let deadline = context.log_time().plus_ms(ttl as u64 * 1000);
-    let row = [ttl.to_be_bytes(), context.revision_floor().to_be_bytes()];
+    (deadline, [ttl.to_be_bytes(), context.revision_floor().to_be_bytes()])
+}
+
+fn store(context: &mut ShardContext<'_>, id: i64, ttl: i64) -> Result<(), Refusal> {
+    let (deadline, row) = running(context, ttl);
     context.put(LEASES, &id.to_be_bytes(), Some(deadline), &[row.as_flattened()])
 }
 
@@ -41,6 +48,30 @@ pub(crate) fn grant(context: &mut ShardContext<'_>, id: i64, ttl: i64) -> Result
         return Err(Failure::LeaseExists.into());
     }
     store(context, id, ttl.max(TTL_MIN)).map(|()| ttl.max(TTL_MIN))
+}
+
+/// Adds a lease that does not run yet.
+pub(crate) fn import(context: &mut ShardContext<'_>, id: i64, ttl: i64) -> Result<(), Refusal> {
+    if id == 0 {
+        return Err(Failure::LeaseNotFound.into());
+    }
+    context.put(
+        LEASES,
+        &id.to_be_bytes(),
+        None,
+        &[&ttl.clamp(TTL_MIN, TTL_MAX).to_be_bytes(), &[0; 8]],
+    )
+}
+
+/// Starts all leases. One that only its keys name has just ended, and gets the shortest TTL.
+pub(crate) fn start_imported(context: &mut ShardContext<'_>) -> Result<(), Refusal> {
+    let rows = |table| context.range(table, Bound::Unbounded, Bound::Unbounded);
+    let mut ttls = BTreeMap::from_iter(rows(ATTACHED).map(|(mut key, _)| (key.get_i64(), TTL_MIN)));
+    ttls.extend(rows(LEASES).map(|(mut id, row)| (id.get_i64(), decode(row.bytes()).0)));
+    ttls.into_iter().try_for_each(|(id, ttl)| {
+        let (deadline, row) = running(context, ttl);
+        context.put_beyond_limits(LEASES, &id.to_be_bytes(), Some(deadline), &[row.as_flattened()])
+    })
 }
 
 /// Returns the TTL of the renewed lease, or 0.
@@ -70,7 +101,7 @@ pub(crate) fn end(context: &mut ShardContext<'_>, id: i64) -> Result<i64, Refusa
     writer.finish()
 }
 
-fn keys_of(view: ShardView<'_>, id: i64) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn keys_of(view: ShardView<'_>, id: i64) -> impl Iterator<Item = &[u8]> {
     let rows = view.range(ATTACHED, Bound::Included(&attachment(id, &[])), Bound::Unbounded);
     rows.map_while(move |(key, _)| key.strip_prefix(&id.to_be_bytes()))
 }

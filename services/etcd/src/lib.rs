@@ -17,20 +17,24 @@
 //! 1. An operation that changes keys takes exactly one revision, and no other takes any. After a
 //!    restore, the revision jumps with that of the namespace, and all before it is compacted.
 //! 2. The state at the compacted revision stays readable, and so do that revision's events.
-//! 3. Earlier versions take about a quarter of the room that live data leaves, at most. Beyond
-//!    that, the key space compacts itself.
+//! 3. Earlier versions take about a quarter of the room that live data leaves. Beyond that, the
+//!    key space compacts itself, after a grace of five seconds if there is room.
 //! 4. Deletes, compactions and the end of a lease succeed in a full state.
 //! 5. A lease never ends early, because it expires in log time.
 
 pub mod limits;
 pub mod protocol;
 
+mod effort;
 mod events;
 mod extension;
+mod grace;
 mod head;
+mod import;
 mod leases;
 mod meter;
 mod parts;
+mod protocol_4;
 mod read;
 mod rows;
 mod sweep;

@@ -1,12 +1,12 @@
-//! The limits of a key space. They decide replies, so they must never change.
+//! The limits of a key space. They decide replies, so only a new protocol version may change one.
 
 use quorate_shard::limits::KEY_BYTES_MAX as ROW_KEY_BYTES_MAX;
 
 /// Maximum length of a key. The row that attaches it to a lease adds the lease's id.
 pub const KEY_BYTES_MAX: usize = ROW_KEY_BYTES_MAX - size_of::<i64>();
 
-/// Maximum length of each list of a transaction.
-pub const LIST_MAX: usize = 128;
+/// Maximum length of each list of a transaction. Before protocol version 5, it is 128.
+pub const LIST_MAX: usize = 4096;
 
 /// Maximum number of transactions around a step, so that decoding cannot overflow the stack.
 pub const DEPTH_MAX: usize = 16;

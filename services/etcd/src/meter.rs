@@ -3,13 +3,16 @@
 use quorate_shard::{Refusal, ShardContext};
 
 use crate::limits::{REPLY_BYTES_MAX, ROWS_MAX};
-use crate::protocol::{Failure, KeyValue};
+use crate::protocol::{Failure, KeyValue, PROTOCOL_5};
 
 /// An operation may examine this many rows, whatever the others in its batch have done.
 const ROWS_FREE: usize = 512;
 
 /// Copying or comparing this many bytes counts as examining a row.
 const BYTES_PER_ROW: usize = 1024;
+
+/// From protocol version 5 on, this many bytes of a reply take as much of the batch as a row.
+const REPLY_BYTES_PER_ROW: usize = 64;
 
 /// A page ends after this many rows, so that writers wait for at most about a millisecond.
 const PAGE_ROWS_MAX: usize = 8192;
@@ -19,12 +22,13 @@ pub(crate) struct Meter {
     rows: usize,
     rows_max: usize,
     reply_bytes: usize,
+    charges_reply: bool,
 }
 
 impl Meter {
     /// Returns the meter of a query that answers completely, or fails.
     pub(crate) const fn whole() -> Self {
-        Self { rows: 0, rows_max: ROWS_MAX, reply_bytes: 0 }
+        Self { rows: 0, rows_max: ROWS_MAX, reply_bytes: 0, charges_reply: false }
     }
 
     /// Returns the meter of a query that answers with a page.
@@ -38,10 +42,16 @@ impl Meter {
         work: impl FnOnce(&mut ShardContext<'_>, &mut Self) -> T,
     ) -> T {
         let rows_max = if context.removals_left() == 0 { ROWS_FREE } else { ROWS_MAX };
-        let mut meter = Self { rows_max, ..Self::whole() };
+        let mut meter =
+            Self { rows_max, charges_reply: context.protocol() >= PROTOCOL_5, ..Self::whole() };
         let result = work(context, &mut meter);
-        context.count_removals(meter.rows.saturating_sub(ROWS_FREE));
+        context.count_removals(meter.charge().saturating_sub(ROWS_FREE));
         result
+    }
+
+    /// Returns how many rows of the batch's budget the work takes.
+    const fn charge(&self) -> usize {
+        self.rows + if self.charges_reply { self.reply_bytes / REPLY_BYTES_PER_ROW } else { 0 }
     }
 
     pub(crate) const fn count_row(&mut self) {
@@ -65,7 +75,7 @@ impl Meter {
         if self.reply_bytes > REPLY_BYTES_MAX {
             return Err(Refusal::ReplyTooLarge { limit: REPLY_BYTES_MAX as u64 });
         }
-        if self.is_spent() && self.rows_max == ROWS_FREE {
+        if self.charge() > ROWS_FREE && self.rows_max == ROWS_FREE {
             return Err(Failure::Busy.into());
         }
         // This text is hashed into the history and must not change.

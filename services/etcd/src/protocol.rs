@@ -6,6 +6,8 @@
 //! log, and must not change.
 
 mod failure;
+#[doc(hidden)]
+pub mod import;
 mod range;
 mod txn;
 
@@ -19,6 +21,10 @@ pub use txn::{Compare, Done, Put, Step, Target, Txn};
 /// The [protocol version](quorate_shard::Kv::supports_protocol) that a group must have reached
 /// before the first operation. Older members would stop at it.
 pub const FROM_PROTOCOL: u8 = 4;
+
+/// The protocol version that adds imports, longer transactions, and the grace of the sweep.
+#[doc(hidden)]
+pub const PROTOCOL_5: u8 = 5;
 
 /// Executes a [`Txn`], and returns `Option<Vec<Done>>`. `None` means that there was no room for
 /// its puts, and no key has changed.
@@ -109,6 +115,7 @@ pub struct Follow<'a> {
     #[serde(borrow)]
     pub keys: KeyRange<'a>,
     /// The first place. A page that begins inside a revision ends with that revision, or earlier.
+    /// For a live reader, revision 0 stands for the beginning of a key space that began empty.
     pub from: Place,
     /// Whether events have their [`previous`](Event::previous) version.
     pub with_previous: bool,

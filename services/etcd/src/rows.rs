@@ -4,6 +4,8 @@
 //! |---|---|---|
 //! | `META` | `head` | the [`Head`](crate::head::Head) |
 //! | `META` | `sweep` | empty; its deadline continues the sweep |
+//! | `META` | `grace` | a [grace](crate::grace) |
+//! | `META` | `import` | the id of the run that imports the key space |
 //! | `VERSIONS` | place | [`Version`], key, value |
 //! | `KEYS` | key | its newest [`Version`] |
 //! | `LEASES` | id | TTL, and the revision floor at the grant; the deadline is the expiry |

@@ -5,6 +5,7 @@
 
 use quorate_shard::{Refusal, ShardContext, Update};
 
+use crate::grace;
 use crate::head::{Head, NO_TARGET, SWEEP_KEY, schedule_sweep};
 use crate::protocol::{Failure, Place};
 use crate::read::newest;
@@ -15,7 +16,7 @@ const VISITS_MAX: usize = 10_000;
 
 /// How long compacted versions stay, unless room is short. Without it, a watcher that keeps up
 /// would lose the events that a compaction overtakes in their own batch.
-const GRACE_MS: u64 = 200;
+const LINGER_MS: u64 = 200;
 
 /// Returns the revision of the key space.
 pub(crate) fn compact(context: &mut ShardContext<'_>, revision: i64) -> Result<i64, Refusal> {
@@ -34,6 +35,7 @@ pub(crate) fn compact(context: &mut ShardContext<'_>, revision: i64) -> Result<i
 pub(crate) fn step(context: &mut ShardContext<'_>) -> Result<(), Refusal> {
     context.remove(META, SWEEP_KEY);
     let mut head = Head::load(context.view());
+    let last = grace::expired(context.view()).unwrap_or(i64::MAX).min(head.revision);
     for _ in 0..VISITS_MAX.min(context.removals_left()) {
         context.count_removals(1);
         let next = Stored::from(context.view(), head.cursor).next().map(|stored| stored.version);
@@ -42,15 +44,16 @@ pub(crate) fn step(context: &mut ShardContext<'_>) -> Result<(), Refusal> {
                 visit(context, &mut head, &version);
             }
             Some(Version { place, .. })
-                if head.history_bytes > head.history_target && place.revision <= head.revision =>
+                if head.history_bytes > head.history_target && place.revision <= last =>
             {
                 head.release(place.revision);
             }
             _ => {
+                grace::end(context, &head)?;
                 (head.cursor, head.history_target) = (Place::first(head.released + 1), NO_TARGET);
                 if head.released < head.compacted {
                     head.release(head.compacted);
-                    schedule_sweep(context, GRACE_MS)?;
+                    schedule_sweep(context, LINGER_MS)?;
                 }
                 break;
             }

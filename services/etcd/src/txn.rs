@@ -4,16 +4,18 @@ use bytes::Bytes;
 use quorate_shard::{Refusal, ShardContext, ShardView, envelope};
 
 use crate::head::{HEAD_COST, Head};
-use crate::leases;
 use crate::limits::{DEPTH_MAX, KEY_BYTES_MAX};
 use crate::meter::Meter;
-use crate::protocol::{Compare, Done, Failure, KeyRange, Put, Range, Step, Target, Txn};
+use crate::protocol::{
+    Compare, Done, Failure, KeyRange, PROTOCOL_5, Put, Range, Step, Target, Txn,
+};
 use crate::read::{newest, newest_of, pair, scan};
 use crate::rows::{Stored, Version};
 use crate::writer::{Writer, put_cost};
+use crate::{grace, leases, protocol_4};
 
 /// Each transaction nests a tuple, a list and a variant; the innermost steps nest a little further.
-const ENCODED_DEPTH_MAX: usize = 3 * DEPTH_MAX + 4;
+pub(crate) const ENCODED_DEPTH_MAX: usize = 3 * DEPTH_MAX + 4;
 
 /// The steps that the compares have chosen, in order.
 #[derive(Debug, Default)]
@@ -36,6 +38,9 @@ pub(crate) fn apply(
     body: &[u8],
     context: &mut ShardContext<'_>,
 ) -> Result<(i64, Option<Vec<Done>>), Refusal> {
+    if context.protocol() < PROTOCOL_5 {
+        envelope::decode_nested::<protocol_4::Txn<'_>>(body, ENCODED_DEPTH_MAX)?;
+    }
     let txn: Txn<'_> = envelope::decode_nested(body, ENCODED_DEPTH_MAX)?;
     Meter::run(context, |context, meter| {
         let (mut head, mut plan) = (Head::load(context.view()), Plan::default());
@@ -44,7 +49,7 @@ pub(crate) fn apply(
             // A refusal would roll back the start of the sweep, which makes room for a retry.
             let space = context.room().saturating_add(head.history_bytes);
             if let Some(left) = space.checked_sub(plan.growth + HEAD_COST) {
-                head.limit_history(left);
+                grace::limit_history(context, &mut head, left, true)?;
                 head.store(context)?;
             }
             return Ok((head.revision, None));

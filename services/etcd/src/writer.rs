@@ -2,6 +2,7 @@
 
 use quorate_shard::{Refusal, ShardContext, ShardView};
 
+use crate::grace;
 use crate::head::Head;
 use crate::protocol::Place;
 use crate::rows::{ATTACHED, KEYS, OVERHEAD_BYTES, VERSION_BYTES, VERSIONS, Version, encode_place};
@@ -25,11 +26,12 @@ pub(crate) struct Writer<'c, 'a> {
     head: Head,
     /// The place of the next version.
     next: Place,
+    has_put: bool,
 }
 
 impl<'c, 'a> Writer<'c, 'a> {
     pub(crate) const fn new(context: &'c mut ShardContext<'a>, head: Head) -> Self {
-        Self { context, head, next: Place::first(head.revision + 1) }
+        Self { context, head, next: Place::first(head.revision + 1), has_put: false }
     }
 
     pub(crate) fn view(&self) -> ShardView<'_> {
@@ -49,6 +51,7 @@ impl<'c, 'a> Writer<'c, 'a> {
         value: &[u8],
         lease: i64,
     ) -> Result<(), Refusal> {
+        self.has_put = true;
         let before = before.unwrap_or_default();
         let version = Version {
             created: if before.is_live() { before.created } else { self.next.revision },
@@ -94,7 +97,14 @@ impl<'c, 'a> Writer<'c, 'a> {
     /// Ends the revision, and returns that of the key space.
     pub(crate) fn finish(mut self) -> Result<i64, Refusal> {
         if self.next.number > 0 {
-            self.head.limit_history(self.context.room().saturating_add(self.head.history_bytes));
+            let (room, history) = (self.context.room(), self.head.history_bytes);
+            let is_urgent = self.has_put && room < history;
+            grace::limit_history(
+                self.context,
+                &mut self.head,
+                room.saturating_add(history),
+                is_urgent,
+            )?;
             self.head.store(self.context)?;
         }
         Ok(self.head.revision)

@@ -33,6 +33,10 @@ impl Extension for LockExtension {
         (protocol::ACQUIRE..=protocol::CLOCK).contains(&kind)
     }
 
+    fn is_renewal(&self, kind: u16) -> bool {
+        matches!(kind, protocol::RENEW | protocol::KEEP_ALIVE)
+    }
+
     fn tables(&self) -> &'static [Table] {
         const {
             &[

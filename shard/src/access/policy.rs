@@ -199,6 +199,13 @@ impl Policy {
         narrowest.map(|(_, limit)| limit).unwrap_or_default()
     }
 
+    /// Returns the tightest of the size limits that apply to a namespace.
+    #[doc(hidden)]
+    pub fn quota_of(&self, shard: &ShardKey) -> Option<u64> {
+        let totals = self.totals().filter(|(pattern, _)| pattern.matches(shard)).map(|it| it.1);
+        totals.chain(self.limit_of_namespace(shard).stored_bytes).min()
+    }
+
     /// Returns the patterns whose namespaces share a total size, with that size.
     pub(super) fn totals(&self) -> impl Iterator<Item = (&Pattern, u64)> {
         self.namespace_limits().filter_map(|(pattern, limit)| Some((pattern, limit.total_bytes?)))

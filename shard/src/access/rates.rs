@@ -18,6 +18,13 @@ const SECOND_NS: u64 = 1000 * MILLISECOND_NS;
 /// Maximum number of principals and namespaces that are occupied at once in a group.
 const SUBJECTS_MAX: usize = 64 << 10;
 
+/// The first protocol version at which the renewals of leases have a rate of their own.
+pub(super) const RENEWALS_FROM_PROTOCOL: u8 = 5;
+
+/// That rate, for each principal. Further renewals count as ordinary writes.
+const RENEWALS_PER_SECOND: u64 = 1000;
+const RENEWAL_BYTES_PER_SECOND: u64 = 256 << 10;
+
 /// The recent use of all rates of a group. This is replicated state.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Rates {
@@ -51,6 +58,25 @@ impl Rates {
         Ok(())
     }
 
+    /// Charges a renewal to the allowance of its principal, which is the first subject. Returns
+    /// `false` if that is used up, or no rate applies anyway.
+    pub(super) fn charge_renewal(
+        &mut self,
+        subjects: [(&str, Limit); 2],
+        bytes: u64,
+        now: LogTime,
+    ) -> bool {
+        let allowance = Limit {
+            writes_per_second: NonZeroU64::new(RENEWALS_PER_SECOND),
+            bytes_per_second: NonZeroU64::new(RENEWAL_BYTES_PER_SECOND),
+            ..Limit::default()
+        };
+        // No principal has a space in its name.
+        let name = format!("{} renews", subjects[0].0);
+        subjects.iter().any(|(_, limit)| has_rate(*limit))
+            && self.charge([(&name, allowance), Default::default()], bytes, now).is_ok()
+    }
+
     /// Returns the entry of a subject after the write, or `None` if the subject has no rate.
     fn plan<'a>(
         &self,
@@ -59,7 +85,7 @@ impl Rates {
         bytes: u64,
         now: u64,
     ) -> Result<Option<(&'a str, [u64; 2])>, Denial> {
-        if limit.writes_per_second.is_none() && limit.bytes_per_second.is_none() {
+        if !has_rate(limit) {
             return Ok(None);
         }
         // These texts are hashed into the history and must not change.
@@ -84,6 +110,10 @@ impl Rates {
         let by_bytes = charge(by_bytes, bytes, limit.bytes_per_second, "bytes")?;
         Ok(Some((name, [by_writes, by_bytes])))
     }
+}
+
+const fn has_rate(limit: Limit) -> bool {
+    limit.writes_per_second.is_some() || limit.bytes_per_second.is_some()
 }
 
 /// Extends the occupied time by `cost`, or returns how long the write must wait.

@@ -9,7 +9,7 @@ use super::denial::Denial;
 use super::limit::Limit;
 use super::policy::Policy;
 use super::principal::ROOT;
-use super::rates::Rates;
+use super::rates::{RENEWALS_FROM_PROTOCOL, Rates};
 use super::right::Permission;
 use super::signatures::{Signatures, Verifier};
 use super::wire::{Attributed, is_change};
@@ -124,6 +124,7 @@ impl AccessState {
         frame: &'a Frame,
         now: LogTime,
         protocol: u8,
+        is_renewal: impl FnOnce(&[u8]) -> bool,
     ) -> Result<Admission<'a>, Denial> {
         let (principal, operation) = match Attributed::decode(&frame.payload) {
             Some(author) => (Some(author.principal), author.operation),
@@ -142,7 +143,11 @@ impl AccessState {
         let of_principal = principal.map(|name| (name, self.policy.limit_of_principal(name)));
         let of_namespace = self.policy.limit_of_namespace(&frame.shard);
         let subjects = [of_principal.unwrap_or_default(), (frame.shard.as_str(), of_namespace)];
-        Arc::make_mut(&mut self.rates).charge(subjects, operation.len() as u64, now)?;
+        let (rates, bytes) = (Arc::make_mut(&mut self.rates), operation.len() as u64);
+        let has_own_rate = protocol >= RENEWALS_FROM_PROTOCOL && is_renewal(operation);
+        if !(has_own_rate && rates.charge_renewal(subjects, bytes, now)) {
+            rates.charge(subjects, bytes, now)?;
+        }
         Ok(Admission { limit: Some(of_namespace), ..admission })
     }
 

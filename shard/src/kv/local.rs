@@ -89,6 +89,7 @@ impl Local {
         query: &[u8],
         timeout: impl Future<Output = ()>,
     ) -> Result<Bytes, ReadError> {
+        self.shards.occupancy().until_free(Some(shard)).await;
         if let Some(rows) = self.shards.awaited(shard, query)? {
             let world = self.shards.world_of(shard)?;
             let waiter = world.waiters.register(shard, rows.table, &rows.prefix)?;
@@ -96,6 +97,7 @@ impl Local {
             let is_unchanged = self.shards.awaited(shard, query)? == Some(rows);
             if is_unchanged && self.shards.is_world_of(shard, &world) {
                 waiter.wait(timeout).await;
+                self.shards.occupancy().until_free(Some(shard)).await;
                 if waiter.changed_at().is_none() && self.shards.is_closed(shard, &world) {
                     return Err(ReadError::Closed);
                 }
@@ -240,6 +242,7 @@ impl Local {
         prefix: &[u8],
         timeout: impl Future<Output = ()>,
     ) -> Result<Changes, ReadError> {
+        self.shards.occupancy().until_free(Some(shard)).await;
         let world = self.shards.world_of(shard)?;
         let waiter = world.waiters.register(shard, TABLE, prefix)?;
         let next = match self.changes(shard, from, prefix, PAGE_KEYS_MAX)? {
@@ -254,6 +257,7 @@ impl Local {
             found => return Ok(found),
         };
         waiter.wait(timeout).await;
+        self.shards.occupancy().until_free(Some(shard)).await;
         // Read the revision first: every write up to it has then notified the waiter.
         let revision = match world.read(shard, |view| view.revision()) {
             // The move has notified the waiter, too.

@@ -439,6 +439,7 @@ impl Applied {
         read: impl Fn() -> Result<T, ReadError>,
     ) -> Result<T, KvReadError> {
         for _ in 0..CATCH_UPS_MAX {
+            self.local.shards.occupancy().until_free(shard).await;
             match read() {
                 Err(ReadError::Moving { .. }) => {}
                 result => return Ok(result?),
@@ -491,6 +492,7 @@ impl Applied {
         at_least: u64,
         deadline: Option<Instant>,
     ) -> Result<(), KvReadError> {
+        self.local.shards.occupancy().until_free(Some(shard)).await;
         if self.local.has_reached(shard, at_least).unwrap_or(false) {
             return Ok(());
         }

@@ -91,6 +91,18 @@ impl StateMachine for Recorded {
         self.machines.of(self.group).checkpoint_bytes()
     }
 
+    fn has_slow_batches(&self) -> bool {
+        self.machines.of(self.group).has_slow_batches()
+    }
+
+    fn reserve(&self, frames: &[Frame], at: LogTime) -> Option<Box<dyn std::fmt::Debug + Send>> {
+        self.machines.of(self.group).reserve(frames, at)
+    }
+
+    fn check_timeline(&self, timeline: &Timeline) -> Result<(), String> {
+        self.machines.of(self.group).check_timeline(timeline)
+    }
+
     fn checkpoint_may_block(&self) -> bool {
         false
     }

@@ -23,10 +23,16 @@ pub enum Failure {
     Busy = 246,
     /// The staged part of the transaction has expired.
     PartMissing = 247,
+    /// The key space serves nobody, because it is being imported.
+    Importing = 248,
+    /// An import needs a key space that is unused, or that an import has begun to fill.
+    InUse = 249,
+    /// Another run of the import has taken over.
+    Superseded = 250,
 }
 
 /// These texts are hashed into the history and must not change.
-const TEXTS: [(Failure, &str); 8] = [
+const TEXTS: [(Failure, &str); 11] = [
     (Failure::Compacted, "the revision is compacted"),
     (Failure::FutureRevision, "the revision is in the future"),
     (Failure::KeyNotFound, "the key does not exist"),
@@ -35,6 +41,9 @@ const TEXTS: [(Failure, &str); 8] = [
     (Failure::TtlTooLarge, "the TTL is too large"),
     (Failure::Busy, "the batch has examined too many rows"),
     (Failure::PartMissing, "the first part of the transaction has expired"),
+    (Failure::Importing, "the key space is being imported"),
+    (Failure::InUse, "the key space is in use"),
+    (Failure::Superseded, "another import has taken over"),
 ];
 
 impl Failure {

@@ -517,6 +517,10 @@ impl Engine for ByzantineEngine {
         self.engine.request_snapshot()
     }
 
+    fn postpone_snapshot(&mut self) {
+        self.engine.postpone_snapshot();
+    }
+
     fn knows_all(&self) -> Result<(), String> {
         self.engine.knows_all()
     }

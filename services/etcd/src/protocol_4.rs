@@ -1,0 +1,28 @@
+//! Refuses the transactions that protocol version 4 refuses, with the same text.
+//!
+//! The text is that of the decoder, so these types have the names and the shape of the real ones.
+
+#![expect(dead_code, reason = "the types are only decoded")]
+
+use quorate_shard::envelope::Bounded;
+use serde::Deserialize;
+
+use crate::protocol::{Compare, KeyRange, Put, Range};
+
+const LIST_MAX: usize = 128;
+
+#[derive(Deserialize)]
+pub(crate) struct Txn<'a> {
+    #[serde(borrow)]
+    compares: Bounded<Compare<'a>, LIST_MAX>,
+    then: Bounded<Step<'a>, LIST_MAX>,
+    otherwise: Bounded<Step<'a>, LIST_MAX>,
+}
+
+#[derive(Deserialize)]
+enum Step<'a> {
+    Range(#[serde(borrow)] Range<'a>),
+    Put(Put<'a>),
+    Delete { keys: KeyRange<'a>, with_previous: bool },
+    Txn(Txn<'a>),
+}

@@ -1,0 +1,93 @@
+//! Finds the batches that are [slow](crate::effort), and charges their time to principals.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use quorate_replicator::{Frame, LogTime, Outcomes, ShardKey};
+
+use super::ShardMachine;
+use crate::ShardView;
+use crate::access::{Attributed, Right, operation_of};
+use crate::effort::SLOW_ROWS;
+use crate::limits::DUE_MAX;
+use crate::occupancy::Occupied;
+
+/// An operation with a larger reply is charged, like one that takes from the batch's bulk budget.
+const REPLY_BYTES_FREE: usize = 256 << 10;
+
+/// So is one that takes longer in an occupied namespace.
+const HOLD_UP_FREE: Duration = Duration::from_millis(10);
+
+/// About how long the host takes to hash and pass on one byte of a reply.
+const REPLY_BYTE_TIME: Duration = Duration::from_nanos(2);
+
+/// The time and the bulk budget before an operation.
+#[derive(Clone, Copy)]
+pub(super) struct Start(Instant, usize);
+
+impl ShardMachine {
+    /// If a batch is slow, or would wait for a slow query, occupies the namespaces concerned.
+    pub(super) fn occupy(&self, frames: &[Frame], now: LogTime) -> Option<Vec<Occupied>> {
+        let (occupancy, mut rows) = (self.shards.occupancy(), 0);
+        let mut names = BTreeSet::<ShardKey>::new();
+        let mut add = |shard: &ShardKey, estimate: Option<&dyn Fn(ShardView<'_>) -> usize>| {
+            rows += match estimate {
+                _ if occupancy.has(shard) => SLOW_ROWS,
+                None => return,
+                Some(_) if rows >= SLOW_ROWS => 0,
+                Some(estimate) => self.world.read_or_empty(shard, estimate).unwrap_or(0),
+            };
+            if !names.contains(shard) {
+                names.insert(shard.clone());
+            }
+        };
+        for due in self.core.deadlines.iter().take_while(|it| it.at <= now).take(DUE_MAX) {
+            let (table, key) = (due.table, due.key.as_slice());
+            match self.extensions.of_table(table).and_then(|extension| extension.effort()) {
+                Some(effort) => add(&due.shard, Some(&|view| effort.of_deadline(table, key, view))),
+                None => add(&due.shard, None),
+            }
+        }
+        for Frame { shard, payload, .. } in frames {
+            let found = self.extensions.of_op(operation_of(payload)).ok();
+            match found.and_then(|(extension, kind, body)| Some((extension.effort()?, kind, body)))
+            {
+                Some((effort, kind, body)) => {
+                    add(shard, Some(&|view| effort.of_request(kind, body, view)))
+                }
+                None => add(shard, None),
+            }
+        }
+        (rows >= SLOW_ROWS).then(|| names.iter().map(|name| occupancy.occupy(name)).collect())
+    }
+
+    /// Begins to measure, if the node has tenants.
+    #[inline]
+    pub(super) fn start_work(&self) -> Option<Start> {
+        let has_tenants =
+            self.shards.accountant.get().is_some() && self.core.access.policy().is_enforced();
+        has_tenants.then(|| Start(Instant::now(), self.core.removals))
+    }
+
+    /// Charges the operation that has just been answered, if it was costly. Returns the next start.
+    pub(super) fn end_work(
+        &self,
+        Start(began, removals): Start,
+        frame: &Frame,
+        outcomes: &Outcomes,
+    ) -> Start {
+        let next = Start(Instant::now(), self.core.removals);
+        let reply_bytes = outcomes.replies().last().map_or(0, |reply| reply.len());
+        // That includes a small write which has waited for a slow query.
+        let has_held_up =
+            self.shards.occupancy().has(&frame.shard) && next.0 - began > HOLD_UP_FREE;
+        if (next.1 < removals || reply_bytes > REPLY_BYTES_FREE || has_held_up)
+            && let Some(Attributed { principal, .. }) = Attributed::decode(&frame.payload)
+            && !self.core.access.policy().allows_all(principal, Right::Admin)
+            && let Some(accountant) = self.shards.accountant.get()
+        {
+            accountant.charge(principal, next.0 - began + REPLY_BYTE_TIME * reply_bytes as u32);
+        }
+        next
+    }
+}

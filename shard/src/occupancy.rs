@@ -1,0 +1,77 @@
+//! Lets the readers of a namespace wait for slow work without blocking their threads.
+//!
+//! A slow batch or query holds the lock of its namespace on a thread of its own. It *occupies* the
+//! namespace before that. This affects only how long threads block, and never a result.
+
+use std::future::poll_fn;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
+
+use quorate_replicator::ShardKey;
+
+/// The occupied namespaces of a node.
+#[derive(Debug, Default)]
+pub struct Occupancy {
+    has_any: AtomicBool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// One entry for each guard. There are few, because each has a thread.
+    occupied: Vec<ShardKey>,
+    waiting: Vec<Waker>,
+}
+
+impl State {
+    fn has(&self, shard: Option<&ShardKey>) -> bool {
+        self.occupied.iter().any(|it| shard.is_none_or(|shard| it.as_str() == shard.as_str()))
+    }
+}
+
+/// Keeps a namespace occupied.
+#[derive(Debug)]
+pub struct Occupied(Arc<Occupancy>, ShardKey);
+
+impl Occupancy {
+    /// Occupies a namespace, even if others do.
+    pub fn occupy(self: &Arc<Self>, shard: &ShardKey) -> Occupied {
+        let mut state = self.lock();
+        state.occupied.push(shard.clone());
+        self.has_any.store(true, Relaxed);
+        Occupied(Arc::clone(self), shard.clone())
+    }
+
+    /// Returns whether a namespace is occupied.
+    #[inline]
+    pub fn has(&self, shard: &ShardKey) -> bool {
+        self.has_any.load(Relaxed) && self.lock().has(Some(shard))
+    }
+
+    /// Waits until `shard` is free, or without one until all namespaces are.
+    pub fn until_free(&self, shard: Option<&ShardKey>) -> impl Future<Output = ()> {
+        poll_fn(move |context| {
+            let state = self.has_any.load(Relaxed).then(|| self.lock());
+            let Some(mut state) = state.filter(|it| it.has(shard)) else { return Poll::Ready(()) };
+            state.waiting.push(context.waker().clone());
+            Poll::Pending
+        })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Occupied {
+    fn drop(&mut self) {
+        let mut state = self.0.lock();
+        state.occupied.extract_if(.., |it| *it == self.1).next();
+        self.0.has_any.store(!state.occupied.is_empty(), Relaxed);
+        let waiting = std::mem::take(&mut state.waiting);
+        drop(state);
+        waiting.into_iter().for_each(Waker::wake);
+    }
+}
