@@ -155,7 +155,7 @@ pub mod tls {
         Secret, Subject, SubjectError, Validity,
     };
     #[doc(hidden)]
-    pub use quorate_transport_network::{client_revocation, sha256_hex};
+    pub use quorate_transport_network::{ForeignAuthorities, client_revocation, sha256_hex};
 }
 
 /// Former name of [`NetworkConfig`].
@@ -199,7 +199,7 @@ pub use quorate_client::{
 };
 #[cfg(feature = "quic")]
 #[doc(hidden)]
-pub use quorate_client::{LifeCycle, Stage};
+pub use quorate_client::{LifeCycle, Stage, account};
 #[cfg(feature = "local")]
 pub use quorate_driver_local::LocalConfig;
 #[cfg(feature = "quorum")]

@@ -166,6 +166,8 @@ impl Node<Namespaces> {
             shards: Some(shards.clone()),
             reports,
         });
+        #[cfg(feature = "quic")]
+        problems.reports.measurements.set("accounts", Arc::new(measure_accounts(shards.clone())));
         let state = Namespaces { kv, locks: locks.clone(), event_store, shards };
         Ok(Self {
             replicator,
@@ -548,4 +550,15 @@ pub(crate) async fn wait_for_replay(
         replicator.read_barrier(&shard, Consistency::Linearizable, left).await?;
     }
     Ok(())
+}
+
+#[cfg(feature = "quic")]
+fn measure_accounts(shards: Shards) -> impl Fn() -> Vec<Measurement> {
+    move || {
+        let waits = shards.accountant::<crate::account::Accounts>().waits();
+        let help = "Calls that waited, because their principal had used up its share of the node.";
+        Vec::from_iter(
+            (waits > 0).then(|| Measurement::counter("quorate_account_waits", help, waits)),
+        )
+    }
 }

@@ -54,6 +54,8 @@ pub enum ProblemKind {
     SeedsOutdated,
     /// The stage of the node cannot be written to the data directory.
     StageNotStored,
+    /// The etcd API cannot announce its URL, or compact by age.
+    EtcdTaskFailing,
 }
 
 impl ProblemKind {
@@ -83,6 +85,7 @@ impl ProblemKind {
         Self::VoterSilent,
         Self::SeedsOutdated,
         Self::StageNotStored,
+        Self::EtcdTaskFailing,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -112,6 +115,7 @@ impl ProblemKind {
             Self::VoterSilent => "voter_silent",
             Self::SeedsOutdated => "seeds_outdated",
             Self::StageNotStored => "stage_not_stored",
+            Self::EtcdTaskFailing => "etcd_task_failing",
         }
     }
 
@@ -150,6 +154,7 @@ impl ProblemKind {
                 "Restart all nodes with the same `shard.added_groups`. Until then, changes of \
                  members, limits and access rules wait."
             }
+            Self::EtcdTaskFailing => "Check the access rules and limits. The node tries again.",
             Self::BackupOverdue => "The status and the logs of the nodes name the reason.",
             Self::BackupFailing => {
                 "Check the location, its free space and the credentials. The node tries again."

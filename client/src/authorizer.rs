@@ -23,6 +23,7 @@ use quorate_replicator::{Replicator, Session, ShardKey};
 use quorate_shard::access::{Caller, Denial, Right};
 use quorate_shard::{Kv, Shards};
 
+use crate::account::Account;
 pub(crate) use reads::{AuthorizedReads, Barrier};
 pub(crate) use replicator::AuthorizedReplicator;
 use rights::{Need, Rights, STATUS};
@@ -72,6 +73,12 @@ impl Authorizer {
         let session = Session::new(Arc::clone(&self.replicator) as _)?;
         Ok(Kv::with_reads(Arc::new(session), Arc::clone(&self.reads) as _)
             .known_as(&self.principal))
+    }
+
+    /// Returns the account of the principal, which all its authorizers on this node share.
+    #[doc(hidden)]
+    pub fn account(&self) -> &Arc<Account> {
+        &self.rights.account
     }
 
     /// Checks the right to read a namespace against this node's rules, however stale they are.

@@ -19,6 +19,7 @@ use quorate_state::database::Queries;
 use quorate_transport_network::{LaneReceiver, LaneSender};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use crate::account::Share;
 use crate::authorizer::{AuthorizedReads, Authorizer, Barrier};
 use crate::custom_machine;
 use crate::life_cycle::LifeCycle;
@@ -68,6 +69,13 @@ pub(crate) struct Call {
     bytes: u32,
 }
 
+impl Call {
+    /// Returns what it takes of an account. The node copies a frame to add the principal's name.
+    const fn weight(&self) -> usize {
+        2 * self.bytes as usize + 1024
+    }
+}
+
 /// Receives the next request on a lane.
 pub(crate) async fn next(receiver: &mut LaneReceiver) -> Result<Option<Call>, LaneEnd> {
     let Some(message) = receiver.next().await.map_err(ended)? else { return Ok(None) };
@@ -76,12 +84,15 @@ pub(crate) async fn next(receiver: &mut LaneReceiver) -> Result<Option<Call>, La
     Ok(Some(Call { number, request, within, bytes }))
 }
 
+/// What a call takes of the budget of all clients, and of its own account.
+type Capacity<'a> = (SemaphorePermit<'a>, Share);
+
 /// A linearizable get that needs only a read barrier.
 struct Get<'a> {
     number: u64,
     shard: ShardKey,
     key: Bytes,
-    _capacity: SemaphorePermit<'a>,
+    _capacity: Capacity<'a>,
 }
 
 /// The gets whose barrier has not begun, by group and timeout.
@@ -158,7 +169,7 @@ impl Dispatcher {
                         continue;
                     };
                     unanswered += 1;
-                    let Ok(capacity) = self.capacity.try_acquire_many(call.bytes) else {
+                    let Some(capacity) = self.try_admit(&call) else {
                         waiting = Some(Box::pin(self.admit(call)));
                         continue;
                     };
@@ -189,17 +200,27 @@ impl Dispatcher {
         Ok(())
     }
 
+    fn try_admit(&self, call: &Call) -> Option<Capacity<'_>> {
+        let share = match &self.client {
+            Some(client) => client.account().requests.try_take(call.weight())?,
+            None => Share::default(),
+        };
+        Some((self.capacity.try_acquire_many(call.bytes).ok()?, share))
+    }
+
     /// Waits for capacity for a call.
-    async fn admit(&self, call: Call) -> (Call, SemaphorePermit<'_>) {
+    async fn admit(&self, call: Call) -> (Call, Capacity<'_>) {
+        let share = self.client.as_ref().map(|it| it.account().requests.take(call.weight()));
+        let share = OptionFuture::from(share).await.unwrap_or_default();
         let capacity = self.capacity.acquire_many(call.bytes).await;
-        (call, capacity.expect("the semaphore is never closed"))
+        (call, (capacity.expect("the semaphore is never closed"), share))
     }
 
     /// Returns the job for a call, or adds the call to `gets`.
     fn plan<'a>(
         &'a self,
         Call { number, request, within, .. }: Call,
-        capacity: SemaphorePermit<'a>,
+        capacity: Capacity<'a>,
         gets: &mut OpenGets<'a>,
         lane: &'a proofs::Lane,
         polls: Option<&'a LongPolls<'_>>,
@@ -231,7 +252,7 @@ impl Dispatcher {
             (Request::Get { shard, key, options }, Some((client, _)))
                 if options.consistency == Consistency::Linearizable
                     && options.at_least == 0
-                    && client.reads.is_at_home(&shard) =>
+                    && client.reads.needs_only_barrier(&shard) =>
             {
                 let gets = gets.entry((self.replicator.group(&shard), within)).or_default();
                 gets.push(Get { number, shard, key, _capacity: capacity });
@@ -244,6 +265,11 @@ impl Dispatcher {
                 let answer = polls.answer(number, shard, &question, options.within(within));
                 let encoded = answer.map(move |it| protocol::answer(number, &it));
                 Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
+            }
+            // Proposals keep their order.
+            (read, Some((client, _))) if !read.is_proposal() => {
+                let encoded = Box::pin(self.call(number, within, read, capacity, lane));
+                Some(Job::Right(client.account().by_turns(encoded).map(Finished::Encoded).boxed()))
             }
             (other, _) => {
                 let encoded = self.call(number, within, other, capacity, lane);
@@ -259,10 +285,10 @@ impl Dispatcher {
         within: Duration,
     ) -> Finished<'a> {
         let barrier = reads.barrier(&gets[0].shard, within).await;
-        if gets.iter().all(|get| reads.is_at_home(&get.shard)) {
+        if gets.iter().all(|get| reads.needs_only_barrier(&get.shard)) {
             return Finished::Barrier(reads, gets, barrier);
         }
-        // The barrier has revealed a move, so each get needs one of its own.
+        // The barrier has revealed a move or slow work, so each get needs one of its own.
         let options = ReadOptions::default().within(within);
         let separately = gets.into_iter().map(|get| async move {
             protocol::answer(get.number, &reads.get(&get.shard, &get.key, options).await)
@@ -301,7 +327,7 @@ impl Dispatcher {
         number: u64,
         within: Duration,
         request: Request,
-        _capacity: SemaphorePermit<'_>,
+        _capacity: Capacity<'_>,
         lane: &proofs::Lane,
     ) -> Vec<Bytes> {
         let Self { replicator, client, proofs, .. } = self;

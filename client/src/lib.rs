@@ -26,6 +26,8 @@
 //! 6. **Access rules.** The service reaches its node only through the [`Authorizer`] of the name in
 //!    the client's TLS certificate. A custom state machine has no access rules.
 
+#[doc(hidden)]
+pub mod account;
 mod authorizer;
 mod backup;
 mod call;

@@ -122,6 +122,14 @@ groups:
           summary: "A node of {{ $labels.job }} cannot store its stage."
           description: "`quorate status` names the nodes, and what to do."
 
+      - alert: QuorateEtcdTaskFailing
+        expr: max by (job) (quorate_problem{kind="etcd_task_failing"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The etcd API of {{ $labels.job }} cannot announce a URL, or compact."
+          description: "`quorate status` names the nodes, and what to do."
+
       - alert: QuorateJoinFailing
         expr: max by (job) (quorate_problem{kind="join_failing"}) == 1
         for: 5m

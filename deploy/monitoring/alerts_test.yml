@@ -268,6 +268,8 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="stage_not_stored"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="etcd_task_failing"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="join_failing"}'
         values: 1x120
     promql_expr_test:
@@ -278,6 +280,7 @@ tests:
           - { labels: '{alertname="QuorateVoterSilent"}', value: 1 }
           - { labels: '{alertname="QuorateSeedsOutdated"}', value: 1 }
           - { labels: '{alertname="QuorateStageNotStored"}', value: 1 }
+          - { labels: '{alertname="QuorateEtcdTaskFailing"}', value: 1 }
           - { labels: '{alertname="QuorateJoinFailing"}', value: 1 }
 
   - name: a full disk

@@ -2,10 +2,14 @@
 //!
 //! The HTTP/2 library flushes after each body of 256 bytes or more, although the next response is
 //! often ready. A [`Coalesced`] socket therefore postpones its flushes to the end of the step.
+//!
+//! It also bounds what one step reads, so that no connection keeps its thread for long.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
@@ -14,9 +18,13 @@ use tokio::io::{AsyncRead, AsyncWrite, BufWriter, ReadBuf};
 /// Larger writes bypass the buffer.
 const BUFFER_BYTES: usize = 32 << 10;
 
-/// A socket that only [`drive`](Self::drive) flushes. All clones belong to one task.
+/// A step ends once it has read this much.
+const STEP_BYTES: usize = 128 << 10;
+
+/// A socket that only [`drive`](Self::drive) flushes, and the bytes that the step has read. All
+/// clones belong to one task.
 #[derive(Debug)]
-pub(crate) struct Coalesced<S>(Arc<Mutex<BufWriter<S>>>);
+pub(crate) struct Coalesced<S>(Arc<(Mutex<BufWriter<S>>, AtomicUsize)>);
 
 impl<S: AsyncWrite + Unpin> Coalesced<S> {
     /// Runs the future that `speak` makes of `socket`, and flushes whenever that waits or ends.
@@ -24,9 +32,10 @@ impl<S: AsyncWrite + Unpin> Coalesced<S> {
         socket: S,
         speak: impl FnOnce(Self) -> F,
     ) -> io::Result<()> {
-        let own = Self(Arc::new(Mutex::new(BufWriter::with_capacity(BUFFER_BYTES, socket))));
+        let own = Self(Arc::new((BufWriter::with_capacity(BUFFER_BYTES, socket).into(), 0.into())));
         let (mut speaking, mut ended) = (pin!(speak(Self(Arc::clone(&own.0)))), None);
         poll_fn(|context| {
+            own.0.1.store(0, Relaxed);
             if ended.is_none()
                 && let Poll::Ready(result) = speaking.as_mut().poll(context)
             {
@@ -41,7 +50,7 @@ impl<S: AsyncWrite + Unpin> Coalesced<S> {
 
 impl<S> Coalesced<S> {
     fn lock(&self) -> MutexGuard<'_, BufWriter<S>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -51,7 +60,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Coalesced<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.lock()).poll_read(context, buffer)
+        let (read, before) = (&self.0.1, buffer.filled().len());
+        if read.load(Relaxed) >= STEP_BYTES {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let polled = Pin::new(&mut *self.lock()).poll_read(context, buffer);
+        read.fetch_add(buffer.filled().len() - before, Relaxed);
+        polled
     }
 }
 

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::LifeCycle;
-use quorate::tls::{CertificateInfo, Subject};
+use quorate::tls::Subject;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::auth::Principal;
 use crate::credentials::Credentials;
@@ -46,8 +47,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
 pub(crate) enum Handshake {
     /// The client has no TLS certificate, or the server has no TLS.
     Anonymous,
-    /// The client has a TLS certificate of the cluster.
-    Certified { subject: Option<Subject>, der: Vec<u8> },
+    /// The client has a trusted TLS certificate.
+    Certified { subject: Option<Subject>, chain: Vec<CertificateDer<'static>> },
     /// The client speaks plain HTTP to a server with TLS.
     Omitted,
     /// The connection belongs to an application, which may have authenticated the request.
@@ -67,7 +68,7 @@ impl Handshake {
         }
         Box::pin(life.admit(is_write, ADMISSION_TIMEOUT)).await?;
         match self {
-            Self::Certified { der, .. } if credentials.is_revoked(der) => {
+            Self::Certified { chain, .. } if credentials.trust(chain).is_err() => {
                 Err("the certificate is revoked")
             }
             _ => Ok(()),
@@ -176,7 +177,9 @@ async fn serve(
 /// Completes when the client's certificate is no longer trusted, if it has one.
 async fn distrust(accepted: &Accepted) -> String {
     match &accepted.handshake {
-        Handshake::Certified { der, .. } => accepted.acceptor.credentials.distrust(der).await,
+        Handshake::Certified { subject, chain } => {
+            accepted.acceptor.credentials.distrust(chain, subject.as_ref()).await
+        }
         _ => std::future::pending().await,
     }
 }
@@ -196,9 +199,9 @@ async fn open(stream: TcpStream, acceptor: &Acceptor) -> io::Result<(Box<dyn Soc
     }
     let socket = tls.accept(socket).await?;
     let handshake = match socket.get_ref().1.peer_certificates() {
-        Some([der, ..]) => {
-            let subject = CertificateInfo::from_der(der).map_err(io::Error::other)?.subject;
-            Handshake::Certified { subject, der: der.to_vec() }
+        Some(chain @ [_, ..]) => {
+            let (subject, _) = acceptor.credentials.trust(chain).map_err(io::Error::other)?;
+            Handshake::Certified { subject, chain: chain.to_vec() }
         }
         _ => Handshake::Anonymous,
     };

@@ -3,13 +3,17 @@
 use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use quorate::tls::{CertificateInfo, Identity};
-use quorate::{Config, HttpConfig, HttpTls, NetworkConfig, NodeError, ProblemKind, builtin};
+use quorate::tls::{CertificateInfo, ForeignAuthorities, Identity, Subject};
+use quorate::{
+    Config, EtcdConfig, HttpConfig, HttpTls, NetworkConfig, NodeError, ProblemKind, builtin,
+};
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use crate::ServerError;
 use crate::served::AnyNode;
@@ -24,6 +28,9 @@ pub(crate) struct Credentials {
     has_secret: bool,
     /// Whether the TLS handshake offers HTTP/2.
     has_http2: bool,
+    /// The further TLS settings, if this is the port of the etcd API.
+    etcd: EtcdConfig,
+    foreign: watch::Sender<Option<Arc<ForeignAuthorities>>>,
     /// The identity of the node, with the keys that it refuses. It is set when the server starts.
     node: OnceLock<watch::Receiver<Arc<Identity>>>,
     /// The TLS side of the server, and the identity that lists the trusted authorities.
@@ -34,18 +41,20 @@ pub(crate) struct Credentials {
 impl Credentials {
     pub(crate) fn load(config: &Config) -> Result<Self, ServerError> {
         let has_secret = config.cluster.has_secret();
-        Self::load_from(&config.http, builtin::network(config)?, has_secret, false)
+        Self::load_from(&config.http, builtin::network(config)?, has_secret, None)
     }
 
-    /// `network` names the files of the server's own identity, unless it `has_secret`.
+    /// `network` names the files of the server's own identity, unless it `has_secret`. Only a `port`
+    /// has HTTP/2.
     pub(crate) fn load_from(
         http: &HttpConfig,
         network: NetworkConfig,
         has_secret: bool,
-        has_http2: bool,
+        port: Option<EtcdConfig>,
     ) -> Result<Self, ServerError> {
         let sources = Some((http.clone(), network));
-        let credentials = Self { sources, has_secret, has_http2, ..Self::default() };
+        let (has_http2, etcd) = (port.is_some(), port.unwrap_or_default());
+        let credentials = Self { sources, has_secret, has_http2, etcd, ..Self::default() };
         credentials.reload()?;
         Ok(credentials)
     }
@@ -95,6 +104,9 @@ impl Credentials {
         if http.tls != HttpTls::On {
             return Ok(());
         }
+        let load =
+            |file| ForeignAuthorities::load(file, self.etcd.principals().unwrap_or_default());
+        let foreign = if_set(&self.etcd.client_authority_file).map(load).transpose()?.map(Arc::new);
         let node = match (self.has_secret, self.of_node()) {
             (true, Some(node)) => (*node).clone(),
             // `follow` comes before the first connection.
@@ -105,8 +117,10 @@ impl Credentials {
                 Identity::load(authority_file, certificate_file, key_file)?.refusing(revoked)
             }
         };
-        let mut tls =
-            node.https_config(if_set(&http.certificate_file).zip(if_set(&http.key_file)))?;
+        let own = if_set(&self.etcd.certificate_file).zip(if_set(&self.etcd.key_file));
+        let files = own.or_else(|| if_set(&http.certificate_file).zip(if_set(&http.key_file)));
+        let mut tls = node.https_config_with(files, foreign.clone(), self.etcd.tls_1_2)?;
+        self.foreign.send_replace(foreign);
         let protocols = self.has_http2.then_some("h2").into_iter().chain(["http/1.1", "http/1.0"]);
         tls.alpn_protocols = protocols.map(Vec::from).collect();
         self.tls.send_replace(Some((Arc::new(tls).into(), node)));
@@ -165,16 +179,35 @@ impl Credentials {
         self.tls.borrow().as_ref().map(|(acceptor, _)| acceptor.clone())
     }
 
-    /// Waits until a client's TLS certificate is no longer trusted, and returns the reason.
-    pub(crate) async fn distrust(&self, certificate: &[u8]) -> String {
+    /// Returns whom a client's certificate names, and for how long, or why it is not trusted.
+    pub(crate) fn trust(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<(Option<Subject>, Duration), String> {
+        let tls = self.tls.borrow();
+        let (_, own) = tls.as_ref().expect("only a server with TLS gets certificates");
+        let (node, info) = (self.of_node(), CertificateInfo::from_der(&chain[0]));
+        let (node, info) = (node.as_deref().unwrap_or(own), info.map_err(|it| it.to_string())?);
+        match own.trusts_for(&chain[0]) {
+            _ if info.is_revoked(node.revoked()) => Err("the certificate is revoked".into()),
+            Ok(left) => Ok((info.subject, left)),
+            Err(reason) => {
+                self.foreign.borrow().as_ref().and_then(|it| it.check(chain, node)).ok_or(reason)
+            }
+        }
+    }
+
+    /// Waits until a certificate no longer stands for `subject`, and returns the reason.
+    pub(crate) async fn distrust(
+        &self,
+        chain: &[CertificateDer<'_>],
+        subject: Option<&Subject>,
+    ) -> String {
         let (mut tls, mut node) = (self.tls.subscribe(), self.node.get().cloned());
         loop {
-            if self.is_revoked(certificate) {
-                return "the certificate is revoked".into();
-            }
-            let trust = tls.borrow_and_update().as_ref().map(|(_, it)| it.trusts_for(certificate));
-            let left = match trust.expect("only a server with TLS gets certificates") {
-                Ok(left) => left,
+            let left = match self.trust(chain) {
+                Ok((now, left)) if now.as_ref() == subject => left,
+                Ok(_) => return "the certificate names another principal now".into(),
                 Err(reason) => return reason,
             };
             // The node knows of a revocation before it applies any later write.
@@ -183,12 +216,6 @@ impl Credentials {
                 Some(Ok(())) = OptionFuture::from(node.as_mut().map(watch::Receiver::changed)) => {}
             }
         }
-    }
-
-    pub(crate) fn is_revoked(&self, certificate: &[u8]) -> bool {
-        self.of_node().is_some_and(|node| {
-            CertificateInfo::from_der(certificate).is_ok_and(|it| it.is_revoked(node.revoked()))
-        })
     }
 
     /// Returns `None` if the token is unknown.

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, HttpBody as _};
 use axum::extract::Request;
 use axum::http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONNECTION, CONTENT_SECURITY_POLICY, X_CONTENT_TYPE_OPTIONS,
@@ -20,6 +20,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate::Stage;
 use quorate::access::ROOT;
+use quorate::account::Account;
 use quorate::tls::Subject;
 
 use crate::auth::{self, Principal};
@@ -30,10 +31,14 @@ use crate::origin::AllowedHosts;
 use crate::routes::{self, Routers};
 use crate::slots::{Activity, Claim, Slot};
 use crate::state::AppState;
+use crate::v1::body::BODY_BYTES_MAX;
 use crate::v1::{conditions, idempotency, path, sse};
 
 /// Lets a browser run nothing from a response. A page sets its own policy.
 const DEFAULT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
+
+/// The router, the token and the account of a request.
+type Admitted = (Router, Option<ValidToken>, Option<Arc<Account>>);
 
 #[derive(Debug)]
 pub(crate) struct Gate {
@@ -98,7 +103,7 @@ impl Gate {
             .map_err(|reason| ApiError::new(Code::Unavailable, reason))
             .and_then(|()| self.admit(&request, handshake, slot));
         let mut response = match admitted {
-            Ok((router, token)) => route(router, request, token, is_stream).await,
+            Ok(admitted) => route(admitted, request, is_stream).await,
             Err(error) => ([(CONNECTION, "close")], error).into_response(),
         };
         if is_stream && response.status().is_success() {
@@ -122,14 +127,14 @@ impl Gate {
         request: &Request,
         handshake: &Handshake,
         slot: &Slot,
-    ) -> Result<(Router, Option<ValidToken>), ApiError> {
+    ) -> Result<Admitted, ApiError> {
         if matches!(handshake, Handshake::Omitted) {
             return Err(ApiError::invalid(USE_TLS));
         }
         let (method, path, headers) = (request.method(), request.uri().path(), request.headers());
         // Load balancers probe with names of their own in `Host`, and these routes have no secret.
         if routes::is_public(path) {
-            return Ok((self.routers.public(), None));
+            return Ok((self.routers.public(), None, None));
         }
         self.hosts.check(request).map_err(|problem| ApiError::new(Code::Forbidden, problem))?;
         let (principal, token) = self
@@ -142,17 +147,19 @@ impl Gate {
             let message = "too many connections; close one, or raise http.connections_max";
             return Err(ApiError::new(Code::Overloaded, message));
         }
+        let account = state.as_ref().map(|state| Arc::clone(state.authorizer().account()));
         if is_read {
-            return Ok((router, token));
+            return Ok((router, token, account));
         }
         conditions::refuse_unsupported(method, path, headers)?;
         if let Some(state) = state.filter(|_| idempotency::has_key(headers)) {
             return Ok((
                 idempotency::router(self.routers.routes(), state, principal.name()),
                 token,
+                account,
             ));
         }
-        Ok((router, token))
+        Ok((router, token, account))
     }
 
     /// A token takes precedence over a certificate, because a proxy may send many users' requests.
@@ -219,15 +226,19 @@ fn claim(state: Option<&AppState>, path: &str) -> Claim {
 }
 
 /// Runs a request and its stream for as long as its token stays valid.
-async fn route(
-    router: Router,
-    request: Request,
-    token: Option<ValidToken>,
-    is_stream: bool,
-) -> Response {
+async fn route((router, token, account): Admitted, request: Request, is_stream: bool) -> Response {
     let is_read = path::is_read(request.method(), request.uri().path());
     let routed = async {
-        let Ok(response) = TowerToHyperService::new(router).call(request).await;
+        let bytes =
+            request.body().size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
+        let call = pin!(TowerToHyperService::new(router).call(request));
+        let Ok(response) = match &account {
+            Some(account) => {
+                let _share = account.requests.take(bytes as usize).await;
+                account.by_turns(call).await
+            }
+            None => call.await,
+        };
         response
     };
     let Some(mut token) = token else { return routed.await };

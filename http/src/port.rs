@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::fmt::Debug;
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -20,7 +21,9 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quorate::tls::Subject;
-use quorate::{ClientConfig, Config, HttpTls, Measurement, NetworkConfig, Node, Stage, builtin};
+use quorate::{
+    ClientConfig, Config, EtcdConfig, HttpTls, Measurement, NetworkConfig, Node, Stage, builtin,
+};
 use tokio::sync::watch;
 
 use crate::coalesce::Coalesced;
@@ -32,15 +35,16 @@ use crate::served::AnyNode;
 use crate::slots::{Activity, Claim, Usage};
 use crate::{Listener, Server, ServerError};
 
-/// The most requests in flight on one HTTP/2 connection. Further ones wait in the client.
-const STREAMS_MAX: u32 = 16 << 10;
+/// The most requests in flight on one HTTP/2 connection. Further ones would wait in the client
+/// without an error, so this exceeds what the account of a principal allows.
+const STREAMS_MAX: u32 = 256 << 10;
 
 /// The unread bytes that a client may send on one HTTP/2 connection. It also sets how many small
 /// frames may be unread before the connection ends: about 32,000, such as a burst of keep-alives.
 const WINDOW_BYTES: u32 = 16 << 20;
 
-/// The most requests that a stranger may make on one HTTP/2 connection. Each answer that it leaves
-/// unread takes memory.
+/// The most requests that a stranger may make on one HTTP/2 connection. Each takes memory while
+/// its body is incomplete, or its answer unread.
 const UNCLAIMED_REQUESTS_MAX: u32 = 256;
 
 /// The paths that reach the handler at every stage of the node.
@@ -70,8 +74,7 @@ impl Port {
     ///
     /// A setting is invalid, a file is unusable, or the address cannot be bound.
     pub fn bind(config: &Config, address: SocketAddr, tls: HttpTls) -> Result<Self, ServerError> {
-        builtin::check(config)?;
-        Self::new(config, address, tls, builtin::network(config)?, config.cluster.has_secret())
+        Self::new(config, address, tls, None, EtcdConfig::default())
     }
 
     /// Like [`bind`](Self::bind), for a program that is a `client` of the cluster.
@@ -87,24 +90,40 @@ impl Port {
         tls: HttpTls,
         client: &ClientConfig,
     ) -> Result<Self, ServerError> {
-        builtin::check(config)?;
-        let mut network = NetworkConfig::default();
-        network.authority_file.clone_from(&client.authority_file);
-        network.certificate_file.clone_from(&client.certificate_file);
-        network.key_file.clone_from(&client.key_file);
-        Self::new(config, address, tls, network, false)
+        Self::new(config, address, tls, Some(client), EtcdConfig::default())
+    }
+
+    /// Binds a port with the TLS settings of `[etcd]`, for a node or beside a `client`.
+    #[doc(hidden)]
+    pub fn bind_etcd(
+        config: &Config,
+        address: SocketAddr,
+        client: Option<&ClientConfig>,
+    ) -> Result<Self, ServerError> {
+        Self::new(config, address, config.etcd.tls, client, config.etcd.clone())
     }
 
     fn new(
         config: &Config,
         address: SocketAddr,
         tls: HttpTls,
-        network: NetworkConfig,
-        has_secret: bool,
+        client: Option<&ClientConfig>,
+        etcd: EtcdConfig,
     ) -> Result<Self, ServerError> {
+        builtin::check(config)?;
+        let (network, has_secret) = match client {
+            None => (builtin::network(config)?, config.cluster.has_secret()),
+            Some(client) => {
+                let mut network = NetworkConfig::default();
+                network.authority_file.clone_from(&client.authority_file);
+                network.certificate_file.clone_from(&client.certificate_file);
+                network.key_file.clone_from(&client.key_file);
+                (network, false)
+            }
+        };
         let mut config = config.clone();
         config.http.tls = tls;
-        let credentials = Credentials::load_from(&config.http, network, has_secret, true)?;
+        let credentials = Credentials::load_from(&config.http, network, has_secret, Some(etcd))?;
         Listener::new(&config, address, credentials)
             .map(|listener| Self { listener, guard: Guard::default() })
     }
@@ -212,7 +231,7 @@ async fn speak(
     let removed = client.0.accepted.acceptor.life.until(Stage::has_ended);
     let service = service_fn(move |request: Request<Incoming>| {
         let (client, is_http2) = (client.clone(), request.version() == Version::HTTP_2);
-        let response = match client.0.accepted.handshake {
+        let mut response = match client.0.accepted.handshake {
             Handshake::Omitted => {
                 Either::Left(ready((StatusCode::BAD_REQUEST, USE_TLS).into_response()))
             }
@@ -225,13 +244,16 @@ async fn speak(
                 Either::Right(when_admitted(request, client.clone(), Arc::clone(&handler)).boxed())
             }
         };
-        response.map(move |response| {
+        let mut is_uncounted = is_http2;
+        poll_fn(move |context| {
+            // The handler has its first poll to claim the connection.
+            let polled = response.poll_unpin(context);
             let Client { accepted, is_claimed, requests, .. } = &*client.0;
-            let is_stranger = is_http2 && !is_claimed.load(Relaxed);
+            let is_stranger = std::mem::take(&mut is_uncounted) && !is_claimed.load(Relaxed);
             if is_stranger && requests.fetch_add(1, Relaxed) >= UNCLAIMED_REQUESTS_MAX {
                 accepted.slot.evict();
             }
-            Ok::<_, Infallible>(response)
+            polled.map(Ok::<_, Infallible>)
         })
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());

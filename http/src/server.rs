@@ -63,12 +63,16 @@ impl Listener {
         Self::new(&config, (Ipv4Addr::LOCALHOST, port).into(), Credentials::none_required())
     }
 
-    /// Checks the files that `[http]` names, without binding the address.
+    /// Checks the files that `[http]` and `[etcd]` name, without binding the address.
     ///
     /// # Errors
     ///
     /// As [`bind`](Self::bind).
     pub fn check(config: &Config) -> Result<(), ServerError> {
+        if !config.etcd.listen.is_empty() {
+            let (network, etcd) = (builtin::network(config)?, Some(config.etcd.clone()));
+            Credentials::load_from(&config.http, network, config.cluster.has_secret(), etcd)?;
+        }
         Credentials::load(config).map(drop)
     }
 

@@ -2,7 +2,7 @@
 
 mod access;
 mod binary;
-mod body;
+pub(crate) mod body;
 mod bounded;
 pub(crate) mod conditions;
 mod frames;

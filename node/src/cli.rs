@@ -19,7 +19,7 @@ use crate::mistakes::arguments::{COMPARE_HELP, REPAIR_HELP, RepairArgs, SKIP_HEL
 use crate::nodes::address::NodeAt;
 use crate::operating::access::arguments::{ACCESS_HELP, AccessCommand};
 use crate::operating::namespace_args::{NAMESPACE_HELP, NamespaceCommand};
-use crate::running::etcd_args::EtcdGatewayArgs;
+use crate::running::etcd_args::{EtcdGatewayArgs, EtcdImportArgs};
 use crate::running::serve_args::ServeArgs;
 use crate::setup::arguments::{CertsCommand, InitClusterArgs, InitNodeArgs};
 use crate::stored_data::backup::arguments::{
@@ -241,6 +241,8 @@ pub(crate) enum Command {
     Dev(DevArgs),
     /// Serve the etcd API beside a client of a cluster, with that client's rights and signing key
     EtcdGateway(EtcdGatewayArgs),
+    /// Copy a running etcd into a key space, with its revisions and leases
+    EtcdImport(EtcdImportArgs),
     /// Create a new cluster: a directory with configuration and TLS certificate per node and client
     #[command(after_help = INIT_CLUSTER_HELP)]
     InitCluster(InitClusterArgs),

@@ -161,6 +161,12 @@ pub(crate) fn run(
         }
         Command::Dev(arguments) => in_runtime(dev::run(global, arguments)),
         Command::EtcdGateway(arguments) => in_runtime(etcd::run(global, arguments)),
+        #[cfg(feature = "etcd")]
+        Command::EtcdImport(arguments) => {
+            in_runtime(crate::running::etcd_import::run(spec()?, arguments, within, output))
+        }
+        #[cfg(not(feature = "etcd"))]
+        Command::EtcdImport(_) => Err(Failure::usage(etcd::absent::ABSENT)),
         Command::InitCluster(arguments) => {
             init_cluster::cluster(arguments, global.driver.as_deref(), machine, output)
         }

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod driver_command;
+pub(crate) mod jump;
 pub(crate) mod recover;
 pub(crate) mod rehearse;
 pub(crate) mod restore;

@@ -182,6 +182,7 @@ fn read(source: Source) -> Result<Config, ConfigError> {
     }
     if let Some(directory) = &source.directory {
         config.http.resolve(directory);
+        config.etcd.resolve(directory);
         config.backup.resolve(directory);
         if config.cluster.has_secret() {
             config.cluster.secret_file = directory.join(&config.cluster.secret_file);

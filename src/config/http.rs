@@ -79,7 +79,7 @@ impl Default for HttpConfig {
             key_file: PathBuf::new(),
             tokens_file: PathBuf::new(),
             allowed_hosts: Vec::new(),
-            connections_max: 1024,
+            connections_max: 2048,
             // Proxies keep idle connections for 60 s. If the server closed one first, a write that
             // the proxy has just sent on it would have an unknown outcome.
             client_timeout: Duration::from_secs(75),
@@ -152,6 +152,6 @@ impl HttpConfig {
     }
 }
 
-fn is_set(path: &Path) -> bool {
+pub(super) fn is_set(path: &Path) -> bool {
     !path.as_os_str().is_empty()
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_replicator::{Consistency, ReadError, ShardKey};
+use quorate_replicator::{Consistency, ReadError, Resource, ShardKey};
 use quorate_shard::access::{self, Right};
 use quorate_shard::kv::{
     Applied, Changes, Got, KvReadError, Local, LongPoll, NamespacePage, OrgPage, OrgReadOptions,
     Page, ReadOptions, Reads, Scan, WaitingQuery,
 };
 use quorate_shard::limits::PAGE_KEYS_MAX;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::rights::{Need, Rights, refused};
 
@@ -80,7 +80,12 @@ impl Reads for AuthorizedReads {
         options: ReadOptions,
     ) -> Result<Bytes, KvReadError> {
         let need = need_of_query(shard, &query);
-        let read = self.rights.applied.query(shard, query, options);
+        let read = async {
+            match self.is_slow(shard, &query).await {
+                true => Box::pin(self.slow_query(shard, query, options)).await,
+                false => self.rights.applied.query(shard, query, options).await,
+            }
+        };
         self.rights.around(need, options.within, read).await
     }
 
@@ -90,7 +95,12 @@ impl Reads for AuthorizedReads {
         query: &WaitingQuery,
         options: ReadOptions,
     ) -> Result<Bytes, KvReadError> {
-        let read = self.rights.applied.waiting_query(shard, query, options);
+        let read = async {
+            match self.is_slow(shard, &query.query).await {
+                true => Box::pin(self.slow_query(shard, query.query.clone(), options)).await,
+                false => self.rights.applied.waiting_query(shard, query, options).await,
+            }
+        };
         self.long_poll(need_of_query(shard, &query.query), options.within, read).await
     }
 
@@ -133,9 +143,36 @@ impl AuthorizedReads {
         Self { local: rights.shards.kv(), rights }
     }
 
-    /// Returns whether a barrier in the group of `shard` covers that namespace, as far as is known.
-    pub(crate) fn is_at_home(&self, shard: &ShardKey) -> bool {
-        shard.address().is_none() && !self.rights.shards.has_moved(shard)
+    async fn is_slow(&self, shard: &ShardKey, query: &[u8]) -> bool {
+        self.rights.shards.occupancy().until_free(Some(shard)).await;
+        self.rights.shards.is_slow_query(shard, query)
+    }
+
+    /// Runs a query on a thread of its own, after the principal's earlier ones.
+    async fn slow_query(
+        &self,
+        shard: &ShardKey,
+        query: Bytes,
+        options: ReadOptions,
+    ) -> Result<Bytes, KvReadError> {
+        let Rights { account, applied, shards, .. } = &*self.rights;
+        // The empty key cannot exist, so this only passes the barrier.
+        applied.get(shard, b"", options).await?;
+        let turn = timeout(options.within, Arc::clone(&account.slow_query).lock_owned()).await;
+        let turn =
+            turn.map_err(|_| ReadError::Overloaded { resource: Resource::Reads, limit: 1 })?;
+        // The reads that have waited for the last one come first.
+        tokio::task::yield_now().await;
+        let (held, shards, shard) =
+            ((shards.occupancy().occupy(shard), turn), shards.clone(), shard.clone());
+        let answer = tokio::task::spawn_blocking(move || (shards.query(&shard, &query), held).0);
+        Ok(answer.await.unwrap_or(Err(ReadError::Closed))?)
+    }
+
+    /// Returns whether a get needs only a barrier in the group of `shard`, as far as is known.
+    pub(crate) fn needs_only_barrier(&self, shard: &ShardKey) -> bool {
+        let shards = &self.rights.shards;
+        shard.address().is_none() && !shards.has_moved(shard) && !shards.occupancy().has(shard)
     }
 
     /// Waits for a linearizable barrier, which many gets in the group of `shard` can share.

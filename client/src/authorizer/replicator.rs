@@ -2,24 +2,34 @@
 
 use std::future::ready;
 use std::io;
+use std::slice;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::StreamExt as _;
+use futures_util::future::Either;
+use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
     DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, Handler, Health, MemberChange,
     Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Replicator, ReplicatorExt as _,
-    Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Resource, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 use quorate_shard::access::{Caller, Right};
 use quorate_shard::kv::{KvReadError, ReadOptions};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::rights::{Need, Rights, read_error};
 use super::{status, subscription};
+use crate::account::{PROPOSAL_BYTES_MAX, Share};
+
+/// What a frame takes of an account besides its payload. This bounds the number of frames.
+const FRAME_BYTES_MIN: usize = 1024;
+
+fn weight(frames: &[Frame]) -> usize {
+    frames.iter().map(|frame| FRAME_BYTES_MIN + frame.payload.len()).sum()
+}
 
 /// The replicator of one principal. The state machine checks its writes when it applies them.
 #[derive(Debug)]
@@ -39,7 +49,44 @@ impl AuthorizedReplicator {
         frame: Frame,
         within: Duration,
     ) -> impl Future<Output = Result<Decision, ProposeError>> {
-        self.caller.submit(frame, within)
+        match self.try_admit(slice::from_ref(&frame)) {
+            Some(share) => Either::Left(self.caller.submit(frame, within).inspect(|_| drop(share))),
+            None => Either::Right(Box::pin(self.queue(
+                weight(slice::from_ref(&frame)),
+                within,
+                |left| self.caller.submit(frame, left),
+            ))),
+        }
+    }
+
+    /// Returns the share of frames that need not wait. Renewals are never paced.
+    fn try_admit(&self, frames: &[Frame]) -> Option<Share> {
+        let Rights { account, shards, .. } = &*self.rights;
+        let is_paced =
+            account.pace.has_debt() && !frames.iter().all(|it| shards.is_renewal(&it.payload));
+        if is_paced { None } else { account.proposals.try_take(weight(frames)) }
+    }
+
+    /// Calls `propose` with the remaining time, once the account allows it.
+    async fn queue<T, F: Future<Output = Result<T, ProposeError>>>(
+        &self,
+        bytes: usize,
+        within: Duration,
+        propose: impl FnOnce(Duration) -> F,
+    ) -> Result<T, ProposeError> {
+        let (account, began) = (&self.rights.account, Instant::now());
+        let admitted = async {
+            let turn = if account.pace.has_debt() { account.pace.wait().await } else { None };
+            (turn, account.proposals.take(bytes).await)
+        };
+        // A caller that has given up would learn only that the outcome is unknown.
+        let Ok(_held) = timeout(within - within / 8, admitted).await else {
+            return Err(ProposeError::Overloaded {
+                resource: Resource::Bytes,
+                limit: PROPOSAL_BYTES_MAX as u64,
+            });
+        };
+        propose(within.saturating_sub(began.elapsed())).await
     }
 
     async fn read<T>(
@@ -93,7 +140,13 @@ impl Replicator for AuthorizedReplicator {
         frames: Vec<Frame>,
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
-        self.caller.propose_many(frames, within).await
+        match self.try_admit(&frames) {
+            Some(_share) => self.caller.propose_many(frames, within).await,
+            None => {
+                self.queue(weight(&frames), within, |left| self.caller.propose_many(frames, left))
+                    .await
+            }
+        }
     }
 
     async fn decision(

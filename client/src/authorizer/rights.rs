@@ -8,6 +8,8 @@ use quorate_shard::Shards;
 use quorate_shard::access::{Denial, Policy, Right};
 use quorate_shard::kv::{Applied, KvReadError, OrgReadOptions, Reads as _};
 
+use crate::account::{Account, Accounts};
+
 /// The right to read this namespace is the right to monitor the nodes. It needs no data.
 pub(super) static STATUS: LazyLock<ShardKey> =
     LazyLock::new(|| ShardKey::new("quorate", "status").expect("both names are valid"));
@@ -78,6 +80,7 @@ pub(super) struct Rights {
     pub(super) applied: Applied,
     pub(super) replicator: Arc<dyn Replicator>,
     pub(super) shards: Shards,
+    pub(super) account: Arc<Account>,
     principal: Box<str>,
     staleness_max: Duration,
 }
@@ -93,6 +96,7 @@ impl Rights {
             applied: Applied::new(Arc::clone(&replicator), shards),
             replicator,
             shards: shards.clone(),
+            account: shards.accountant::<Accounts>().of(principal),
             principal: principal.into(),
             staleness_max,
         }

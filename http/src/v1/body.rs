@@ -22,7 +22,7 @@ use crate::error::{ApiError, Code};
 use crate::state::AppState;
 
 /// The largest body. The largest frame fits in base64.
-const BODY_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
+pub(crate) const BODY_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
 
 /// The codings that leave a body as it is. Clients often name their character set by mistake.
 const PLAIN_CODINGS: [&str; 5] = ["", "identity", "chunked", "utf-8", "utf8"];

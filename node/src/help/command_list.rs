@@ -6,7 +6,16 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 7] = [
     (
         "Run nodes",
-        &["dev", "serve", "init-cluster", "init-node", "config", "certs", "etcd-gateway"],
+        &[
+            "dev",
+            "serve",
+            "init-cluster",
+            "init-node",
+            "config",
+            "certs",
+            "etcd-gateway",
+            "etcd-import",
+        ],
     ),
     (
         "Use the data",

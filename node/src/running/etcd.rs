@@ -83,14 +83,14 @@ fn principal(settings: &ClientConfig) -> Result<String, Failure> {
 
 /// A stand-in that cannot be created, so that the commands need no conditional code.
 #[cfg(not(feature = "etcd"))]
-mod absent {
+pub(crate) mod absent {
     use std::sync::Arc;
 
     use quorate::{Client, ClientConfig, Config, Node};
 
     use crate::running::http::Server;
 
-    const ABSENT: &str = "this program has no etcd API; build it with `--features etcd`";
+    pub(crate) const ABSENT: &str = "this program has no etcd API; build it with `--features etcd`";
 
     pub(crate) enum Gateway {}
 

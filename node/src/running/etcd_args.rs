@@ -1,6 +1,9 @@
-//! The options of `quorate etcd-gateway`.
+//! The options of `quorate etcd-gateway` and `quorate etcd-import`.
+
+use std::path::PathBuf;
 
 use clap::Args;
+use quorate::ShardKey;
 
 #[derive(Debug, Args)]
 pub(crate) struct EtcdGatewayArgs {
@@ -26,4 +29,33 @@ impl EtcdGatewayArgs {
         ];
         flags.into_iter().filter_map(|(flag, key, value)| Some((flag, key, value?))).collect()
     }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct EtcdImportArgs {
+    /// One member of the etcd cluster, such as https://old:2379
+    #[arg(value_name = "URL", required_unless_present = "abort")]
+    #[allow(rustdoc::bare_urls, reason = "the comment is a help text")]
+    pub(crate) source: Option<String>,
+    /// The namespace that gets the keys
+    #[arg(long, value_name = "ORG/NS", default_value = "etcd/default", value_parser = ShardKey::parse)]
+    pub(crate) namespace: ShardKey,
+    /// The writers are stopped: copy the rest, compare both sides, and open the key space
+    #[arg(long)]
+    pub(crate) finish: bool,
+    /// Remove an unfinished import
+    #[arg(long, conflicts_with = "finish")]
+    pub(crate) abort: bool,
+    /// The authority of the member's certificate
+    #[arg(long, value_name = "FILE")]
+    pub(crate) cacert: Option<PathBuf>,
+    /// A client certificate for the member
+    #[arg(long, value_name = "FILE", requires_all = ["key", "cacert"])]
+    pub(crate) cert: Option<PathBuf>,
+    /// Its key
+    #[arg(long, value_name = "FILE", requires = "cert")]
+    pub(crate) key: Option<PathBuf>,
+    /// A user of etcd who may read all keys; the variable ETCDCTL_PASSWORD has the password
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
 }

@@ -9,7 +9,7 @@ use crate::machine::Machine;
 use crate::nodes::stored;
 use crate::setup::founding::QUORUM;
 use crate::stored_data::backup::arguments::RecoverArgs;
-use crate::stored_data::driver_command;
+use crate::stored_data::{driver_command, jump};
 use crate::terminal::stderr::eprint_line;
 
 pub(crate) fn run(
@@ -43,7 +43,10 @@ pub(crate) fn run(
     let mut options = SwitchOptions::default();
     (options.from_this_replica, options.allow_same_driver) = (true, true);
     options.backup.clone_from(&arguments.backup);
-    driver_command::switch_to(&stored::complete(config)?, machine, to, &options, output)
+    let (machine, clock) = arguments.jump.machine(machine);
+    let switched =
+        driver_command::switch_to(&stored::complete(config)?, &machine, to, &options, output);
+    switched.inspect(|_| jump::explain(&clock))
 }
 
 /// Returns the driver of the recovered node.

@@ -15,6 +15,7 @@ use crate::program;
 use crate::setup::cluster::revoked;
 use crate::stored_data::backup::arguments::RestoreArgs;
 use crate::stored_data::backup::{failure, group_json, groups_text, time};
+use crate::stored_data::jump;
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
 
@@ -24,7 +25,8 @@ pub(crate) async fn run(
     arguments: &RestoreArgs,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let RestoreArgs { url, id, at, keep_identity, revoked } = arguments;
+    let RestoreArgs { url, id, at, keep_identity, revoked, jump } = arguments;
+    let (machine, clock) = jump.machine(machine);
     let read = |file: &std::path::Path| {
         revoked::parse(file, &std::fs::read_to_string(file).map_err(|it| Failure::file(file, &it))?)
     };
@@ -39,6 +41,7 @@ pub(crate) async fn run(
     if let Some(policy) = &revoked {
         builtin::store_revocations(&config, policy).await.map_err(Failure::data)?;
     }
+    jump::explain(&clock);
     if *keep_identity {
         let place = if revoked.is_some() { " on other nodes" } else { "" };
         eprint_line(&format!(

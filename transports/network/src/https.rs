@@ -4,15 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::verify_tls12_signature;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::version::TLS13;
+use rustls::version::{TLS12, TLS13};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 
-use crate::verifier::PeerVerifier;
-use crate::{CredentialError, Identity, files, pem};
+use crate::{CredentialError, ForeignAuthorities, Identity, files, pem};
 
 impl Identity {
     /// Returns a server configuration in which a client may present a certificate of this cluster.
@@ -28,19 +28,34 @@ impl Identity {
         &self,
         files: Option<(&Path, &Path)>,
     ) -> Result<ServerConfig, CredentialError> {
+        self.https_config_with(files, None, false)
+    }
+
+    /// Like `https_config`, and also for `foreign` clients, or with TLS 1.2.
+    ///
+    /// # Errors
+    ///
+    /// As `https_config`.
+    #[doc(hidden)]
+    pub fn https_config_with(
+        &self,
+        files: Option<(&Path, &Path)>,
+        foreign: Option<Arc<ForeignAuthorities>>,
+        has_tls_1_2: bool,
+    ) -> Result<ServerConfig, CredentialError> {
         let key = match files {
             Some((certificate_file, key_file)) => {
                 Arc::new(self.load_key(certificate_file, key_file)?)
             }
             None => Arc::clone(&self.key),
         };
-        let verifier = OptionalClient {
-            authorities: self.verifier.authority_names(),
-            verifier: Arc::clone(&self.verifier),
-        };
+        let mut authorities = self.verifier.authority_names();
+        let others = foreign.iter().flat_map(|it| &it.verifiers);
+        authorities.extend(others.flat_map(|(_, it)| it.root_hint_subjects()).cloned());
+        let verifier = OptionalClient { node: self.clone(), foreign, authorities };
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
-            .with_protocol_versions(&[&TLS13])
-            .expect("the provider has TLS 1.3")
+            .with_protocol_versions(&[&TLS13, &TLS12][..=usize::from(has_tls_1_2)])
+            .expect("the provider has both versions")
             .with_client_cert_verifier(Arc::new(verifier))
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
         // A resumed session would skip the check that the client's certificate is still valid.
@@ -68,7 +83,8 @@ impl Identity {
 /// Verifies a client's certificate if it presents one.
 #[derive(Debug)]
 struct OptionalClient {
-    verifier: Arc<PeerVerifier>,
+    node: Identity,
+    foreign: Option<Arc<ForeignAuthorities>>,
     /// Without these names, a browser offers its user every certificate that it has.
     authorities: Vec<DistinguishedName>,
 }
@@ -88,7 +104,11 @@ impl ClientCertVerifier for OptionalClient {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verifier.verify_client_cert(end_entity, intermediates, now)
+        self.node.verifier.verify_client_cert(end_entity, intermediates, now).or_else(|error| {
+            let chain = [std::slice::from_ref(end_entity), intermediates].concat();
+            let checked = self.foreign.as_ref().and_then(|it| it.check(&chain, &self.node));
+            checked.map(|_| ClientCertVerified::assertion()).ok_or(error)
+        })
     }
 
     fn verify_tls12_signature(
@@ -97,7 +117,12 @@ impl ClientCertVerifier for OptionalClient {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls12_signature(message, cert, dss)
+        verify_tls12_signature(
+            message,
+            cert,
+            dss,
+            &self.node.provider.signature_verification_algorithms,
+        )
     }
 
     fn verify_tls13_signature(
@@ -106,10 +131,10 @@ impl ClientCertVerifier for OptionalClient {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls13_signature(message, cert, dss)
+        self.node.verifier.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
+        self.node.verifier.supported_verify_schemes()
     }
 }

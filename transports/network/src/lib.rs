@@ -42,6 +42,7 @@ mod dial;
 mod error;
 mod explain;
 mod files;
+mod foreign;
 mod frame_stream;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -85,6 +86,8 @@ pub use cluster_secret::ClusterSecret;
 pub use config::{NetworkConfig, peer_table};
 pub use credential_error::CredentialError;
 pub use error::NetworkError;
+#[doc(hidden)]
+pub use foreign::ForeignAuthorities;
 pub use identity::{Expiry, Identity};
 #[doc(hidden)]
 pub use introductions::{INTRODUCTION_BYTES_MAX, Introductions};

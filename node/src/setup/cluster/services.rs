@@ -19,7 +19,7 @@ const NOT_KEPT: [(&str, &[&str]); 5] = [
     ("node", &["id", "cluster", "founders", "create_if_missing"]),
     ("cluster", &["join", "advertise", "role"]),
     ("shard", &["added_groups"]),
-    ("etcd", &["client_urls"]),
+    ("etcd", &["advertise_url", "client_urls"]),
     ("driver", &["kind"]),
 ];
 

@@ -8,6 +8,8 @@ use clap::{Args, Subcommand};
 use quorate::NodeId;
 use quorate_backup::BackupId;
 
+use crate::stored_data::jump::JumpArgs;
+
 pub(crate) const BACKUP_HELP: &str = "\
 Examples:
   quorate backup /backup/shop --connect client.toml     a running cluster
@@ -94,6 +96,8 @@ pub(crate) struct RestoreArgs {
     /// Refuse the keys in this revoked.txt of the cluster directory from the first start on
     #[arg(long, value_name = "FILE", requires = "keep_identity")]
     pub(crate) revoked: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) jump: JumpArgs,
 }
 
 /// Requires the `Z`, so that no local time is mistaken for UTC.
@@ -113,4 +117,6 @@ pub(crate) struct RecoverArgs {
     /// .before-switch-1 appended]
     #[arg(long, value_name = "DIR")]
     pub(crate) backup: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) jump: JumpArgs,
 }

@@ -36,16 +36,21 @@ fn first_claim(name: &[u8]) -> RangeRequest {
     RangeRequest { key, range_end, limit: 1, sort_target: SORT_BY_CREATE, ..Default::default() }
 }
 
-/// A claim that has not won yet. Dropping it withdraws the claim.
+/// A claim that has not won yet. Dropping it may withdraw the claim.
 struct Waiting {
     tenant: Arc<Tenant>,
-    /// `None` once it has won.
-    claim: Option<KeyValue>,
+    claim: KeyValue,
+    /// Only the request that has created a claim withdraws it. Any other may be a late copy of one
+    /// that has won.
+    withdraws: bool,
 }
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        let Some(KeyValue { key, mod_revision, .. }) = self.claim.take() else { return };
+        if !self.withdraws {
+            return;
+        }
+        let KeyValue { key, mod_revision, .. } = std::mem::take(&mut self.claim);
         // A retry of the request writes the claim again, and may have won since.
         let compare = Compare { key, target: COMPARE_MOD, mod_revision, ..Compare::default() };
         let (tenant, withdrawal) = (Arc::clone(&self.tenant), delete_if(compare));
@@ -76,7 +81,7 @@ async fn claim(tenant: Arc<Tenant>, request: Campaign) -> Result<Waiting, Status
     let mod_revision = put.header.map_or(0, |header| header.revision);
     let create_revision = put.prev_kv.map_or(mod_revision, |before| before.create_revision);
     let claim = KeyValue { key, create_revision, mod_revision, lease, ..KeyValue::default() };
-    Ok(Waiting { tenant, claim: Some(claim) })
+    Ok(Waiting { tenant, claim, withdraws: create_revision == mod_revision })
 }
 
 pub(crate) async fn campaign(hubs: &Hubs, request: Campaign) -> Result<Elected, Status> {
@@ -84,8 +89,7 @@ pub(crate) async fn campaign(hubs: &Hubs, request: Campaign) -> Result<Elected, 
     // In a task of its own, so that a claim is withdrawn even if the caller leaves during the put.
     let claimed = tokio::spawn(claim(Arc::clone(tenant), request)).await;
     let mut waiting = claimed.map_err(|error| Status::internal(error.to_string()))??;
-    let KeyValue { key, create_revision: rev, lease, .. } =
-        waiting.claim.clone().unwrap_or_default();
+    let KeyValue { key, create_revision: rev, lease, .. } = waiting.claim.clone();
     loop {
         // The own claim, and the one before it.
         let last_two = RangeRequest {
@@ -98,7 +102,7 @@ pub(crate) async fn campaign(hubs: &Hubs, request: Campaign) -> Result<Elected, 
         let (found, _) = range::range(tenant, last_two).await?;
         match &found.kvs[..] {
             [own] if own.key == key && own.create_revision == rev => {
-                waiting.claim = None;
+                waiting.withdraws = false;
                 let leader = Some(LeaderKey { name, key, rev, lease });
                 return Ok(Elected { header: found.header, leader });
             }

@@ -2,47 +2,44 @@
 
 use std::collections::BTreeMap;
 use std::future::pending;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use quorate::{Consistency, HttpTls, Kv, ShardKey};
+use quorate::account::Share;
+use quorate::{HttpTls, Kv};
 use quorate_http::axum::extract::Request;
 use quorate_http::axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
-use quorate_http::axum::http::{HeaderMap, Method, StatusCode, Version};
-use quorate_http::axum::response::{IntoResponse as _, Response};
+use quorate_http::axum::http::request::Parts;
+use quorate_http::axum::http::{HeaderMap, Method, Version};
+use quorate_http::axum::response::Response;
 use quorate_http::{Connection, ValidToken};
-use serde_json::json;
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
-use crate::budget::Budget;
 use crate::errors::{
     DENIED, INVALID_TOKEN, NO_LEADER, NO_PASSWORDS, NO_USER, STOPPED, TIMED_OUT, TOO_MANY_REQUESTS,
     WRONG_PASSWORD,
 };
 use crate::leader::Leader;
-use crate::maintenance::VERSION;
 use crate::messages::{Authenticate, Authenticated, Header};
-use crate::respond::{Outgoing, Reply, json_response, respond};
+use crate::respond::{Outgoing, Reply, respond};
 use crate::routes::{self, Call, Route};
-use crate::tenant::{Shared, Tenant};
+use crate::strangers::Strangers;
+use crate::tenant::{SMALL_BYTES_MAX, Shared, Tenant, WITHIN};
 use crate::watch::hub::Hubs;
-use crate::wire::{self, Encoding, Input, Messages, SMALL_MESSAGE_BYTES_MAX};
+use crate::wire::{self, Encoding, Input, MESSAGE_BYTES_MAX, Messages};
+use crate::{compactor, health};
 
 /// The most cached tenants. Each has a session, which its principal's requests share.
 const TENANTS_MAX: usize = 1024;
 
-/// The most requests for a token that are being received. Any stranger can send them.
-const LOGINS_MAX: usize = 1024;
-
-/// How long such a request may take to arrive.
-const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long a health check waits for a quorum. Kubernetes waits one second by default.
-const HEALTH_TIMEOUT: Duration = Duration::from_millis(800);
+/// About the memory of a running call, and of an unsent response, without their messages.
+const CALL_BYTES: usize = 16 << 10;
+const RESPONSE_BYTES: usize = 4 << 10;
 
 /// What the requests of one principal share.
 type Admitted = (Arc<Hubs>, Arc<Leader>);
@@ -57,24 +54,24 @@ pub(crate) struct Front {
     client_timeout: Duration,
     has_tokens: bool,
     tenants: Mutex<BTreeMap<Box<str>, Admitted>>,
-    logins: Semaphore,
+    strangers: Strangers,
 }
 
 impl Front {
     pub(crate) fn new(
-        shared: Shared,
+        shared: Arc<Shared>,
         http: &quorate::HttpConfig,
         kv: Kv,
         client: Option<String>,
     ) -> Self {
         Self {
-            shared: Arc::new(shared),
+            shared,
             kv,
             client,
             client_timeout: http.client_timeout,
             has_tokens: !http.tokens_file.as_os_str().is_empty(),
             tenants: Mutex::default(),
-            logins: Semaphore::new(LOGINS_MAX),
+            strangers: Strangers::default(),
         }
     }
 
@@ -85,35 +82,14 @@ impl Front {
         let encoding = if is_grpc { Encoding::Grpc } else { Encoding::Json };
         let path = request.uri().path();
         if matches!(path, "/version" | "/health" | "/livez" | "/readyz") {
-            return Box::pin(self.probe(path)).await;
+            return Box::pin(health::probe(request.uri(), &self.kv, self.shared.node.as_deref()))
+                .await;
         }
         let reply = self.run(encoding, request, &client).await;
         if let Err(status) = &reply {
             self.shared.stats.count_failure(status.code());
         }
         respond(encoding, reply)
-    }
-
-    /// Answers the paths that need no principal, and reveal no data.
-    async fn probe(&self, path: &str) -> Response {
-        if path == "/version" {
-            let versions = json!({ "etcdserver": VERSION, "etcdcluster": VERSION });
-            return json_response(StatusCode::OK, versions.to_string().into());
-        }
-        let level = if path == "/livez" { Consistency::Local } else { Consistency::Linearizable };
-        let shard = ShardKey::new("quorate", "ready").expect("both names are valid");
-        let barrier = self.kv.session().replicator().read_barrier(&shard, level, HEALTH_TIMEOUT);
-        let is_ready = |node: &Arc<quorate::Node>| {
-            path == "/livez" || node.life_cycle().stage().reason().is_none()
-        };
-        let is_healthy = barrier.await.is_ok() && self.shared.node.as_ref().is_none_or(is_ready);
-        let status = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-        let reason = if is_healthy { "" } else { "RAFT NO LEADER" };
-        if path == "/health" {
-            let health = json!({ "health": is_healthy.to_string(), "reason": reason });
-            return json_response(status, health.to_string().into());
-        }
-        (status, if is_healthy { "ok\n" } else { "no leader\n" }).into_response()
     }
 
     async fn run(
@@ -127,8 +103,18 @@ impl Front {
             client.check_origin(&request).map_err(Status::permission_denied)?;
         }
         let (head, body) = request.into_parts();
-        let (path, input) = (head.uri.path(), Input { encoding, body });
-        let is_login = matches!(path, "/etcdserverpb.Auth/Authenticate" | "/v3/auth/authenticate");
+        let is_gzip = match head.headers.get("grpc-encoding").map(|name| name.as_bytes()) {
+            None | Some(b"identity") => false,
+            Some(b"gzip") => true,
+            Some(_) => return Err(Status::unimplemented("the only compression is gzip")),
+        };
+        let (path, input) = (head.uri.path(), Input { encoding, body, is_gzip });
+        if let Some(method @ ("Check" | "Watch")) = path.strip_prefix("/grpc.health.v1.Health/") {
+            let request = Box::pin(self.strangers.receive(input)).await?;
+            return health::check(&request, method == "Watch", client);
+        }
+        let is_login = path == "/etcdserverpb.Auth/Authenticate"
+            || routes::json_method(path) == Some("auth/authenticate");
         let route = Route::find(encoding, path);
         if (is_login || route.is_some()) && head.method != Method::POST {
             return Err(Status::unimplemented("the etcd v3 API has only the method POST"));
@@ -145,39 +131,94 @@ impl Front {
         let needs_leader = ["hasleader", "grpc-metadata-hasleader"]
             .iter()
             .any(|name| head.headers.get(*name).is_some_and(|value| value == "true"));
-        let url = (route.method() == "MemberList").then(|| {
-            let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
-            let host = host.or_else(|| Some(head.uri.authority()?.as_str()))?;
-            // With `proxy`, the client uses TLS, too.
-            let scheme = if self.shared.config.tls == HttpTls::Off { "http" } else { "https" };
-            Some(format!("{scheme}://{host}"))
-        });
         let tenant = Arc::clone(&hubs.tenant);
-        let call = Call { hubs, input, client_timeout: self.client_timeout, url: url.flatten() };
+        let url = (route.method() == "MemberList").then(|| self.url(&head)).flatten();
+        let call = Call { hubs, input, message: Bytes::new(), url };
+        let allowed =
+            head.headers.get("grpc-timeout").and_then(|it| wire::parse_timeout(it.as_bytes()));
+        let deadline = allowed.and_then(|time| Instant::now().checked_add(time));
         let mut interrupted = interruption(token, needs_leader.then_some(leader)).boxed();
         if let Some(status) = (&mut interrupted).now_or_never() {
             return Err(status);
         }
-        // A client takes these errors to mean that nothing was written, and may repeat a write.
-        // They therefore end only streams, and the requests that wait for other clients.
-        let waits = matches!(route.method(), "Lock" | "Campaign");
+        let seat =
+            tenant.account.streams.try_take(route.lasts().into()).ok_or(TOO_MANY_REQUESTS)?;
+        let (waits, executed) = (route.waits(), pin!(self.execute(route, &tenant, call)));
         let reply = tokio::select! {
             biased;
+            // A client takes these errors to mean that nothing was written, and may repeat a write.
+            // They therefore end only streams, and the requests that wait for other clients.
             status = &mut interrupted, if waits => return Err(status),
             () = async { client.closing().await }, if waits => return Err(STOPPED.into()),
-            reply = (route.handler)(call) => reply?,
+            reply = tenant.account.by_turns(executed) => reply?,
+            status = expiry(deadline) => return Err(status),
         };
-        let messages = match reply {
-            Reply::Many(messages) => messages,
-            // The response is in memory already, and a write may have been applied.
-            Reply::One(mut one) => {
-                let has_room = tenant.budget.try_cover(&mut one.share, one.bytes);
-                return if has_room { Ok(Reply::One(one)) } else { Err(TIMED_OUT.into()) };
+        let Reply::Many(messages) = reply else { return Ok(reply) };
+        let closing = client.closing();
+        let end = async move {
+            let _seat = seat;
+            tokio::select! {
+                biased;
+                status = interrupted => status,
+                () = closing => STOPPED.into(),
+                status = expiry(deadline) => status,
             }
         };
-        let closing = client.closing().map(|()| STOPPED.into()).boxed();
-        let end = futures_util::future::select(interrupted, closing).map(|it| it.factor_first().0);
-        Ok(Reply::Many(until(end.boxed(), tenant, messages)))
+        Ok(Reply::Many(until(end.boxed(), Arc::clone(&tenant), messages)))
+    }
+
+    /// Receives the message of a call, and runs its method within the principal's account.
+    async fn execute(
+        &self,
+        route: &Route,
+        tenant: &Tenant,
+        mut call: Call,
+    ) -> Result<Reply, Status> {
+        let account = &tenant.account;
+        if let Some(authorizer) = &tenant.authorizer {
+            authorizer.precheck_any(WITHIN).await.map_err(|_| DENIED)?;
+        }
+        let mut request = account.requests.try_take(CALL_BYTES).ok_or(TOO_MANY_REQUESTS)?;
+        if !route.takes_many() {
+            let (account, mut share) = (Arc::clone(account), Share::default());
+            let has_room = move |bytes| account.requests.try_cover(&mut share, bytes);
+            let message = timeout(self.client_timeout, call.input.one(MESSAGE_BYTES_MAX, has_room));
+            call.message = message.await.map_err(|_| TIMED_OUT)??;
+        }
+        if !account.requests.try_cover(&mut request, CALL_BYTES + call.message.len()) {
+            return Err(TOO_MANY_REQUESTS.into());
+        }
+        let mut small = Share::default();
+        if route.lasts() {
+            // It counts among the streams.
+            request.shrink_to(call.message.len());
+        } else if !account.calls.try_cover(&mut small, RESPONSE_BYTES + SMALL_BYTES_MAX) {
+            let room = timeout(WITHIN, account.calls.take(RESPONSE_BYTES + SMALL_BYTES_MAX));
+            small = room.await.map_err(|_| TOO_MANY_REQUESTS)?;
+        }
+        let mut reply = (route.handler)(call).await?;
+        if let Reply::One(one) = &mut reply {
+            // The response is in memory already, and a write may have been applied.
+            if !tenant.try_cover(&mut one.share, one.bytes) {
+                return Err(TIMED_OUT.into());
+            } else if route.lasts() {
+                small = account.calls.take(RESPONSE_BYTES + one.bytes).await;
+            }
+            if one.bytes <= SMALL_BYTES_MAX {
+                small.shrink_to(RESPONSE_BYTES + one.bytes);
+                one.share = small;
+            }
+        }
+        Ok(reply)
+    }
+
+    /// Returns the URL at which the client has reached the gateway.
+    fn url(&self, head: &Parts) -> Option<String> {
+        let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
+        let host = host.or_else(|| Some(head.uri.authority()?.as_str()))?;
+        // With `proxy`, the client uses TLS, too.
+        let scheme = if self.shared.config.tls == HttpTls::Off { "http" } else { "https" };
+        Some(format!("{scheme}://{host}"))
     }
 
     /// Returns the state of a principal, if it may use the gateway.
@@ -190,6 +231,10 @@ impl Front {
             Some(known) => known.clone(),
             None => {
                 let tenant = Arc::new(self.tenant(name)?);
+                if !self.shared.config.compact_after.is_zero() {
+                    let age = self.shared.config.compact_after;
+                    tokio::spawn(compactor::run(Arc::downgrade(&tenant), age));
+                }
                 if tenants.len() == TENANTS_MAX {
                     // Requests in flight keep their tenant, whose session ends with them.
                     tenants.pop_first();
@@ -219,11 +264,7 @@ impl Front {
     /// The password is a token of `http.tokens_file`. The client then sends it with each request.
     async fn log_in(&self, input: Input, client: &Connection) -> Result<Reply, Status> {
         self.shared.stats.count_request("Authenticate");
-        let _permit = self.logins.try_acquire().map_err(|_| TOO_MANY_REQUESTS)?;
-        let encoding = input.encoding;
-        let message = timeout(LOGIN_TIMEOUT, input.one(SMALL_MESSAGE_BYTES_MAX, Arc::default()));
-        let message = message.await.map_err(|_| TIMED_OUT)??;
-        let Authenticate { name, password } = wire::decode(encoding, message)?;
+        let Authenticate { name, password } = self.strangers.receive(input).await?;
         if !self.has_tokens {
             return Err(NO_PASSWORDS.into());
         }
@@ -232,7 +273,7 @@ impl Front {
     }
 }
 
-/// Sends a stream as the budget allows, and ends it with its first error, or with that of `end`.
+/// Sends a stream as the account allows, and ends it with its first error, or with that of `end`.
 fn until(
     end: BoxFuture<'static, Status>,
     tenant: Arc<Tenant>,
@@ -242,7 +283,7 @@ fn until(
         let next = tokio::select! {
             biased;
             status = &mut end => Err(status),
-            next = next_covered(&tenant.budget, &mut messages) => next,
+            next = next_covered(&tenant, &mut messages) => next,
         };
         let next = next.inspect_err(|status| tenant.shared.stats.count_failure(status.code()))?;
         Ok(next.map(|message| (message, (end, tenant, messages))))
@@ -252,12 +293,17 @@ fn until(
 
 /// A waiting event takes little memory, because it shares its value with the other watchers.
 async fn next_covered(
-    budget: &Budget,
+    tenant: &Tenant,
     messages: &mut Messages<Outgoing>,
 ) -> Result<Option<Outgoing>, Status> {
-    let Some(mut next) = messages.next().await.transpose()? else { return Ok(None) };
-    if !budget.try_cover(&mut next.share, next.bytes) {
-        next.share = budget.wait(next.bytes).await;
+    let account = &tenant.account;
+    let Some(mut next) = account.by_turns(messages.next()).await.transpose()? else {
+        return Ok(None);
+    };
+    if next.bytes <= SMALL_BYTES_MAX {
+        next.share = account.messages.take(next.bytes).await;
+    } else if !tenant.try_cover(&mut next.share, next.bytes) {
+        next.share = account.responses.take(next.bytes).await;
     }
     Ok(Some(next))
 }
@@ -283,4 +329,11 @@ async fn interruption(token: Option<ValidToken>, leader: Option<Arc<Leader>>) ->
         () = removed => INVALID_TOKEN.into(),
         () = lost => NO_LEADER.into(),
     }
+}
+
+/// Completes at the deadline that the client has set.
+async fn expiry(deadline: Option<Instant>) -> Status {
+    let Some(deadline) = deadline else { return pending().await };
+    sleep_until(deadline).await;
+    Status::deadline_exceeded("context deadline exceeded")
 }

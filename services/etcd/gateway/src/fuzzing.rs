@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
+use quorate::etcd::limits::LIST_MAX;
 use quorate::etcd::protocol::TXN;
 use quorate::shard::envelope;
 
@@ -27,7 +28,7 @@ pub fn decode(bytes: &[u8]) -> Vec<Bytes> {
         round_trip::<Authenticate>(encoding, &bytes);
         if (encoding == Encoding::Json || txn::check_encoded(&bytes).is_ok())
             && let Some(request) = round_trip::<TxnRequest>(encoding, &bytes)
-            && let Ok(txn) = txn::translate(&request)
+            && let Ok(txn) = txn::translate(&request, LIST_MAX)
         {
             operations.push(envelope::encode_op(TXN, &txn));
         }

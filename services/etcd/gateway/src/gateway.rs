@@ -3,13 +3,14 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use quorate::tls::{CertificateInfo, Identity, Subject};
-use quorate::{Client, ClientConfig, Config, ErrorKind, HttpTls, Kv, Node, builtin};
+use quorate::{Client, ClientConfig, ClusterId, Config, ErrorKind, HttpTls, Kv, Node, builtin};
 use quorate_http::{Port, Server, ServerError};
 
+use crate::announce;
 use crate::front::Front;
 use crate::stats::Stats;
 use crate::tenant::Shared;
@@ -77,13 +78,13 @@ impl From<ServerError> for GatewayError {
 }
 
 impl Gateway {
-    /// Loads the credentials that `[http]` names, and binds `etcd.listen` for a node.
+    /// Loads the credentials that `[etcd]` and `[http]` name, and binds `etcd.listen` for a node.
     ///
     /// # Errors
     ///
     /// A setting is invalid, a file is unusable, or the address cannot be bound.
     pub fn bind(config: &Config) -> Result<Self, GatewayError> {
-        let port = Port::bind(config, address(config)?, config.etcd.tls)?;
+        let port = Port::bind_etcd(config, address(config)?, None)?;
         Ok(Self { port, config: config.clone() })
     }
 
@@ -97,7 +98,9 @@ impl Gateway {
     ///
     /// Outside of a tokio runtime.
     pub fn serve(self, node: Arc<Node>) -> Result<Server, GatewayError> {
-        self.start(node.kv().clone(), Some(node), None)
+        let stored = || Some(builtin::data_dir_info(&self.config.node.data_dir).ok()??.cluster);
+        let cluster = node.identities().map(|it| it.borrow().cluster()).or_else(stored);
+        self.start(node.kv().clone(), Some(node), cluster, None)
     }
 
     /// Starts a gateway beside a client, which signs and verifies its writes under driver `quorum`.
@@ -118,17 +121,18 @@ impl Gateway {
         client: &Client,
     ) -> Result<Server, GatewayError> {
         let address = address(config)?;
-        if config.etcd.tls == HttpTls::On && config.http.certificate_file.as_os_str().is_empty() {
+        let files = [&config.etcd.certificate_file, &config.http.certificate_file];
+        if config.etcd.tls == HttpTls::On && files.iter().all(|it| it.as_os_str().is_empty()) {
             return Err(GatewayError::NoCertificate);
         }
         let certificates =
             CertificateInfo::read(&settings.certificate_file).map_err(ServerError::from)?;
-        let Some(Subject::Client { name, .. }) =
+        let Some(Subject::Client { name, cluster }) =
             certificates.into_iter().next().and_then(|it| it.subject)
         else {
             return Err(GatewayError::NoClient);
         };
-        let mut port = Port::bind_for_client(config, address, config.etcd.tls, settings)?;
+        let mut port = Port::bind_etcd(config, address, Some(settings))?;
         if config.etcd.tls == HttpTls::On {
             let own = Identity::load(
                 &settings.authority_file,
@@ -138,13 +142,19 @@ impl Gateway {
             .map_err(ServerError::from)?;
             port = port.guarded(crate::revocations::follow(client.kv().clone(), own));
         }
-        Self { port, config: config.clone() }.start(client.kv().clone(), None, Some(name))
+        Self { port, config: config.clone() }.start(
+            client.kv().clone(),
+            None,
+            Some(cluster),
+            Some(name),
+        )
     }
 
     fn start(
         self,
         kv: Kv,
         node: Option<Arc<Node>>,
+        cluster: Option<ClusterId>,
         client: Option<String>,
     ) -> Result<Server, GatewayError> {
         let (stats, is_starting) =
@@ -154,10 +164,16 @@ impl Gateway {
             node.measure("etcd", move || stats.measure());
             tokio::spawn(until_ready(Arc::downgrade(node), Arc::clone(&is_starting)));
         }
-        let shared = Shared { config: self.config.etcd, stats, node: node.clone(), is_starting };
-        let front = Arc::new(Front::new(shared, &self.config.http, kv, client));
+        let (config, failures) = (self.config.etcd, Mutex::default());
+        let shared =
+            Arc::new(Shared { config, stats, node: node.clone(), is_starting, cluster, failures });
+        let front = Arc::new(Front::new(Arc::clone(&shared), &self.config.http, kv, client));
         let answer = move |request, client| Arc::clone(&front).answer(request, client);
-        Ok(self.port.serve("etcd", node.as_ref(), answer)?)
+        let server = self.port.serve("etcd", node.as_ref(), answer)?;
+        if let Some(url) = node.and_then(|_| announce::own_url(&shared.config, server.address())) {
+            tokio::spawn(announce::run(Arc::downgrade(&shared), url));
+        }
+        Ok(server)
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::{Map, Number, Value};
 
 /// The names of an enumeration's values, by number.
 pub(crate) type Names = &'static [&'static str];
@@ -66,6 +66,16 @@ impl ObjectReader {
     }
 }
 
+/// Returns a number without an exponent, and without a fraction of zero.
+fn digits(number: &Number) -> Result<String, &'static str> {
+    match number.as_f64().filter(|_| number.is_f64()) {
+        // Lua has rounded such a revision, so it would name another one.
+        Some(float) if float.abs() >= 1e14 => Err("expected all digits of the integer"),
+        Some(float) => Ok(float.to_string()),
+        None => Ok(number.to_string()),
+    }
+}
+
 /// JSON numbers cannot hold 64 bits, so those are written as strings. Input may have either form.
 macro_rules! integers {
     ($($type:ty => $format:literal),*) => {$(
@@ -77,7 +87,7 @@ macro_rules! integers {
             fn read(value: Value, _: Names) -> Result<Self, String> {
                 let number = match value {
                     Value::String(text) => text.parse().ok(),
-                    Value::Number(number) => number.to_string().parse().ok(),
+                    Value::Number(number) => digits(&number)?.parse().ok(),
                     _ => None,
                 };
                 number.ok_or_else(|| "expected an integer".into())

@@ -18,9 +18,9 @@ use crate::tenant::{Tenant, WITHIN};
 use crate::txn;
 
 /// The most bytes of a transaction in one frame, which also has a principal and a signature.
-const PART_BYTES_MAX: usize = FRAME_BYTES_MAX - (16 << 10);
+pub(crate) const PART_BYTES_MAX: usize = FRAME_BYTES_MAX - (16 << 10);
 
-/// How often a physical compaction looks whether the sweep is done.
+/// How often a call looks whether the sweep is done.
 const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 pub(crate) async fn put(tenant: &Tenant, request: PutRequest) -> Result<PutResponse, Status> {
@@ -45,7 +45,7 @@ async fn step(tenant: &Tenant, step: Step<'_>) -> Result<(i64, ResponseOp), Stat
 }
 
 pub(crate) async fn txn(tenant: &Tenant, request: TxnRequest) -> Result<TxnResponse, Status> {
-    let txn = txn::translate(&request)?;
+    let txn = txn::translate(&request, tenant.shared.config.txn_ops_max as usize)?;
     let (revision, done) = if txn::only_reads(&txn) {
         let steps = || request.success.iter().chain(&request.failure);
         let is_local = |op: &RequestOp| op.request_range.as_ref().is_some_and(|it| it.serializable);
@@ -58,7 +58,22 @@ pub(crate) async fn txn(tenant: &Tenant, request: TxnRequest) -> Result<TxnRespo
 }
 
 async fn write(tenant: &Tenant, txn: &Txn<'_>) -> Result<(i64, Vec<Done>), Status> {
-    let (revision, done): (_, Option<_>) = match oversized(txn) {
+    let mut history_bytes = u64::MAX;
+    loop {
+        if let (revision, Some(done)) = attempt(tenant, txn).await? {
+            return Ok((revision, done));
+        }
+        // The attempt has started the sweep, if that can make room.
+        let left = Box::pin(tenant.summary(true)).await?.1.history_bytes;
+        if left >= std::mem::replace(&mut history_bytes, left) {
+            return Err(NO_SPACE.into());
+        }
+        sleep(SWEEP_POLL_INTERVAL).await;
+    }
+}
+
+async fn attempt(tenant: &Tenant, txn: &Txn<'_>) -> Result<(i64, Option<Vec<Done>>), Status> {
+    Ok(match oversized(txn) {
         None => tenant.call(protocol::TXN, txn).await?,
         Some(encoded) if encoded.len() > 2 * PART_BYTES_MAX => return Err(TOO_LARGE.into()),
         Some(encoded) => {
@@ -67,8 +82,7 @@ async fn write(tenant: &Tenant, txn: &Txn<'_>) -> Result<(i64, Vec<Done>), Statu
             tenant.call::<()>(protocol::STAGE, &(id, ByteString::new(first))).await?;
             tenant.call(protocol::STAGED_TXN, &(id, ByteString::new(rest))).await?
         }
-    };
-    Ok((revision, done.ok_or(NO_SPACE)?))
+    })
 }
 
 /// Returns the encoding of a transaction that does not fit one frame.

@@ -33,13 +33,17 @@
 #[doc(hidden)]
 pub mod fuzzing;
 #[doc(hidden)]
+pub mod import;
+#[doc(hidden)]
 pub mod messages;
 
-mod budget;
+mod announce;
+mod compactor;
 mod election;
 mod errors;
 mod front;
 mod gateway;
+mod health;
 mod json;
 mod kv;
 mod leader;
@@ -51,6 +55,7 @@ mod revocations;
 mod routes;
 mod schema;
 mod stats;
+mod strangers;
 mod tenant;
 mod txn;
 mod watch;

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use quorate::{Consistency, GroupStatus, Health, NodeId};
 use tonic::Status;
 
-use crate::errors;
 use crate::messages::{
     AlarmRequest, AuthStatus, Empty, HashRequest, HashResponse, HeaderOnly, Member, MemberList,
     MemberListRequest, RangeRequest, StatusResponse,
 };
 use crate::range::Pager;
 use crate::tenant::{Tenant, WITHIN};
+use crate::{announce, errors};
 
 /// The release of etcd whose behaviour the gateway has. Clients select features by it, and some
 /// parse it as three numbers.
@@ -32,8 +32,9 @@ pub(crate) async fn status(tenant: &Tenant, _: Empty) -> Result<StatusResponse, 
     let (revision, summary) = tenant.summary(true).await?;
     let (status, group) = group(tenant).await?;
     let limits = tenant.shared.node.iter().flat_map(|node| node.shards().state_limits());
-    let quota =
-        limits.filter(|limit| limit.group == group.group).map(|limit| limit.bytes_max).next();
+    let of_group = limits.filter(|limit| limit.group == group.group).map(|limit| limit.bytes_max);
+    let policy = tenant.shared.node.as_ref().map(|node| node.shards().policy(&tenant.shard));
+    let quota = of_group.chain(policy.and_then(|it| it.quota_of(&tenant.shard))).min();
     let problem = match status.health {
         Health::Ready => None,
         Health::Waiting { .. } => Some(errors::NO_LEADER),
@@ -67,15 +68,15 @@ pub(crate) async fn members(
     let (_, group) = group(tenant).await?;
     let header = tenant.header(0);
     let own = header.as_ref().map_or(0, |header| header.member_id);
-    let urls = tenant.shared.config.urls().unwrap_or_default();
-    let member = |node: &NodeId| {
-        let url = urls.get(node).or_else(|| own_url.as_ref().filter(|_| node.number() == own));
-        Member {
-            id: node.number(),
-            name: node.to_string(),
-            client_urls: url.into_iter().cloned().collect(),
-            is_learner: group.learners.contains(node),
-        }
+    let (config, mut urls) = (&tenant.shared.config, announce::urls(&tenant.shared).await?);
+    let own_url = Some(config.advertise_url.clone()).filter(|it| !it.is_empty()).or(own_url);
+    urls.extend(own_url.map(|url| (NodeId::new(own), url)));
+    urls.extend(config.urls().unwrap_or_default());
+    let member = |node: &NodeId| Member {
+        id: node.number(),
+        name: node.to_string(),
+        client_urls: urls.get(node).into_iter().cloned().collect(),
+        is_learner: group.learners.contains(node),
     };
     Ok(MemberList {
         header,

@@ -132,6 +132,12 @@ messages! {
     AuthStatus { 1 header: Header, 2 enabled: bool, }
 }
 
+// The health service of gRPC.
+messages! {
+    HealthRequest { 1 service: string, }
+    HealthResponse { 1 status: uint32, }
+}
+
 // A transaction whose lists are not decoded yet; see `txn::check_encoded`.
 messages! {
     TxnOutline { 1 compare: [bytes], 2 success: [bytes], 3 failure: [bytes], }
@@ -142,6 +148,13 @@ impl From<protocol::KeyValue> for KeyValue {
     fn from(pair: protocol::KeyValue) -> Self {
         let protocol::KeyValue { key, value, created, modified, version, lease } = pair;
         Self { key, create_revision: created, mod_revision: modified, version, value, lease }
+    }
+}
+
+impl From<KeyValue> for protocol::KeyValue {
+    fn from(pair: KeyValue) -> Self {
+        let KeyValue { key, create_revision, mod_revision, version, value, lease } = pair;
+        Self { key, value, created: create_revision, modified: mod_revision, version, lease }
     }
 }
 

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream};
+use quorate::account::Share;
 use quorate::etcd::protocol::{self, KeyRange, KeyValue, Page, Range, SortBy};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::budget::{SHARE_BYTES_MAX, Share};
 use crate::errors::{COMPACTED, EMPTY_KEY, INVALID_SORT, TOO_MANY_REQUESTS};
 use crate::messages::{Header, RangeRequest, RangeResponse, RangeStreamResponse};
-use crate::tenant::{Tenant, WITHIN};
+use crate::respond::Outgoing;
+use crate::tenant::{PAGE_BYTES_MAX, Tenant, WITHIN};
 use crate::wire::Messages;
 
 /// How often a read of the newest revision starts over, because a compaction has overtaken it.
@@ -65,6 +66,10 @@ impl Pager {
     /// Returns the pairs of the next page, or `None` after the last.
     pub(crate) async fn next(&mut self, tenant: &Tenant) -> Result<Option<Vec<KeyValue>>, Status> {
         let Some(key) = &self.total.next else { return Ok(None) };
+        if self.revision.is_some() {
+            // A serializable read never waits by itself.
+            tokio::task::yield_now().await;
+        }
         let mut range = of_pages(translate(&self.request)?);
         (range.keys.key, range.revision) = (key, range.revision.or(self.revision));
         if range.is_in_key_order() {
@@ -102,7 +107,7 @@ pub(crate) async fn range(
             // With the largest share, the next attempt cannot run short.
             Ok(None) => {
                 drop(share);
-                let largest = timeout(WITHIN, tenant.budget.wait(SHARE_BYTES_MAX));
+                let largest = timeout(WITHIN, tenant.account.responses.take(usize::MAX));
                 share = largest.await.map_err(|_| TOO_MANY_REQUESTS)?;
             }
             Err(it) if request.revision <= 0 && COMPACTED.is(&it) && restarts < RESTARTS_MAX => {
@@ -131,7 +136,7 @@ async fn gather(
             of_pages(range).arrange(&mut pairs);
             bytes = size(&pairs);
         }
-        if !tenant.budget.try_cover(share, bytes) {
+        if !tenant.try_cover(share, bytes) {
             return Ok(None);
         }
     }
@@ -143,7 +148,7 @@ async fn gather(
 pub(crate) fn stream(
     tenant: Arc<Tenant>,
     request: RangeRequest,
-) -> Result<Messages<RangeStreamResponse>, Status> {
+) -> Result<Messages<Outgoing>, Status> {
     let (range, plain) = (translate(&request)?, Range::new(KeyRange::ALL));
     if !range.is_in_key_order() {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
@@ -151,6 +156,8 @@ pub(crate) fn stream(
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
     let next = async |(tenant, mut pager): (Arc<Tenant>, Pager)| {
+        let bytes = if pager.total.next.is_some() { PAGE_BYTES_MAX } else { 0 };
+        let share = tenant.account.responses.take(bytes).await;
         while let Some(pairs) = pager.next(&tenant).await? {
             let response = match &pager.total.next {
                 None => pager.response(&tenant, pairs)?,
@@ -158,7 +165,7 @@ pub(crate) fn stream(
                 Some(_) => response(None, Page { pairs, ..Page::default() }, 0),
             };
             let response = RangeStreamResponse { range_response: Some(response) };
-            return Ok(Some((response, (tenant, pager))));
+            return Ok(Some((Outgoing::new(response, share), (tenant, pager))));
         }
         Ok(None)
     };

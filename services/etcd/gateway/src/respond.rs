@@ -7,6 +7,7 @@ use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::Message;
+use quorate::account::Share;
 use quorate_http::axum::body::Body;
 use quorate_http::axum::http::header::CONTENT_TYPE;
 use quorate_http::axum::http::{HeaderMap, StatusCode};
@@ -15,8 +16,8 @@ use serde_json::{Value, json};
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
-use crate::budget::{FREE_BYTES_MAX, Share};
 use crate::json::{Json, NO_NAMES};
+use crate::tenant::SMALL_BYTES_MAX;
 use crate::wire::{Encoding, Messages};
 
 /// A message of any type.
@@ -81,10 +82,10 @@ impl Reply {
     }
 }
 
-/// Encoded messages, which keep their share until the connection has sent them.
+/// Encoded messages, which keep their shares until the connection has sent them.
 struct Unsent {
     encoded: Vec<u8>,
-    _share: Share,
+    _shares: Vec<Share>,
 }
 
 impl AsRef<[u8]> for Unsent {
@@ -93,8 +94,8 @@ impl AsRef<[u8]> for Unsent {
     }
 }
 
-fn unsent(encoded: impl Into<Vec<u8>>, share: Share) -> Bytes {
-    Bytes::from_owner(Unsent { encoded: encoded.into(), _share: share })
+fn unsent(encoded: impl Into<Vec<u8>>, shares: Vec<Share>) -> Bytes {
+    Bytes::from_owner(Unsent { encoded: encoded.into(), _shares: shares })
 }
 
 pub(crate) fn respond(encoding: Encoding, reply: Result<Reply, Status>) -> Response {
@@ -106,11 +107,11 @@ pub(crate) fn respond(encoding: Encoding, reply: Result<Reply, Status>) -> Respo
             json_response(http_status(status.code()), json_error(&status).to_string().into())
         }
         (Encoding::Json, Ok(Reply::One(one))) => {
-            json_response(StatusCode::OK, unsent(one.message.json(), one.share).into())
+            json_response(StatusCode::OK, unsent(one.message.json(), vec![one.share]).into())
         }
         (Encoding::Json, Ok(Reply::Many(messages))) => {
             let lines = messages.map(|next| match next {
-                Ok(it) => unsent(format!("{{\"result\":{}}}\n", it.message.json()), it.share),
+                Ok(it) => unsent(format!("{{\"result\":{}}}\n", it.message.json()), vec![it.share]),
                 Err(status) => format!("{{\"error\":{}}}\n", json_error(&status)).into(),
             });
             json_response(StatusCode::OK, Body::from_stream(lines.map(Ok::<_, Infallible>)))
@@ -138,20 +139,20 @@ fn grpc(messages: Messages<Outgoing>) -> Response {
 }
 
 /// Encodes the next message, and those that are ready after it. Returns them with the rest of the
-/// stream, or its last status. Only the last message can be large enough to have a share.
+/// stream, or its last status.
 async fn batch(mut messages: Messages<Outgoing>) -> (Bytes, Result<Messages<Outgoing>, Status>) {
-    let (mut buffer, mut share, mut next) = (Vec::new(), Share::default(), messages.next().await);
+    let (mut buffer, mut shares, mut next) = (Vec::new(), Vec::new(), messages.next().await);
     let rest = loop {
         match next.unwrap_or_else(|| Err(Status::ok(""))).and_then(|it| it.frame(&mut buffer)) {
-            Ok(last) => share = last,
+            Ok(share) => shares.push(share),
             Err(status) => break Err(status),
         }
-        match (buffer.len() <= FREE_BYTES_MAX).then(|| messages.next().now_or_never()).flatten() {
+        match (buffer.len() <= SMALL_BYTES_MAX).then(|| messages.next().now_or_never()).flatten() {
             Some(ready) => next = ready,
             None => break Ok(messages),
         }
     };
-    (unsent(buffer, share), rest)
+    (unsent(buffer, shares), rest)
 }
 
 pub(crate) fn json_response(status: StatusCode, body: Body) -> Response {

@@ -1,19 +1,17 @@
 //! The table of all methods that need a principal.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
-use tokio::time::timeout;
 use tonic::Status;
 
-use crate::errors::TIMED_OUT;
 use crate::json::Json;
 use crate::respond::{Outgoing, Reply};
 use crate::tenant::Tenant;
 use crate::watch::hub::Hubs;
-use crate::wire::{self, Encoding, Input, MESSAGE_BYTES_MAX};
+use crate::wire::{self, Encoding, Input};
 use crate::{election, kv, lease, maintenance, range, txn, watch};
 
 /// A request of an authenticated principal.
@@ -21,23 +19,15 @@ use crate::{election, kv, lease, maintenance, range, txn, watch};
 pub(crate) struct Call {
     pub(crate) hubs: Arc<Hubs>,
     pub(crate) input: Input,
-    /// How long the client may take to send its message.
-    pub(crate) client_timeout: Duration,
+    /// The message, unless the client [sends many](Route::takes_many).
+    pub(crate) message: Bytes,
     /// The URL at which the client has reached the gateway, if the method needs it.
     pub(crate) url: Option<String>,
 }
 
 impl Call {
-    async fn encoded(self) -> Result<(Arc<Hubs>, Encoding, bytes::Bytes), Status> {
-        let encoding = self.input.encoding;
-        let message = self.input.one(MESSAGE_BYTES_MAX, Arc::clone(&self.hubs.tenant.receiving));
-        let message = timeout(self.client_timeout, message).await.map_err(|_| TIMED_OUT)??;
-        Ok((self.hubs, encoding, message))
-    }
-
-    async fn request<T: Message + Json>(self) -> Result<(Arc<Hubs>, T), Status> {
-        let (hubs, encoding, message) = self.encoded().await?;
-        Ok((hubs, wire::decode(encoding, message)?))
+    fn request<T: Message + Json>(self) -> Result<(Arc<Hubs>, T), Status> {
+        Ok((self.hubs, wire::decode(self.input.encoding, self.message)?))
     }
 
     fn tenant(&self) -> Arc<Tenant> {
@@ -59,8 +49,23 @@ impl Route {
     pub(crate) fn find(encoding: Encoding, path: &str) -> Option<&'static Self> {
         ROUTES.iter().find(|route| match encoding {
             Encoding::Grpc => route.grpc == path,
-            Encoding::Json => path.strip_prefix("/v3/").is_some_and(|it| route.json.contains(&it)),
+            Encoding::Json => json_method(path).is_some_and(|it| route.json.contains(&it)),
         })
+    }
+
+    /// Returns whether the client sends a stream of messages.
+    pub(crate) fn takes_many(&self) -> bool {
+        matches!(self.method(), "Watch" | "LeaseKeepAlive")
+    }
+
+    /// Returns whether the call waits for other clients.
+    pub(crate) fn waits(&self) -> bool {
+        matches!(self.method(), "Lock" | "Campaign")
+    }
+
+    /// Returns whether the call can last for as long as its client likes.
+    pub(crate) fn lasts(&self) -> bool {
+        self.takes_many() || self.waits() || matches!(self.method(), "RangeStream" | "Observe")
     }
 
     pub(crate) fn method(&self) -> &'static str {
@@ -68,11 +73,16 @@ impl Route {
     }
 }
 
+/// Returns a path of the JSON gateway without its version.
+pub(crate) fn json_method(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
+}
+
 /// `unary` passes the tenant and the request to a function that returns one message.
 macro_rules! route {
     ($grpc:literal, $json:tt, unary $function:path) => {
         route!($grpc, $json, |call| {
-            let (hubs, request) = call.request().await?;
+            let (hubs, request) = call.request()?;
             Reply::one($function(&hubs.tenant, request).await?)
         })
     };
@@ -84,22 +94,22 @@ macro_rules! route {
 #[rustfmt::skip]
 const ROUTES: &[Route] = &[
     route!("/etcdserverpb.KV/Range", ["kv/range"], |call| {
-        let (hubs, request) = call.request().await?;
+        let (hubs, request) = call.request()?;
         let (response, share) = range::range(&hubs.tenant, request).await?;
         Reply::One(Outgoing::new(response, share))
     }),
     route!("/etcdserverpb.KV/Put", ["kv/put"], unary kv::put),
     route!("/etcdserverpb.KV/Txn", ["kv/txn"], |call| {
-        let (hubs, encoding, message) = call.encoded().await?;
-        if encoding == Encoding::Grpc {
-            txn::check_encoded(&message)?;
+        if call.input.encoding == Encoding::Grpc {
+            txn::check_encoded(&call.message)?;
         }
-        Reply::one(kv::txn(&hubs.tenant, wire::decode(encoding, message)?).await?)
+        let (hubs, request) = call.request()?;
+        Reply::one(kv::txn(&hubs.tenant, request).await?)
     }),
     route!("/etcdserverpb.KV/DeleteRange", ["kv/deleterange"], unary kv::delete),
     route!("/etcdserverpb.KV/Compact", ["kv/compaction"], unary kv::compact),
     route!("/etcdserverpb.KV/RangeStream", [], |call| {
-        Reply::many(range::stream(call.tenant(), call.request().await?.1)?)
+        Reply::Many(range::stream(call.tenant(), call.request()?.1)?)
     }),
     route!("/etcdserverpb.Watch/Watch", ["watch"], |call| {
         Reply::many(watch::watch(&call.hubs, call.input.many()).await?)
@@ -115,23 +125,23 @@ const ROUTES: &[Route] = &[
     route!("/etcdserverpb.Lease/LeaseLeases", ["lease/leases", "kv/lease/leases"],
         unary lease::list),
     route!("/v3lockpb.Lock/Lock", ["lock/lock"], |call| {
-        let (hubs, request) = call.request().await?;
+        let (hubs, request) = call.request()?;
         Reply::one(election::lock(&hubs, request).await?)
     }),
     route!("/v3lockpb.Lock/Unlock", ["lock/unlock"], unary election::unlock),
     route!("/v3electionpb.Election/Campaign", ["election/campaign"], |call| {
-        let (hubs, request) = call.request().await?;
+        let (hubs, request) = call.request()?;
         Reply::one(election::campaign(&hubs, request).await?)
     }),
     route!("/v3electionpb.Election/Proclaim", ["election/proclaim"], unary election::proclaim),
     route!("/v3electionpb.Election/Leader", ["election/leader"], unary election::leader),
     route!("/v3electionpb.Election/Resign", ["election/resign"], unary election::resign),
     route!("/v3electionpb.Election/Observe", ["election/observe"], |call| {
-        let (hubs, request) = call.request().await?;
+        let (hubs, request) = call.request()?;
         Reply::many(election::observe(&hubs, request).await?)
     }),
     route!("/etcdserverpb.Cluster/MemberList", ["cluster/member/list"], |call| {
-        let (url, (hubs, request)) = (call.url.clone(), call.request().await?);
+        let (url, (hubs, request)) = (call.url.clone(), call.request()?);
         Reply::one(maintenance::members(&hubs.tenant, request, url).await?)
     }),
     route!("/etcdserverpb.Maintenance/Status", ["maintenance/status"], unary maintenance::status),

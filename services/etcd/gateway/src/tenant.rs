@@ -1,25 +1,37 @@
 //! The key space of one principal, as the services of the gateway reach it.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate::access::Right;
-use quorate::etcd::protocol::{self, Summary};
+use quorate::account::{Account, Share};
+use quorate::etcd::protocol::{self, Failure, Summary};
 use quorate::kv::{KvError, ReadOptions};
-use quorate::{Authorizer, EtcdConfig, Kv, Node, ShardKey};
+use quorate::shard::Refusal;
+use quorate::{Authorizer, ClusterId, EtcdConfig, Kv, Node, ProblemKind, ShardKey};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tonic::Status;
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
 
-use crate::budget::Budget;
 use crate::errors::{self, DENIED};
 use crate::messages::Header;
 use crate::stats::Stats;
 
 /// How long a request waits for the cluster. It outlasts an election, and etcd's own limit.
 pub(crate) const WITHIN: Duration = Duration::from_secs(10);
+
+/// A response up to this size is *small*. No large one delays it.
+pub(crate) const SMALL_BYTES_MAX: usize = 32 << 10;
+
+/// The most bytes of a page of keys or events, which a stream reserves before it reads one.
+pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
+
+/// The shortest pause before an operation is repeated for which its batch had no budget.
+const BUSY_PAUSE: Duration = Duration::from_millis(1);
 
 /// What the tenants of a gateway share.
 #[derive(Debug)]
@@ -30,6 +42,29 @@ pub(crate) struct Shared {
     pub(crate) node: Option<Arc<Node>>,
     /// Whether the node may still be replaying its log, and so lack what it has shown before.
     pub(crate) is_starting: Arc<AtomicBool>,
+    /// `None` for a single node in memory.
+    pub(crate) cluster: Option<ClusterId>,
+    /// Why each task in the background has failed the last time.
+    pub(crate) failures: Mutex<BTreeMap<String, String>>,
+}
+
+impl Shared {
+    /// Records the outcome of a task in the background. The node reports its own outages.
+    pub(crate) fn report(&self, task: &str, failure: Option<&Status>) {
+        let mut all = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        match failure.filter(|status| status.code() != Code::Unavailable) {
+            None => drop(all.remove(task)),
+            Some(status) => {
+                let message = format!("the etcd API cannot {task}: {}", status.message());
+                if all.insert(task.into(), message.clone()).is_none() {
+                    tracing::warn!("{message}");
+                }
+            }
+        }
+        if let Some(node) = &self.node {
+            node.report_problem(ProblemKind::EtcdTaskFailing, all.values().next().cloned());
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -39,9 +74,9 @@ pub(crate) struct Tenant {
     pub(crate) shard: ShardKey,
     /// `None` beside a client, whose rights the nodes check.
     pub(crate) authorizer: Option<Authorizer>,
-    /// The bytes of requests that have arrived in part.
-    pub(crate) receiving: Arc<AtomicUsize>,
-    pub(crate) budget: Budget,
+    pub(crate) account: Arc<Account>,
+    /// Whether a write of the principal has succeeded.
+    pub(crate) has_written: AtomicBool,
     header: Header,
     has_protocol: AtomicBool,
     /// Whether a read has succeeded. The node has then caught up with this key space.
@@ -55,20 +90,31 @@ impl Tenant {
         shard: ShardKey,
         authorizer: Option<Authorizer>,
     ) -> Self {
+        let cluster = shared.cluster.map(ClusterId::bytes).unwrap_or_default();
         let header = Header {
-            cluster_id: u64::from(crc32fast::hash(shard.as_str().as_bytes())) + 1,
+            cluster_id: u64::from(crc32fast::hash(&[&cluster, shard.as_str().as_bytes()].concat()))
+                + 1,
             member_id: kv.session().replicator().status().node.number(),
             revision: 0,
             // A move or a driver switch lowers the real term, which Patroni takes for a stale node.
             raft_term: 1,
         };
-        let (receiving, has_protocol, has_read) = Default::default();
-        let budget = Budget::new(Arc::clone(&shared.stats));
-        Self { shared, kv, shard, authorizer, receiving, budget, header, has_protocol, has_read }
+        let (has_written, has_protocol, has_read) = Default::default();
+        let account = authorizer.as_ref().map(|it| Arc::clone(it.account())).unwrap_or_default();
+        Self { shared, kv, shard, authorizer, account, has_written, header, has_protocol, has_read }
     }
 
     pub(crate) fn header(&self, revision: i64) -> Option<Header> {
         Some(Header { revision, ..self.header })
+    }
+
+    /// Makes `share` cover a response if that is large. Returns `false` if there is no room now.
+    pub(crate) fn try_cover(&self, share: &mut Share, bytes: usize) -> bool {
+        let has_room = bytes <= SMALL_BYTES_MAX || self.account.responses.try_cover(share, bytes);
+        if !has_room {
+            self.shared.stats.shortages.fetch_add(1, Relaxed);
+        }
+        has_room
     }
 
     /// Proposes an operation, and returns the revision and its result.
@@ -80,7 +126,21 @@ impl Tenant {
         if !self.has_protocol.load(Relaxed) {
             Box::pin(self.check_protocol()).await?;
         }
-        Ok(self.kv.call(&self.shard, kind, body, WITHIN).await.map_err(errors::of_write)?.answer)
+        let (began, mut left) = (Instant::now(), WITHIN);
+        loop {
+            match self.kv.call(&self.shard, kind, body, left).await {
+                // Nothing has changed, and the next batch has a new budget.
+                Err(KvError::Refused(it)) if is_busy(&it) && began.elapsed() < WITHIN / 2 => {
+                    sleep(BUSY_PAUSE + began.elapsed() / 8).await;
+                    left = WITHIN.saturating_sub(began.elapsed());
+                }
+                Err(error) => return Err(errors::of_write(error)),
+                Ok(answered) => {
+                    self.has_written.store(true, Relaxed);
+                    return Ok(answered.answer);
+                }
+            }
+        }
     }
 
     /// A member of an older release would stop at the first operation.
@@ -127,4 +187,9 @@ impl Tenant {
 
 pub(crate) fn options(is_serializable: bool) -> ReadOptions {
     if is_serializable { ReadOptions::local() } else { ReadOptions::default() }.within(WITHIN)
+}
+
+fn is_busy(refusal: &Refusal) -> bool {
+    Failure::of(refusal) == Some(Failure::Busy)
+        || matches!(refusal, Refusal::BatchRepliesTooLarge { .. })
 }

@@ -5,7 +5,7 @@ use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate::etcd::limits::{DEPTH_MAX, KEY_BYTES_MAX, LIST_MAX};
+use quorate::etcd::limits::{DEPTH_MAX, KEY_BYTES_MAX};
 use quorate::etcd::protocol::{self, Done, KeyRange, Put, Step, Target, Txn};
 use tonic::Status;
 
@@ -42,8 +42,8 @@ pub(crate) fn check_encoded(encoded: &Bytes) -> Result<(), Status> {
     Ok(())
 }
 
-pub(crate) fn translate(request: &TxnRequest) -> Result<Txn<'_>, Status> {
-    let txn = nested(request, LIST_MAX, 1)?;
+pub(crate) fn translate(request: &TxnRequest, list_max: usize) -> Result<Txn<'_>, Status> {
+    let txn = nested(request, list_max, 1)?;
     Writes::of(&txn.then.0)?;
     Writes::of(&txn.otherwise.0)?;
     Ok(txn)

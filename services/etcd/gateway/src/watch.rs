@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures_util::{StreamExt as _, stream};
+use quorate::account::Share;
 use quorate::etcd::limits::KEY_BYTES_MAX;
 use tokio::sync::Notify;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
@@ -26,9 +27,10 @@ use tonic::{Code, Status};
 
 use crate::errors::{COMPACTED, TOO_LARGE};
 use crate::messages::{WatchCreate, WatchRequest, WatchResponse};
+use crate::tenant::PAGE_BYTES_MAX;
 use crate::wire::Messages;
-use hub::{History, Hub, Hubs};
-use table::StreamId;
+use hub::{History, Hub, Hubs, Reader};
+use table::{StreamId, Watch, memory};
 
 /// Returns the responses to `requests`. They go on after the requests have ended.
 pub(crate) async fn watch(
@@ -41,7 +43,15 @@ pub(crate) async fn watch(
     let mut ticks = interval_at(Instant::now() + period, period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let requests = requests.chain(stream::pending()).boxed();
-    let stream = Stream { hub, id, wake, requests, ticks, taken: VecDeque::new() };
+    let stream = Stream {
+        hub,
+        id,
+        wake,
+        requests,
+        ticks,
+        taken: VecDeque::new(),
+        shares: Default::default(),
+    };
     let next = async |mut stream: Stream| Ok(Some((stream.next().await?, stream)));
     Ok(stream::try_unfold(stream, next).boxed())
 }
@@ -55,6 +65,8 @@ struct Stream {
     ticks: Interval,
     /// The responses that it has taken from its queue.
     taken: VecDeque<WatchResponse>,
+    /// Cover their events: those that it has read itself, and those of the hub.
+    shares: [Share; 2],
 }
 
 impl Stream {
@@ -63,6 +75,7 @@ impl Stream {
             if let Some(response) = self.taken.pop_front() {
                 return Ok(response);
             }
+            self.shares = Default::default();
             let is_behind = self.hub.table().is_behind(self.id);
             tokio::select! {
                 biased;
@@ -72,7 +85,7 @@ impl Stream {
                 () = ready(()), if is_behind => {}
             }
             self.catch_up().await?;
-            self.taken = self.hub.table().take(self.id);
+            (self.taken, self.shares[1]) = self.hub.table().take(self.id);
         }
     }
 
@@ -98,12 +111,22 @@ impl Stream {
 
     /// Reads one page for the next watch that is behind.
     async fn catch_up(&mut self) -> Result<(), Status> {
-        let Some((watch, request, from)) = self.hub.table().next_behind(self.id) else {
+        let Some((watch, Watch { request, from, created, .. })) =
+            self.hub.table().next_behind(self.id)
+        else {
             return Ok(());
         };
-        let tenant = &self.hub.tenant;
-        match hub::read(tenant, &request, from, false).await {
+        let (tenant, share) = (&self.hub.tenant, &mut self.shares[0]);
+        if !tenant.account.events.try_cover(share, PAGE_BYTES_MAX) {
+            // The queue holds a share, too.
+            if self.hub.table().has_queued(self.id) {
+                return Ok(());
+            }
+            *share = tenant.account.events.take(PAGE_BYTES_MAX).await;
+        }
+        match hub::read(tenant, &request, from, Reader::Watch { created, share }).await {
             Ok(History::Events { events, through }) => {
+                share.shrink_to(events.iter().map(memory).sum());
                 self.hub.table().catch_up(self.id, watch, &events, through);
             }
             Ok(History::Compacted { oldest, .. }) => {

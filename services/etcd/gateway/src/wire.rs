@@ -1,8 +1,6 @@
 //! Reads requests, as gRPC or as JSON.
 
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream};
@@ -10,7 +8,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _};
 use prost::Message;
 use quorate_http::axum::body::Body;
 use serde_json::{Value, json};
-use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
+use tonic::codec::{BufferSettings, CompressionEncoding, DecodeBuf, Decoder};
 use tonic::{Code, Status, Streaming};
 
 use crate::errors::{TOO_LARGE, TOO_MANY_REQUESTS};
@@ -28,9 +26,6 @@ pub(crate) const SMALL_MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// The most objects, lists and commas in JSON. Each takes far more memory than text once parsed.
 const JSON_ITEMS_MAX: usize = 64 << 10;
 
-/// The most bytes of one principal's requests that have arrived in part.
-const RECEIVING_BYTES_MAX: usize = 256 << 20;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     Grpc,
@@ -42,22 +37,25 @@ pub(crate) enum Encoding {
 pub(crate) struct Input {
     pub(crate) encoding: Encoding,
     pub(crate) body: Body,
+    /// Whether gRPC's messages may be compressed.
+    pub(crate) is_gzip: bool,
 }
 
 impl Input {
-    /// Returns the only message, still encoded. Until it is complete, it counts in `receiving`.
+    /// Takes the only message, still encoded. `has_room` gets the size of what has arrived.
     pub(crate) async fn one(
-        self,
+        &mut self,
         bytes_max: usize,
-        receiving: Arc<AtomicUsize>,
+        mut has_room: impl FnMut(usize) -> bool + Send + 'static,
     ) -> Result<Bytes, Status> {
-        let mut charge = Charge { receiving, bytes: 0 };
-        let chunks = self.body.into_data_stream().map(move |chunk| {
+        let mut bytes = 0;
+        let chunks = std::mem::take(&mut self.body).into_data_stream().map(move |chunk| {
             let chunk = chunk.map_err(|_| Status::cancelled("the request was cut off"))?;
-            charge.add(chunk.len()).map(|()| chunk)
+            bytes += chunk.len();
+            if has_room(bytes) { Ok(chunk) } else { Err(Status::from(TOO_MANY_REQUESTS)) }
         });
         if self.encoding == Encoding::Grpc {
-            let mut messages = frames(Body::from_stream(chunks), bytes_max);
+            let mut messages = frames(Body::from_stream(chunks), self.is_gzip, bytes_max);
             let first = messages.message().await.map_err(of_framing)?;
             return first.ok_or_else(|| Status::invalid_argument("the request has no message"));
         }
@@ -71,7 +69,8 @@ impl Input {
     /// Returns the messages of a stream.
     pub(crate) fn many<T: Message + Json + 'static>(self) -> Messages<T> {
         if self.encoding == Encoding::Grpc {
-            let messages = frames(self.body, SMALL_MESSAGE_BYTES_MAX).map_err(of_framing);
+            let messages =
+                frames(self.body, self.is_gzip, SMALL_MESSAGE_BYTES_MAX).map_err(of_framing);
             return messages.map(|bytes| decode(Encoding::Grpc, bytes?)).boxed();
         }
         let next = async |(mut chunks, mut rest): (BoxStream<'static, _>, BytesMut)| loop {
@@ -90,27 +89,9 @@ impl Input {
 
 pub(crate) type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
-struct Charge {
-    receiving: Arc<AtomicUsize>,
-    bytes: usize,
-}
-
-impl Charge {
-    fn add(&mut self, bytes: usize) -> Result<(), Status> {
-        self.bytes += bytes;
-        let all = self.receiving.fetch_add(bytes, Relaxed) + bytes;
-        if all > RECEIVING_BYTES_MAX { Err(TOO_MANY_REQUESTS.into()) } else { Ok(()) }
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.receiving.fetch_sub(self.bytes, Relaxed);
-    }
-}
-
-fn frames(body: Body, bytes_max: usize) -> Streaming<Bytes> {
-    Streaming::new_request(Codec, body, None, Some(bytes_max))
+fn frames(body: Body, is_gzip: bool, bytes_max: usize) -> Streaming<Bytes> {
+    let compression = is_gzip.then_some(CompressionEncoding::Gzip);
+    Streaming::new_request(Codec, body, compression, Some(bytes_max))
 }
 
 /// tonic and etcd have different codes for a message that is too large.
@@ -163,7 +144,7 @@ pub(crate) fn malformed(problem: impl std::fmt::Display) -> Status {
 }
 
 /// Leaves the decoding to [`decode`], so that tonic's streams are compiled once for all messages.
-struct Codec;
+pub(crate) struct Codec;
 
 impl Decoder for Codec {
     type Item = Bytes;
@@ -177,4 +158,20 @@ impl Decoder for Codec {
     fn buffer_settings(&self) -> BufferSettings {
         BufferSettings::new(512, 32 << 10)
     }
+}
+
+/// Parses the header `grpc-timeout`: up to eight digits, and a unit.
+pub(crate) fn parse_timeout(header: &[u8]) -> Option<Duration> {
+    let (unit, digits) = header.split_last().filter(|(_, digits)| digits.len() <= 8)?;
+    let count: u32 = str::from_utf8(digits).ok()?.parse().ok()?;
+    let nanos = match unit {
+        b'H' => 3_600_000_000_000,
+        b'M' => 60_000_000_000,
+        b'S' => 1_000_000_000,
+        b'm' => 1_000_000,
+        b'u' => 1000,
+        b'n' => 1,
+        _ => return None,
+    };
+    Some(Duration::from_nanos(nanos) * count)
 }

@@ -1,20 +1,23 @@
 //! Reads the new events of a key space once for all watches of a principal.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::account::Share;
 use quorate::etcd::protocol::{self, Events, Follow, KeyRange, Place};
 use quorate::kv::WaitingQuery;
+use quorate::shard::limits::NAMESPACE_BYTES;
 use tokio::task::{AbortHandle, yield_now};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-use super::table::Table;
+use super::table::{Table, memory};
 use crate::errors;
 use crate::messages::{Event, WatchCreate};
-use crate::tenant::{Tenant, options};
+use crate::tenant::{Tenant, WITHIN, options};
 
 /// How long a query waits for events. A revoked right ends an idle watch after this long.
 const WAIT: Duration = Duration::from_secs(2);
@@ -35,12 +38,15 @@ impl Hubs {
     }
 
     pub(super) async fn get(&self) -> Result<Arc<Hub>, Status> {
-        let (revision, _) = self.tenant.summary(true).await?;
+        let (revision, summary) = self.tenant.summary(true).await?;
         let mut current = lock(&self.current);
         Ok(current.upgrade().unwrap_or_else(|| {
             let tenant = Arc::clone(&self.tenant);
             let table = Arc::new(Mutex::new(Table::new(Arc::clone(&tenant), revision)));
-            let task = tokio::spawn(follow(Arc::clone(&tenant), Arc::clone(&table), revision));
+            let (account, is_unused) =
+                (Arc::clone(&tenant.account), summary.bytes == NAMESPACE_BYTES);
+            let following = follow(Arc::clone(&tenant), Arc::clone(&table), revision, is_unused);
+            let task = tokio::spawn(async move { account.by_turns(pin!(following)).await });
             let hub = Arc::new(Hub { tenant, table, task: task.abort_handle() });
             *current = Arc::downgrade(&hub);
             hub
@@ -72,12 +78,22 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Passes all events after `revision` to the table.
-async fn follow(tenant: Arc<Tenant>, table: Arc<Mutex<Table>>, mut revision: i64) {
+async fn follow(
+    tenant: Arc<Tenant>,
+    table: Arc<Mutex<Table>>,
+    mut revision: i64,
+    mut is_unused: bool,
+) {
     let all = Bytes::from_static(&[0]);
     let all = WatchCreate { key: all.clone(), range_end: all, prev_kv: true, ..Default::default() };
     let (stats, mut is_failing) = (&tenant.shared.stats, false);
     loop {
-        let history = read(&tenant, &all, revision + 1, true).await;
+        let mut history = read(&tenant, &all, revision + 1, Reader::Hub).await;
+        if is_unused && matches!(history, Ok(History::Compacted { .. })) {
+            // Nothing is lost if only the first revision has risen.
+            history = read(&tenant, &all, 0, Reader::Hub).await;
+        }
+        is_unused &= matches!(&history, Ok(History::Events { events, .. }) if events.is_empty());
         stats.polls.fetch_add(1, Relaxed);
         let was_failing = std::mem::replace(&mut is_failing, history.is_err());
         // Unless there are events, each watch finds out by its own read how it has to go on.
@@ -110,14 +126,22 @@ pub(super) enum History {
     Compacted { oldest: i64, newest: i64 },
 }
 
+pub(super) enum Reader<'a> {
+    /// It waits for new events.
+    Hub,
+    /// A watch that is behind, with the revision at its creation, and a share for the events.
+    Watch { created: i64, share: &'a mut Share },
+}
+
 /// Reads a page of the events of `watch` from revision `from` on, and the rest of the page's last
-/// revision. A live read waits for events.
+/// revision.
 pub(super) async fn read(
     tenant: &Tenant,
     watch: &WatchCreate,
     from: i64,
-    is_live: bool,
+    mut reader: Reader<'_>,
 ) -> Result<History, Status> {
+    let (is_live, mut bytes) = (matches!(reader, Reader::Hub), 0);
     let keys = KeyRange { key: &watch.key, end: &watch.range_end };
     let mut follow =
         Follow { keys, from: Place::first(from), with_previous: watch.prev_kv, is_live };
@@ -133,12 +157,32 @@ pub(super) async fn read(
         match page {
             Events::Compacted(oldest) => return Ok(History::Compacted { oldest, newest }),
             Events::Page { events, next } => {
-                all.extend(events.into_iter().map(Event::from));
+                all.extend(events.into_iter().map(Event::from).inspect(|it| bytes += memory(it)));
                 follow.from = next;
             }
         }
-        if follow.from.number == 0 {
-            return Ok(History::Events { events: all, through: follow.from.revision - 1 });
+        if let Reader::Watch { share, .. } = &mut reader
+            && !tenant.account.events.try_cover(share, bytes)
+        {
+            // With the largest share, the next attempt cannot run short.
+            (all, bytes, follow.from, **share) =
+                (Vec::new(), 0, Place::first(from), Share::default());
+            let largest = timeout(WITHIN, tenant.account.events.take(usize::MAX));
+            **share = largest.await.map_err(|_| errors::TIMED_OUT)?;
+        } else if follow.from.number == 0 {
+            break;
         }
     }
+    // Only a watch that starts at the compacted revision goes without previous values, as in etcd.
+    let since = if let Reader::Watch { created, .. } = reader { created } else { 0 };
+    let bare = all.iter().filter(|it| watch.prev_kv && it.prev_kv.is_none()).flat_map(|it| &it.kv);
+    let lacking =
+        bare.filter(|it| it.version != 1).map(|it| it.mod_revision).find(|it| *it > since);
+    if let Some(revision) = lacking
+        && let (newest, summary) = tenant.summary(true).await?
+        && revision <= summary.compacted
+    {
+        return Ok(History::Compacted { oldest: summary.compacted, newest });
+    }
+    Ok(History::Events { events: all, through: follow.from.revision - 1 })
 }

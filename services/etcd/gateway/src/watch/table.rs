@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use prost::Message as _;
+use quorate::account::Share;
 use quorate::etcd::protocol::KeyRange;
 use tokio::sync::Notify;
 
@@ -56,14 +57,18 @@ struct Stream {
 struct Queue {
     responses: VecDeque<WatchResponse>,
     bytes: usize,
+    /// Covers the events that the hub has queued.
+    share: Share,
     wake: Arc<Notify>,
 }
 
-#[derive(Debug)]
-struct Watch {
-    request: WatchCreate,
+#[derive(Clone, Debug)]
+pub(super) struct Watch {
+    pub(super) request: WatchCreate,
     /// It needs no event before this revision.
-    from: i64,
+    pub(super) from: i64,
+    /// The revision of the node at its creation.
+    pub(super) created: i64,
     /// Whether it has had no events since the last interval of progress.
     is_quiet: bool,
 }
@@ -75,7 +80,7 @@ impl Table {
     }
 
     pub(super) fn open(&mut self, wake: Arc<Notify>) -> StreamId {
-        let queue = Queue { responses: VecDeque::new(), bytes: 0, wake };
+        let queue = Queue { responses: VecDeque::new(), bytes: 0, share: Share::default(), wake };
         let (watches, behind) = Default::default();
         self.next_stream += 1;
         self.streams
@@ -100,10 +105,10 @@ impl Table {
     }
 
     /// Returns the queued responses of a stream.
-    pub(super) fn take(&mut self, id: StreamId) -> VecDeque<WatchResponse> {
+    pub(super) fn take(&mut self, id: StreamId) -> (VecDeque<WatchResponse>, Share) {
         let queue = &mut self.stream(id).queue;
         queue.bytes = 0;
-        std::mem::take(&mut queue.responses)
+        (std::mem::take(&mut queue.responses), std::mem::take(&mut queue.share))
     }
 
     /// Adds a watch to a stream, while the node is at `revision`.
@@ -133,7 +138,7 @@ impl Table {
         let from = if request.start_revision == 0 { revision + 1 } else { request.start_revision };
         let (is_behind, created) = (from <= self.revision, self.response(watch, revision));
         let stream = self.stream(id);
-        stream.watches.insert(watch, Watch { request, from, is_quiet: true });
+        stream.watches.insert(watch, Watch { request, from, created: revision, is_quiet: true });
         stream.behind.extend(is_behind.then_some(watch));
         stream.queue.push(WatchResponse { created: true, ..created });
     }
@@ -188,10 +193,16 @@ impl Table {
                 }
             }
         }
+        let account = Arc::clone(&self.tenant.account);
         for ((id, watch), events) in candidates {
             let (response, revision) = (self.response(watch, through), self.revision);
             let stream = self.stream(id);
-            if stream.queue.bytes < QUEUE_BYTES_MAX {
+            let bytes = stream.queue.bytes
+                + size_of_val(&response)
+                + events.iter().copied().map(memory).sum::<usize>();
+            if stream.queue.bytes < QUEUE_BYTES_MAX
+                && account.events.try_cover(&mut stream.queue.share, bytes)
+            {
                 stream.deliver(response, events);
             } else {
                 stream.leave_behind(watch, revision);
@@ -213,16 +224,20 @@ impl Table {
         self.revision = revision;
     }
 
+    pub(super) fn has_queued(&mut self, id: StreamId) -> bool {
+        !self.stream(id).queue.responses.is_empty()
+    }
+
     pub(super) fn is_behind(&mut self, id: StreamId) -> bool {
         !self.stream(id).behind.is_empty()
     }
 
-    /// Returns the watch whose turn it is to catch up, with its request and its next revision.
-    pub(super) fn next_behind(&mut self, id: StreamId) -> Option<(i64, WatchCreate, i64)> {
+    /// Returns the watch whose turn it is to catch up, with its id.
+    pub(super) fn next_behind(&mut self, id: StreamId) -> Option<(i64, Watch)> {
         let Stream { watches, behind, served, .. } = self.stream(id);
         *served =
             *behind.range((Excluded(*served), Unbounded)).next().or_else(|| behind.first())?;
-        Some((*served, watches[served].request.clone(), watches[served].from))
+        Some((*served, watches[served].clone()))
     }
 
     /// Queues the events that a watch has read by itself, up to `through`.
@@ -322,6 +337,12 @@ impl Watch {
                 kv.mod_revision >= self.from && KeyRange { key, end }.contains(&kv.key)
             })
     }
+}
+
+/// Returns the bytes that an event takes, or keeps alive.
+pub(super) fn memory(event: &Event) -> usize {
+    let pairs = event.kv.iter().chain(&event.prev_kv);
+    size_of::<Event>() + pairs.map(|it| it.key.len() + it.value.len()).sum::<usize>()
 }
 
 /// Returns a prefix that all keys of a watch have.

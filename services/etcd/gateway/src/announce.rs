@@ -1,0 +1,99 @@
+//! Lets each member announce the URL of its gateway, in a key space that only the nodes use.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quorate::{EtcdConfig, HttpTls, NodeId, ShardKey};
+use tonic::{Code, Status};
+
+use crate::messages::{PutRequest, RangeRequest};
+use crate::tenant::{Shared, Tenant};
+use crate::{kv, range};
+
+/// In a URL, stands for the host at which the other members reach the node.
+const HOST: &str = "{host}";
+
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// Returns the URL of a gateway that listens on `address`. That of a proxy is unknown.
+pub(crate) fn own_url(config: &EtcdConfig, address: SocketAddr) -> Option<String> {
+    match config.tls {
+        _ if !config.advertise_url.is_empty() => Some(config.advertise_url.clone()),
+        // Unlike the bound address, that host is in the node's certificate.
+        HttpTls::On => Some(format!("https://{HOST}:{}", address.port())),
+        HttpTls::Off if address.ip().is_unspecified() => {
+            Some(format!("http://{HOST}:{}", address.port()))
+        }
+        HttpTls::Off => Some(format!("http://{address}")),
+        _ => None,
+    }
+}
+
+fn key_space(shared: &Arc<Shared>) -> Option<Tenant> {
+    let shard = ShardKey::new("quorate", "etcd-urls").expect("both names are valid");
+    Some(Tenant::new(Arc::clone(shared), shared.node.as_ref()?.kv().clone(), shard, None))
+}
+
+async fn read(tenant: &Tenant, serializable: bool) -> Result<BTreeMap<NodeId, String>, Status> {
+    let all =
+        RangeRequest { key: "n".into(), range_end: "o".into(), serializable, ..Default::default() };
+    let text = |bytes: &[u8]| String::from_utf8(bytes.into()).ok();
+    let pairs = range::range(tenant, all).await?.0.kvs;
+    Ok(pairs
+        .iter()
+        .filter_map(|it| Some((text(&it.key)?.parse().ok()?, text(&it.value)?)))
+        .collect())
+}
+
+/// Returns the URLs that the other members have announced.
+pub(crate) async fn urls(shared: &Arc<Shared>) -> Result<BTreeMap<NodeId, String>, Status> {
+    let Some(tenant) = key_space(shared) else { return Ok(BTreeMap::new()) };
+    let mut urls = read(&tenant, true).await?;
+    for peer in shared.node.iter().flat_map(|node| node.network_status()).flat_map(|it| it.peers) {
+        if let (Some(url), Some((host, _))) =
+            (urls.get_mut(&peer.node), peer.address.rsplit_once(':'))
+        {
+            *url = url.replace(HOST, host);
+        }
+    }
+    urls.retain(|_, url| !url.contains(HOST));
+    Ok(urls)
+}
+
+/// Stores `url` once the node has another member. Ends with the gateway.
+pub(crate) async fn run(shared: Weak<Shared>, url: String) {
+    while let Some(tenant) = shared.upgrade().as_ref().and_then(key_space) {
+        let stored = store(&tenant, &url).await;
+        // A validator cannot write under access rules, and no node can before protocol version 4.
+        let is_expected =
+            |it: &Status| matches!(it.code(), Code::PermissionDenied | Code::FailedPrecondition);
+        let failure = stored.as_ref().err();
+        tenant.shared.report("announce its URL", failure.filter(|it| !is_expected(it)));
+        match stored {
+            Ok(true) => return,
+            Err(status) if is_expected(&status) => {
+                return tracing::warn!(
+                    "cannot announce the URL of the etcd API; set etcd.client_urls"
+                );
+            }
+            _ => drop(tenant),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Returns `false` while the node is alone.
+async fn store(tenant: &Tenant, url: &str) -> Result<bool, Status> {
+    let status = tenant.kv.session().replicator().status();
+    if status.groups.first().is_none_or(|it| it.members.len() + it.learners.len() < 2) {
+        return Ok(false);
+    }
+    let is_configured = tenant.shared.config.urls().is_some_and(|it| it.contains_key(&status.node));
+    if !is_configured && read(tenant, false).await?.get(&status.node).is_none_or(|it| it != url) {
+        let (key, value) = (status.node.to_string().into(), url.to_owned().into());
+        kv::put(tenant, PutRequest { key, value, ..Default::default() }).await?;
+    }
+    Ok(true)
+}

@@ -1,0 +1,189 @@
+//! Copies a running etcd into an unused key space. `docs/etcd-move.md` is the manual.
+//!
+//! A *pass* reads both sides in the order of their keys, and writes only what differs. The first
+//! pass copies, that of a later run resumes, and one that writes nothing is the comparison. No
+//! progress is stored, so none can be wrong.
+
+mod connection;
+mod error;
+mod source;
+mod target;
+
+use std::cmp::Ordering;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::etcd::protocol::KeyValue;
+use quorate::{Kv, ShardKey};
+use tokio::time::{Instant, sleep_until};
+
+pub use connection::SourceOptions;
+pub use error::ImportError;
+use source::Source;
+use target::Target;
+
+/// The shortest time for which a cut-over looks for writers of the source.
+const QUIET_FOR: Duration = Duration::from_secs(2);
+
+/// What an import is doing.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, clippy::exhaustive_enums, reason = "only the command line uses it")]
+pub enum Progress {
+    Copying { done: u64, keys: u64 },
+    Comparing { done: u64, keys: u64 },
+    Following { revision: i64 },
+}
+
+/// The contents of a key space at its cut-over.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Imported {
+    /// The last revision of the source.
+    pub revision: i64,
+    /// The number of keys that were compared.
+    pub keys: u64,
+    /// The number of leases.
+    pub leases: usize,
+}
+
+/// One run of an import. It takes over from all earlier ones.
+#[derive(Debug)]
+pub struct Importer<R> {
+    source: Source,
+    target: Target,
+    report: R,
+}
+
+/// Removes an unfinished import, which leaves the key space unused.
+///
+/// # Errors
+///
+/// The key space is in use, or the cluster fails.
+pub async fn abort(kv: Kv, shard: ShardKey, within: Duration) -> Result<(), ImportError> {
+    Target::begin(kv, shard, within).await?.abort().await
+}
+
+impl<R: FnMut(Progress)> Importer<R> {
+    /// Connects to the source, and closes the key space. Each request may take `within`.
+    ///
+    /// # Errors
+    ///
+    /// The key space is in use, or a side fails.
+    pub async fn begin(
+        options: SourceOptions,
+        kv: Kv,
+        shard: ShardKey,
+        within: Duration,
+        report: R,
+    ) -> Result<Self, ImportError> {
+        let source = Source::connect(options, within).await?;
+        Ok(Self { source, target: Target::begin(kv, shard, within).await?, report })
+    }
+
+    /// Copies the keys, and then their changes.
+    ///
+    /// # Errors
+    ///
+    /// A side fails, or another run takes over.
+    pub async fn follow(mut self) -> Result<Infallible, ImportError> {
+        loop {
+            match self.copy_and_follow().await {
+                Err(ImportError::Compacted) => self.target.flush().await?,
+                ended => return ended,
+            }
+        }
+    }
+
+    async fn copy_and_follow(&mut self) -> Result<Infallible, ImportError> {
+        let mut revision = self.source.revision().await?;
+        self.pass(revision, false).await?;
+        let mut watch = self.source.watch(revision + 1).await?;
+        loop {
+            (self.report)(Progress::Following { revision });
+            for (pair, _) in watch.next().await? {
+                revision = pair.modified;
+                self.target.push(if pair.version == 0 { removal(pair.key) } else { pair }).await?;
+            }
+            // Even without changes, so that a superseded run ends.
+            self.target.flush().await?;
+        }
+    }
+
+    /// Copies what is missing, compares both sides, and opens the key space.
+    ///
+    /// # Errors
+    ///
+    /// The source still has writers, or a side fails. The key space then stays closed.
+    pub async fn finish(mut self) -> Result<Imported, ImportError> {
+        let (began, compared) = (Instant::now(), self.source.revision().await?);
+        let (keys, has_written) = self.pass(compared, false).await?;
+        if has_written {
+            self.pass(compared, true).await?;
+        }
+        let leases = self.source.leases().await?;
+        self.target.add_leases(&leases).await?;
+        sleep_until(began + QUIET_FOR).await;
+        // Leases go on expiring. The events of the last revision are copied for its watchers.
+        let revision = self.source.revision().await?;
+        let mut watch = self.source.watch(compared).await?;
+        while !watch.has_passed(revision, compared)? {
+            for (pair, had_lease) in watch.next().await? {
+                if pair.modified > compared && (pair.version > 0 || !had_lease) {
+                    return Err(ImportError::StillWritten {
+                        key: pair.key,
+                        revision: pair.modified,
+                    });
+                } else if pair.modified <= revision {
+                    self.target.push(pair).await?;
+                }
+            }
+        }
+        self.target.finish(revision).await?;
+        Ok(Imported { revision, keys, leases: leases.len() })
+    }
+
+    /// Makes the target equal to the source at `revision`, or only checks that it
+    /// `must_be_equal`. Returns the number of keys, and whether any differed.
+    async fn pass(
+        &mut self,
+        revision: i64,
+        must_be_equal: bool,
+    ) -> Result<(u64, bool), ImportError> {
+        let (mut theirs, mut ours) = (Source::keys(revision), Target::keys());
+        let (mut done, mut has_written) = (0, false);
+        loop {
+            if self.source.fill(&mut theirs).await? {
+                let keys = theirs.count;
+                (self.report)(if must_be_equal {
+                    Progress::Comparing { done, keys }
+                } else {
+                    Progress::Copying { done, keys }
+                });
+            }
+            self.target.fill(&mut ours).await?;
+            let order = match (theirs.pairs.front(), ours.pairs.front()) {
+                (None, None) => return self.target.flush().await.map(|()| (done, has_written)),
+                (Some(wanted), Some(found)) => wanted.key.cmp(&found.key),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+            };
+            let wanted = theirs.pairs.pop_front_if(|_| order.is_le());
+            let found = ours.pairs.pop_front_if(|_| order.is_ge());
+            done += u64::from(wanted.is_some());
+            if wanted != found
+                && let Some(change) = wanted.or_else(|| Some(removal(found?.key)))
+            {
+                if must_be_equal {
+                    return Err(ImportError::Differs { key: change.key });
+                }
+                has_written = true;
+                self.target.push(change).await?;
+            }
+        }
+    }
+}
+
+fn removal(key: Bytes) -> KeyValue {
+    KeyValue { key, ..KeyValue::default() }
+}

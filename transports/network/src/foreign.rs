@@ -1,0 +1,73 @@
+//! Accepts the clients of another authority on one port, under the names that an operator maps.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use rustls::RootCertStore;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+
+use crate::{CertificateInfo, CredentialError, Identity, Subject, certificate, files, pem};
+
+/// The authorities outside of the cluster that a port trusts.
+#[derive(Debug)]
+pub struct ForeignAuthorities {
+    /// Each with the id of its key.
+    pub(crate) verifiers: Vec<(String, Arc<dyn ClientCertVerifier>)>,
+    /// The principal of each common name.
+    principals: BTreeMap<String, String>,
+}
+
+impl ForeignAuthorities {
+    /// Reads the authorities in a PEM file.
+    ///
+    /// # Errors
+    ///
+    /// The file is unusable.
+    pub fn load(
+        file: &Path,
+        principals: BTreeMap<String, String>,
+    ) -> Result<Self, CredentialError> {
+        let unusable =
+            |error: &dyn std::fmt::Display| CredentialError::in_file(file, error.to_string());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let mut verifiers = Vec::new();
+        for der in pem::certificates(&files::read_public(file)?).map_err(|it| unusable(&it))? {
+            let (id, mut roots) =
+                (certificate::key_id(&der).map_err(|it| unusable(&it))?, RootCertStore::empty());
+            roots.add(der).map_err(|it| unusable(&it))?;
+            let verifier =
+                WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
+            verifiers.push((id, verifier.build().map_err(|it| unusable(&it))?));
+        }
+        Ok(Self { verifiers, principals })
+    }
+
+    /// Returns the client that a certificate stands for, if its name is mapped, and for how long.
+    /// Returns `None` unless the chain is valid, and `node` has revoked no part of it.
+    pub fn check(
+        &self,
+        chain: &[CertificateDer<'_>],
+        node: &Identity,
+    ) -> Option<(Option<Subject>, Duration)> {
+        let (first, others) = chain.split_first()?;
+        let mut info = CertificateInfo::from_der(first).ok()?;
+        // Such an authority can write any of the cluster's subjects into a certificate.
+        info.subject = self
+            .principals
+            .get(&info.common_name)
+            .and_then(|name| Subject::client(node.cluster(), name).ok());
+        let is_allowed = |id: &String| !node.revoked().contains(id);
+        let is_trusted = !info.is_revoked(node.revoked())
+            && others.iter().all(|der| certificate::key_id(der).is_ok_and(|id| is_allowed(&id)))
+            && self.verifiers.iter().any(|(id, verifier)| {
+                is_allowed(id)
+                    && verifier.verify_client_cert(first, others, UnixTime::now()).is_ok()
+            });
+        let left = info.not_after.duration_since(SystemTime::now()).ok()?;
+        is_trusted.then_some((info.subject, left))
+    }
+}
