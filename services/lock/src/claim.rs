@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::guard::Grant;
 use crate::keeper::{Keeper, Subject};
-use crate::protocol::{self, Acquired};
+use crate::protocol::{self, Acquired, Target};
 use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY, is_retryable};
 use crate::{LockError, LockOptions, waiting};
 
@@ -143,6 +143,6 @@ impl Claim {
                 sleep(RETRY_DELAY).await;
             }
         }
-        self.keeper.end(protocol::LEAVE, (&self.name, &self.holder), None).await;
+        self.keeper.end(Target::Claim { name: &self.name, holder: &self.holder }, None).await;
     }
 }

@@ -14,7 +14,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use crate::claim::Claim;
+use crate::ending::Ending;
 use crate::keeper::Keeper;
+use crate::protocol::Target;
 use crate::request::{CALL_TIMEOUT, Request};
 use crate::tracker::{Identity, Owner, Tracker};
 use crate::{Guard, Lock, LockError, LockFilter, LockInfo, LockOptions, LockPage, LockStatistics};
@@ -141,7 +143,11 @@ impl Locks {
         // Fail with the same refusal that the cluster would return.
         row::check_names(name, &holder, &options.metadata).map_err(KvError::Refused)?;
         row::check_ttl(ttl_ms).map_err(KvError::Refused)?;
-        let identity = options.holder.clone().map(|holder| (shard.clone(), name.into(), holder));
+        let identity = options.holder.clone().map(|holder| Identity::Claim {
+            shard: shard.clone(),
+            name: name.into(),
+            holder,
+        });
         if let Some(identity) = &identity {
             options.wait = self.await_earlier_release(identity, options.wait).await?;
         }
@@ -164,8 +170,8 @@ impl Locks {
     }
 
     /// Waits for the background release of an earlier claim with this identity, which would
-    /// otherwise release the resumed lock. Returns the rest of `wait`.
-    async fn await_earlier_release(
+    /// otherwise end the resumed lock or lease. Returns the rest of `wait`.
+    pub(crate) async fn await_earlier_release(
         &self,
         identity: &Identity,
         wait: Duration,
@@ -240,7 +246,7 @@ impl Locks {
         name: &str,
         token: u64,
     ) -> Result<bool, LockError> {
-        self.call(shard, protocol::RELEASE, (name, token)).await
+        self.end(shard, Target::Grant { name, token }).await
     }
 
     /// Releases the lock of `holder`, or removes it from the queue. Returns whether it had either.
@@ -260,7 +266,7 @@ impl Locks {
         name: &str,
         holder: &str,
     ) -> Result<bool, LockError> {
-        self.call(shard, protocol::LEAVE, (name, holder)).await
+        self.end(shard, Target::Claim { name, holder }).await
     }
 
     /// Waits until a node's state shows that `holder` has the lock.
@@ -431,6 +437,10 @@ impl Locks {
         body: impl Serialize + Sync,
     ) -> Result<T, LockError> {
         Request::new(&self.kv, shard, kind, body).run(self.deadline()).await
+    }
+
+    async fn end(&self, shard: &ShardKey, target: Target<'_>) -> Result<bool, LockError> {
+        Ending::new(&self.kv, shard, target).run(self.deadline(), || false).await
     }
 
     pub(crate) fn check_open(&self) -> Result<(), LockError> {

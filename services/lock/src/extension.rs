@@ -1,6 +1,7 @@
 //! The locks of a namespace as a state machine.
 
 mod counters;
+mod intents;
 mod leases;
 mod locks;
 mod queries;
@@ -11,7 +12,7 @@ use quorate_shard::{Awaited, Extension, Refusal, ShardContext, ShardView, Table,
 
 use crate::limits::MS_MAX;
 use crate::protocol;
-use crate::row::{self, CLAIMS, COUNTERS, LEASES, LOCKS, Leased, QUEUE};
+use crate::row::{self, CLAIMS, COUNTERS, INTENTS, LEASES, LOCKS, Leased, QUEUE};
 use crate::row::{DETAILS_FROM_PROTOCOL, Details, Waiting};
 
 /// Adds locks to every namespace. Register it on all nodes with
@@ -30,7 +31,7 @@ impl Extension for LockExtension {
     }
 
     fn knows(&self, kind: u16) -> bool {
-        (protocol::ACQUIRE..=protocol::CLOCK).contains(&kind)
+        (protocol::ACQUIRE..=protocol::CLOCK).contains(&kind) || kind == protocol::END
     }
 
     fn is_renewal(&self, kind: u16) -> bool {
@@ -45,6 +46,7 @@ impl Extension for LockExtension {
                 Table::new(COUNTERS).disposable(),
                 Table::new(LEASES),
                 Table::new(CLAIMS),
+                Table::new(INTENTS),
             ]
         }
     }
@@ -109,6 +111,10 @@ impl Extension for LockExtension {
                 envelope::decode_body::<()>(body)?;
                 envelope::write_body(answer, &context.log_time());
             }
+            protocol::END => {
+                let (target, intent) = envelope::decode_body(body)?;
+                envelope::write_body(answer, &intents::end(context, target, intent)?);
+            }
             kind => return Err(Refusal::UnknownKind { kind }),
         }
         Ok(())
@@ -138,6 +144,10 @@ impl Extension for LockExtension {
                 // Its claims have the same deadline, and are due by themselves.
                 context.remove(LEASES, key);
                 counters::update(context, |counters| counters.leases_expired += 1);
+                Ok(())
+            }
+            (INTENTS, _) => {
+                context.remove(INTENTS, key);
                 Ok(())
             }
             _ => Ok(()),

@@ -106,6 +106,8 @@ impl Guard {
 
     /// Releases the lock. Returns true if it was held without interruption until now.
     ///
+    /// A [superseded](crate::LockOptions::holder) guard releases nothing, and returns false.
+    ///
     /// # Errors
     ///
     /// The cluster did not reply in time: by default ten seconds, or the TTL if that is shorter. A

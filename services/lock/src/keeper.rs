@@ -11,8 +11,10 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::ending::Ending;
 use crate::guard::{End, Grant, ReleaseResponder};
-use crate::request::{CALL_TIMEOUT, Request};
+use crate::protocol::Target;
+use crate::request::CALL_TIMEOUT;
 use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::tracker::Task;
 use crate::{Guard, protocol};
@@ -91,28 +93,27 @@ impl Keeper {
         // Release even a lost lock: a renewal may have succeeded although its reply was lost.
         match subject {
             Subject::Lock { name, token, .. } => {
-                self.end(protocol::RELEASE, (name, token), caller).await;
+                self.end(Target::Grant { name, token }, caller).await;
             }
             Subject::Lease { id } => {
                 // The guards of its locks are lost before the next holders can begin.
                 until.send_replace(sent_at);
-                self.end(protocol::REVOKE_LEASE, id, caller).await;
+                self.end(Target::Lease { id }, caller).await;
             }
         }
     }
 
-    /// Sends the operation that ends a claim or a lease, and retries it until that has expired.
-    pub(crate) async fn end(
-        &self,
-        kind: u16,
-        body: impl Serialize + Sync,
-        caller: Option<ReleaseResponder>,
-    ) {
-        let mut request = Request::new(&self.kv, &self.shard, kind, body);
-        let began = request.sent_at;
+    /// Ends a claim or a lease, and retries until it has expired.
+    pub(crate) async fn end(&self, target: Target<'_>, caller: Option<ReleaseResponder>) {
+        let mut ending = Ending::new(&self.kv, &self.shard, target);
+        if !self.task.is_resumable() {
+            ending.skip_intent();
+        }
+        let began = Instant::now();
+        let is_superseded = || self.task.is_superseded();
         if let Some(caller) = caller {
             let within = self.within.unwrap_or(CALL_TIMEOUT);
-            let ended = request.run(began + self.ttl.min(within)).await;
+            let ended = ending.run(began + self.ttl.min(within), is_superseded).await;
             let is_ended = ended.is_ok();
             let _ = caller.send(ended);
             if is_ended {
@@ -121,7 +122,7 @@ impl Keeper {
         }
         // No caller is left to receive an error. A claim in a lease expires only with the lease.
         let mut deadline = began + self.ttl;
-        while request.run::<bool>(deadline).await.is_err()
+        while ending.run(deadline, is_superseded).await.is_err()
             && Instant::now() >= deadline
             && self.is_lease_alive()
         {

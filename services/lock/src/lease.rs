@@ -11,6 +11,7 @@ use crate::keeper::Subject;
 use crate::limits::MS_MAX;
 use crate::request::Request;
 use crate::row::{self, Leased};
+use crate::tracker::Identity;
 use crate::{Guard, LeaseInfo, LockError, LockOptions, Locks, protocol};
 
 /// A lease in one namespace, kept alive in the background.
@@ -135,6 +136,10 @@ impl Locks {
     /// To get the guard of a lock in it, acquire that lock again with the same
     /// [holder](LockOptions::holder).
     ///
+    /// The new handle supersedes earlier ones from this client and its clones: while it exists,
+    /// they do not revoke the lease. From protocol version 5 on, neither does a late request from
+    /// the handle of a process that has exited.
+    ///
     /// # Errors
     ///
     /// As [`grant_lease`](Self::grant_lease), or [`LockError::LeaseEnded`].
@@ -148,6 +153,11 @@ impl Locks {
     /// Cancel safe: at most, the lease was kept alive once.
     pub async fn resume_lease(&self, shard: &ShardKey, id: u64) -> Result<Lease, LockError> {
         self.check_open()?;
+        let identity = Identity::Lease { shard: shard.clone(), id };
+        self.await_earlier_release(&identity, Duration::ZERO).await?;
+        // An earlier handle that is dropped during the request must not revoke the lease.
+        let _successor =
+            self.keeper(self.next_claim(), Some(identity), shard, Duration::ZERO, None);
         let mut request =
             Request::new(self.kv(), shard, protocol::KEEP_ALIVE, id).without_resuming();
         let ttl_ms: Option<u64> = request.run(self.deadline()).await?;
@@ -157,7 +167,8 @@ impl Locks {
     fn keep(&self, shard: &ShardKey, id: u64, ttl_ms: u64, sent_at: Instant) -> Lease {
         // The TTL may come from a node, and must not overflow a deadline.
         let ttl = Duration::from_millis(ttl_ms.clamp(1, MS_MAX));
-        let (owner, keeper) = self.keeper(self.next_claim(), None, shard, ttl, None);
+        let identity = Identity::Lease { shard: shard.clone(), id };
+        let (owner, keeper) = self.keeper(self.next_claim(), Some(identity), shard, ttl, None);
         let (grant, holding) = keeper.grant(id, sent_at);
         tokio::spawn(async move { keeper.hold(Subject::Lease { id }, holding).await });
         let guard = Arc::new(Guard::new(grant, owner));
@@ -188,6 +199,8 @@ impl Locks {
     ///
     /// An owner that is still running only notices at its next keep-alive, and until then runs
     /// concurrently with the next holders.
+    ///
+    /// If the outcome is unknown, do not resume the lease: the request may still be applied.
     ///
     /// # Errors
     ///

@@ -81,6 +81,7 @@ pub mod protocol;
 mod claim;
 mod client;
 mod election;
+mod ending;
 mod error;
 mod extension;
 mod filter;

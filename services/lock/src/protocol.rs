@@ -21,6 +21,9 @@
 //! | [`STATISTICS`] (query) | nothing | [`LockStatistics`] |
 //! | [`LEASES`] (query) | from which id, how many | a page of [`LeaseInfo`]s |
 //!
+//! [`RELEASE`], [`LEAVE`] and [`REVOKE_LEASE`] also end a claim or lease that a client has resumed
+//! since they were sent. [`Locks`](crate::Locks) avoids that with a private operation of kind 218.
+//!
 //! [`LockFilter`]: crate::LockFilter
 //! [`LockStatistics`]: crate::LockStatistics
 
@@ -90,6 +93,37 @@ pub const STATISTICS: u16 = 216;
 
 /// Lists leases in the order of their ids.
 pub const LEASES: u16 = 217;
+
+/// Ends a [`Target`] in two steps. The body is the target and an optional intent id, and the answer
+/// is [`Progress`].
+///
+/// The first request records an intent to end the target, and the second confirms it by its id. An
+/// acquire by the same holder, or a keep-alive of the lease, cancels the intent. A request that
+/// was sent before a client resumed the target therefore cannot end it afterwards.
+pub(crate) const END: u16 = 218;
+
+/// The protocol version that all members must support before a client sends [`END`].
+pub(crate) const END_FROM_PROTOCOL: u8 = 5;
+
+/// The grant, claim or lease to end. The names of the variants are sent, and must not change.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Target<'a> {
+    /// As in [`RELEASE`].
+    Grant { name: &'a str, token: u64 },
+    /// As in [`LEAVE`].
+    Claim { name: &'a str, holder: &'a str },
+    /// As in [`REVOKE_LEASE`].
+    Lease { id: u64 },
+}
+
+/// The answer to [`END`]. The names of the variants are hashed, and must not change.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Progress {
+    /// The id of the intent to confirm.
+    Intent(u64),
+    /// Whether the target existed until now.
+    Ended(bool),
+}
 
 /// The code of the [refusal](quorate_shard::Refusal::Other) of a request that names a claim, but
 /// not the lease that it belongs to.

@@ -25,6 +25,10 @@ pub(crate) const LEASES: u8 = 27;
 /// Empty rows, keyed by a lease's id and by the table and key of a holder or waiter in that lease.
 pub(crate) const CLAIMS: u8 = 28;
 
+/// The ids of the intents to [end](crate::protocol::END) a claim or a lease. A row is due when its
+/// client has not confirmed it in time.
+pub(crate) const INTENTS: u8 = 29;
+
 /// The first protocol version at which the operations of release a58d63e record [`Details`].
 pub(crate) const DETAILS_FROM_PROTOCOL: u8 = 3;
 
@@ -156,6 +160,16 @@ pub(crate) fn claimed(key: &[u8]) -> Option<(u8, &[u8])> {
     matches!(*table, LOCKS | QUEUE).then_some((*table, key))
 }
 
+/// Returns the [`INTENTS`] key of a holder or waiter. UTF-8 never contains the separator.
+pub(crate) fn claim_intent_key(name: &str, holder: &str) -> Vec<u8> {
+    [&[LOCKS], name.as_bytes(), &[0xff], holder.as_bytes()].concat()
+}
+
+/// Returns the [`INTENTS`] key of a lease.
+pub(crate) fn lease_intent_key(id: u64) -> Vec<u8> {
+    [&[LEASES][..], &id.to_be_bytes()].concat()
+}
+
 /// Validates a row from a checkpoint.
 pub(crate) fn check(table: u8, key: &[u8], row: &[u8]) -> Result<(), String> {
     match table {
@@ -167,6 +181,7 @@ pub(crate) fn check(table: u8, key: &[u8], row: &[u8]) -> Result<(), String> {
         LEASES => Err("its key is not the id of a lease".into()),
         CLAIMS if claimed(key).is_some() => Ok(()),
         CLAIMS => Err("its key refers to no holder or waiter".into()),
+        INTENTS => envelope::decode_body::<u64>(row).map(drop).map_err(|error| error.to_string()),
         _ => check_holder_or_waiter(table, key, row),
     }
 }

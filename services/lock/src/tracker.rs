@@ -16,8 +16,12 @@ pub(crate) struct Tracker {
     closed: watch::Sender<bool>,
 }
 
-/// The namespace, the lock and the holder of a claim whose caller chose the holder's name.
-pub(crate) type Identity = (ShardKey, String, String);
+/// The name under which a later call can resume a claim or a lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Identity {
+    Claim { shard: ShardKey, name: String, holder: String },
+    Lease { shard: ShardKey, id: u64 },
+}
 
 /// The claims whose task runs, by their number.
 #[derive(Debug, Default)]
@@ -31,8 +35,8 @@ struct Tasks {
 impl Tracker {
     /// Registers a claim, and returns the handles for its caller and its task.
     pub(crate) fn register(&self, claim: u64, identity: Option<Identity>) -> (Owner, Task) {
-        self.update(|tasks| drop(tasks.owned.insert(claim, identity)));
-        (Owner { tracker: self.clone(), claim }, Task { tracker: self.clone(), claim })
+        self.update(|tasks| drop(tasks.owned.insert(claim, identity.clone())));
+        (Owner { tracker: self.clone(), claim }, Task { tracker: self.clone(), claim, identity })
     }
 
     /// Changes the tasks. Usually nobody waits for them, and a notification would only cost time.
@@ -99,6 +103,25 @@ impl Drop for Owner {
 pub(crate) struct Task {
     pub(crate) tracker: Tracker,
     claim: u64,
+    identity: Option<Identity>,
+}
+
+impl Task {
+    pub(crate) fn is_resumable(&self) -> bool {
+        self.identity.is_some()
+    }
+
+    /// Returns whether a later claim with the same identity has a caller or a guard.
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_resumable()
+            && self
+                .tracker
+                .tasks
+                .borrow()
+                .owned
+                .range(self.claim + 1..)
+                .any(|(_, later)| *later == self.identity)
+    }
 }
 
 impl Drop for Task {

@@ -7,7 +7,7 @@ use std::ops::Bound;
 use quorate_replicator::{LogTime, planted};
 use quorate_shard::{Refusal, ShardContext};
 
-use crate::extension::locks;
+use crate::extension::{intents, locks};
 use crate::protocol::Acquired;
 use crate::row::{self, CLAIMS, Details, Held, LEASES, LOCKS, Leased, QUEUE, Waiting};
 
@@ -20,7 +20,10 @@ pub(super) fn grant(context: &mut ShardContext<'_>, lease: Leased<'_>) -> Result
 }
 
 /// Returns the TTL and the deadline of a lease that has not expired.
-fn alive(context: &ShardContext<'_>, id: u64) -> Result<Option<(u64, LogTime)>, Refusal> {
+pub(super) fn alive(
+    context: &ShardContext<'_>,
+    id: u64,
+) -> Result<Option<(u64, LogTime)>, Refusal> {
     let Some(row) = context.get(LEASES, &id.to_be_bytes()) else { return Ok(None) };
     let (Leased { ttl_ms, .. }, expires) = row::decode(row)?;
     Ok((expires > context.log_time()).then_some((ttl_ms, expires)))
@@ -55,6 +58,7 @@ pub(super) fn acquire(
 /// Extends a lease and its claims. Returns its TTL if it is alive.
 pub(super) fn keep_alive(context: &mut ShardContext<'_>, id: u64) -> Result<Option<u64>, Refusal> {
     let Some((ttl_ms, expires)) = renewable(context, id)? else { return Ok(None) };
+    intents::cancel(context, || row::lease_intent_key(id));
     // However many keep-alives a batch has, only the first for each lease visits its claims.
     if expires < context.log_time().plus_ms(ttl_ms) {
         locks::prolong(context, LEASES, &id.to_be_bytes(), ttl_ms)?;

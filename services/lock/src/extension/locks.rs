@@ -5,7 +5,7 @@ use std::ops::Bound;
 use quorate_replicator::{LogTime, planted};
 use quorate_shard::{Refusal, ShardContext, Update, envelope};
 
-use crate::extension::counters;
+use crate::extension::{counters, intents};
 use crate::limits::{LEASE_CLAIMS_MAX, WAITERS_MAX};
 use crate::protocol::{Acquired, OTHER_LEASE};
 use crate::row::{self, CLAIMS, DETAILS_FROM_PROTOCOL, Details, Held, LOCKS, QUEUE, Waiting};
@@ -25,6 +25,7 @@ pub(super) fn acquire(
     request: Waiting<'_>,
     wait_ms: u64,
 ) -> Result<Acquired, Refusal> {
+    intents::cancel(context, || row::claim_intent_key(name, request.holder));
     let now = context.log_time();
     let mut current = row_of(context, name.as_bytes())?;
     // An expired lock may still exist, because a batch handles a limited number of due rows.
@@ -222,7 +223,7 @@ pub(super) fn prolong(
 }
 
 /// Returns the row of a lock and its deadline, if `token` is that of its holder.
-fn held_with<'a>(
+pub(super) fn held_with<'a>(
     context: &'a ShardContext<'_>,
     name: &str,
     token: u64,
@@ -285,6 +286,16 @@ pub(super) fn expire(context: &mut ShardContext<'_>, name: &str) -> Result<(), R
         return Ok(());
     };
     hand_over(context, name, details, expires)
+}
+
+/// Returns whether `holder` has the lock or waits for it.
+pub(super) fn has_claim(
+    context: &ShardContext<'_>,
+    name: &str,
+    holder: &str,
+) -> Result<bool, Refusal> {
+    let holds = row_of(context, name.as_bytes())?.is_some_and(|(held, _)| held.holder == holder);
+    Ok(holds || find(context, name, holder)?.1.is_some())
 }
 
 pub(super) fn leave(

@@ -13,7 +13,7 @@ fn bodies_of_another_kind_are_refused() {
     for kind in 200..=219 {
         let op: Result<bool, _> = harness.call(kind, &("a", [1, 2, 3]));
         let question: Result<bool, _> = harness.ask(kind, &("a", [1, 2, 3]));
-        let is_op = (protocol::ACQUIRE..=protocol::CLOCK).contains(&kind);
+        let is_op = (protocol::ACQUIRE..=protocol::CLOCK).contains(&kind) || kind == 218;
         let is_question = (protocol::HOLDER..=protocol::LEASES).contains(&kind);
         for (answer, is_known) in [(op, is_op), (question, is_question)] {
             match answer.unwrap_err() {
@@ -41,7 +41,8 @@ fn invalid_rows_are_not_restored() {
     let lease = row(&|bytes| envelope::write_body(bytes, &(1, "")));
     assert_eq!(check(27, &[0; 8], &lease), Ok(()));
     let nobody = row(&|bytes| envelope::write_body(bytes, &(1, "", "")));
-    let bad: [(u8, &[u8], &[u8]); 13] = [
+    let bad: [(u8, &[u8], &[u8]); 14] = [
+        (29, b"a", &good),
         (26, b"", &[0; 79]),
         (26, b"a", &[0; 80]),
         (27, &[0; 7], &lease),

@@ -5,6 +5,7 @@ mod election;
 mod fork;
 mod hostile;
 mod inspection;
+mod late;
 mod leases;
 mod lifecycle;
 mod machine;

@@ -12,9 +12,10 @@ use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_lock::protocol::{self, Acquired};
 use quorate_lock::{LockExtension, LockStatistics, Locks};
 use quorate_replicator::{
-    Batch, BatchFrame, Bytes, CheckpointReader, Commit, Decision, Frame, FrameId, FrameRole,
-    GroupId, LogTime, Outcomes, Position, ProposeError, Replicator, Reply, Resource, RestoreError,
-    Session, SessionId, ShardKey, StateMachine, Timeline,
+    Batch, BatchFrame, Bytes, CheckpointReader, Commit, Decision, Durability, Frame, FrameId,
+    FrameRole, GroupId, GroupStatus, Health, LogTime, NodeId, Outcomes, Position, ProposeError,
+    Replicator, Reply, Resource, RestoreError, Role, Session, SessionId, ShardKey, StateMachine,
+    Status, Timeline,
 };
 use quorate_shard::{Kv, Refusal, ShardMachine, ShardView, Shards, ShardsBuilder, envelope};
 use serde::Serialize;
@@ -137,9 +138,9 @@ impl Harness {
         self.ask(protocol::HOLDER, &"a").unwrap()
     }
 
-    /// Returns the number of rows of holders, waiters, leases and their claims.
+    /// Returns the number of rows of holders, waiters, leases, their claims, and intents.
     pub(crate) fn rows(&self) -> usize {
-        let count = |view: ShardView<'_>| [20, 21, 27, 28].map(|it| view.len(it)).iter().sum();
+        let count = |view: ShardView<'_>| [20, 21, 27, 28, 29].map(|it| view.len(it)).iter().sum();
         self.shards.read(&shard(), count).unwrap().unwrap_or_default()
     }
 
@@ -189,6 +190,8 @@ fn open<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Refusal> {
 pub(crate) enum Delivery {
     /// The proposal is dropped, unless the test [delivers it late](Link::deliver_lost).
     Lost,
+    /// This many proposals are answered, and the later ones are [lost](Self::Lost).
+    LostAfter(u32),
     /// The proposal is applied immediately, and its reply is delayed by this duration.
     Answered(Duration),
     /// The proposal fails with a transient error.
@@ -238,6 +241,7 @@ impl Link {
 /// Returns clients of one machine whose log time follows the runtime's clock, which must be paused.
 pub(crate) fn clients<const COUNT: usize>() -> [(Locks, Arc<FakeReplicator<Link>>); COUNT] {
     let harness = Arc::new(Mutex::new(Harness::new(builder())));
+    harness.lock().unwrap().protocol = 5;
     let (weak, began) = (Arc::downgrade(&harness), Instant::now());
     tokio::spawn(async move {
         while let Some(harness) = weak.upgrade() {
@@ -265,6 +269,14 @@ pub(crate) fn clients<const COUNT: usize>() -> [(Locks, Arc<FakeReplicator<Link>
 
 #[async_trait]
 impl Script for Link {
+    fn status(&self) -> Status {
+        let mut group = GroupStatus::new(GROUP, Role::Leader);
+        group.protocol = Some(self.harness().protocol);
+        let mut status = Status::new(NodeId::new(1), "fake", Durability::Memory, Health::Ready);
+        status.groups.push(group);
+        status
+    }
+
     async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
         self.proposed.fetch_add(1, Ordering::Relaxed);
         if frame.role() != FrameRole::Mutation {
@@ -274,7 +286,11 @@ impl Script for Link {
         sleep(Duration::from_millis(1)).await;
         let delivery = *self.delivery.lock().unwrap();
         match delivery {
-            Delivery::Lost => self.lost.lock().unwrap().push(frame),
+            Delivery::Lost | Delivery::LostAfter(0) => self.lost.lock().unwrap().push(frame),
+            Delivery::LostAfter(count) => {
+                self.set(Delivery::LostAfter(count - 1));
+                return Ok(self.apply_once(frame));
+            }
             Delivery::Refused => {
                 return Err(ProposeError::Overloaded { resource: Resource::Frames, limit: 1 });
             }
