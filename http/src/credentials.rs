@@ -44,8 +44,8 @@ impl Credentials {
         Self::load_from(&config.http, builtin::network(config)?, has_secret, None)
     }
 
-    /// `network` names the files of the server's own identity, unless it `has_secret`. Only a `port`
-    /// has HTTP/2.
+    /// `network` names the files of the server's own identity, unless it `has_secret`. Only a
+    /// `port` has HTTP/2.
     pub(crate) fn load_from(
         http: &HttpConfig,
         network: NetworkConfig,

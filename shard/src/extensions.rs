@@ -5,8 +5,8 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::access::Permission;
-use crate::fork::JumpClock;
 use crate::idempotency::replies::Replies;
+use crate::jumps::JumpClock;
 use crate::layout::TABLE_MAX;
 use crate::moves::step::is_step;
 use crate::rules::RuleBook;

@@ -1,13 +1,13 @@
 //! Raises the revisions of a group above all that a lost timeline can have issued.
 
 use std::sync::PoisonError;
-use std::sync::atomic::AtomicBool;
 use std::time::UNIX_EPOCH;
 
 use quorate_replicator::Timeline;
 
 use crate::fingerprint::Fingerprint;
 use crate::journal::Journal;
+use crate::jumps::JumpClock;
 use crate::world::World;
 
 /// A clock beyond this many microseconds, in the year 2183, is wrong. The limit leaves 2^51
@@ -26,16 +26,6 @@ const COARSE_TICK_MICROS: u64 = 20;
 
 /// The highest floor by the coarse clock, in the year 2083. It leaves room below 10^14.
 const COARSE_MAX: u64 = 90_000_000_000_000;
-
-/// The clock by which revisions jump.
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct JumpClock {
-    /// Whether revisions must keep at most 14 digits.
-    pub is_coarse: bool,
-    /// A jump sets this if the data has a key space of the etcd API.
-    pub has_key_space: AtomicBool,
-}
 
 /// Refuses a jump whose revisions would have too many digits.
 pub(crate) fn check(world: &World, timeline: &Timeline, clock: &JumpClock) -> Result<(), String> {

@@ -10,7 +10,7 @@ use quorate_replicator::{LogTime, Status};
 use crate::envelope;
 
 /// The body is nil, and the answer is `(log time, protocol version)`.
-pub(crate) const KIND: u16 = 114;
+pub const KIND: u16 = 114;
 
 /// The log time of a group's last batch, and when this node applied it. No reply to an operation
 /// depends on it.

@@ -3,6 +3,7 @@
 //! That history is a timeline that a restore has lost, or a removed namespace of the same name.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 /// How many jumps a namespace remembers. Each one after the first takes a restore or a recovery.
 const JUMPS_MAX: usize = 64;
@@ -70,4 +71,14 @@ impl Jumps {
     fn list(&self) -> &[(u64, u64)] {
         self.0.as_deref().map_or(&[], Vec::as_slice)
     }
+}
+
+/// The clock by which revisions jump.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct JumpClock {
+    /// Whether revisions must keep at most 14 digits.
+    pub is_coarse: bool,
+    /// A jump sets this if the data has a key space of the etcd API.
+    pub has_key_space: AtomicBool,
 }

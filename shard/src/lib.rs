@@ -204,6 +204,7 @@ pub use state_limit::StateLimit;
 pub use table::Table;
 #[doc(hidden)]
 pub use {
-    fork::JumpClock,
+    group_query::KIND as GROUP_QUERY,
+    jumps::JumpClock,
     occupancy::{Occupancy, Occupied},
 };

@@ -1,8 +1,8 @@
 //! Ends a claim or a lease, so that a late request cannot end it for a client that resumed it.
 
 use quorate_replicator::{ErrorKind, LogTime, ShardKey};
-use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
+use quorate_shard::{GROUP_QUERY, Kv};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -10,10 +10,6 @@ use crate::LockError;
 use crate::protocol::{self, END_FROM_PROTOCOL, Progress, Target};
 use crate::request::Request;
 use crate::retry::{REQUEST_TIMEOUT, RETRY_DELAY};
-
-/// The shard's query for the log time and the protocol version. [`Kv::supports_protocol`] does not
-/// fit: it writes to an older group, and reports support if this query fails.
-const GROUP_QUERY: u16 = 114;
 
 pub(crate) struct Ending<'a> {
     kv: &'a Kv,
@@ -89,6 +85,7 @@ impl<'a> Ending<'a> {
         Ok(false)
     }
 
+    /// [`Kv::supports_protocol`] would write to an older group, and report support on an error.
     async fn supports_intents(&self, deadline: Instant) -> Result<bool, LockError> {
         let options = ReadOptions::local().within(REQUEST_TIMEOUT);
         loop {

@@ -46,7 +46,7 @@ impl Extension for LockExtension {
                 Table::new(COUNTERS).disposable(),
                 Table::new(LEASES),
                 Table::new(CLAIMS),
-                Table::new(INTENTS),
+                Table::new(INTENTS).disposable(),
             ]
         }
     }

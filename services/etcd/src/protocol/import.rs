@@ -24,7 +24,8 @@ pub enum Import {
     /// Replaces keys, whose events get this order. A pair with version 0 is the event of a delete,
     /// and leaves nothing if it has no revision either.
     Keys(Bounded<KeyValue, ITEMS_MAX>),
-    /// Replaces a key whose value begins with the [staged](super::STAGE) part that has the run's id.
+    /// Replaces a key whose value begins with the [staged](super::STAGE) part that has the run's
+    /// id.
     StagedKey(KeyValue),
     /// Adds leases, each as its id and its TTL.
     Leases(Bounded<(i64, i64), ITEMS_MAX>),

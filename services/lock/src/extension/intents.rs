@@ -44,10 +44,3 @@ fn key(context: &ShardContext<'_>, target: Target<'_>) -> Result<Option<Vec<u8>>
         Target::Lease { id } => leases::alive(context, id)?.map(|_| row::lease_intent_key(id)),
     })
 }
-
-/// Removes an intent, so that a confirmation that is still in flight ends nothing.
-pub(super) fn cancel(context: &mut ShardContext<'_>, key: impl FnOnce() -> Vec<u8>) {
-    if context.view().len(INTENTS) > 0 {
-        context.remove(INTENTS, &key());
-    }
-}

@@ -7,7 +7,7 @@ use std::ops::Bound;
 use quorate_replicator::{LogTime, planted};
 use quorate_shard::{Refusal, ShardContext};
 
-use crate::extension::{intents, locks};
+use crate::extension::locks;
 use crate::protocol::Acquired;
 use crate::row::{self, CLAIMS, Details, Held, LEASES, LOCKS, Leased, QUEUE, Waiting};
 
@@ -58,7 +58,7 @@ pub(super) fn acquire(
 /// Extends a lease and its claims. Returns its TTL if it is alive.
 pub(super) fn keep_alive(context: &mut ShardContext<'_>, id: u64) -> Result<Option<u64>, Refusal> {
     let Some((ttl_ms, expires)) = renewable(context, id)? else { return Ok(None) };
-    intents::cancel(context, || row::lease_intent_key(id));
+    locks::cancel_intent(context, || row::lease_intent_key(id));
     // However many keep-alives a batch has, only the first for each lease visits its claims.
     if expires < context.log_time().plus_ms(ttl_ms) {
         locks::prolong(context, LEASES, &id.to_be_bytes(), ttl_ms)?;

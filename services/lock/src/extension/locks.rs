@@ -5,7 +5,7 @@ use std::ops::Bound;
 use quorate_replicator::{LogTime, planted};
 use quorate_shard::{Refusal, ShardContext, Update, envelope};
 
-use crate::extension::{counters, intents};
+use crate::extension::counters;
 use crate::limits::{LEASE_CLAIMS_MAX, WAITERS_MAX};
 use crate::protocol::{Acquired, OTHER_LEASE};
 use crate::row::{self, CLAIMS, DETAILS_FROM_PROTOCOL, Details, Held, LOCKS, QUEUE, Waiting};
@@ -25,7 +25,7 @@ pub(super) fn acquire(
     request: Waiting<'_>,
     wait_ms: u64,
 ) -> Result<Acquired, Refusal> {
-    intents::cancel(context, || row::claim_intent_key(name, request.holder));
+    cancel_intent(context, || row::claim_intent_key(name, request.holder));
     let now = context.log_time();
     let mut current = row_of(context, name.as_bytes())?;
     // An expired lock may still exist, because a batch handles a limited number of due rows.
@@ -357,4 +357,11 @@ pub(super) fn remove_claim(
 
 pub(super) fn ms_between(earlier: LogTime, later: LogTime) -> u64 {
     later.as_ms().saturating_sub(earlier.as_ms())
+}
+
+/// Removes an intent, so that a confirmation that is still in flight ends nothing.
+pub(super) fn cancel_intent(context: &mut ShardContext<'_>, key: impl FnOnce() -> Vec<u8>) {
+    if context.view().len(row::INTENTS) > 0 {
+        context.remove(row::INTENTS, &key());
+    }
 }

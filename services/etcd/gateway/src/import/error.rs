@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use bytes::Bytes;
+use quorate::ErrorKind;
 use quorate::etcd::limits::KEY_BYTES_MAX;
 use quorate::etcd::protocol::Failure;
 use quorate::kv::{KvError, KvReadError};
@@ -54,6 +55,26 @@ pub enum ImportError {
     #[error("the system has no random source: {0}")]
     Random(getrandom::Error),
 }
+
+impl ImportError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Url | Self::File { .. } | Self::KeyTooLong { .. } | Self::ValueTooLong { .. } => {
+                ErrorKind::Invalid
+            }
+            Self::Source { .. } | Self::Compacted => ErrorKind::Unavailable,
+            Self::StillWritten { .. } | Self::Protocol | Self::InUse | Self::Superseded => {
+                ErrorKind::Conflict
+            }
+            Self::Differs { .. } | Self::Random(_) => ErrorKind::Fault,
+            Self::Write(error) => error.kind(),
+            Self::Read(error) => error.kind(),
+        }
+    }
+}
+
+quorate::into_error!(ImportError);
 
 impl From<KvError> for ImportError {
     fn from(error: KvError) -> Self {
