@@ -77,6 +77,7 @@ impl<'de> Decoder<'de> {
     }
 
     /// Returns whether a mark follows that the type `name` is to see.
+    #[inline]
     fn take_mark(&mut self, name: &'static str) -> Result<bool, Error> {
         while self.reader.skip(Marker::Reserved)? {
             if !self.unmarked.contains(&name) {

@@ -247,6 +247,7 @@ impl<'de> Reader<'de> {
 
     /// Reads the length that `marker` holds or announces.
     #[inline]
+    #[inline]
     fn length(&mut self, marker: Marker) -> Result<u32, Error> {
         use Marker as M;
         Ok(match marker {
