@@ -80,12 +80,22 @@ fn restore_keeps_the_keys_and_compacts_the_lost_revisions() {
     fs::remove_dir_all(cluster.place.path("cluster/n1/data")).unwrap();
     let restore = ["restore", "backups", "--keep-identity", "--config", "cluster/n1/node.toml"];
     let restored = cluster.place.run_bare(&restore);
-    assert_eq!(restored.code, 0, "{}", restored.err);
+    assert!(restored.code == 0 && restored.err.contains("--short-revisions"), "{restored:?}");
+    let short = ["recover", "--survivor", "n1", "--accept-data-loss", "--short-revisions"];
+    let too_late = cluster.place.run_bare(&[&short, &restore[3..]].concat());
+    assert!(too_late.code != 0 && too_late.err.contains("must never fall"), "{too_late:?}");
+    fs::remove_dir_all(cluster.place.path("cluster/n1/data")).unwrap();
+    let restored = cluster.place.run_bare(&[&restore, &short[4..]].concat());
+    assert!(restored.code == 0 && restored.err.contains("earlier restore"), "{restored:?}");
 
     let mut node = cluster.serve(1);
     let after = address(&mut node);
     let found = until_available(&after, "range", &key);
-    assert!(revision(&found) > lost && found["kvs"][0]["mod_revision"] == saved, "{found}");
+    assert!(
+        (lost + 1..10_u64.pow(14)).contains(&revision(&found))
+            && found["kvs"][0]["mod_revision"] == saved,
+        "{found}"
+    );
     let old = until_available(&after, "range", &json!({ "key": "YQ==", "revision": lost }));
     assert_eq!(old["message"], "etcdserver: mvcc: required revision has been compacted");
 }

@@ -247,7 +247,6 @@ impl<'de> Reader<'de> {
 
     /// Reads the length that `marker` holds or announces.
     #[inline]
-    #[inline]
     fn length(&mut self, marker: Marker) -> Result<u32, Error> {
         use Marker as M;
         Ok(match marker {

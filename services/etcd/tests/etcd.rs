@@ -5,13 +5,16 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use quorate_etcd::Etcd;
 use quorate_etcd::limits::{DEPTH_MAX, KEY_BYTES_MAX};
+use quorate_etcd::protocol::import::{IMPORT, Import};
 use quorate_etcd::protocol::{
-    self, Done, Events, Failure, Follow, KeyRange, Page, Place, Put, Range, Step, Summary, Txn,
+    self, Done, Events, Failure, Follow, KeyRange, KeyValue, Page, Place, Put, Range, Step,
+    Summary, Txn,
 };
 use quorate_replicator::{
     Batch, BatchFrame, Bytes, CheckpointReader, Frame, FrameId, GroupId, LogTime, Outcomes,
     RestoreError, SessionId, ShardKey, StateMachine, Timeline,
 };
+use quorate_shard::envelope::Bounded;
 use quorate_shard::{Refusal, ShardMachine, Shards, envelope};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,6 +26,7 @@ struct Space {
     machine: ShardMachine,
     shards: Shards,
     now: LogTime,
+    protocol: u8,
 }
 
 type Replied<T> = Result<(i64, T), Refusal>;
@@ -49,7 +53,7 @@ impl Space {
     fn new(state_bytes_max: u64) -> Self {
         let builder = Shards::builder().extension(Etcd);
         let (machine, shards) = builder.limit(|it| it.state_bytes_max = state_bytes_max).build();
-        Self { machine, shards, now: LogTime::ZERO }
+        Self { machine, shards, now: LogTime::ZERO, protocol: 5 }
     }
 
     /// Applies a batch, `ms` after the last one.
@@ -60,6 +64,7 @@ impl Space {
         let frames: Vec<_> = operations.into_iter().map(frame).collect();
         let (group, mut outcomes) = (GroupId::new(0), Outcomes::default());
         let batch = Batch { group, epoch: 0, index: 1, log_time: self.now, frames: &frames };
+        outcomes.set_protocol(self.protocol);
         self.machine.apply(&batch, &mut outcomes);
         outcomes.replies().to_vec()
     }
@@ -164,6 +169,9 @@ fn history_compacts_itself_to_a_quarter_of_the_room() {
     let mut space = Space::new(1 << 20);
     for revision in 2..5000 {
         assert_eq!(space.write(vec![put(b"a", &[0; 1000], 0)]), Some(revision));
+    }
+    for ms in [5000, 1, 5000, 1] {
+        space.batch(ms, Vec::new());
     }
     let (revision, summary) = space.summary();
     assert!((200_000..=1 << 18).contains(&summary.history_bytes), "{summary:?}");
@@ -273,6 +281,111 @@ fn limits_are_exact_or_refused() {
     let nested = |depth| (1..depth).fold(vec![all.clone()], |steps, _| vec![Step::Txn(txn(steps))]);
     assert_eq!(refusal(nested(DEPTH_MAX)), None);
     assert!(matches!(refusal(nested(2 * DEPTH_MAX)), Some(Refusal::Malformed { .. })));
+}
+
+#[test]
+fn self_compaction_leaves_the_last_five_seconds_from_protocol_5_on() {
+    for (protocol, compacted) in [(4, [4, 5]), (5, [0, 4])] {
+        let mut space = Space { protocol, ..Space::new(1 << 20) };
+        space.write(vec![put(b"a", &vec![0; 300_000], 0)]);
+        space.write(vec![put(b"b", &vec![0; 300_000], 0)]);
+        let keys = KeyRange { key: b"a", end: b"" };
+        space.write(vec![Step::Delete { keys, with_previous: false }]);
+        let mut space = Space { protocol, ..space.restarted() };
+        space.batch(4990, Vec::new());
+        let before = space.summary().1.compacted;
+        space.write(vec![DELETE_ALL]);
+        (0..50).for_each(|_| drop(space.batch(1, Vec::new())));
+        assert_eq!([before, space.summary().1.compacted], compacted);
+    }
+}
+
+#[test]
+fn protocol_5_takes_longer_lists_and_one_large_reply_in_a_batch() {
+    for protocol in [4, 5] {
+        let mut space = Space { protocol, ..Space::new(1 << 30) };
+        let long =
+            space.call::<(i64, Option<Vec<Done>>)>(protocol::TXN, &txn(vec![DELETE_ALL; 129]));
+        assert_eq!(matches!(long, Err(Refusal::Malformed { .. })), protocol == 4);
+        space.write(vec![put(b"a", &vec![0; 1 << 20], 0)]);
+        let reads = txn(vec![Step::Range(Range::new(KeyRange::ALL)); 8]);
+        let replies = space.batch(1, vec![envelope::encode_op(protocol::TXN, &reads); 2]);
+        let second = open::<(i64, Option<Vec<Done>>)>(&replies[1]).err();
+        assert_eq!(second, (protocol == 5).then(|| Failure::Busy.into()));
+    }
+}
+
+/// Returns a key space with 10,000 keys in lease 7.
+fn large() -> Space {
+    let mut space = Space::new(1 << 30);
+    space.call::<(i64, i64)>(protocol::GRANT, &(7, 5)).unwrap();
+    for keys in Vec::from_iter((1..=10_000_u16).map(u16::to_be_bytes)).chunks(100) {
+        space.write(keys.iter().map(|key| put(key, b"", 7)).collect());
+    }
+    space
+}
+
+#[test]
+fn large_work_is_recognised_beforehand_and_occupies_its_namespace() {
+    let Space { machine, shards, now, .. } = large().restarted();
+    let id = FrameId { session: SessionId::new([1; 16]), serial: 1 };
+    let reserve = |operation| machine.reserve(&[Frame::new(id, shard(), operation)], now);
+    let write = |step| envelope::encode_op(protocol::TXN, &txn(vec![step]));
+    assert!(machine.has_slow_batches() && reserve(write(put(b"a", b"", 0))).is_none());
+    assert!(reserve(envelope::encode_op(protocol::REVOKE, &7)).is_some());
+    assert!(machine.reserve(&[], now.plus_ms(5000)).is_some(), "the lease expires");
+    let read =
+        envelope::encode_op(protocol::READ, &txn(vec![Step::Range(Range::new(KeyRange::ALL))]));
+    assert!(shards.is_slow_query(&shard(), &read) && !shards.occupancy().has(&shard()));
+    let _running = reserve(write(DELETE_ALL)).unwrap();
+    assert!(shards.occupancy().has(&shard()) && reserve(write(put(b"a", b"", 0))).is_some());
+}
+
+#[test]
+fn watch_of_few_keys_passes_a_long_history_in_one_page() {
+    let mut space = large();
+    space.write(vec![DELETE_ALL]);
+    let (keys, from) = (KeyRange { key: &[0, 100], end: &[0, 102] }, Place::first(3));
+    let follow = Follow { keys, from, with_previous: true, is_live: false };
+    let Ok((102, Events::Page { events, next })) = space.ask(protocol::EVENTS, &follow) else {
+        panic!("no page")
+    };
+    let found = events.iter().map(|it| (it.pair.modified, it.pair.key[1], it.previous.is_some()));
+    assert_eq!(Vec::from_iter(found), [(3, 101, false), (102, 100, true), (102, 101, true)]);
+    assert_eq!(next, Place::first(103));
+}
+
+#[test]
+fn import_survives_a_restart_and_its_revisions_never_return() {
+    const LAST: i64 = 1 << 45;
+    let step = |space: &mut Space, run: u64, step| space.call::<(i64, bool)>(IMPORT, &(run, step));
+    let pair = |key: &'static str, lease| KeyValue {
+        key: key.into(),
+        value: "v".into(),
+        created: 3,
+        modified: LAST,
+        version: 9,
+        lease,
+    };
+    let (mut space, pairs) = (Space::new(1 << 30), vec![pair("a", 7), pair("b", 8)]);
+    step(&mut space, 1, Import::Begin).unwrap();
+    step(&mut space, 1, Import::Keys(Bounded(pairs.clone()))).unwrap();
+    step(&mut space, 1, Import::Leases(Bounded(vec![(7, 10)]))).unwrap();
+    let mut space = space.restarted();
+    space.batch(60_000, Vec::new());
+    assert_eq!(space.read(None), Err(Failure::Importing.into()));
+    step(&mut space, 2, Import::Begin).unwrap();
+    assert_eq!(step(&mut space, 1, Import::Finish(LAST)), Err(Failure::Superseded.into()));
+    step(&mut space, 2, Import::Finish(LAST - 1)).unwrap_err();
+    step(&mut space, 2, Import::Finish(LAST)).unwrap();
+    assert_eq!(space.read(None).map(|(at, page)| (at, page.pairs)), Ok((LAST, pairs)));
+    for (ms, count) in [(2000, 1), (7999, 1), (1, 0)] {
+        space.batch(ms, Vec::new());
+        assert_eq!(space.read(None).unwrap().1.count, count);
+    }
+    space.compact();
+    assert_eq!(space.call(REMOVE_NAMESPACE, &()), Ok(true));
+    assert!(space.write(vec![put(b"a", b"", 0)]) > Some(LAST + 2));
 }
 
 /// Logs store the operation, and the history hash covers the reply.

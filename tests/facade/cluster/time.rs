@@ -56,6 +56,20 @@ async fn long_ttl_ends_on_a_node_that_keeps_restarting() {
     assert!(restarts >= 20, "the key expired after {restarts} times 5 s");
 }
 
+#[cfg(feature = "quorum")]
+#[tokio::test(start_paused = true)]
+async fn ttl_stands_still_without_a_quorum_of_validators_but_not_without_one_of_them() {
+    let cluster = start(Cluster::builder("quorum", 4)).await;
+    put(cluster.node(FIRST), PutOptions::default().ttl_ms(30_000)).await;
+    for (cut_off, stays) in [(&[3, 4].map(NodeId::new)[..], true), (&[NodeId::new(4)], false)] {
+        cluster.partition(cut_off);
+        sleep(MINUTE).await;
+        cluster.heal();
+        sleep(5 * SECOND).await;
+        assert_eq!(has_key(cluster.node(FIRST), ReadOptions::default()).await, stays);
+    }
+}
+
 /// Paused time, with a wall clock that stands at a fixed date.
 #[derive(Debug)]
 struct Dated(TokioClock, SystemTime);

@@ -6,6 +6,8 @@ use crate::common::Ended;
 use crate::common::machines::{Machines, SITES};
 use crate::common::process::{Process, wait_until};
 
+use quorate::tls::CertificateInfo;
+
 const READ: &str = "/v1/ns/a/b/kv/k";
 const ETCD_PUT: &str = r#"/v3/kv/put -d {"key":"YQ=="}"#;
 
@@ -59,6 +61,38 @@ fn revoked_client_stays_out_with_all_its_keys_until_it_gets_a_new_one() {
     );
     let rotated = Ended::of(machines.line("certs rotate --authority cluster"));
     assert_eq!(rotated.err.matches("gets no new certificate").count(), 3, "{rotated:?}");
+}
+
+#[test]
+fn foreign_certificate_counts_only_on_the_etcd_port_and_until_it_is_revoked() {
+    let machines = Machines::with_founders(1, "");
+    let (place, names) = (&machines.place, ["one", "two", "three"]);
+    place.ok("init-cluster --founders 127.0.0.1:1 --out other --clients one,two,three");
+    let mapping = names.map(|name| {
+        let own = format!("cluster/{name}");
+        machines.copy(&format!("other/{name}"), &own);
+        fs::copy(place.path("cluster/authority.pem"), place.path(&own).join("authority.pem"))
+            .unwrap();
+        let info = CertificateInfo::read(&place.path(&own).join("client.pem")).unwrap();
+        format!("{}=for-{name}", info[0].common_name)
+    });
+    let mut command = machines.command("a", 0);
+    command.env("QUORATE_ETCD_CLIENT_AUTHORITY_FILE", place.path("other/authority.pem"));
+    command
+        .env("QUORATE_ETCD_CLIENT_NAMES", format!("{mapping:?}"))
+        .env("QUORATE_ETCD_TLS_1_2", "true");
+    let mut node = Process::spawn(command);
+    node.wait_for("is ready");
+    machines.ok("kv put a/b k v");
+    let old = |client, request| machines.curl(client, 0, &format!("{request} --tls-max 1.2"));
+    assert_eq!([old("client", READ), machines.curl("one", 0, READ)], [0, 0]);
+    for (name, revoked) in
+        names.into_iter().zip(["other/one/client.pem", "--client for-two", "other/authority.pem"])
+    {
+        assert_eq!(old(name, ETCD_PUT), 200);
+        machines.ok(&format!("certs revoke {revoked} --authority cluster"));
+        assert_eq!(machines.curl(name, 0, ETCD_PUT), 0);
+    }
 }
 
 #[test]

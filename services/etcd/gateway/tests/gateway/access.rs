@@ -3,7 +3,9 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
+use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use quorate::access::{Limit, Right};
+use quorate_conformance::until;
 use quorate_etcd_gateway::messages::*;
 use quorate_http::axum::body::Body;
 use tempfile::TempDir;
@@ -53,7 +55,7 @@ async fn token_names_the_principal_until_it_is_removed() {
 async fn write_in_flight_outlives_its_token() {
     let (served, stranger, dir) = tenants().await;
     let (arrive, arrived) = tokio::sync::oneshot::channel();
-    let body = Body::from_stream(futures_util::stream::once(arrived));
+    let body = Body::from_stream(stream::once(arrived));
     let ann = stranger.with("token", &token("ann"));
     let write =
         tokio::spawn(async move { ann.open::<PutResponse>("KV/Put", body).await.map(drop) });
@@ -214,4 +216,87 @@ async fn each_right_is_checked_and_a_revocation_ends_a_watch() {
     client.put("a", "secret").await.unwrap();
     let end = watch.next().await;
     assert_eq!((end.events.len(), end.canceled, &*end.cancel_reason), (0, true, denied));
+}
+
+fn waits(served: &Served) -> u64 {
+    let mut all = served.node.measurements().into_iter();
+    all.find(|it| it.name == "quorate_account_waits").map_or(0, |it| it.value)
+}
+
+#[tokio::test]
+async fn unread_small_responses_make_only_their_principal_wait() {
+    let (served, stranger, _dir) = tenants().await;
+    let ann = served.connect().await.with("token", &token("ann"));
+    ann.put("a", vec![0; 32_000]).await.unwrap();
+    let unread =
+        futures_util::future::join_all((0..2500).map(|_| ann.stream::<Empty>("KV/Range", all())));
+    let other = async {
+        until("ann waits", PATIENCE, || waits(&served), |it| *it > 400).await;
+        stranger.with("token", &token("bob")).put("a", "").await.unwrap();
+    };
+    tokio::select! {
+        biased;
+        () = other => {}
+        _ = unread => panic!("the node holds all responses"),
+    }
+}
+
+#[tokio::test]
+async fn unfinished_logins_give_way_to_later_ones() {
+    let (served, stranger, _dir) = tenants().await;
+    let clients = futures_util::future::join_all([(); 5].map(|()| served.connect())).await;
+    let endless = || Body::from_stream(stream::pending::<std::io::Result<Vec<u8>>>());
+    let begun = clients
+        .iter()
+        .cycle()
+        .take(1025)
+        .map(|it| it.open::<Empty>("Auth/Authenticate", endless()));
+    let mut unfinished = FuturesUnordered::from_iter(begun);
+    unfinished.next().await.unwrap().unwrap_err();
+    let login = Authenticate { name: "ann".into(), password: token("ann") };
+    stranger.call::<Authenticated>("Auth/Authenticate", login).await.unwrap();
+}
+
+#[tokio::test]
+async fn rate_limit_leaves_keep_alives_alone_and_status_has_the_quota() {
+    let (served, client) = Served::start().await;
+    client.grant(7).await;
+    let mut limit = Limit::default();
+    (limit.bytes_per_second, limit.stored_bytes) = (1.try_into().ok(), Some(20_000));
+    let pattern = || "etcd/*".parse().unwrap();
+    served
+        .node
+        .access()
+        .change(|it| it.limit_namespaces(pattern(), Some(limit)), PATIENCE)
+        .await
+        .unwrap();
+    client.put("a", vec![0; 1000]).await.unwrap();
+    assert_fails(client.put("a", "").await, Code::ResourceExhausted, "too many requests");
+    let lease: Lease = client.call("Lease/LeaseKeepAlive", LeaseId { id: 7 }).await.unwrap();
+    let status: StatusResponse = client.call("Maintenance/Status", Empty {}).await.unwrap();
+    assert_eq!((lease.ttl, status.db_size_quota), (3600, 20_000));
+}
+
+#[tokio::test]
+async fn costly_write_makes_the_next_one_of_its_principal_wait() {
+    let (served, stranger, _dir) = tenants().await;
+    let [ann, bob] = ["ann", "bob"].map(|name| stranger.with("token", &token(name)));
+    let grant = |policy: &mut quorate::access::Policy| {
+        policy.grant("root", "*".parse().unwrap(), &[Right::Admin])?;
+        let rights = [Right::Read, Right::Write];
+        ["ann", "bob"]
+            .iter()
+            .try_for_each(|it| policy.grant(it, "etcd/*".parse().unwrap(), &rights))
+    };
+    served.node.access().change(grant, PATIENCE).await.unwrap();
+    ann.fill(1000, |_| Vec::new()).await;
+    let count = RequestOp {
+        request_range: Some(RangeRequest { count_only: true, ..all() }),
+        ..Default::default()
+    };
+    let costly = [vec![count; 127], vec![put_op("a", "")]].concat();
+    let write = || async { ann.txn(costly.clone()).await.map(|_| waits(&served)).unwrap() };
+    let waited = quorate_conformance::until_async("ann waits", PATIENCE, write, |it| *it > 0).await;
+    bob.put("a", "").await.unwrap();
+    assert_eq!(waits(&served), waited);
 }

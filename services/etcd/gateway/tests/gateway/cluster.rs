@@ -46,9 +46,6 @@ async fn node_that_is_cut_off_ends_the_streams_that_require_a_leader() {
         |it| it.as_ref().is_some_and(|it| it.hash == expected),
     )
     .await;
-    let list: MemberList = second.call("Cluster/MemberList", Empty {}).await.unwrap();
-    let urls: Vec<_> = list.members.iter().map(|member| member.client_urls.join(" ")).collect();
-    assert_eq!(urls, ["", "http://gateway:2379", "https://three:2379"]);
 
     let strict = cut_off.with("hasleader", "true");
     let (mut ending, mut staying) =
@@ -83,4 +80,17 @@ async fn starting_node_answers_no_serializable_read_before_it_has_caught_up() {
     assert!(client.call::<Empty>("KV/Other", Empty {}).await.is_err());
     served.server.close().await;
     assert!(read.await.unwrap().is_err());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_announce_their_urls() {
+    let hub = MemoryHub::new(1);
+    let ((_one, client), (two, _), _three) =
+        tokio::join!(member(&hub, 1, None), member(&hub, 2, None), member(&hub, 3, None));
+    let urls = || async {
+        let list = client.call::<MemberList>("Cluster/MemberList", Empty {}).await;
+        Vec::from_iter(list.unwrap_or_default().members.into_iter().flat_map(|it| it.client_urls))
+    };
+    let all = ["http://gateway:2379", two.server.url(), "https://three:2379"];
+    until_async("three URLs", PATIENCE, urls, |it| *it == all).await;
 }

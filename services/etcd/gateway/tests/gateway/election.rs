@@ -67,3 +67,18 @@ async fn observer_sees_each_leader_and_each_proclaimed_value() {
     }
     assert_eq!(leader().await.unwrap().kv.unwrap().value, "2");
 }
+
+#[tokio::test]
+async fn cancelled_copy_of_a_request_leaves_the_claim() {
+    let (served, client) = Served::start().await;
+    let held = contend::<Locked>(&client, "Lock/Lock", 1).await.await.unwrap().unwrap();
+    let waiting = contend::<Locked>(&client, "Lock/Lock", 2).await;
+    let (copy, request) =
+        (client.clone(), Campaign { name: "job".into(), lease: 2, ..Default::default() });
+    let copy = tokio::spawn(async move { copy.call::<Locked>("Lock/Lock", request).await });
+    served.until_metric("watches", 2).await;
+    copy.abort();
+    served.until_metric("watches", 1).await;
+    client.call::<HeaderOnly>("Lock/Unlock", Unlock { key: held.key }).await.unwrap();
+    assert_eq!(waiting.await.unwrap().unwrap().key, "job/2");
+}

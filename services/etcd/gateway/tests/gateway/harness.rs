@@ -124,6 +124,7 @@ impl Client {
         let package = match method.split('/').next().unwrap() {
             "Lock" => "v3lockpb",
             "Election" => "v3electionpb",
+            "Health" => "grpc.health.v1",
             _ => "etcdserverpb",
         };
         let mut request = Request::post(format!("http://gateway:2379/{package}.{method}"));

@@ -86,3 +86,12 @@ async fn bad_json_and_foreign_web_pages_are_refused() {
         assert_eq!(send(&served, "/v3/kv/put", header, put).await.status(), 403);
     }
 }
+
+#[tokio::test]
+async fn whole_numbers_may_have_a_fraction_unless_they_were_rounded() {
+    let (served, _) = Served::start().await;
+    assert_eq!(post(&served, "/v3beta/lease/grant", r#"{"TTL":30.0}"#).await.1["TTL"], "30");
+    for id in ["30.5", "1.798638934919e+15"] {
+        assert_eq!(post(&served, "/v3/lease/grant", format!(r#"{{"ID":{id}}}"#)).await.0, 400);
+    }
+}

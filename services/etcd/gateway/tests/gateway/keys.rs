@@ -121,3 +121,28 @@ async fn reads_store_nothing_and_writes_wait_for_the_protocol_version() {
     assert_fails(client.put("a", "1").await, Code::FailedPrecondition, "remove node.protocol_max");
     assert_eq!(served.node.shards().count(), 0);
 }
+
+#[tokio::test]
+async fn settings_allow_longer_transactions_and_compact_by_age() {
+    let (_served, client) = Served::with(|config| {
+        (config.etcd.txn_ops_max, config.etcd.compact_after) =
+            (200, std::time::Duration::from_secs(1));
+    })
+    .await;
+    let puts = |count| (0..count).map(|it: u8| put_op(&it.to_string(), "")).collect();
+    assert!(client.txn(puts(201)).await.is_err() && client.txn(puts(200)).await.is_ok());
+    let is_readable =
+        || async { client.range(RangeRequest { revision: 1, ..all() }).await.is_ok() };
+    quorate_conformance::until_async("the compaction", PATIENCE, is_readable, |it| !it).await;
+    assert_eq!(client.range(RangeRequest { revision: 2, ..all() }).await.unwrap().count, 200);
+}
+
+#[tokio::test]
+async fn transactions_that_exceed_the_budget_of_one_batch_all_succeed() {
+    let (_served, client) = Served::start().await;
+    client.fill(1000, |_| vec![0; 7000]).await;
+    let read = RequestOp { request_range: Some(all()), ..Default::default() };
+    let calls = (0..8).map(|_| client.txn(vec![read.clone(), put_op("a", "")]));
+    futures_util::future::try_join_all(calls).await.unwrap();
+    assert_eq!(client.range(all()).await.unwrap().kvs[1000].version, 8);
+}

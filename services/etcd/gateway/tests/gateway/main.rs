@@ -3,7 +3,9 @@
 mod access;
 mod cluster;
 mod election;
+mod grpc;
 mod harness;
+mod import;
 mod json;
 mod keys;
 mod refusals;

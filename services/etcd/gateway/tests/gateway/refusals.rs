@@ -93,6 +93,8 @@ fn unsafe_or_useless_settings_are_refused() {
         ("etcd.namespace = 'etcd/{user}'", "only as {principal}"),
         ("etcd.namespace = '{principal}'", "is no namespace"),
         ("etcd.client_urls = ['https://a:1']", "one URL for each node"),
+        ("etcd.client_names = ['a=quorate-root']", "other than quorate-root"),
+        ("etcd.client_names = ['a=b']", "needs etcd.client_authority_file"),
     ] {
         let config = quorate::Config::from_toml(settings);
         let error = config.and_then(|it| quorate::builtin::check(&it)).unwrap_err().to_string();

@@ -1,8 +1,8 @@
-//! gRPC over TLS, with the certificates of the cluster.
+//! gRPC over TLS, with the certificates of the cluster and of another authority.
 
 use std::sync::Arc;
 
-use quorate::tls::{Authority, Issued, Subject, Validity};
+use quorate::tls::{Authority, CertificateInfo, Issued, Subject, Validity};
 use quorate::{ClusterId, Config, Node, NodeId};
 use quorate_etcd_gateway::Gateway;
 use rustls::pki_types::pem::PemObject as _;
@@ -15,7 +15,7 @@ use tonic::Code;
 use crate::harness::{Client, assert_fails};
 
 #[tokio::test]
-async fn certificate_of_a_client_names_the_principal_and_no_other_does() {
+async fn only_a_client_of_the_cluster_or_a_mapped_name_is_a_principal() {
     let (dir, day) = (tempfile::tempdir().unwrap(), Validity::days(1));
     let (at, cluster) = (|name| dir.path().join(name), ClusterId::new([7; 16]));
     let authority = Authority::create("test", day).unwrap();
@@ -23,7 +23,16 @@ async fn certificate_of_a_client_names_the_principal_and_no_other_does() {
     let subject = Subject::node(cluster, NodeId::new(1));
     let own = authority.issue_for_hosts(&subject, &["localhost"], day).unwrap();
     own.save(&at("node.pem"), &at("node.key")).unwrap();
-    let settings = "etcd = { listen = '127.0.0.1:0', namespace = 'etcd/{principal}' }";
+    let foreign = Authority::create("foreign", day).unwrap();
+    foreign.save(&at("foreign.pem"), &at("foreign.key")).unwrap();
+    let [mapped, forged] = ["api", "shop"]
+        .map(|name| foreign.issue(&Subject::client(cluster, name).unwrap(), day).unwrap());
+    mapped.save(&at("api.pem"), &at("api.key")).unwrap();
+    let name = CertificateInfo::read(&at("api.pem")).unwrap().remove(0).common_name;
+    let settings = format!(
+        "[etcd]\nlisten = '127.0.0.1:0'\nnamespace = 'etcd/{{principal}}'\n\
+         client_authority_file = 'foreign.pem'\nclient_names = ['{name}=kube']"
+    );
     std::fs::write(at("node.toml"), format!("node.durability = 'memory'\n{settings}")).unwrap();
     let config = Config::builder().file(at("node.toml")).unwrap().build().unwrap();
     let node = Arc::new(Node::open(config.clone()).await.unwrap());
@@ -50,10 +59,12 @@ async fn certificate_of_a_client_names_the_principal_and_no_other_does() {
             TlsConnector::from(Arc::new(tls)).connect("localhost".try_into().unwrap(), socket);
         Client::over(socket.await.unwrap()).await.put("a", vec![0; 100_000]).await
     };
-    for stranger in [None, Some(&own)] {
+    for stranger in [None, Some(&own), Some(&forged)] {
         assert_fails(put_as(stranger).await, Code::InvalidArgument, "user name is empty");
     }
     let shop = authority.issue(&Subject::client(cluster, "shop").unwrap(), day).unwrap();
     assert_eq!(put_as(Some(&shop)).await.unwrap(), 2);
     assert_eq!(node.shards().namespaces("etcd", None, 9)[0].namespace(), "shop");
+    assert_eq!(put_as(Some(&mapped)).await.unwrap(), 2);
+    assert_eq!(node.shards().namespaces("etcd", None, 9)[0].namespace(), "kube");
 }

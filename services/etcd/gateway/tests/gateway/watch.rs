@@ -173,3 +173,17 @@ async fn ten_thousand_watches_share_one_read_for_each_write() {
     let polls = served.metric("watch_polls") - before;
     assert!((100..200).contains(&polls), "{polls}");
 }
+
+#[tokio::test]
+async fn watch_of_an_unused_key_space_outlasts_the_removal_of_another_namespace() {
+    let (served, client) = Served::start().await;
+    let (kv, other) = (served.node.kv(), quorate::ShardKey::new("other", "tenant").unwrap());
+    let mut watch = client.watch(watch_all(0)).await;
+    kv.call::<(i64, i64)>(&other, quorate::etcd::protocol::GRANT, &(7, 60), PATIENCE)
+        .await
+        .unwrap();
+    kv.call::<(i64, ())>(&other, quorate::etcd::protocol::REVOKE, &7, PATIENCE).await.unwrap();
+    kv.remove_namespace(&other, PATIENCE).await.unwrap();
+    assert!(client.put("a", "").await.unwrap() > 2);
+    assert_eq!(watch.next().await.events.len(), 1);
+}

@@ -1,0 +1,79 @@
+//! Imports from another gateway. `services/etcd/check` imports from etcd.
+
+use quorate_etcd_gateway::import::{self, ImportError, Importer, Progress, SourceOptions};
+use quorate_etcd_gateway::messages::*;
+use tokio::sync::watch;
+use tonic::Code;
+
+use crate::harness::*;
+
+async fn begin<R: FnMut(Progress)>(
+    from: &Served,
+    to: &Served,
+    report: R,
+) -> Result<Importer<R>, ImportError> {
+    let mut source = SourceOptions::default();
+    source.url = from.server.url().into();
+    Importer::begin(source, to.node.kv().clone(), default_space(), PATIENCE, report).await
+}
+
+fn delete_op(key: &'static str) -> RequestOp {
+    let delete = DeleteRequest { key: key.into(), ..Default::default() };
+    RequestOp { request_delete_range: Some(delete), ..Default::default() }
+}
+
+#[tokio::test]
+async fn interrupted_import_ends_with_the_keys_leases_and_last_events_of_the_source() {
+    let ((from, old), (to, new)) = tokio::join!(Served::start(), Served::start());
+    old.fill(3000, |number| number.to_string().into()).await;
+    old.grant(7).await;
+    let large = PutRequest { lease: 7, ..put("large", vec![1; 1_400_000]) };
+    old.call::<PutResponse>("KV/Put", large).await.unwrap();
+    let (report, mut reached) = watch::channel(0);
+    let report = |progress| {
+        if let Progress::Following { revision } = progress {
+            report.send_replace(revision);
+        }
+    };
+    let write = async {
+        reached.changed().await.unwrap();
+        let revision = old.put("00001", "followed").await.unwrap();
+        reached.wait_for(|it| *it == revision).await.unwrap();
+    };
+    tokio::select! {
+        ended = begin(&from, &to, report).await.unwrap().follow() => panic!("{ended:?}"),
+        () = write => {}
+    }
+    assert_fails(new.range(all()).await, Code::Unavailable, "being imported");
+    assert_fails(new.put("a", "").await, Code::Unavailable, "being imported");
+
+    old.txn(vec![delete_op("00002"), delete_op("02999"), put_op("00003", "")]).await.unwrap();
+    old.compact(old.put("00001", "missed").await.unwrap()).await.unwrap();
+    old.txn(vec![put_op("z", ""), delete_op("00004"), put_op("a", "")]).await.unwrap();
+    let done = begin(&from, &to, drop).await.unwrap().finish().await.unwrap();
+    assert_eq!((done.keys, done.leases), (3000, 1));
+    assert!(old.range(all()).await.unwrap().kvs == new.range(all()).await.unwrap().kvs);
+    let events = async |client: &Client| client.watch(watch_all(done.revision)).await.drain().await;
+    assert_eq!(events(&old).await, events(&new).await);
+    let earlier = RangeRequest { revision: done.revision - 1, ..all() };
+    assert_fails(new.range(earlier).await, Code::OutOfRange, "compacted");
+    let lease: Lease = new.call("Lease/LeaseKeepAlive", LeaseId { id: 7 }).await.unwrap();
+    assert_eq!((lease.ttl, new.put("next", "").await.unwrap()), (3600, done.revision + 1));
+    let refused = import::abort(to.node.kv().clone(), default_space(), PATIENCE).await;
+    assert!(matches!(refused, Err(ImportError::InUse)));
+}
+
+#[tokio::test]
+async fn source_with_a_writer_is_not_cut_over_and_an_abort_leaves_nothing() {
+    let ((from, old), (to, new)) = tokio::join!(Served::start(), Served::start());
+    old.fill(3000, |_| Vec::new()).await;
+    let write = async { while old.put("busy", "").await.is_ok() {} };
+    tokio::select! {
+        ended = begin(&from, &to, drop).await.unwrap().finish() => {
+            assert!(matches!(ended, Err(ImportError::StillWritten { key, .. }) if key == "busy"));
+        }
+        () = write => panic!("a put has failed"),
+    }
+    import::abort(to.node.kv().clone(), default_space(), PATIENCE).await.unwrap();
+    assert_eq!((new.put("a", "").await.unwrap(), new.range(all()).await.unwrap().count), (2, 1));
+}
