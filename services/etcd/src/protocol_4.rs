@@ -1,6 +1,4 @@
-//! Refuses the transactions that protocol version 4 refuses, with the same text.
-//!
-//! The text is that of the decoder, so these types have the names and the shape of the real ones.
+//! A transaction as protocol version 4 decodes it. A replay must refuse the same ones.
 
 #![expect(dead_code, reason = "the types are only decoded")]
 

@@ -15,7 +15,9 @@ use crate::{kv, range};
 /// In a URL, stands for the host at which the other members reach the node.
 const HOST: &str = "{host}";
 
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const TASK: &str = "announce its URL, which etcd.client_urls lacks";
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns the URL of a gateway that listens on `address`. That of a proxy is unknown.
 pub(crate) fn own_url(config: &EtcdConfig, address: SocketAddr) -> Option<String> {
@@ -64,36 +66,35 @@ pub(crate) async fn urls(shared: &Arc<Shared>) -> Result<BTreeMap<NodeId, String
 
 /// Stores `url` once the node has another member. Ends with the gateway.
 pub(crate) async fn run(shared: Weak<Shared>, url: String) {
+    let mut refused_in = None;
     while let Some(tenant) = shared.upgrade().as_ref().and_then(key_space) {
-        let stored = store(&tenant, &url).await;
-        // A validator cannot write under access rules, and no node can before protocol version 4.
-        let is_expected =
-            |it: &Status| matches!(it.code(), Code::PermissionDenied | Code::FailedPrecondition);
-        let failure = stored.as_ref().err();
-        tenant.shared.report("announce its URL", failure.filter(|it| !is_expected(it)));
-        match stored {
-            Ok(true) => return,
-            Err(status) if is_expected(&status) => {
-                return tracing::warn!(
-                    "cannot announce the URL of the etcd API; set etcd.client_urls"
-                );
+        let status = tenant.kv.session().replicator().status();
+        let groups = status.groups.iter().filter(|it| it.members.len() + it.learners.len() > 1);
+        let situation = Vec::from_iter(groups.map(|it| (it.protocol, it.members.clone())));
+        if !situation.is_empty() && refused_in.as_ref() != Some(&situation) {
+            match store(&tenant, status.node, &url).await {
+                // A validator cannot write under access rules, nor any node before protocol 4.
+                Err(it)
+                    if matches!(it.code(), Code::PermissionDenied | Code::FailedPrecondition) =>
+                {
+                    if refused_in.replace(situation).is_none() {
+                        tracing::warn!("the etcd API cannot {TASK}: {}", it.message());
+                    }
+                }
+                Err(failure) => tenant.shared.report(TASK, Some(&failure)),
+                Ok(()) => return tenant.shared.report(TASK, None),
             }
-            _ => drop(tenant),
         }
+        drop(tenant);
         tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
-/// Returns `false` while the node is alone.
-async fn store(tenant: &Tenant, url: &str) -> Result<bool, Status> {
-    let status = tenant.kv.session().replicator().status();
-    if status.groups.first().is_none_or(|it| it.members.len() + it.learners.len() < 2) {
-        return Ok(false);
-    }
-    let is_configured = tenant.shared.config.urls().is_some_and(|it| it.contains_key(&status.node));
-    if !is_configured && read(tenant, false).await?.get(&status.node).is_none_or(|it| it != url) {
-        let (key, value) = (status.node.to_string().into(), url.to_owned().into());
+async fn store(tenant: &Tenant, node: NodeId, url: &str) -> Result<(), Status> {
+    let is_configured = tenant.shared.config.urls().is_some_and(|it| it.contains_key(&node));
+    if !is_configured && read(tenant, false).await?.get(&node).is_none_or(|it| it != url) {
+        let (key, value) = (node.to_string().into(), url.to_owned().into());
         kv::put(tenant, PutRequest { key, value, ..Default::default() }).await?;
     }
-    Ok(true)
+    Ok(())
 }
