@@ -66,27 +66,52 @@ pub(crate) async fn urls(shared: &Arc<Shared>) -> Result<BTreeMap<NodeId, String
 
 /// Stores `url` once the node has another member. Ends with the gateway.
 pub(crate) async fn run(shared: Weak<Shared>, url: String) {
-    let mut refused_in = None;
+    let (mut pace, mut has_warned) = (Pace::default(), false);
     while let Some(tenant) = shared.upgrade().as_ref().and_then(key_space) {
         let status = tenant.kv.session().replicator().status();
         let groups = status.groups.iter().filter(|it| it.members.len() + it.learners.len() > 1);
         let situation = Vec::from_iter(groups.map(|it| (it.protocol, it.members.clone())));
-        if !situation.is_empty() && refused_in.as_ref() != Some(&situation) {
+        if !situation.is_empty() && pace.is_due(situation) {
             match store(&tenant, status.node, &url).await {
                 // A validator cannot write under access rules, nor any node before protocol 4.
                 Err(it)
                     if matches!(it.code(), Code::PermissionDenied | Code::FailedPrecondition) =>
                 {
-                    if refused_in.replace(situation).is_none() {
+                    if !std::mem::replace(&mut has_warned, true) {
                         tracing::warn!("the etcd API cannot {TASK}: {}", it.message());
                     }
                 }
-                Err(failure) => tenant.shared.report(TASK, Some(&failure)),
+                Err(failure) => {
+                    pace = Pace::default();
+                    tenant.shared.report(TASK, Some(&failure));
+                }
                 Ok(()) => return tenant.shared.report(TASK, None),
             }
         }
         drop(tenant);
         tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// The protocol version and the voters of each group.
+type Situation = Vec<(Option<u8>, Vec<NodeId>)>;
+
+/// Spaces the attempts after a refusal, because each writes to the log.
+///
+/// The pauses double, but the attempts go on: members agree on a protocol version only some time
+/// after they have changed, and only while something is written.
+#[derive(Default)]
+struct Pace {
+    situation: Situation,
+    /// The number of calls in this situation.
+    calls: u64,
+}
+
+impl Pace {
+    fn is_due(&mut self, situation: Situation) -> bool {
+        let calls = if situation == self.situation { self.calls + 1 } else { 1 };
+        *self = Self { situation, calls };
+        calls.is_power_of_two()
     }
 }
 
@@ -97,4 +122,17 @@ async fn store(tenant: &Tenant, node: NodeId, url: &str) -> Result<(), Status> {
         kv::put(tenant, PutRequest { key, value, ..Default::default() }).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_announcement_is_repeated_ever_less_often_until_the_members_change() {
+        let (mut pace, voter) = (Pace::default(), |id| vec![(Some(1), vec![NodeId::new(id)])]);
+        let due = Vec::from_iter((1..=20).filter(|_| pace.is_due(voter(1))));
+        assert_eq!(due, [1, 2, 4, 8, 16]);
+        assert!(pace.is_due(voter(2)));
+    }
 }
