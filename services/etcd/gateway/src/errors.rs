@@ -94,7 +94,9 @@ fn of_refusal(refusal: &Refusal) -> Status {
         Some(Failure::TtlTooLarge) => TTL_TOO_LARGE,
         Some(Failure::PartMissing) => TIMED_OUT,
         Some(Failure::Busy) => TOO_MANY_REQUESTS,
-        Some(Failure::Importing) => return Status::unavailable(format!("quorate: {refusal}")),
+        Some(Failure::Importing) => {
+            return Status::unavailable("quorate: the key space is being imported");
+        }
         _ if refusal.kind() == ErrorKind::Unavailable => TOO_MANY_REQUESTS,
         _ => return of_kind(refusal.kind(), refusal),
     }

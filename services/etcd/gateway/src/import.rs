@@ -117,19 +117,24 @@ impl<R: FnMut(Progress)> Importer<R> {
     /// The source still has writers, or a side fails. The key space then stays closed.
     pub async fn finish(mut self) -> Result<Imported, ImportError> {
         let (began, compared) = (Instant::now(), self.source.revision().await?);
+        let known = self.source.lease_ids().await?;
         let (keys, has_written) = self.pass(compared, false).await?;
         if has_written {
             self.pass(compared, true).await?;
         }
-        let leases = self.source.leases().await?;
-        self.target.add_leases(&leases).await?;
         sleep_until(began + QUIET_FOR).await;
         // Leases go on expiring. The events of the last revision are copied for its watchers.
-        let revision = self.source.revision().await?;
+        let (revision, live) = (self.source.revision().await?, self.source.lease_ids().await?);
+        if let Some(&lease) = live.difference(&known).next() {
+            return Err(ImportError::StillGranted { lease });
+        }
         let mut watch = self.source.watch(compared).await?;
         while !watch.has_passed(revision, compared)? {
-            for (pair, had_lease) in watch.next().await? {
-                if pair.modified > compared && (pair.version > 0 || !had_lease) {
+            for (pair, lease) in watch.next().await? {
+                // A lease may also end after it was listed.
+                let may_have_ended = pair.modified > revision || !live.contains(&lease);
+                let is_expiry = pair.version == 0 && lease != 0 && may_have_ended;
+                if pair.modified > compared && !is_expiry {
                     return Err(ImportError::StillWritten {
                         key: pair.key,
                         revision: pair.modified,
@@ -139,6 +144,8 @@ impl<R: FnMut(Progress)> Importer<R> {
                 }
             }
         }
+        let leases = self.source.leases(live).await?;
+        self.target.add_leases(&leases).await?;
         self.target.finish(revision).await?;
         Ok(Imported { revision, keys, leases: leases.len() })
     }

@@ -20,7 +20,10 @@ pub enum ImportError {
     Url,
     #[error("{}: {problem}", path.display())]
     File { path: PathBuf, problem: String },
-    #[error("cannot read the source: {problem}; check its URL and credentials, and run this again")]
+    #[error(
+        "cannot read the source: {problem}; check that it runs, its URL and its credentials, \
+         and run this again"
+    )]
     Source { problem: String },
     #[error("the source has compacted the revision that was being copied; run this again")]
     Compacted,
@@ -30,6 +33,11 @@ pub enum ImportError {
         key.escape_ascii()
     )]
     StillWritten { key: Bytes, revision: i64 },
+    #[error(
+        "the source still has a writer, which has granted the lease {lease:x}; stop it, and run \
+         this again"
+    )]
+    StillGranted { lease: i64 },
     #[error("the key {} differs after the copy; check the source", key.escape_ascii())]
     Differs { key: Bytes },
     #[error(
@@ -42,8 +50,8 @@ pub enum ImportError {
     #[error("an import needs protocol version 5; upgrade all nodes, and remove node.protocol_max")]
     Protocol,
     #[error(
-        "the key space has been written to, or its import has finished; choose another namespace, \
-         or empty and remove this one"
+        "the key space has been written to, or its import has finished; unless an earlier \
+         `--finish` has succeeded, choose another namespace"
     )]
     InUse,
     #[error("another run of the import has taken over")]
@@ -64,9 +72,11 @@ impl ImportError {
                 ErrorKind::Invalid
             }
             Self::Source { .. } | Self::Compacted => ErrorKind::Unavailable,
-            Self::StillWritten { .. } | Self::Protocol | Self::InUse | Self::Superseded => {
-                ErrorKind::Conflict
-            }
+            Self::StillWritten { .. }
+            | Self::StillGranted { .. }
+            | Self::Protocol
+            | Self::InUse
+            | Self::Superseded => ErrorKind::Conflict,
             Self::Differs { .. } | Self::Random(_) => ErrorKind::Fault,
             Self::Write(error) => error.kind(),
             Self::Read(error) => error.kind(),

@@ -1,6 +1,6 @@
 //! The etcd cluster that an import reads. Nothing is written to it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -87,16 +87,20 @@ impl Source {
         Ok(true)
     }
 
-    /// Returns the id and the granted TTL of each lease.
-    pub(super) async fn leases(&mut self) -> Result<Vec<(i64, i64)>, ImportError> {
+    pub(super) async fn lease_ids(&mut self) -> Result<BTreeSet<i64>, ImportError> {
         let Leases { leases, .. } = self.0.call("Lease/LeaseLeases", &Empty {}).await?;
-        let query = |LeaseId { id }| {
+        Ok(leases.into_iter().map(|LeaseId { id }| id).collect())
+    }
+
+    /// Returns the id and the granted TTL of each of these leases that still exists.
+    pub(super) async fn leases(&self, ids: BTreeSet<i64>) -> Result<Vec<(i64, i64)>, ImportError> {
+        let query = |id| {
             let mut connection = self.0.clone();
             async move {
                 connection.call("Lease/LeaseTimeToLive", &LeaseQuery { id, keys: false }).await
             }
         };
-        let found = stream::iter(leases).map(query).buffered(LEASE_QUERIES_MAX);
+        let found = stream::iter(ids).map(query).buffered(LEASE_QUERIES_MAX);
         let mut all: Vec<_> =
             found.map_ok(|it: Lease| (it.id, it.granted_ttl)).try_collect().await?;
         all.retain(|(_, ttl)| *ttl > 0);
@@ -132,8 +136,8 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Returns the next events, or none after a while. Each says whether its key had a lease.
-    pub(super) async fn next(&mut self) -> Result<Vec<(KeyValue, bool)>, ImportError> {
+    /// Returns the next events, or none after a while. Each has the former lease of its key, or 0.
+    pub(super) async fn next(&mut self) -> Result<Vec<(KeyValue, i64)>, ImportError> {
         let (mut events, mut bytes) = (Vec::new(), 0);
         let mut ready = timeout(SILENCE, next(&mut self.responses)).await.ok();
         while let Some(response) = ready {
@@ -148,7 +152,7 @@ impl Watch {
                 let pair = KeyValue::from(event.kv.unwrap_or_default());
                 (self.through, self.has_events) =
                     (pair.modified.saturating_sub(response.fragment.into()), true);
-                events.push((pair, event.prev_kv.is_some_and(|it| it.lease != 0)));
+                events.push((pair, event.prev_kv.map_or(0, |it| it.lease)));
             }
             ready =
                 (bytes < PAGE_BYTES).then(|| next(&mut self.responses).now_or_never()).flatten();

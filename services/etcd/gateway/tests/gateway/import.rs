@@ -1,6 +1,8 @@
 //! Imports from another gateway. `services/etcd/check` imports from etcd.
 
-use quorate_etcd_gateway::import::{self, ImportError, Importer, Progress, SourceOptions};
+use quorate_etcd_gateway::import::{
+    self, ImportError, Imported, Importer, Progress, SourceOptions,
+};
 use quorate_etcd_gateway::messages::*;
 use tokio::sync::watch;
 use tonic::Code;
@@ -15,6 +17,21 @@ async fn begin<R: FnMut(Progress)>(
     let mut source = SourceOptions::default();
     source.url = from.server.url().into();
     Importer::begin(source, to.node.kv().clone(), default_space(), PATIENCE, report).await
+}
+
+/// Runs `write` once the cut-over has begun to read the keys.
+async fn finish_beside(
+    from: &Served,
+    to: &Served,
+    write: impl Future,
+) -> Result<Imported, ImportError> {
+    let (report, mut has_begun) = watch::channel(());
+    let importer = begin(from, to, move |_| report.send_replace(())).await?;
+    let write = async {
+        has_begun.changed().await.unwrap();
+        write.await;
+    };
+    tokio::join!(importer.finish(), write).0
 }
 
 fn delete_op(key: &'static str) -> RequestOp {
@@ -76,4 +93,15 @@ async fn source_with_a_writer_is_not_cut_over_and_an_abort_leaves_nothing() {
     }
     import::abort(to.node.kv().clone(), default_space(), PATIENCE).await.unwrap();
     assert_eq!((new.put("a", "").await.unwrap(), new.range(all()).await.unwrap().count), (2, 1));
+}
+
+#[tokio::test]
+async fn writer_that_only_grants_leases_or_deletes_their_keys_stops_the_cut_over() {
+    let ((from, old), (to, _)) = tokio::join!(Served::start(), Served::start());
+    old.grant(7).await;
+    old.call::<PutResponse>("KV/Put", PutRequest { lease: 7, ..put("lock", "") }).await.unwrap();
+    let ended = finish_beside(&from, &to, old.grant(8)).await;
+    assert!(matches!(ended, Err(ImportError::StillGranted { lease: 8 })));
+    let ended = finish_beside(&from, &to, old.txn(vec![delete_op("lock")])).await;
+    assert!(matches!(ended, Err(ImportError::StillWritten { key, .. }) if key == "lock"));
 }
