@@ -4,6 +4,7 @@
 //! `docs/access.md` has the numbers.
 
 mod budget;
+mod lease;
 mod pace;
 mod turns;
 
@@ -16,6 +17,8 @@ use std::time::Duration;
 use quorate_shard::effort::Accountant;
 
 pub use budget::{Budget, Share};
+use lease::Lease;
+pub use lease::WRITE_LEASE;
 use pace::Pace;
 use turns::Turns;
 
@@ -44,6 +47,7 @@ pub struct Account {
     /// Held by the one slow query that may run.
     pub(crate) slow_query: Arc<tokio::sync::Mutex<()>>,
     pub(crate) pace: Pace,
+    pub(crate) lease: Lease,
     turns: Arc<Turns>,
 }
 
@@ -66,6 +70,7 @@ impl Account {
             proposals: budget(PROPOSAL_BYTES_MAX),
             slow_query: Arc::default(),
             pace: Pace::new(Arc::clone(waits)),
+            lease: Lease::default(),
             turns: Arc::default(),
         }
     }

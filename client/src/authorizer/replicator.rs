@@ -31,6 +31,14 @@ fn weight(frames: &[Frame]) -> usize {
     frames.iter().map(|frame| FRAME_BYTES_MIN + frame.payload.len()).sum()
 }
 
+/// What frames wait for before they are proposed.
+struct Wait {
+    /// Where to pass a barrier, if the lease needs a renewal.
+    barrier: Option<ShardKey>,
+    is_paced: bool,
+    bytes: usize,
+}
+
 /// The replicator of one principal. The state machine checks its writes when it applies them.
 #[derive(Debug)]
 pub(crate) struct AuthorizedReplicator {
@@ -50,43 +58,79 @@ impl AuthorizedReplicator {
         within: Duration,
     ) -> impl Future<Output = Result<Decision, ProposeError>> {
         match self.try_admit(slice::from_ref(&frame)) {
-            Some(share) => Either::Left(self.caller.submit(frame, within).inspect(|_| drop(share))),
-            None => Either::Right(Box::pin(self.queue(
-                weight(slice::from_ref(&frame)),
-                within,
-                |left| self.caller.submit(frame, left),
-            ))),
+            Ok(share) => Either::Left(self.caller.submit(frame, within).inspect(|_| drop(share))),
+            Err(wait) => Either::Right(Box::pin(async move {
+                match self.queue(wait, within).await? {
+                    Some((_held, left)) => self.caller.submit(frame, left).await,
+                    None => Ok(Decision::Timeout),
+                }
+            })),
         }
     }
 
-    /// Returns the share of frames that need not wait. Renewals are never paced.
-    fn try_admit(&self, frames: &[Frame]) -> Option<Share> {
+    /// Returns the share of frames that need not wait. Renewals of locks are never paced.
+    fn try_admit(&self, frames: &[Frame]) -> Result<Share, Wait> {
         let Rights { account, shards, .. } = &*self.rights;
+        let barrier = frames.first().filter(|_| account.lease.claim_renewal());
         let is_paced =
             account.pace.has_debt() && !frames.iter().all(|it| shards.is_renewal(&it.payload));
-        if is_paced { None } else { account.proposals.try_take(weight(frames)) }
+        let (bytes, may_go) = (weight(frames), barrier.is_none() && !is_paced);
+        let share = may_go.then(|| account.proposals.try_take(bytes)).flatten();
+        share.ok_or_else(|| Wait { barrier: barrier.map(|it| it.shard.clone()), is_paced, bytes })
     }
 
-    /// Calls `propose` with the remaining time, once the account allows it.
-    async fn queue<T, F: Future<Output = Result<T, ProposeError>>>(
+    /// Waits until the account allows a proposal. Returns what the caller must hold meanwhile, and
+    /// the remaining time; or `None` if no quorum has answered.
+    async fn queue(
         &self,
-        bytes: usize,
+        wait: Wait,
         within: Duration,
-        propose: impl FnOnce(Duration) -> F,
-    ) -> Result<T, ProposeError> {
+    ) -> Result<Option<(impl Send, Duration)>, ProposeError> {
         let (account, began) = (&self.rights.account, Instant::now());
+        if let Some(shard) = &wait.barrier
+            && !self.renew_lease(shard, within).await?
+        {
+            return Ok(None);
+        }
+        let left = || within.saturating_sub(began.elapsed());
         let admitted = async {
-            let turn = if account.pace.has_debt() { account.pace.wait().await } else { None };
-            (turn, account.proposals.take(bytes).await)
+            let turn = if wait.is_paced { account.pace.wait().await } else { None };
+            (turn, account.proposals.take(wait.bytes).await)
         };
         // A caller that has given up would learn only that the outcome is unknown.
-        let Ok(_held) = timeout(within - within / 8, admitted).await else {
-            return Err(ProposeError::Overloaded {
+        match timeout(left() - left() / 8, admitted).await {
+            Ok(held) => Ok(Some((held, left()))),
+            Err(_) => Err(ProposeError::Overloaded {
                 resource: Resource::Bytes,
                 limit: PROPOSAL_BYTES_MAX as u64,
-            });
-        };
-        propose(within.saturating_sub(began.elapsed())).await
+            }),
+        }
+    }
+
+    /// Applies all acknowledged revocations. Returns `false` if no quorum answers in time.
+    async fn renew_lease(&self, shard: &ShardKey, within: Duration) -> Result<bool, ProposeError> {
+        let revocations = || self.rights.shards.policy(shard).revocations().count();
+        let (began, known) = (Instant::now(), revocations());
+        match self.caller.read_barrier(shard, Consistency::Linearizable, within).await {
+            // The port has checked the certificate against an older list. After this error, a
+            // client connects again, and no session of the node repeats the write.
+            _ if revocations() != known => Err(ProposeError::Closed { submitted: false }),
+            Ok(_) => {
+                // An added group may have no policy yet.
+                if shard.address().is_none() {
+                    self.rights.account.lease.renew(began);
+                }
+                Ok(true)
+            }
+            Err(ReadError::Closed) => Err(ProposeError::Closed { submitted: false }),
+            Err(ReadError::Faulted { cause }) => {
+                Err(ProposeError::Faulted { cause, submitted: false })
+            }
+            Err(ReadError::Overloaded { resource, limit }) => {
+                Err(ProposeError::Overloaded { resource, limit })
+            }
+            Err(_) => Ok(false),
+        }
     }
 
     async fn read<T>(
@@ -141,11 +185,11 @@ impl Replicator for AuthorizedReplicator {
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError> {
         match self.try_admit(&frames) {
-            Some(_share) => self.caller.propose_many(frames, within).await,
-            None => {
-                self.queue(weight(&frames), within, |left| self.caller.propose_many(frames, left))
-                    .await
-            }
+            Ok(_share) => self.caller.propose_many(frames, within).await,
+            Err(wait) => match self.queue(wait, within).await? {
+                Some((_held, left)) => self.caller.propose_many(frames, left).await,
+                None => Ok(vec![Decision::Timeout; frames.len()]),
+            },
         }
     }
 

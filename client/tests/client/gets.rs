@@ -83,9 +83,21 @@ async fn gets_that_arrive_together_share_one_barrier() {
     let (served, client, mut gates) = serve().await;
     // The answers need several writes.
     let value = |key: u8| vec![key; 600_000];
-    for key in *b"abc" {
-        let options = PutOptions::default().within(WITHIN);
-        client.kv().put(&shard(), &[key], &value(key), options).await.unwrap();
+    let put = async {
+        for key in *b"abc" {
+            let options = PutOptions::default().within(WITHIN);
+            client.kv().put(&shard(), &[key], &value(key), options).await.unwrap();
+        }
+    };
+    // Some writes pass a barrier, too.
+    let open_gates = async {
+        while let Some(gate) = gates.recv().await {
+            gate.send(Ok(())).unwrap();
+        }
+    };
+    tokio::select! {
+        () = put => {}
+        () = open_gates => panic!("the node has ended"),
     }
     let mut getting = get(&client, b"abcz");
     gates.recv().await.unwrap().send(Ok(())).unwrap();

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate::access::Policy;
+use quorate::account::WRITE_LEASE;
 use quorate::tls::{CertificateInfo, Identity, Subject, client_revocation, sha256_hex};
 use quorate::{Client, ClientConfig, MemberChange, NodeId};
 use serde_json::json;
@@ -24,6 +25,9 @@ use crate::terminal::stderr::eprint_line;
 
 /// Time between two checks whether the members have their new keys.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Covers a node whose clock runs slower than that of this machine.
+const CLOCK_RATE_MARGIN: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(
     spec: TargetSpec,
@@ -109,9 +113,10 @@ async fn of_client(
     name: &str,
     directory: &Path,
     own: &CertificateInfo,
+    policy: &Policy,
 ) -> Result<(String, String), Failure> {
     let subject = Subject::client(Cluster::load(directory)?.id, name).map_err(Failure::usage)?;
-    if own.subject == Some(subject) {
+    if own.subject.as_ref() == Some(&subject) {
         return Err(Failure::usage("this is the command's own client; use another one"));
     }
     let statuses = client.statuses(STATUS_TIMEOUT).await;
@@ -124,11 +129,17 @@ async fn of_client(
     }
     if !directory.join(name).exists() {
         eprint_line(&format!(
-            "warning: {} has no client {name}; check the name\n",
+            "warning: {} has no client {name}; check the name, unless etcd.client_names has it\n",
             directory.display()
         ));
     }
-    let revocation = client_revocation(name, SystemTime::now());
+    // This clock may be behind the one that has issued a certificate.
+    let issued = CertificateInfo::read(&directory.join(name).join("client.pem")).ok();
+    let issued = issued.and_then(|chain| Some(chain.first()?.not_before));
+    let earlier = subject.revoked_until(&policy.revocations().map(String::from).collect());
+    let renewed = earlier.map(|until| until + Duration::from_secs(1));
+    let until = issued.into_iter().chain(renewed).fold(SystemTime::now(), SystemTime::max);
+    let revocation = client_revocation(name, until);
     Ok((sha256_hex(revocation.as_bytes()), revocation))
 }
 
@@ -162,7 +173,8 @@ async fn revoke(
     let own = read(&config.certificate_file)?.swap_remove(0);
     arguments.authority.iter().try_for_each(|it| check_directory(it, &own))?;
     // This fails before anything has changed if the client lacks the right, or the nodes a policy.
-    client.access().policies(within).await.map_err(|error| access::failure(client.kv(), error))?;
+    let policies = client.access().policies(within).await;
+    let policies = policies.map_err(|error| access::failure(client.kv(), error))?;
     let directory = arguments.authority.as_deref().unwrap_or_else(|| Path::new(""));
     let (mut keys, mut ends_rotation) = (Vec::new(), arguments.retired);
     if let Some(file) = &arguments.file {
@@ -192,7 +204,7 @@ async fn revoke(
     }
     let mut entries: Vec<_> = keys.iter().map(|it| (it.key_id.clone(), name(it))).collect();
     if let Some(name) = &arguments.client {
-        entries.push(of_client(client, name, directory, &own).await?);
+        entries.push(of_client(client, name, directory, &own, &policies[0]).await?);
     } else if arguments.again {
         entries.extend(
             revoked::read(directory)?.revoked_keys().map(|(id, name)| (id.into(), name.into())),
@@ -230,10 +242,9 @@ async fn revoke(
     if ends_rotation {
         Issuer::forget_retired(directory)?;
     }
-    if arguments.client.is_some() {
-        // The client's next certificate is valid from the next second on.
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    }
+    // A node that has missed the revocation proposes for the key until its lease ends. By then, the
+    // next certificate of a revoked client is valid, too.
+    tokio::time::sleep(WRITE_LEASE + CLOCK_RATE_MARGIN).await;
     remaining(arguments, &keys).iter().for_each(|advice| eprint_line(advice));
     Ok(entries)
 }

@@ -278,3 +278,26 @@ async fn limits_refuse_writes_but_not_their_own_removal() {
     let refused = Access::new(kv(nodes[1], ROOT)).change(too_many, MINUTE).await;
     assert!(matches!(refused, Err(AccessError::Invalid(_))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn node_that_missed_a_revocation_proposes_nothing_for_its_clients() {
+    let cluster = raft("").await;
+    let nodes: [_; 3] = nodes(&cluster);
+    let bob = nodes[2].authorizer("bob").kv().unwrap();
+    put(&bob, &shard()).await.unwrap();
+    cluster.hub().disconnect(id(nodes[2]));
+    let revoke = |policy: &mut Policy| policy.revoke_key(&"0".repeat(64), "bob");
+    nodes[0].access().change(revoke, MINUTE).await.unwrap();
+    tokio::time::sleep(quorate::account::WRITE_LEASE).await;
+    let reconnect = async {
+        tokio::task::yield_now().await;
+        cluster.hub().reconnect(id(nodes[2]));
+    };
+    let (shard, options) = (shard(), PutOptions::default().within(MINUTE));
+    let (late, ()) = tokio::join!(bob.put(&shard, b"late", b"", options), reconnect);
+    assert!(!late.unwrap_err().may_commit());
+    // The port would now check the certificate again.
+    put(&bob, &shard).await.unwrap();
+    let stored = nodes[0].kv().get(&shard, b"late", Default::default()).await.unwrap();
+    assert_eq!(stored.entry, None);
+}

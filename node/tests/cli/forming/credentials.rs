@@ -1,12 +1,13 @@
 //! Revocations, rotations and restores, as curl sees them with the TLS library of the system.
 
 use std::fs;
+use std::time::{Duration, SystemTime};
 
 use crate::common::Ended;
 use crate::common::machines::{Machines, SITES};
 use crate::common::process::{Process, wait_until};
 
-use quorate::tls::CertificateInfo;
+use quorate::tls::{CertificateInfo, client_revocation, sha256_hex};
 
 const READ: &str = "/v1/ns/a/b/kv/k";
 const ETCD_PUT: &str = r#"/v3/kv/put -d {"key":"YQ=="}"#;
@@ -61,6 +62,21 @@ fn revoked_client_stays_out_with_all_its_keys_until_it_gets_a_new_one() {
     );
     let rotated = Ended::of(machines.line("certs rotate --authority cluster"));
     assert_eq!(rotated.err.matches("gets no new certificate").count(), 3, "{rotated:?}");
+}
+
+#[test]
+fn revocation_of_a_client_covers_a_certificate_from_a_clock_that_is_ahead() {
+    let (machines, _node) = one("");
+    // The next certificate begins after this, as if the clock had been ahead at a revocation.
+    let ahead = SystemTime::now() + Duration::from_secs(3600);
+    let revocation = client_revocation("app", ahead);
+    let record = format!("{} {revocation}\n", sha256_hex(revocation.as_bytes()));
+    machines.place.write("cluster/revoked.txt", &record);
+    machines.place.ok("certs renew --authority cluster --client app");
+    let issued = CertificateInfo::read(&machines.place.path("cluster/app/client.pem")).unwrap();
+    assert!(issued[0].not_before > ahead);
+    let revoked = machines.ok("certs revoke --client app --authority cluster");
+    assert!(revoked.contains(&client_revocation("app", issued[0].not_before)), "{revoked}");
 }
 
 #[test]

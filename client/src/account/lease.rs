@@ -1,0 +1,64 @@
+//! Lets a node propose for a principal only while it knows the recent revocations.
+//!
+//! Only the receiving node sees a client's certificate, so the group cannot refuse the write of a
+//! revoked key. A node that lags or is cut off must therefore not propose it.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// How long a node proposes for a principal after it has begun a linearizable read barrier.
+pub const WRITE_LEASE: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(crate) struct Lease(Mutex<Option<Times>>);
+
+#[derive(Debug)]
+struct Times {
+    renew_at: Instant,
+    ends_at: Instant,
+}
+
+impl Lease {
+    /// Returns whether a write must renew the lease first. One write does so early, so that the
+    /// other writes of a busy principal never wait.
+    pub(crate) fn claim_renewal(&self) -> bool {
+        self.times().as_mut().is_none_or(|times| {
+            let is_due = times.renew_at <= Instant::now();
+            if is_due {
+                times.renew_at = times.ends_at;
+            }
+            is_due
+        })
+    }
+
+    /// Records that a barrier has passed which `began` at this time.
+    pub(crate) fn renew(&self, began: Instant) {
+        let (mut times, ends_at) = (self.times(), began + WRITE_LEASE);
+        if times.as_ref().is_none_or(|times| times.ends_at < ends_at) {
+            *times = Some(Times { renew_at: began + WRITE_LEASE / 2, ends_at });
+        }
+    }
+
+    fn times(&self) -> MutexGuard<'_, Option<Times>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_write_renews_early_and_all_wait_once_the_lease_has_ended() {
+        let lease = Lease::default();
+        let claims = || [(); 2].map(|()| lease.claim_renewal());
+        assert_eq!(claims(), [true, true]);
+        lease.renew(Instant::now());
+        for expected in [[false, false], [true, false], [true, true]] {
+            assert_eq!(claims(), expected);
+            tokio::time::advance(WRITE_LEASE / 2).await;
+        }
+    }
+}
