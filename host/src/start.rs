@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_engine::{Backlog, RecoveredCheckpoint, Stamp, Start};
 use quorate_replicator::{
-    Durability, Env, GroupId, OpenError, Replicator, StateMachine, Transport,
+    Durability, Env, GroupId, GroupStatus, OpenError, Replicator, StateMachine, Timeline, Transport,
 };
 use quorate_storage::DataMode;
 use tokio::runtime::Handle;
@@ -108,7 +108,10 @@ pub(crate) fn start(
         stores.push(Arc::new(stored.checkpoints));
     }
     let now = env.clock.now();
-    let statuses = slots.iter().map(|slot| slot.core.status()).collect();
+    let statuses: Vec<_> = slots.iter().map(|slot| slot.core.status()).collect();
+    if let Some(transport) = &env.transport {
+        forget_former_peers(&**transport, &statuses);
+    }
     let shared = Arc::new(Shared::new(Arc::clone(&inbox), statuses, config.groups));
     let thread_failed = |error: io::Error| OpenError::Driver {
         driver: driver.name().into(),
@@ -235,6 +238,16 @@ fn check_transport(env: &Env) -> Result<(), OpenError> {
             env.members.len()
         ),
     })
+}
+
+/// Keeps a restored or recovered node from dialling the peers in its old settings. It may be a
+/// drill, and they would take it for a restart of the member that it copies.
+fn forget_former_peers(transport: &dyn Transport, groups: &[GroupStatus]) {
+    let is_alone =
+        |group: &GroupStatus| group.members == [transport.local_id()] && group.learners.is_empty();
+    if groups.iter().all(|group| group.timeline != Timeline::FIRST && is_alone(group)) {
+        transport.members(&[]);
+    }
 }
 
 /// Returns a state machine for each group: `first` and its siblings.

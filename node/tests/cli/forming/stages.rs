@@ -134,6 +134,24 @@ fn status_fails_on_a_split_and_no_node_joins_by_chance() {
 }
 
 #[test]
+fn drill_takes_no_connection_from_the_member_that_it_copies() {
+    let (machines, mut nodes) = three();
+    nodes[2].kill();
+    machines.copy("c", "copy");
+    nodes[2] = machines.ready("c", 2);
+    machines.place.ok(
+        "recover --survivor n3 --accept-data-loss --config cluster/node/node.toml --data-dir copy",
+    );
+    let _drill = machines.ready("copy", 3);
+    nodes[0].kill();
+    machines.ok("kv put a/b k later");
+    let other = nodes.swap_remove(1);
+    other.signal(rustix::process::Signal::TERM);
+    let (_, log) = other.end();
+    assert!(!log.contains("is it running twice?"), "{log}");
+}
+
+#[test]
 fn waiting_node_joins_the_recovered_member_and_not_production_in_place_of_a_drill() {
     let (machines, mut nodes) = three();
     let mut of_drill = machines.command("e", 4);
