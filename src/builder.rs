@@ -134,8 +134,13 @@ impl NodeBuilder {
                 problem: format!("a thread could not be started: {error}"),
             })?;
         let staleness = self.config.limits.access_staleness_max;
+        let waits = !self.config.node.open_within.is_zero();
         let opened = self.open_replicator(Box::new(machine), Some(&shards), reports).await?;
-        Node::with_services(opened, shards, cooler, staleness)
+        let node = Node::with_services(opened, shards, cooler, staleness)?;
+        if waits {
+            node.upgrade_types_if_alone().await;
+        }
+        Ok(node)
     }
 
     /// Opens a node with a custom state machine.

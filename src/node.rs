@@ -11,11 +11,12 @@ use quorate_lock::Locks;
 use quorate_replicator::own_disk::Readers;
 use quorate_replicator::{
     AdminError, BackupMetrics, Clock, CloseError, Consistency, Durability, ErrorKind, EventStream,
-    GroupId, Metrics, ReadError, Replicator, ReplicatorExt as _, Session, Status, Transport,
+    GroupId, GroupStatus, Metrics, ReadError, Replicator, ReplicatorExt as _, Session, Status,
+    Transport,
 };
 use quorate_shard::access::{Access, Caller};
 use quorate_shard::moves::Moves;
-use quorate_shard::state::Replicated;
+use quorate_shard::state::{Replicated, TypeStatus};
 use quorate_shard::{Kv, Shards};
 use quorate_state::database::{self, Database, LocalQueries};
 use quorate_state::{Activator, State, Types};
@@ -185,6 +186,19 @@ impl Node<Namespaces> {
             access_staleness_max,
             state,
         })
+    }
+
+    /// Lets a single node activate the new versions of its types, so that even its first read sees
+    /// migrated values. A cluster serves the old versions until all members have the new ones.
+    pub(crate) async fn upgrade_types_if_alone(&self) {
+        let is_outdated = |it: &TypeStatus| !it.is_current && it.active_version.is_some();
+        let is_alone = |it: &GroupStatus| it.members.len() + it.learners.len() == 1;
+        if let Some(activator) = &self.activator
+            && self.state.shards.types().iter().any(is_outdated)
+            && self.replicator.status().groups.iter().all(is_alone)
+        {
+            activator.settled().await;
+        }
     }
 
     /// Returns the key-value store. The handle and its clones share one session.

@@ -9,6 +9,7 @@ use quorate_replicator::{
 };
 use quorate_shard::Kv;
 use quorate_shard::state::{TypeStatus, wire};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -25,17 +26,33 @@ const GROUPS_AT_ONCE: usize = 64;
 
 /// The task of a node, which ends when all groups use its types, or when this is dropped.
 #[derive(Debug)]
-pub struct Activator(JoinHandle<()>);
+pub struct Activator {
+    task: JoinHandle<()>,
+    /// Whether the task has found that it can take no further step at once.
+    has_paused: watch::Receiver<bool>,
+}
 
 impl Activator {
     /// Starts the task. It passes what it waits for to `report`, and `None` when it is done.
     pub fn start(kv: Kv, report: impl Fn(Option<String>) + Send + 'static) -> Self {
-        Self(tokio::spawn(run(Types::new(kv), report)))
+        let (paused, has_paused) = watch::channel(false);
+        Self { task: tokio::spawn(run(Types::new(kv), paused, report)), has_paused }
+    }
+
+    /// Waits until the types are active, or wait for something else than this node.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the task goes on.
+    #[doc(hidden)]
+    pub async fn settled(&self) {
+        // This fails if the task has ended.
+        let _ = self.has_paused.clone().wait_for(|it| *it).await;
     }
 
     /// Ends the task.
     pub fn stop(&self) {
-        self.0.abort();
+        self.task.abort();
     }
 }
 
@@ -45,14 +62,14 @@ impl Drop for Activator {
     }
 }
 
-async fn run(types: Types, report: impl Fn(Option<String>)) {
+async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<String>)) {
     let replicator = types.kv.session().replicator();
     let mut pending = replicator.shard_of_each_group();
     let (began, mut backoff, mut reported) = (Instant::now(), BACKOFF, None);
     // The groups that have nothing to do until they can record shapes.
     let mut held_back = BTreeSet::new();
     while !pending.is_empty() {
-        let (status, mut problem) = (replicator.status(), None);
+        let (status, mut problem, mut has_announced) = (replicator.status(), None, false);
         for shards in std::mem::take(&mut pending).chunks(GROUPS_AT_ONCE) {
             let settled = shards.iter().map(async |shard| {
                 let group = status.groups.get(replicator.group(shard).number() as usize);
@@ -69,7 +86,7 @@ async fn run(types: Types, report: impl Fn(Option<String>)) {
             for (shard, progress) in join_unordered(settled.collect()).await {
                 match progress {
                     Ok(Progress::Done) => continue,
-                    Ok(Progress::Announced) => backoff = BACKOFF,
+                    Ok(Progress::Announced) => (backoff, has_announced) = (BACKOFF, true),
                     Ok(Progress::HeldBack) => drop(held_back.insert(shard.clone())),
                     progress => problem = problem.or_else(|| progress.err()),
                 }
@@ -82,6 +99,7 @@ async fn run(types: Types, report: impl Fn(Option<String>)) {
             report(problem.clone());
             reported = problem;
         }
+        paused.send_modify(|it| *it |= !has_announced);
         if !pending.is_empty() {
             sleep(backoff.pause()).await;
         }

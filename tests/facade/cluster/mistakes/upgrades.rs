@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate::state::{Context, Migration, Replicated, State};
 use quorate::testing::Cluster;
-use quorate::{LogTime, NodeId};
+use quorate::{Config, LogTime, NodeBuilder, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{GROUP, MINUTE, Tally, assert_says, raft_with, shard};
@@ -162,4 +162,17 @@ async fn migration_runs_once_and_sets_a_deadline() {
         rollout.assert_due(340).await;
         rollout.restart(2, true).await;
     }
+}
+
+#[tokio::test]
+async fn single_node_has_migrated_its_values_when_it_opens() {
+    let directory = tempfile::tempdir().unwrap();
+    let builder = || NodeBuilder::new(Config::in_dir(directory.path()));
+    let old = builder().register::<Old>().open().await.unwrap();
+    let order = OldCommand::Order { price: 1, by: None };
+    old.state::<Old>(&shard()).within(MINUTE).propose(order).await.unwrap();
+    old.close().await.unwrap();
+    let new = builder().register::<New<2>>().open().await.unwrap();
+    assert_eq!(new.shards().types()[0].active_version, Some(2));
+    new.close().await.unwrap();
 }
