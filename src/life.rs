@@ -192,6 +192,7 @@ impl Life {
             true => Ok(()),
         };
         Access::new(Kv::new(Arc::new(session), shards)).change(grant, ATTEMPT_TIMEOUT).await?;
+        tracing::info!("found no access rules, so cluster.admin has turned them on");
         Ok(())
     }
 
