@@ -118,14 +118,22 @@ impl Confirmation {
         (self.reported, self.report_at, self.differs_at) = (0, None, None);
     }
 
-    /// Compares the reports that have become due. The state must not be lent.
+    /// Compares the reports that have become due. The state must not be lent. The `receivers` wait
+    /// for an export of it.
     #[inline]
-    pub(crate) fn compare(&mut self, state: &GroupState, status: &Status, sends: &mut Vec<Sent>) {
+    pub(crate) fn compare(
+        &mut self,
+        state: &GroupState,
+        status: &Status,
+        receivers: &[NodeId],
+        sends: &mut Vec<Sent>,
+    ) {
         let is_alone = status.voters() == [status.node];
         planted!(OwnHashConfirmed, is_alone = true);
         self.confirm(if is_alone { state.applied() } else { state.witnessed() }, state);
         if self.compare_at.is_some_and(|index| index <= state.applied()) {
             self.compare_reports(state, status, sends);
+            self.confirm(self.agreed(state.applied(), status, receivers), state);
         }
     }
 
@@ -159,7 +167,6 @@ impl Confirmation {
         let pending = self.peers.values().flat_map(|peer| &peer.pending);
         self.compare_at = pending.map(|(report, _)| report.index).min();
         self.differs_at = self.voters(status).filter_map(|(_, it)| Some(it.differs?.0)).min();
-        self.confirm(self.agreed(state.applied(), status), state);
     }
 
     fn voters<'a>(
@@ -170,16 +177,21 @@ impl Confirmation {
     }
 
     /// Returns the index up to which a majority agrees with this node.
-    fn agreed(&self, applied: Index, status: &Status) -> Index {
-        let peers = self.voters(status).map(|(_, peer)| peer);
-        // A voter without a state will take any, so it agrees with what all running ones agree on.
-        let running = peers.clone().filter(|peer| peer.is_up && !peer.is_stateless);
-        let undisputed = running.map(|peer| peer.agrees_up_to).fold(applied, Index::min);
-        let agrees = |peer: &Peer| {
-            if peer.is_stateless && peer.is_up { undisputed } else { peer.agrees_up_to }
+    fn agreed(&self, applied: Index, status: &Status, receivers: &[NodeId]) -> Index {
+        // A voter without a state will take any, and so will one that waits for this leader's
+        // export. Such a voter agrees with what all other running ones agree on.
+        let takes_state = |(node, peer): &(NodeId, &Peer)| {
+            peer.is_stateless
+                || status.leads_others() && receivers.contains(node) && peer.differs.is_none()
+        };
+        let voters = self.voters(status);
+        let witnesses = voters.clone().filter(|voter| voter.1.is_up && !takes_state(voter));
+        let undisputed = witnesses.map(|(_, peer)| peer.agrees_up_to).fold(applied, Index::min);
+        let agrees = |voter: (NodeId, &Peer)| {
+            if voter.1.is_up && takes_state(&voter) { undisputed } else { voter.1.agrees_up_to }
         };
         let own = status.voters().contains(&status.node).then_some(applied);
-        let mut indexes: Vec<_> = peers.map(agrees).chain(own).collect();
+        let mut indexes: Vec<_> = voters.map(agrees).chain(own).collect();
         indexes.sort_unstable();
         indexes.into_iter().nth_back(status.voters().len() / 2).unwrap_or(0)
     }

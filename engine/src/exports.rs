@@ -47,6 +47,10 @@ impl Exports {
         self.is_wanted = true;
     }
 
+    pub(crate) fn receivers(&self) -> &[NodeId] {
+        &self.receivers
+    }
+
     pub(crate) fn add_receiver(&mut self, node: NodeId) {
         if !self.receivers.contains(&node) {
             self.receivers.push(node);

@@ -106,6 +106,15 @@ fn state_machines_that_work_in_jobs_show_no_violation_on_each_driver() {
     search_service(Workload::Database, &[]);
 }
 
+/// In about one of fifty runs, the leader's majority needs a follower that waits for an export.
+#[test]
+fn export_does_not_wait_for_its_own_receiver() {
+    for seed in [39, 44, 96, 110, 263] {
+        let outcome = run_cluster_with(&RaftSubject, Workload::Database, seed, None);
+        assert_eq!(outcome.err().map(|violation| violation.to_string()), None, "seed {seed}");
+    }
+}
+
 /// Runs a seed with several groups, and also returns its trace.
 fn run_sharded(seed: u64) -> (MovesReport, Coverage, Vec<String>) {
     let mut trace = Vec::new();

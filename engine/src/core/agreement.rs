@@ -173,7 +173,9 @@ impl<C: Responders> HostCore<C> {
     #[inline]
     pub(super) fn compare_histories(&mut self, effects: &mut Effects<C>) {
         if self.needs_confirmation() && self.can_advance() {
-            self.agreement.confirmation.compare(&self.state, &self.status, &mut effects.sends);
+            let receivers = self.checkpoints.exports.as_ref().map_or(&[][..], |it| it.receivers());
+            let sends = &mut effects.sends;
+            self.agreement.confirmation.compare(&self.state, &self.status, receivers, sends);
         }
     }
 
