@@ -34,6 +34,7 @@ pub struct Leadership {
 /// # }
 /// ```
 pub struct LeadershipWatch {
+    node: NodeId,
     replicator: Weak<dyn Replicator>,
     group: GroupId,
     /// `None` once the node has closed.
@@ -43,7 +44,9 @@ pub struct LeadershipWatch {
 
 impl LeadershipWatch {
     pub(crate) fn new(replicator: &Arc<dyn Replicator>, group: GroupId) -> Option<Self> {
-        replicator.status().groups.iter().any(|it| it.group == group).then(|| Self {
+        let status = replicator.status();
+        status.groups.iter().any(|it| it.group == group).then(|| Self {
+            node: status.node,
             replicator: Arc::downgrade(replicator),
             group,
             events: Some(replicator.events()),
@@ -77,14 +80,10 @@ impl LeadershipWatch {
     }
 
     fn known(&self) -> Option<Leadership> {
-        let status = self.replicator.upgrade()?.status();
-        let group = status.groups.iter().find(|it| it.group == self.group)?;
-        let leader = group.leader.filter(|_| is_running(&status.health))?;
-        Some(Leadership {
-            leader: Some(leader),
-            is_leader: leader == status.node,
-            term: group.term,
-        })
+        let replicator = self.replicator.upgrade()?;
+        let group = replicator.group_status(self.group)?;
+        let leader = group.leader.filter(|_| is_running(&replicator.health()))?;
+        Some(Leadership { leader: Some(leader), is_leader: leader == self.node, term: group.term })
     }
 }
 

@@ -54,6 +54,7 @@ mod refusals;
 mod remote;
 mod service;
 mod signing_key;
+mod status_schedule;
 mod subscribe;
 mod timelines;
 mod transport;

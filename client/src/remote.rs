@@ -651,6 +651,11 @@ impl Replicator for Remote {
         status
     }
 
+    fn newest_protocol(&self) -> Option<u8> {
+        // The status that a node pushes has no protocol versions.
+        None
+    }
+
     fn health(&self) -> Health {
         let ended = self.runtime_problem().map(|reason| Health::Waiting { reason });
         ended.or_else(|| self.links.health()).expect("a client receives a status when it connects")

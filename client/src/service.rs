@@ -6,9 +6,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use futures_util::future::OptionFuture;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
-    Accepted, AdminError, Consistency, Cursor, Handler, HandlerError, NodeId, ReadError,
+    Accepted, AdminError, Consistency, Cursor, GroupId, Handler, HandlerError, NodeId, ReadError,
     Replicator, Scope, Status,
 };
 use quorate_shard::Shards;
@@ -19,6 +20,7 @@ use quorate_transport_network::{
     ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender, NetworkTransport,
 };
 use tokio::sync::{Mutex, Semaphore};
+use tokio::time::{Instant, sleep_until};
 
 use crate::authorizer::{Authorizer, redact};
 use crate::backup;
@@ -27,6 +29,7 @@ use crate::life_cycle::{LifeCycle, Stage};
 use crate::problem_source::ProblemSource;
 use crate::proofs::Proofs;
 use crate::protocol::{self, Notice, Request, SubscriptionMessage};
+use crate::status_schedule::StatusSchedule;
 
 /// Maximum bytes of requests in flight across all clients. Further requests stay unread.
 const REQUEST_BYTES_TOTAL: usize = 256 << 20;
@@ -194,13 +197,12 @@ impl Service {
     fn member_addresses(&self) -> Vec<(NodeId, String)> {
         let network = self.network.as_ref().and_then(Weak::upgrade);
         // The status of the client's own view may hide the members.
-        let status = self.replicator.status();
+        let first = self.replicator.group_status(GroupId::new(0));
         let is_member = |node: &NodeId| {
-            let first = status.groups.first();
-            first.is_some_and(|it| it.members.contains(node) || it.learners.contains(node))
+            first.as_ref().is_some_and(|it| it.members.contains(node) || it.learners.contains(node))
         };
         let addresses = network
-            .filter(|_| is_member(&status.node) && !self.life.stage().has_ended())
+            .filter(|it| is_member(&it.node()) && !self.life.stage().has_ended())
             .map(|it| it.addresses());
         addresses.into_iter().flatten().filter(|(node, _)| is_member(node)).collect()
     }
@@ -237,12 +239,14 @@ impl Service {
         let mut stage = self.life.stage();
         let mut reported: Option<Status> = None;
         let (mut more, mut addresses) = (true, Vec::new());
+        let mut schedule = StatusSchedule::new(Instant::now());
         loop {
             let mut messages = first.take().map_or_else(Vec::new, |it| protocol::answer(0, &it));
             tokio::select! {
-                _ = ticks.tick() => {}
-                () = self.life.until(move |now| *now != stage) => {}
-                event = events.next(), if more => match event {
+                _ = ticks.tick() => schedule.tick(Instant::now(), self.replicator.health()),
+                () = self.life.until(move |now| *now != stage) => schedule.changed(),
+                Some(()) = OptionFuture::from(schedule.wake_at().map(sleep_until)) => {}
+                event = events.next(), if more => match event.inspect(|_| schedule.changed()) {
                     Some(_) if !stage.admits(false) => {}
                     Some(event) => messages.extend(protocol::answer(0, &Notice::Event(event))),
                     // The status reports that the node is closing.
@@ -252,8 +256,15 @@ impl Service {
                 ended = receiver.next() => return ended.map(drop).map_err(self::ended),
             }
             stage = self.life.stage();
+            if !schedule.is_due(Instant::now()) {
+                if !messages.is_empty() {
+                    sender.send(messages).await.map_err(ended)?;
+                }
+                continue;
+            }
             let mut status =
                 if stage.admits(false) { replicator.status() } else { self.public_status() };
+            schedule.fetched(Instant::now(), &status);
             status.health = self.life.health(status.health);
             if !with_added_groups {
                 status.groups.truncate(status.home_groups().len());

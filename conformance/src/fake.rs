@@ -286,6 +286,14 @@ impl<S: Script> Replicator for FakeReplicator<S> {
         self.0.status()
     }
 
+    fn group_status(&self, group: GroupId) -> Option<quorate_replicator::GroupStatus> {
+        self.0.status().groups.into_iter().find(|status| status.group == group)
+    }
+
+    fn newest_protocol(&self) -> Option<u8> {
+        self.0.status().groups.iter().filter_map(|group| group.protocol).max()
+    }
+
     fn health(&self) -> Health {
         self.0.status().health
     }

@@ -1,4 +1,4 @@
-//! Administration of a group: admin requests, the member list, and stepping down on a full disk.
+//! Administration of a group: admin requests, the member list, and stepping down for a bad disk.
 
 mod joining;
 mod requests;
@@ -22,6 +22,7 @@ pub(crate) struct Administration {
     /// The member list that the engine reported last.
     members: MemberList,
     step_down: StepDown,
+    pub(crate) is_disk_stalled: bool,
 }
 
 /// An action that an admin request requires.
@@ -42,6 +43,7 @@ impl Administration {
             requests: AdminRequests::new(seed),
             members: MemberList::default(),
             step_down: StepDown::default(),
+            is_disk_stalled: false,
         }
     }
 
@@ -153,10 +155,15 @@ impl Administration {
     }
 
     /// Returns the request to step down, if it is due. Call this after each turn in which this node
-    /// leads other voters with a full disk. `is_new` means that it was just elected.
+    /// leads other voters with a full or stalled disk. `is_new` means that it was just elected.
     pub(crate) fn step_down(&mut self, now: Now, is_new: bool) -> Option<Input> {
         let is_due = self.step_down.is_due(now, is_new);
-        is_due.then_some(Input::Admin { ticket: INTERNAL_TICKET, admin: Admin::StepDown })
+        is_due.then_some(Self::internal(Admin::StepDown))
+    }
+
+    /// Returns a request of the core itself, whose answer nobody awaits.
+    pub(crate) const fn internal(admin: Admin) -> Input {
+        Input::Admin { ticket: INTERNAL_TICKET, admin }
     }
 
     /// Forgets earlier elections, because the disk has become full or has space again.

@@ -32,6 +32,10 @@ const REPORT_DELAY: Duration = Duration::from_millis(100);
 /// How soon a node asks again. Reports can be lost.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// A running peer that leaves this many questions in a row unanswered counts as down. It may have
+/// lost its disk, or receive nothing.
+const UNANSWERED_MAX: u8 = 10;
+
 /// How many batches a proposer may be ahead of the confirmed index.
 const UNCONFIRMED_MAX: usize = RECENT_MAX * 3 / 4;
 
@@ -61,6 +65,8 @@ struct Peer {
     agrees_up_to: Index,
     /// The first index at which it is known to differ, and its last report.
     differs: Option<(Index, HistoryHash)>,
+    /// The questions to it since its last report.
+    unanswered: u8,
     is_stateless: bool,
     is_up: bool,
 }
@@ -99,7 +105,7 @@ impl Confirmation {
         let peer = self.peers.entry(from).or_default();
         peer.pending.truncate(PENDING_MAX - 1);
         peer.pending.push_back((report, asks));
-        (peer.is_stateless, self.compare_at) = (false, Some(0));
+        (peer.is_stateless, peer.unanswered, self.compare_at) = (false, 0, Some(0));
     }
 
     pub(crate) fn set_stateless(&mut self, node: NodeId) {
@@ -108,7 +114,8 @@ impl Confirmation {
     }
 
     pub(crate) fn set_up(&mut self, node: NodeId, is_up: bool) {
-        self.peers.entry(node).or_default().is_up = is_up;
+        let peer = self.peers.entry(node).or_default();
+        (peer.is_up, peer.unanswered) = (is_up, 0);
         self.compare_at = Some(0);
     }
 
@@ -185,7 +192,7 @@ impl Confirmation {
                 || status.leads_others() && receivers.contains(node) && peer.differs.is_none()
         };
         let voters = self.voters(status);
-        let witnesses = voters.clone().filter(|voter| voter.1.is_up && !takes_state(voter));
+        let witnesses = voters.clone().filter(|voter| voter.1.may_report() && !takes_state(voter));
         let undisputed = witnesses.map(|(_, peer)| peer.agrees_up_to).fold(applied, Index::min);
         let agrees = |voter: (NodeId, &Peer)| {
             if voter.1.is_up && takes_state(&voter) { undisputed } else { voter.1.agrees_up_to }
@@ -223,6 +230,7 @@ impl Confirmation {
         if asks {
             // The voters may have changed.
             (self.may_ask_at, self.compare_at) = (now + ASK_INTERVAL, Some(0));
+            self.peers.values_mut().for_each(|it| it.unanswered = it.unanswered.saturating_add(1));
         }
         (self.reported, self.report_at) = (index, Some(now + REPORT_DELAY));
         notice(state.history_at(index)?, asks).to(status.others())
@@ -272,6 +280,10 @@ impl Confirmation {
 }
 
 impl Peer {
+    const fn may_report(&self) -> bool {
+        self.is_up && (self.unanswered <= UNANSWERED_MAX || self.differs.is_some())
+    }
+
     fn compare(&mut self, report: HistoryHash, own: HistoryHash) {
         if report == own {
             self.agrees_up_to = self.agrees_up_to.max(report.index);

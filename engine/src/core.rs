@@ -328,7 +328,11 @@ impl<C: Responders> HostCore<C> {
     }
 
     fn forward(&mut self, now: Now, effects: &mut Effects<C>) {
-        if !Forwarder::has_work(&self.pool) || self.status.is_stopped() || self.state.is_lent() {
+        if !Forwarder::has_work(&self.pool)
+            || self.status.is_stopped()
+            || self.state.is_lent()
+            || self.batcher.is_held_by_shell
+        {
             return;
         }
         let (demand, completed) = (self.engine.get().demand(), &mut self.responders.completed);
@@ -507,7 +511,7 @@ impl<C: Responders> HostCore<C> {
     fn report(&mut self, now: Now, effects: &mut Effects<C>) {
         let is_new = self.status.refresh(now, self.engine.get(), &mut effects.events);
         self.clock.pause_if_down(self.status.proposer().is_some(), self.engine.get(), now);
-        if self.admission.is_storage_full()
+        if (self.admission.is_storage_full() || self.admin.is_disk_stalled)
             && self.status.leads_others()
             && let Some(step_down) = self.admin.step_down(now, is_new)
         {
@@ -535,7 +539,9 @@ impl<C: Responders> HostCore<C> {
         // Frames and checkpoints wait for the end of a job, which causes a turn.
         if !self.state.is_lent() {
             let Self { forwarder, batcher, pool, state, clock, .. } = self;
-            at = sooner(at, forwarder.wake_at(now, &demand, pool));
+            if !batcher.is_held_by_shell {
+                at = sooner(at, forwarder.wake_at(now, &demand, pool));
+            }
             at = sooner(at, batcher.wake_at(now, &demand, pool, state, clock));
         }
         if self.can_advance() {

@@ -21,6 +21,8 @@ pub(crate) struct EngineLoop {
     /// Inputs queued since the last turn. The core steps the engine only during a turn, where
     /// panics are caught.
     inputs: VecDeque<Input>,
+    /// The nodes about which a hint has come since their last message.
+    hints: Vec<NodeId>,
     timers: Timers,
     /// Sends and deliveries that wait for a write (R2).
     sends: Vec<Outgoing>,
@@ -38,6 +40,7 @@ impl EngineLoop {
             engine,
             out,
             inputs: VecDeque::new(),
+            hints: Vec::new(),
             timers: Timers::new(),
             sends: Vec::new(),
             deliveries: VecDeque::new(),
@@ -66,7 +69,13 @@ impl EngineLoop {
         if self.stopped_peers.remove(&from) {
             self.queue(Input::Peer { node: from, alive: true });
         }
+        self.hints.retain(|node| *node != from);
         self.queue(Input::Message { from, message });
+    }
+
+    /// Queues a call of [`Engine::peer_gone`], which a message from `node` withdraws.
+    pub(crate) fn queue_hint(&mut self, node: NodeId) {
+        self.hints.push(node);
     }
 
     /// Reports a peer as down until its next message. Repeated calls have no effect.
@@ -94,6 +103,9 @@ impl EngineLoop {
     pub(crate) fn run_inputs(&mut self, now: Now) {
         while let Some(input) = self.inputs.pop_front() {
             self.step(now, input);
+        }
+        while let Some(node) = self.hints.pop() {
+            self.engine.peer_gone(now, node, &mut self.out);
         }
     }
 

@@ -15,18 +15,23 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// A node is considered down after this long without a message.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Hints about one peer count at most this often. Nothing authenticates the errors behind them.
+const HINT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// Tracks when each peer was last heard from.
 #[derive(Debug)]
 pub struct Liveness {
     heartbeat_at: Now,
     /// When each node was last heard from, and whether it is considered alive.
     heard: BTreeMap<NodeId, (Now, bool)>,
+    /// When the last hint about each node counted.
+    hinted_at: BTreeMap<NodeId, Now>,
 }
 
 impl Liveness {
     /// Creates a tracker with no known peers.
     pub const fn new(now: Now) -> Self {
-        Self { heartbeat_at: now, heard: BTreeMap::new() }
+        Self { heartbeat_at: now, heard: BTreeMap::new(), hinted_at: BTreeMap::new() }
     }
 
     /// Records a message from `node`. Returns `true` if the node was not considered alive before.
@@ -34,6 +39,15 @@ impl Liveness {
         let (at, alive) = self.heard.entry(node).or_insert((now, false));
         *at = now;
         !std::mem::replace(alive, true)
+    }
+
+    /// Returns whether a hint that `node` has died should reach the groups, and counts it if so.
+    #[doc(hidden)]
+    pub fn admits_hint(&mut self, node: NodeId, now: Now) -> bool {
+        let admits = self.heard.get(&node).is_some_and(|(_, alive)| *alive)
+            && self.hinted_at.get(&node).is_none_or(|at| now >= *at + HINT_INTERVAL);
+        self.hinted_at.extend(admits.then_some((node, now)));
+        admits
     }
 
     /// Returns whether a heartbeat is due, and the nodes that have newly timed out.
@@ -61,6 +75,19 @@ impl Liveness {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hints_count_once_a_second_and_do_not_make_a_peer_down() {
+        let (node, ms) = (NodeId::new(2), Duration::from_millis);
+        let mut liveness = Liveness::new(ms(0));
+        assert!(!liveness.admits_hint(node, ms(0)), "the peer was never heard");
+        liveness.heard(node, ms(0));
+        assert_eq!(
+            [0, 999, 1000].map(|at| liveness.admits_hint(node, ms(at))),
+            [true, false, true]
+        );
+        assert!(!liveness.heard(node, ms(1000)));
+    }
 
     #[test]
     fn each_liveness_change_is_reported_once() {

@@ -14,6 +14,9 @@ use crate::stopped::{FaultKind, Stopped};
 /// How often the core refreshes the status of a busy engine.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A follower under load lacks up to this many batches although it keeps up.
+const LAG_MAX: u64 = 16;
+
 #[derive(Debug)]
 pub(crate) struct Status {
     pub(crate) group: GroupId,
@@ -83,6 +86,13 @@ impl Status {
     /// Returns whether this node is the proposer, and another voter could take over.
     pub(crate) fn leads_others(&self) -> bool {
         self.proposer == Some(self.node) && self.engine.members.len() > 1
+    }
+
+    /// On a leader, returns whether `node` is a voter that responds and hardly lags.
+    pub(crate) fn is_ready_successor(&self, node: NodeId) -> bool {
+        let peer = self.engine.peers.iter().find(|peer| peer.node == node);
+        self.voters().contains(&node)
+            && peer.is_some_and(|it| it.note.is_empty() && it.lag.is_some_and(|lag| lag <= LAG_MAX))
     }
 
     pub(crate) const fn is_ready(&self) -> bool {

@@ -31,6 +31,8 @@ pub(crate) enum Command {
     Packet(NodeId, usize, Packet, OwnedSemaphorePermit),
     /// Requests where all groups stand at one instant, for a backup.
     Cut(Option<Arc<dyn Router>>, oneshot::Sender<CutAnswer>),
+    /// The transport's hint that a peer has died.
+    PeerGone(NodeId),
     LogFailed(String),
     /// The runtime's time has reached the thread's next deadline.
     Tick,

@@ -22,6 +22,8 @@ pub struct HostConfig {
     /// The number of further groups, which hold only the namespaces that are moved there. It may
     /// rise at any start, and must then rise on all nodes.
     pub added_groups: u32,
+    /// Whether this node passes the groups that it leads to the leader of the first group.
+    pub leaders_together: bool,
     /// Whether to forward frames to the proposer when this node cannot propose them. If not, the
     /// node refuses them with an error that names the proposer.
     pub forward: bool,
@@ -78,6 +80,7 @@ impl Default for HostConfig {
             cluster: None,
             groups: 1,
             added_groups: 0,
+            leaders_together: false,
             forward: core.forward,
             protocol_max: core.protocol_max,
             create_if_missing: true,

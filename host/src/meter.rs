@@ -12,6 +12,7 @@ use quorate_replicator::{Clock, Histogram, Metrics, NodeId};
 
 use crate::command::ForGroup;
 use crate::group_slot::GroupSlot;
+use crate::peer_reports::Report;
 use crate::shared::Shared;
 use crate::snapshots::SnapshotReport;
 use crate::waiters::Waiters;
@@ -78,12 +79,16 @@ impl Meter {
         }
     }
 
-    /// Records that a peer has gone silent, or is alive.
-    pub(crate) fn peer(&self, node: NodeId, is_alive: bool) {
+    pub(crate) fn peer(&self, node: NodeId, report: Report) {
         let mut status_cache = self.shared.status_cache();
         let peer = status_cache.metrics.peers.entry(node).or_default();
-        peer.is_alive = is_alive;
-        peer.outages += u64::from(!is_alive);
+        match report {
+            Report::Alive(is_alive) => {
+                peer.is_alive = is_alive;
+                peer.outages += u64::from(!is_alive);
+            }
+            Report::Gone => peer.hints += 1,
+        }
     }
 
     /// Measures a turn of the round that began at `now`, before its effects are performed.

@@ -71,21 +71,22 @@ impl Network {
         self.liveness.heard(node, now)
     }
 
+    /// See [`Liveness::admits_hint`].
+    pub(crate) fn admits_hint(&mut self, node: NodeId, now: Duration) -> bool {
+        self.liveness.admits_hint(node, now)
+    }
+
     /// Periodically announces that this process is alive and which of its groups have stopped, and
     /// disconnects removed members. Returns the peers that have gone silent.
-    pub(crate) fn tick(
-        &mut self,
-        now: Duration,
-        stopped: impl Iterator<Item = usize>,
-    ) -> Vec<NodeId> {
+    pub(crate) fn tick(&mut self, now: Duration, stopped: Vec<usize>) -> Vec<NodeId> {
         let (announce, gone) = self.liveness.tick(now);
         if announce {
             if let Some(reached) = self.peer_set.tick(now) {
                 self.transport.members(&reached);
             }
             let alive = (0, Packet::Alive(self.peer_set.known().clone()));
-            for (group, packet) in
-                std::iter::once(alive).chain(stopped.map(|group| (group, Packet::Stopped)))
+            for (group, packet) in std::iter::once(alive)
+                .chain(stopped.into_iter().map(|group| (group, Packet::Stopped)))
             {
                 let bytes = packet.encode(group_id(group));
                 for peer in self.peers().filter(|peer| self.peer_set.is_member(*peer)) {
@@ -220,6 +221,10 @@ impl Inbound for Receiver {
 
     fn peer(&self, _peer: NodeId, _state: PeerState) {
         // `status` queries the transport directly.
+    }
+
+    fn peer_gone(&self, peer: NodeId) {
+        self.inbox.report(Command::PeerGone(peer));
     }
 
     fn bulk(&self, from: NodeId, offer: BulkOffer) -> Result<Box<dyn BulkSink>, String> {

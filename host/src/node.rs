@@ -13,8 +13,8 @@ use quorate_engine::{HashedFrame, ProvedBatch, checkpoint_position};
 use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, Clock, CloseError, Consistency,
     Cursor, DecidedBatch, Decision, Durability, EventStream, Frame, FrameId, FrameRole, GroupId,
-    Handler, Health, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError,
-    Replicator, ReplicatorExt as _, Resource, Route, Scope, ShardKey, Signer, Status,
+    GroupStatus, Handler, Health, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError,
+    ReadError, Replicator, ReplicatorExt as _, Resource, Route, Scope, ShardKey, Signer, Status,
     SubscribeError, Subscription, Transport, join_unordered, routed_barrier,
 };
 use quorate_storage::{CheckpointStore, Disk, LogReader};
@@ -506,6 +506,18 @@ impl Replicator for HostNode {
         status.groups = groups;
         status.added_groups = self.groups - self.routing.home_groups;
         status
+    }
+
+    fn group_status(&self, group: GroupId) -> Option<GroupStatus> {
+        let mut found = self.shared.status_cache().group(group.number() as usize);
+        if let (Some(transport), Some(snapshots)) = (&self.transport, &self.snapshots) {
+            peer_notes::add(found.as_mut_slice(), &transport.peers(), snapshots);
+        }
+        found
+    }
+
+    fn newest_protocol(&self) -> Option<u8> {
+        self.shared.status_cache().protocol
     }
 
     fn health(&self) -> Health {

@@ -6,13 +6,13 @@
 
 mod commands;
 mod effects;
+mod peers;
 mod shutdown;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::engine::Input;
-use quorate_engine::{Backlog, catch_panic};
+use quorate_engine::{Answer, Backlog, catch_panic};
 use quorate_replicator::{Clock, NodeId};
 
 use crate::appliers::Appliers;
@@ -21,15 +21,18 @@ use crate::evidence::EvidenceLog;
 use crate::files::{Files, LogSide};
 use crate::group_slot::GroupSlot;
 use crate::inbox::{Consumer, Round};
+use crate::leaders::Leaders;
 use crate::meter::Meter;
 use crate::network::Network;
 use crate::notes::Notes;
+use crate::peer_reports::PeerReports;
 use crate::reclaim::Reclaimer;
 use crate::runtime_time::RuntimeTime;
 use crate::schedule::Schedule;
 use crate::shared::Shared;
 use crate::spreads::{Groups, Spreads};
 use crate::watchdog::Watchdog;
+use crate::waves::Waves;
 use crate::workers::{CheckpointWork, CloseDeadline, FetchJob, Worker};
 
 /// How often to check whether a full disk has free space again.
@@ -56,11 +59,20 @@ pub(crate) struct Rounds {
     pub(crate) watchdog: Arc<Watchdog>,
     /// None on a node without peers.
     pub(crate) network: Option<Network>,
+    pub(crate) peer_reports: PeerReports,
+    /// Whether a group's members have changed in this round.
+    pub(crate) has_new_members: bool,
+    /// `None` unless the leaders are kept together.
+    pub(crate) leaders: Option<Leaders>,
+    /// `None` unless there are several groups whose batches are worth filling.
+    pub(crate) waves: Option<Waves>,
     pub(crate) schedule: Schedule,
     /// Writes that the log has not accepted yet.
     pub(crate) backlog: Backlog,
     /// Whether the disk is full, as last reported to the cores.
     pub(crate) full: bool,
+    /// Whether the disk is stalled, as last reported to the cores.
+    pub(crate) is_stalled: bool,
     /// `None` if retained log must stay even on a full disk.
     pub(crate) reclaimer: Option<Reclaimer>,
     pub(crate) evidence: EvidenceLog,
@@ -99,15 +111,25 @@ impl Rounds {
         self.check_disk_space();
         self.check_peers(now);
         self.schedule.wake_expired(now);
+        self.release_wave(now);
         let mut answers = 0;
         // A group that needs another turn gets it in the next round, after new commands.
         for _ in 0..self.schedule.due() {
             let group = self.schedule.pop().expect("only this loop takes groups");
             answers += self.turn(now, group);
         }
+        self.release_wave(now);
+        self.update_members(now);
         match self.ended {
             Some(_) => Round::Last,
             None => Round::Done { answers, next_within: self.next_within(now) },
+        }
+    }
+
+    fn release_wave(&mut self, now: Duration) {
+        for group in self.waves.iter_mut().flat_map(|waves| waves.release(now)) {
+            self.groups[group].core.hold_frames(false);
+            self.schedule.wake(group);
         }
     }
 
@@ -124,10 +146,13 @@ impl Rounds {
             LogSide::Stepped(log) => log.schedule(now),
             _ => None,
         };
-        let wake = [self.schedule.wake_at(), network, flush, self.spreads.deadline()]
-            .into_iter()
-            .flatten()
-            .min();
+        let (reports, wave) =
+            (self.peer_reports.wake_at(), self.waves.as_ref().and_then(Waves::wake_at));
+        let wake =
+            [self.schedule.wake_at(), network, flush, self.spreads.deadline(), reports, wave]
+                .into_iter()
+                .flatten()
+                .min();
         let wake = match &self.runtime_time {
             Some(time) => {
                 time.wake_at(wake, self.full);
@@ -163,6 +188,10 @@ impl Rounds {
             slot.core.fail(format!("{id}.note cannot be written: {error}"), &mut slot.effects);
         }
         let answers = slot.effects.answers.len();
+        if let Some(waves) = &mut self.waves {
+            let is_proposal = |answer: &&_| matches!(answer, Answer::Propose(..));
+            waves.answered(slot.effects.answers.iter().filter(is_proposal).count());
+        }
         // Publish first, so that a caller never sees a status older than its answer.
         let mut status_cache = self.shared.status_cache();
         status_cache.publish(group, &slot.core);
@@ -228,23 +257,6 @@ impl Rounds {
         }
         if let Err(cause) = self.write() {
             self.fail_all(&cause);
-        }
-    }
-
-    /// Sends liveness packets, and reports peers that have gone silent to the cores.
-    fn check_peers(&mut self, now: Duration) {
-        let Some(network) = &mut self.network else { return };
-        let stopped = (0..).zip(&self.groups).filter(|(_, slot)| slot.core.faulted().is_some());
-        for gone in network.tick(now, stopped.map(|(group, _)| group)) {
-            self.report_peer(gone, false);
-        }
-    }
-
-    fn report_peer(&mut self, node: NodeId, alive: bool) {
-        self.meter.peer(node, alive);
-        self.schedule.wake_all();
-        for slot in &mut self.groups {
-            slot.core.input(Input::Peer { node, alive });
         }
     }
 

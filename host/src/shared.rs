@@ -1,6 +1,6 @@
 //! State that rounds publish to other threads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -38,8 +38,10 @@ pub(crate) struct Shared {
 pub(crate) struct StatusCache {
     groups: Vec<GroupStatus>,
     home_groups: u32,
-    /// Groups that cannot decide yet.
-    waiting: Vec<bool>,
+    /// The groups that cannot decide yet, or that give a reason why they do not serve.
+    waiting: BTreeSet<usize>,
+    /// The newest protocol version of any group.
+    pub(crate) protocol: Option<u8>,
     /// When each running job began, by group.
     pub(crate) jobs: BTreeMap<usize, Instant>,
     /// Groups that have stopped, and why.
@@ -60,13 +62,15 @@ impl Shared {
         groups: Vec<GroupStatus>,
         home_groups: u32,
     ) -> Self {
-        let waiting = vec![true; groups.len()];
+        let waiting = (0..groups.len()).collect();
+        let protocol = groups.iter().filter_map(|group| group.protocol).max();
         let mut metrics = Metrics::default();
         metrics.groups = vec![GroupMetrics::default(); groups.len()];
         let status_cache = StatusCache {
             groups,
             home_groups,
             waiting,
+            protocol,
             jobs: BTreeMap::new(),
             stopped: BTreeMap::new(),
             fault: None,
@@ -103,7 +107,12 @@ impl StatusCache {
     /// Records the status of a group after a turn.
     pub(crate) fn publish(&mut self, group: usize, core: &HostCore<Waiters>) {
         core.update_status(&mut self.groups[group]);
-        self.waiting[group] = !core.is_ready();
+        self.protocol = self.protocol.max(self.groups[group].protocol);
+        if !core.is_ready() || self.groups[group].reason.is_some() {
+            self.waiting.insert(group);
+        } else {
+            self.waiting.remove(&group);
+        }
         if let Some(cause) = core.faulted() {
             // A stopped group no longer learns of elections.
             self.groups[group].leader = None;
@@ -113,6 +122,18 @@ impl StatusCache {
 
     pub(crate) fn groups(&self) -> Vec<GroupStatus> {
         self.groups.clone()
+    }
+
+    pub(crate) fn group(&self, group: usize) -> Option<GroupStatus> {
+        self.groups.get(group).cloned()
+    }
+
+    pub(crate) fn stopped_groups(&self) -> Vec<usize> {
+        self.stopped.keys().copied().collect()
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stall.as_ref().is_some_and(StallDetector::is_stalled)
     }
 
     /// Returns the node's health, which is the worst of all groups.
@@ -160,21 +181,16 @@ impl StatusCache {
             );
             return Health::Waiting { reason };
         }
-        // A group that was ready may since have lost its leader, or removed this node.
-        let waits = |(group, waiting): (&GroupStatus, &bool)| match &group.reason {
-            Some(reason) => Some(reason.clone()),
-            None if *waiting => {
-                Some("the log is being replayed, or there is no proposer yet".to_owned())
-            }
-            None => None,
-        };
         // During the rolling restart that adds a group, that group waits for the other nodes.
-        let is_active = |(group, _): &(&GroupStatus, &bool)| {
-            group.group.number() < self.home_groups || group.has_joined()
-        };
-        match self.groups.iter().zip(&self.waiting).filter(is_active).find_map(waits) {
+        let is_active =
+            |group: &&GroupStatus| group.group.number() < self.home_groups || group.has_joined();
+        // A group that was ready may since have lost its leader, or removed this node.
+        match self.waiting.iter().map(|group| &self.groups[*group]).find(is_active) {
             None => Health::Ready,
-            Some(reason) => Health::Waiting { reason },
+            Some(group) => {
+                let not_yet = "the log is being replayed, or there is no proposer yet";
+                Health::Waiting { reason: group.reason.as_deref().unwrap_or(not_yet).into() }
+            }
         }
     }
 }

@@ -19,10 +19,12 @@ use crate::evidence::EvidenceLog;
 use crate::files::{self, Files};
 use crate::group_slot::GroupSlot;
 use crate::inbox::Inbox;
+use crate::leaders::Leaders;
 use crate::meter::Meter;
 use crate::network::Network;
 use crate::node::HostNode;
 use crate::notes::Notes;
+use crate::peer_reports::PeerReports;
 use crate::placement::Placement;
 use crate::reclaim::Reclaimer;
 use crate::rounds::Rounds;
@@ -33,6 +35,7 @@ use crate::shared::Shared;
 use crate::snapshots::{OnSnapshot, Snapshots, SnapshotsConfig};
 use crate::spreads::Spreads;
 use crate::watchdog::Watchdog;
+use crate::waves::Waves;
 use crate::workers::CloseDeadline;
 use crate::{HostConfig, lockstep, workers};
 
@@ -159,6 +162,7 @@ pub(crate) fn start(
         .clock
         .follows_runtime()
         .then(|| RuntimeTime::start(&runtime, &env, &inbox, slots.len()));
+    let fills_batches = slots.len() > 1 && slots[0].core.prefers_large_batches();
     let rounds = Rounds {
         node: env.node,
         backlog: Backlog::new(slots.len()),
@@ -176,7 +180,12 @@ pub(crate) fn start(
         spreads: Spreads::new(config.requests_max),
         watchdog: Arc::clone(&watchdog),
         network,
+        peer_reports: PeerReports::default(),
+        has_new_members: false,
+        leaders: config.leaders_together.then(|| Leaders::new(env.node)),
+        waves: fills_batches.then(Waves::new),
         full: false,
+        is_stalled: false,
         reclaimer: config.trim_on_low_space.then(Reclaimer::default),
         evidence: EvidenceLog::default(),
         meter: Meter::new(Arc::clone(&shared), Arc::clone(&env.clock)),

@@ -461,6 +461,9 @@ pub(crate) struct BenchArgs {
     /// Number of distinct keys
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keys: u64,
+    /// Number of namespaces over which the keys are spread, and with them over the groups
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    pub(crate) namespaces: u64,
     /// Percentage of calls that are reads
     #[arg(long, default_value_t = 0, value_name = "PERCENT",
           value_parser = clap::value_parser!(u8).range(..=100))]

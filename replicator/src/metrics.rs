@@ -112,4 +112,6 @@ pub struct PeerMetrics {
     pub is_alive: bool,
     /// How often the peer has gone silent.
     pub outages: u64,
+    /// How often the transport has [hinted](crate::Inbound::peer_gone) that the peer has died.
+    pub hints: u64,
 }

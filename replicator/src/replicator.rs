@@ -14,9 +14,9 @@ use futures_core::Stream;
 use crate::limits::{GROUPS_MAX, SYSTEM_ORG};
 use crate::{
     Accepted, AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency,
-    Cursor, DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, Handler, HandlerError,
-    Health, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Scope,
-    ShardKey, Signer, Status, SubscribeError, Subscription,
+    Cursor, DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, GroupStatus, Handler,
+    HandlerError, Health, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError,
+    Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 
 /// A handle to one node, which decides frames, applies them, and notifies subscribers.
@@ -212,6 +212,19 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
 
     /// Returns this node's current status. Never blocks on a group.
     fn status(&self) -> Status;
+
+    /// Returns one group of [`status`](Self::status). Override it to avoid copying all groups.
+    #[doc(hidden)]
+    fn group_status(&self, group: GroupId) -> Option<GroupStatus> {
+        self.status().groups.into_iter().find(|status| status.group == group)
+    }
+
+    /// Returns the newest protocol version of any group, if one is known. The groups have the same
+    /// members, so these all support it. Override it to avoid copying all groups.
+    #[doc(hidden)]
+    fn newest_protocol(&self) -> Option<u8> {
+        self.status().groups.iter().filter_map(|group| group.protocol).max()
+    }
 
     /// Returns the `health` of [`status`](Self::status).
     ///

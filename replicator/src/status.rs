@@ -99,6 +99,13 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl Status {
+    /// Returns the pause after which a poller may fetch the status again. It grows with the groups,
+    /// so that a poller's share of the CPU does not.
+    #[doc(hidden)]
+    pub fn poll_pause(&self) -> Duration {
+        Duration::from_micros(100) * u32::try_from(self.groups.len()).unwrap_or(u32::MAX)
+    }
+
     /// Creates a status for a driver to fill in.
     pub fn new(
         node: NodeId,

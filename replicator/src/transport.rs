@@ -150,6 +150,14 @@ pub trait Inbound: fmt::Debug + Send + Sync + 'static {
     /// Called when the connection state of a peer changes.
     fn peer(&self, peer: NodeId, state: PeerState);
 
+    /// Hints that the process of `peer` has died, for example because its port refuses packets.
+    ///
+    /// The node then replaces a leader without waiting for the election timeout. A transport need
+    /// not give hints, and a wrong one is safe. Only wrong hints at a majority cost an election.
+    fn peer_gone(&self, peer: NodeId) {
+        let _ = peer;
+    }
+
     /// Accepts a peer's bulk offer by returning a sink for the body.
     ///
     /// # Errors

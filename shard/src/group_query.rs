@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_replicator::{LogTime, Status};
+use quorate_replicator::{LogTime, Replicator};
 
 use crate::envelope;
 
@@ -39,15 +39,14 @@ pub(crate) fn is_query(query: &[u8]) -> bool {
     query.starts_with(&envelope::header(KIND))
 }
 
-pub(crate) fn answer(log_time: LogTime, status: &Status) -> Bytes {
+pub(crate) fn answer(log_time: LogTime, replicator: &dyn Replicator) -> Bytes {
     let mut answer = Vec::new();
     envelope::begin_answer(&mut answer);
-    envelope::write_body(&mut answer, &(log_time, protocol(status)));
+    envelope::write_body(&mut answer, &(log_time, protocol(replicator)));
     answer.into()
 }
 
-/// Returns the newest protocol version of any group. The groups have the same members, so these
-/// all support it. As in `Outcomes::protocol`, it is `u8::MAX` if no host reports one.
-pub(crate) fn protocol(status: &Status) -> u8 {
-    status.groups.iter().filter_map(|group| group.protocol).max().unwrap_or(u8::MAX)
+/// As in `Outcomes::protocol`, the version is `u8::MAX` if no host reports one.
+pub(crate) fn protocol(replicator: &dyn Replicator) -> u8 {
+    replicator.newest_protocol().unwrap_or(u8::MAX)
 }

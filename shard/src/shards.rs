@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_replicator::{GroupId, LogTime, ReadError, Route, ShardKey, Status};
+use quorate_replicator::{GroupId, LogTime, ReadError, Replicator, Route, ShardKey};
 
 use crate::access::{Policy, PolicyObserver, Published, is_policy_query, is_revocations_query};
 use crate::cold::cooling::{Cooling, GroupCooling};
@@ -200,11 +200,15 @@ impl Shards {
         worlds.get(group.number() as usize).map(of_world).unwrap_or_default()
     }
 
-    /// Estimates the present log time of a namespace. `status` is that of this node.
-    pub(crate) fn log_time(&self, shard: &ShardKey, status: &Status) -> Result<LogTime, ReadError> {
+    /// Estimates the present log time of a namespace. `node` is the replicator of this node.
+    pub(crate) fn log_time(
+        &self,
+        shard: &ShardKey,
+        node: &dyn Replicator,
+    ) -> Result<LogTime, ReadError> {
         let world = self.world_of(shard)?;
         let group = self.route(shard).and_then(owner).unwrap_or_else(|| self.home(shard));
-        let reported = status.groups.iter().find(|it| it.group == group).map(|it| it.log_time);
+        let reported = node.group_status(group).map(|it| it.log_time);
         let now = world.last_batch.now(reported.unwrap_or(LogTime::ZERO));
         Ok(world.placements.get(shard).map_or(now, |placement| placement.namespace_time(now)))
     }

@@ -22,6 +22,7 @@ mod event;
 mod faults;
 mod forming;
 mod healing;
+mod hints;
 mod invariants;
 mod machine;
 mod network;
@@ -123,6 +124,7 @@ pub(crate) fn run_load(
     cluster.run_fault_phase()?;
     cluster.heal()?;
     cluster.final_checks()?;
+    cluster.check_false_hints()?;
     Ok(cluster.report)
 }
 
@@ -160,6 +162,7 @@ struct Cluster<'t> {
     swarm: Swarm,
     short: Option<ShortRun>,
     upgrades: upgrades::Upgrades,
+    death_hints: hints::Hints,
     now: Duration,
     queue: Queue,
     machines: Vec<Machine>,
@@ -239,6 +242,7 @@ impl<'t> Cluster<'t> {
         Self {
             watcher: Watcher::new(seed, oracle.checker.clone(), swarm.large),
             upgrades: upgrades::Upgrades::new(seed, may_be_old),
+            death_hints: hints::Hints::new(seed),
             opens,
             term_of,
             rng,
@@ -406,7 +410,11 @@ impl<'t> Cluster<'t> {
                 })
             }
             Event::Client(client) => self.client_acts(client),
-            Event::Fault => self.fault(),
+            Event::Hint { to, peer } => self.hint(to, peer),
+            Event::Fault => {
+                self.plan_false_hints();
+                self.fault()
+            }
             Event::Over(ongoing) => {
                 self.fault_over(ongoing);
                 Ok(())
@@ -656,6 +664,10 @@ impl<'t> Cluster<'t> {
             && !self.is_byzantine(machine_index)
         {
             self.oracle.check_state(node)?;
+        }
+        // A machine without power refuses nothing.
+        if keep.is_none() && self.machines[machine_index].is_up() {
+            self.plan_hints(machine_index);
         }
         let machine = &mut self.machines[machine_index];
         machine.incarnation += 1;

@@ -378,6 +378,10 @@ impl Node {
         self.core.input(input);
     }
 
+    pub(crate) fn peer_gone(&mut self, node: NodeId) {
+        self.core.peer_gone(node);
+    }
+
     // ----- turns
 
     /// Sets the wall clock, which is correct on all nodes, to the time of the simulation.

@@ -149,11 +149,15 @@ pub struct ShardConfig {
     ///
     /// To add a group, raise the number on every node with a rolling restart. It can never fall.
     pub added_groups: u32,
+    /// Whether the leaders of all groups follow that of the first, where clients send their calls.
+    ///
+    /// That saves forwarding. It undoes a transfer of any other group.
+    pub leaders_together: bool,
 }
 
 impl Default for ShardConfig {
     fn default() -> Self {
-        Self { groups: 1, added_groups: 0 }
+        Self { groups: 1, added_groups: 0, leaders_together: false }
     }
 }
 
@@ -300,8 +304,11 @@ impl Default for LogConfig {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RetainConfig {
-    /// Minimum number of bytes to retain.
+    /// Minimum number of bytes that each group retains, within its share of `total_bytes`.
     pub bytes: u64,
+    /// The budget for `bytes` over all groups, of which each gets an equal share. It never lowers
+    /// `bytes` for a single group.
+    pub total_bytes: u64,
     /// Minimum time to retain a batch after its decision. Time during which no node is running does
     /// not count.
     #[serde(with = "crate::duration")]
@@ -320,6 +327,7 @@ impl Default for RetainConfig {
     fn default() -> Self {
         Self {
             bytes: 64 << 20,
+            total_bytes: 4 << 30,
             age: Duration::ZERO,
             trim_on_low_space: true,
             history_bytes: 64 << 20,

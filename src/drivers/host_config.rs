@@ -4,12 +4,17 @@ use quorate_host::{CheckpointPolicy, HostConfig, LogConfig, ProtocolVersion, Ret
 
 use crate::{CheckpointConfig, Config};
 
+/// A node makes at most this many checkpoints per `checkpoint.interval` for the sake of time.
+const GROUPS_PER_INTERVAL: u32 = 128;
+
 pub(crate) fn host_config(config: &Config) -> HostConfig {
     let Config { node, shard, limits, checkpoint, snapshot, log, retain, .. } = config;
+    let groups = shard.groups.saturating_add(shard.added_groups).max(1);
     let mut host = HostConfig::default();
     host.cluster = node.cluster_id();
     host.groups = shard.groups;
     host.added_groups = shard.added_groups;
+    host.leaders_together = shard.leaders_together;
     host.forward = node.forward;
     // Opening refuses an unknown version. Other commands must not raise the version by mistake.
     host.protocol_max =
@@ -24,14 +29,15 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
     host.log_time_drift_max = limits.log_time_drift_max;
     host.checkpoint = CheckpointPolicy {
         log_bytes: checkpoint.log_bytes,
-        interval: checkpoint.interval,
+        interval: checkpoint.interval.saturating_mul(groups.div_ceil(GROUPS_PER_INTERVAL)),
         ..CheckpointPolicy::default()
     };
     host.checkpoint_log_bytes_max = log_bytes_max(checkpoint);
     host.snapshots.bytes_per_second = Some(snapshot.bytes_per_second).filter(|bytes| *bytes > 0);
     host.snapshots.sends_max = count(snapshot.sends_max);
     host.snapshots.bytes_max = snapshot.bytes_max;
-    host.retain = Retain { bytes: retain.bytes, age: retain.age };
+    let share = retain.total_bytes.max(retain.bytes) / u64::from(groups);
+    host.retain = Retain { bytes: retain.bytes.min(share), age: retain.age };
     host.trim_on_low_space = retain.trim_on_low_space;
     host.log = log_config(log);
     host
@@ -63,6 +69,17 @@ fn count(number: u64) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_groups_share_the_budgets_of_the_node() {
+        let of_each = |groups| {
+            let mut config = Config::default();
+            config.shard.groups = groups;
+            let host = host_config(&config);
+            (host.retain.bytes >> 20, host.checkpoint.interval.as_secs())
+        };
+        assert_eq!([1, 64, 1024].map(of_each), [(64, 30), (64, 30), (4, 240)]);
+    }
 
     #[test]
     fn changed_log_bytes_holds_for_every_state_unless_a_maximum_is_set() {

@@ -18,6 +18,9 @@ pub(crate) struct Arguments {
     /// The number of turns of each system in a row.
     #[arg(long, default_value = "5")]
     pub(crate) turns: NonZeroUsize,
+    /// How often each system loses its leader in a row "failover".
+    #[arg(long, default_value = "10")]
+    pub(crate) kills: NonZeroUsize,
     /// The length of a turn.
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     pub(crate) time: Duration,

@@ -10,6 +10,7 @@ mod bench;
 mod common;
 mod deployment;
 mod facts;
+mod failover;
 mod in_process;
 mod interrupt;
 mod network;
@@ -44,6 +45,7 @@ fn run(arguments: Arguments) -> Result<()> {
     interrupt::listen()?;
     let mut bench = Bench::new(arguments)?;
     network::measure(&mut bench)?;
+    failover::measure(&mut bench)?;
     in_process::measure(&mut bench)?;
     opening::measure(&mut bench)?;
     bench.finish()

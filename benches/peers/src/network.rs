@@ -1,13 +1,13 @@
 //! The rows in which clients call server processes: quorate, and etcd if there is one.
 
-mod etcd;
-mod grpc;
+pub(crate) mod etcd;
+pub(crate) mod grpc;
 mod load;
-mod quorate;
+pub(crate) mod quorate;
 mod results;
 mod rows;
-mod store;
-mod tls;
+pub(crate) mod store;
+pub(crate) mod tls;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

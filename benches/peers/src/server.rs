@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use rustix::process::{Signal, set_parent_process_death_signal};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 use crate::common::meter::resident_bytes;
 use crate::interrupt;
@@ -87,6 +87,10 @@ impl Server {
             Some(status) => bail!("a server has exited ({status}): {}", self.last_lines()),
             None => Ok(()),
         }
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
     pub(crate) fn output(&self) -> String {

@@ -258,6 +258,17 @@ impl Replicator for AuthorizedReplicator {
         status::redact(status, self.rights.check(Need::Any(Right::Write)).is_ok(), is_faulted)
     }
 
+    fn group_status(&self, group: GroupId) -> Option<quorate_replicator::GroupStatus> {
+        match self.rights.check_monitor() {
+            Ok(()) => self.caller.group_status(group),
+            Err(_) => self.status().groups.into_iter().find(|status| status.group == group),
+        }
+    }
+
+    fn newest_protocol(&self) -> Option<u8> {
+        self.caller.newest_protocol()
+    }
+
     fn health(&self) -> Health {
         match self.rights.check_monitor() {
             Ok(()) => self.caller.health(),

@@ -44,6 +44,15 @@ pub trait Engine: fmt::Debug + Send {
         let _ = (batch, node);
     }
 
+    /// Passes on the transport's [hint](quorate_replicator::Inbound::peer_gone) that the process of
+    /// `node` has died. The host passes at most one hint per second about each node.
+    ///
+    /// A hint can be false, late or missing. It may shorten a wait, but safety must not depend on
+    /// it. The default does nothing.
+    fn peer_gone(&mut self, now: Now, node: NodeId, out: &mut Output) {
+        let _ = (now, node, out);
+    }
+
     /// Ends a turn and emits the combined output of its steps, where possible as one write and one
     /// message per peer. The host reads `out` only after this call.
     fn settle(&mut self, now: Now, out: &mut Output);

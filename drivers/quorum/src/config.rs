@@ -24,7 +24,7 @@ pub struct QuorumConfig {
     /// How long validators wait for a proposal before they vote nil. From 1 ms to `timeout_max`.
     ///
     /// It should cover sending a full batch to all validators, writing it and validating it. When a
-    /// proposer fails, nothing is decided for this long.
+    /// proposer falls silent, nothing is decided for this long.
     #[serde(with = "humantime_serde")]
     pub propose_timeout: Duration,
     /// How long to wait for more prevotes after a quorum has prevoted without agreeing. From 1 ms

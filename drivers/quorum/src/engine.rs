@@ -12,6 +12,7 @@
 //! inputs to the parts, and acts on what they return. The signature of a part's method lists
 //! everything else that the method can change.
 
+mod absent;
 mod catch_up;
 mod claims;
 mod consensus;
@@ -48,6 +49,7 @@ use quorate_driver_api::{
 use quorate_replicator::{DecidedBatch, LogTime, NodeId, Voting};
 use quorate_storage::{Body, Index, Record, Tag};
 
+use self::absent::Absent;
 use self::catch_up::CatchUp;
 use self::consensus::{Consensus, ConsensusHandler};
 use self::decision::Decision;
@@ -81,6 +83,7 @@ pub struct QuorumEngine {
     history_check: HistoryCheck,
     voting_status: VotingStatus,
     wakeup: Wakeup,
+    absent: Absent,
     consensus: Consensus,
     catch_up: CatchUp,
     member_changes: MemberChanges,
@@ -157,10 +160,21 @@ impl Engine for QuorumEngine {
         Ok(Placed { index, tag: Tag(value) })
     }
 
+    fn peer_gone(&mut self, now: Now, node: NodeId, _: &mut Output) {
+        if self.view.knows(node) && node != self.view.node {
+            self.absent.on_hint(node, now);
+        }
+    }
+
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.view.now = now;
         self.log.release_deliveries(out);
         self.start_height(out);
+        if !self.absent.is_empty() && self.absent.contains(self.view.proposer_of(0)) {
+            self.consensus.shorten_first_wait(absent::ABSENT_PROPOSER_WAIT, out);
+        } else {
+            self.consensus.restore_first_wait(out);
+        }
         self.run_consensus(out, |consensus| consensus.release_withheld());
         self.reads.answer(&self.view, out);
         self.inspection.expect_snapshots(self.catch_up.snapshot_senders(&self.view));
@@ -286,6 +300,7 @@ impl QuorumEngine {
             Err(DecodeError::Foreign) => return self.catch_up.on_foreign(from, &self.view),
             Err(DecodeError::Malformed(_)) => return,
         };
+        self.absent.on_message(from, self.view.now);
         let evicted = self.catch_up.on_contact(from, &self.view);
         self.forget_peer(evicted);
         if self.view.knows(from) {

@@ -17,7 +17,7 @@ pub struct RaftConfig {
     /// How long a follower waits for the leader before it starts an election, from 20 ms to 60 s.
     ///
     /// The actual wait is random, between 1 and 1.5 times this value. Nothing is committed for that
-    /// long after a leader fails. A value below the pauses of disk, network or scheduler causes
+    /// long after a leader falls silent. A value below the pauses of disk, network or scheduler causes
     /// needless leader changes.
     #[serde(with = "humantime_serde")]
     pub election_timeout: Duration,

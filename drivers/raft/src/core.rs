@@ -45,7 +45,7 @@ use self::conf::conf_state;
 use self::election_timer::ElectionTimer;
 use self::entries::{committed_on_disk, core_entries, covered_entries};
 use self::fetches::Fetches;
-pub(crate) use self::messages::{Summary, is_urgent, summarize};
+pub(crate) use self::messages::{Summary, is_pre_vote_request, is_urgent, summarize};
 #[cfg(test)]
 pub(crate) use self::messages::{format_change, format_message};
 pub(crate) use self::progress::{Progress, ReplicationState};

@@ -3,7 +3,7 @@
 //! Each part owns its state, and borrows only from the parts to its right:
 //!
 //! ```text
-//!   engine --> identity, admin, sleep, reads --> peers --> core --> membership, snapshots
+//!   engine --> identity, admin, sleep, failover, reads --> peers --> core --> membership, snapshots
 //! ```
 
 use std::collections::BTreeMap;
@@ -19,8 +19,9 @@ use quorate_storage::{Body, Index};
 
 use crate::admin::AdminRequests;
 use crate::config::RaftConfig;
-use crate::core::{Turn, read_message};
+use crate::core::{Turn, is_pre_vote_request, read_message};
 use crate::errors::refused;
+use crate::failover::Failover;
 use crate::head::{Envelope, Head};
 use crate::hello::Hello;
 use crate::identity::{HelloSender, LocalNode, Participation, State};
@@ -28,7 +29,9 @@ use crate::peers::{Peers, Sender};
 use crate::reads::Reads;
 use crate::sleep::Sleep;
 use crate::snapshots::StagedSnapshot;
-use crate::timing::{BATCH_DELAY_MAX, COMMIT_TIMER, TICK, Timing};
+use crate::timing::{
+    BATCH_DELAY_MAX, COMMIT_TIMER, FAILOVER_TIMER, TICK, Timing, UNREACHABLE_AFTER,
+};
 use crate::{packing, status, switch};
 
 /// Maximum passes over the core in one turn. A pass is repeated only if it delivered or proposed a
@@ -49,6 +52,7 @@ pub struct RaftEngine {
     reads: Reads,
     admin: AdminRequests,
     sleep: Sleep,
+    failover: Failover,
     turn: Turn,
     /// Whether all calls so far have had their output. The host settles several times per turn.
     is_settled: bool,
@@ -81,6 +85,7 @@ impl RaftEngine {
             reads,
             admin: AdminRequests::default(),
             sleep: Sleep::default(),
+            failover: Failover::default(),
             turn: Turn::default(),
             is_settled: false,
             fault: None,
@@ -108,6 +113,7 @@ impl RaftEngine {
         match (input, self.participation.core_mut()) {
             (Input::Timer(TICK), _) => self.tick(out),
             (Input::Timer(COMMIT_TIMER), Some(core)) => core.on_commit_timer(),
+            (Input::Timer(FAILOVER_TIMER), Some(core)) => self.failover.attempt(core, out),
             (Input::Message { from, message }, _) => self.receive(from, message, out)?,
             (Input::SnapshotStaged { from, index, mark, head, .. }, _) => {
                 if let Some((envelope, snapshot)) = StagedSnapshot::decode(index, mark, &head) {
@@ -216,6 +222,9 @@ impl RaftEngine {
                 if let Some(core) = self.participation.core_mut()
                     && Sleep::may_follow(core, has_requests, envelope.from_id, term, last)
                 {
+                    if !core.protects_leader() {
+                        core.hear_leader();
+                    }
                     self.sleep.fall_asleep(self.now, core, out);
                 }
                 Ok(())
@@ -269,6 +278,13 @@ impl RaftEngine {
             let Ok(message) = message else { break };
             if self.sleep.is_woken_by(core, &message) {
                 self.sleep.wake(self.now, core, &mut self.peers, out);
+            }
+            if is_pre_vote_request(&message) {
+                self.failover.give_way(core, &message);
+                // A transport notices a death only when it sends something.
+                if let Some(leader) = self.peers.leader(core).filter(|it| *it != self.node) {
+                    self.hellos.query(core, leader, out);
+                }
             }
             match message.request_snapshot {
                 0 => core.receive(message).inspect_err(|_| out.has_lost_entries = true)?,
@@ -337,6 +353,29 @@ impl RaftEngine {
             self.peers.forget_contact(raft_id);
             core.on_unreachable(raft_id);
         }
+        // The ticks have not counted the silence of a leader during which this node slept.
+        if !reachable
+            && !core.is_leader()
+            && core.leader() == Some(raft_id)
+            && core.protects_leader()
+        {
+            match self.timing.election_timeout <= UNREACHABLE_AFTER {
+                true => self.suspect(node, out),
+                false => core.count_silence(UNREACHABLE_AFTER),
+            }
+        }
+    }
+
+    /// Begins an early election if `node` is the leader that this node follows.
+    fn suspect(&mut self, node: NodeId, out: &mut Output) {
+        if let Some(core) = self.participation.core_mut()
+            && node != self.node
+            && self.peers.leader(core) == Some(node)
+        {
+            self.sleep.wake(self.now, core, &mut self.peers, out);
+            self.hellos.query(core, node, out);
+            self.failover.suspect_leader(core, out);
+        }
     }
 
     fn wake(&mut self, out: &mut Output) {
@@ -370,6 +409,11 @@ impl Engine for RaftEngine {
         if let Some(core) = self.participation.core_mut() {
             core.set_forwarded(batch.index, node);
         }
+    }
+
+    fn peer_gone(&mut self, now: Now, node: NodeId, out: &mut Output) {
+        (self.now, self.is_settled) = (now, false);
+        self.suspect(node, out);
     }
 
     fn settle(&mut self, now: Now, out: &mut Output) {

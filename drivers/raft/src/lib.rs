@@ -33,6 +33,7 @@ mod core;
 mod driver;
 mod engine;
 mod errors;
+mod failover;
 #[doc(hidden)]
 pub mod forming;
 #[cfg(feature = "fuzzing")]

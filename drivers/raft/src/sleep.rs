@@ -6,9 +6,9 @@
 //! ```
 //!
 //! Sleep only stops time, and safety does not depend on time. If the leader fails during sleep, a
-//! follower wakes when the host reports the leader as unreachable, or when it has a batch or a
-//! read. Its election timeout then runs. A follower that missed the sleep message eventually
-//! requests votes, which wakes the others.
+//! follower wakes when the host reports the leader as unreachable or dead, and then
+//! [fails over](crate::failover). It also wakes when it has a batch or a read. A follower that
+//! missed the sleep message eventually requests votes, which wakes the others.
 
 use std::collections::BTreeSet;
 

@@ -10,6 +10,12 @@ pub(crate) const TICK: TimerId = TimerId(1);
 /// The timer that fires when a commit notice may be due.
 pub(crate) const COMMIT_TIMER: TimerId = TimerId(2);
 
+/// The timer that fires when a follower asks for pre-votes early.
+pub(crate) const FAILOVER_TIMER: TimerId = TimerId(3);
+
+/// How long a node has been silent when the host reports it as unreachable.
+pub(crate) const UNREACHABLE_AFTER: Duration = Duration::from_secs(1);
+
 /// How long a commit index waits for another message to a follower. This exceeds the pause between
 /// two calls of a busy client, and is the most that a subscriber on a follower is delayed.
 pub(crate) const COMMIT_DELAY: Duration = Duration::from_millis(2);

@@ -1,6 +1,6 @@
-//! Decides when a leader with a full disk steps down, because it would block all writes.
+//! Decides when a leader with a full or stalled disk steps down, because it would block writes.
 //!
-//! If all disks are full, constant elections would block reads too. A node therefore stays leader
+//! If all disks are like that, constant elections would block reads too. A node therefore stays leader
 //! longer each time it is elected again.
 
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Reports from the shell: packets, durable writes, log reads, checkpoints, snapshots, disk space.
 
-use quorate_driver_api::{Input, Now, ProtocolVersion};
+use quorate_driver_api::{Admin, Input, Now, ProtocolVersion};
 use quorate_replicator::{Event, NodeId, RestoreError};
 use quorate_storage::{Index, Seq};
 
 use super::HostCore;
-use crate::admin::Command;
+use crate::admin::{Administration, Command};
 use crate::announcement::Announcement;
 use crate::effects::{Effects, FetchFor, Fetched};
 use crate::notice::Notice;
@@ -87,6 +87,35 @@ impl<C: Responders> HostCore<C> {
             }
             self.engine.queue(input);
         }
+    }
+
+    /// Queues the transport's hint that the process of `node` has died.
+    #[doc(hidden)]
+    pub fn peer_gone(&mut self, node: NodeId) {
+        if !self.status.is_stopped() {
+            self.engine.queue_hint(node);
+        }
+    }
+
+    /// Reports whether the node's disk is stalled. A leader then steps down, also an idle one.
+    #[doc(hidden)]
+    pub const fn storage_stalled(&mut self, is_stalled: bool) {
+        self.admin.is_disk_stalled = is_stalled;
+    }
+
+    /// Transfers the leadership, if this node has it and `to` can take over without delay.
+    #[doc(hidden)]
+    pub fn pass_leadership(&mut self, to: NodeId) {
+        if self.status.leads_others() && self.status.is_ready_successor(to) {
+            self.input(Administration::internal(Admin::Transfer(to)));
+        }
+    }
+
+    /// Makes small batches and forwards wait, or ends that. The shell must end it within
+    /// milliseconds, and then run a turn. Returns whether they were held before.
+    #[doc(hidden)]
+    pub const fn hold_frames(&mut self, are_held: bool) -> bool {
+        std::mem::replace(&mut self.batcher.is_held_by_shell, are_held)
     }
 
     /// Reports the result of a fetch.

@@ -7,6 +7,7 @@ use quorate_engine::Packet;
 
 use super::Rounds;
 use crate::command::{Command, ForGroup};
+use crate::peer_reports::Report;
 use crate::snapshots::SnapshotReport;
 use crate::spreads::Groups;
 
@@ -17,7 +18,13 @@ impl Rounds {
         }
         match command {
             Command::Group(group, command) => {
-                self.schedule.wake(group);
+                let waves =
+                    self.waves.as_mut().filter(|_| matches!(command, ForGroup::Propose(..)));
+                match waves {
+                    // The group gets its turn when the call leaves.
+                    Some(waves) => waves.add(group, !self.groups[group].core.hold_frames(true)),
+                    None => self.schedule.wake(group),
+                }
                 match command {
                     ForGroup::JobFinished(_) => {
                         self.shared.status_cache().jobs.remove(&group);
@@ -42,8 +49,9 @@ impl Rounds {
                 if let Some(network) = &mut self.network
                     && network.heard(from, now)
                 {
-                    self.report_peer(from, true);
+                    self.report_peer(from, Report::Alive(true));
                 }
+                self.peer_reports.heard(from);
                 if let Packet::Alive(members) = packet {
                     // A liveness packet must not wake the group.
                     if let Some(network) = &mut self.network {
@@ -63,6 +71,7 @@ impl Rounds {
                 // A send fails only if the caller has stopped waiting.
                 let _ = responder.send(cuts.map(|cuts| (cuts, torn)));
             }
+            Command::PeerGone(node) => self.peer_gone(now, node),
             Command::LogFailed(cause) => self.fail_all(&cause),
             Command::Tick => {}
             Command::Close => {

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_engine::{MachineJob, MemberList};
+use quorate_engine::MachineJob;
 use quorate_replicator::Event;
 
 use super::Rounds;
@@ -59,6 +59,9 @@ impl Rounds {
                 let node = self.node;
                 tracing::error!(target: "quorate::fault", "{group} has stopped on {node}: {cause}");
             }
+            if let (Event::Leader { leader, .. }, Some(leaders)) = (&event, &mut self.leaders) {
+                leaders.changed(now, group, *leader);
+            }
             self.shared.listeners.notify(&event);
         }
         for evidence in effects.evidence.drain(..) {
@@ -71,10 +74,8 @@ impl Rounds {
         }
         let slot = &mut self.groups[group];
         if let Some(members) = slot.effects.members.take() {
-            slot.members = members;
-            self.update_members(now);
+            (slot.members, self.has_new_members) = (members, true);
         }
-        let slot = &mut self.groups[group];
         for fetch in slot.effects.fetches.drain(..) {
             self.fetches.submit((group, fetch));
         }
@@ -113,11 +114,5 @@ impl Rounds {
         if let Some(time) = &mut self.runtime_time {
             time.job_started(group);
         }
-    }
-
-    /// Passes the members of all groups to the transport.
-    fn update_members(&mut self, now: Duration) {
-        let Some(network) = &mut self.network else { return };
-        network.members(now, MemberList::merge(self.groups.iter().map(|slot| &slot.members)));
     }
 }

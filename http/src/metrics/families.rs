@@ -359,6 +359,11 @@ impl Scrape {
             "How often a member has gone silent.",
             liveness().map(|(labels, peer)| (labels, peer.outages)),
         )?;
+        to.counters(
+            "quorate_peer_hints",
+            "How often the process of a member has seemed to end.",
+            liveness().map(|(labels, peer)| (labels, peer.hints)),
+        )?;
         to.gauges(
             "quorate_peer_connected",
             "Whether a connection to the peer is established.",

@@ -49,6 +49,7 @@ async fn measure(
 ) -> Result<Exit, Failure> {
     let run = Arc::new(Run {
         arguments: arguments.clone(),
+        shards: (0..arguments.namespaces).map(namespace).collect(),
         within,
         begun: Instant::now(),
         stopped: AtomicBool::new(false),
@@ -83,10 +84,16 @@ async fn measure(
     Ok(if failed == 0 { Exit::Done } else { Exit::Problems })
 }
 
+fn namespace(number: u64) -> ShardKey {
+    let name = if number == 0 { "bench".into() } else { format!("bench{number}") };
+    ShardKey::new("quorate", &name).expect("both names are valid")
+}
+
 /// State shared by all callers.
 #[derive(Debug)]
 struct Run {
     arguments: BenchArgs,
+    shards: Vec<ShardKey>,
     within: Duration,
     begun: Instant,
     stopped: AtomicBool,
@@ -96,20 +103,21 @@ struct Run {
 impl Run {
     /// Sends one call at a time until the run ends.
     async fn call(self: Arc<Self>, kv: Kv) -> Result<Measured, Failure> {
-        let BenchArgs { keys, value_bytes, reads, .. } = self.arguments;
-        let shard = ShardKey::new("quorate", "bench").expect("both names are valid");
+        let BenchArgs { keys, namespaces, value_bytes, reads, .. } = self.arguments;
         let value = vec![b'x'; value_bytes];
         let mut measured = Measured::new();
         while !self.stopped.load(Ordering::Relaxed) {
-            let key = format!("{:012}", fastrand::u64(0..keys));
+            let number = fastrand::u64(0..keys);
+            let (shard, key) =
+                (&self.shards[(number % namespaces) as usize], format!("{number:012}"));
             let began = Instant::now();
             let problem = if fastrand::u8(0..100) < reads {
                 let options = ReadOptions::default().within(self.within);
-                let got = kv.get(&shard, key.as_bytes(), options).await;
+                let got = kv.get(shard, key.as_bytes(), options).await;
                 got.err().map(|error| error.to_string())
             } else {
                 let options = PutOptions::default().within(self.within);
-                let put = kv.put(&shard, key.as_bytes(), &value, options).await;
+                let put = kv.put(shard, key.as_bytes(), &value, options).await;
                 put.err().map(|error| error.to_string())
             };
             match problem {
@@ -187,6 +195,7 @@ fn as_json(
         "durability": status.durability,
         "clients": arguments.clients,
         "value_bytes": arguments.value_bytes,
+        "namespaces": arguments.namespaces,
         "reads_percent": arguments.reads,
         "seconds": elapsed.as_secs_f64(),
         "answered": calls,

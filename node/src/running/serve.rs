@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::io::Read as _;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
 use quorate::tls::CertificateInfo;
@@ -144,9 +145,11 @@ pub(crate) async fn run(
     supervisor::started();
 
     let mut events = Some(node.events());
-    let mut tick = tokio::time::interval(POLL_INTERVAL);
+    let pause = node.status().poll_pause();
+    let mut tick = tokio::time::interval(POLL_INTERVAL.max(20 * pause));
     let mut certificates_at = Instant::now();
     let mut tasks = Tasks::new(tasks);
+    let mut looked_at = Instant::now();
     let (why, result) = loop {
         tokio::select! {
             why = shutdown.next() => break (why, Ok(Exit::Done)),
@@ -159,11 +162,11 @@ pub(crate) async fn run(
                     reload_http(&node, &servers, &status_log);
                 }
             }
-            () = next_event(&mut events) => {}
+            () = next_events(&mut events, pause.saturating_sub(looked_at.elapsed())) => {}
             () = node.life_cycle().until(move |now| *now != stage) => {}
             _ = tick.tick() => {}
         }
-        stage = node.life_cycle().stage();
+        (stage, looked_at) = (node.life_cycle().stage(), Instant::now());
         match status_log.changed(&node).health {
             Health::Faulted { cause } => {
                 tasks.stop().await;
@@ -429,13 +432,19 @@ fn stdin_end() -> oneshot::Receiver<()> {
     receiver
 }
 
-/// Waits for the node's next event. Later calls never return once the stream has ended.
-async fn next_event(events: &mut Option<EventStream>) {
+/// Waits for `pause`, and then for events of the node. Later calls never return once the stream has
+/// ended.
+async fn next_events(events: &mut Option<EventStream>, pause: Duration) {
+    tokio::time::sleep(pause).await;
     match events {
         None => std::future::pending().await,
         Some(stream) => {
             if poll_fn(|context| stream.as_mut().poll_next(context)).await.is_none() {
                 *events = None;
+            } else {
+                // One look at the status covers all events so far.
+                let mut context = Context::from_waker(Waker::noop());
+                while let Poll::Ready(Some(_)) = stream.as_mut().poll_next(&mut context) {}
             }
         }
     }

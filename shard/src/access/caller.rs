@@ -364,6 +364,14 @@ impl Replicator for Caller {
         self.replicator.status()
     }
 
+    fn group_status(&self, group: GroupId) -> Option<quorate_replicator::GroupStatus> {
+        self.replicator.group_status(group)
+    }
+
+    fn newest_protocol(&self) -> Option<u8> {
+        self.replicator.newest_protocol()
+    }
+
     fn health(&self) -> Health {
         self.replicator.health()
     }

@@ -99,7 +99,7 @@ async fn check_protocol(
     shard: &ShardKey,
     within: Duration,
 ) -> Result<(), SessionError> {
-    let is_ready = || protocol(&session.replicator().status()) >= KEYS_FROM_PROTOCOL;
+    let is_ready = || protocol(&**session.replicator()) >= KEYS_FROM_PROTOCOL;
     for _ in 0..PROBES_MAX {
         if is_ready() {
             return Ok(());

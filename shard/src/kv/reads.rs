@@ -351,8 +351,8 @@ impl Reads for Applied {
             if !group_query::is_query(&query) {
                 return self.local.query(shard, &query);
             }
-            let status = self.replicator.status();
-            Ok(group_query::answer(self.local.shards.log_time(shard, &status)?, &status))
+            let replicator = &*self.replicator;
+            Ok(group_query::answer(self.local.shards.log_time(shard, replicator)?, replicator))
         };
         self.read(Some(shard), options.within, answer).await
     }

@@ -167,6 +167,7 @@ bugs! {
         "a leader serves reads without confirming its leadership";
     ReadsAskedOnce, "reads-asked-once", Cluster, "a lost read request is not repeated";
     DeafLeads, "deaf-leads", Cluster, "a leader that receives no messages continues to lead";
+    HintTrusted, "hint-trusted", Cluster, "a follower with a hint skips the pre-vote";
     ChangeToldEarly, "change-told-early", Cluster,
         "a membership change is confirmed before a majority has stored it";
     OldMembersStored, "old-members-stored", Cluster,

@@ -17,6 +17,11 @@ pub(super) enum Event {
         from: NodeId,
         bytes: Bytes,
     },
+    /// A hint that the process of `peer` has died.
+    Hint {
+        to: usize,
+        peer: NodeId,
+    },
     Wake {
         machine_index: usize,
         incarnation: u32,
@@ -106,7 +111,7 @@ impl Event {
     /// Returns the machine that has to be running to process the event.
     pub(super) const fn machine_index(&self) -> Option<usize> {
         match self {
-            Self::Packet { to, .. } => Some(*to),
+            Self::Packet { to, .. } | Self::Hint { to, .. } => Some(*to),
             Self::Wake { machine_index, .. }
             | Self::Alive { machine_index, .. }
             | Self::Synced { machine_index, .. }
@@ -152,6 +157,7 @@ impl Event {
             Self::Introduce { .. } => 22,
             Self::Introduced { .. } => 23,
             Self::EarlyWipe(_) => 24,
+            Self::Hint { .. } => 25,
         }
     }
 }

@@ -207,6 +207,10 @@ impl Engine for Watched {
         self.engine.forwarded_by(batch, node);
     }
 
+    fn peer_gone(&mut self, now: Now, node: NodeId, out: &mut Output) {
+        self.engine.peer_gone(now, node, out);
+    }
+
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.engine.settle(now, out);
         let observations = Arc::clone(&self.observations);

@@ -144,6 +144,7 @@ impl Network {
                 && present.as_ref().is_some_and(|present| std::ptr::eq(&raw const **present, node))
             {
                 *present = None;
+                topology.hint_death(node.id);
             }
         });
     }
@@ -181,6 +182,17 @@ impl Topology {
         }
         self.nodes.insert(node, None);
         network.version.fetch_add(1, Ordering::Release);
+    }
+
+    /// Tells the nodes that can reach `gone` of its end, as its closed port would.
+    fn hint_death(&self, gone: NodeId) {
+        for node in self.nodes.values().flatten() {
+            let can_tell =
+                self.partition.is_open(node.id, gone) && self.partition.is_open(gone, node.id);
+            if let Some(inbound) = node.inbound().filter(|_| can_tell) {
+                node.spawn(async move { inbound.peer_gone(gone) });
+            }
+        }
     }
 
     /// Returns whether messages from `from` can currently reach `to`.

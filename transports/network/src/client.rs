@@ -15,7 +15,7 @@ use crate::hello::{ClientHello, PROTOCOL, Welcome, greet};
 use crate::lane::{Carrier, Lane, LaneError};
 use crate::names::{self, lookup};
 use crate::node::proved;
-use crate::protocol::{CloseCode, ConnectionError, Endpoint, Protocol, TaskSet};
+use crate::protocol::{CloseCode, Connection, ConnectionError, Endpoint, Protocol, TaskSet};
 use crate::subject::{ClientName, Subject};
 use crate::{Identity, Limits, NetworkError};
 
@@ -240,11 +240,13 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
             .map_err(|description| away(CloseCode::Greeting, description))?;
 
         let (alive, gone) = oneshot::channel();
+        let watched = Arc::clone(&connection);
         let carrier = Carrier::new(connection, THIS_CLIENT, who, stall_timeout, Some(alive));
         let carrier = Arc::new(carrier);
         self.sockets().track(&carrier);
-        let expires = end_when_expired(Arc::downgrade(&carrier), node, certified.not_after, gone);
-        self.tasks.spawn(expires);
+        let ends =
+            end_when_useless(Arc::downgrade(&carrier), watched, node, certified.not_after, gone);
+        self.tasks.spawn(ends);
         let lanes_max = theirs.lanes_max.min(self.limits.client_lanes_max) as usize;
         Ok(ClientLink(Arc::new(Linked {
             carrier,
@@ -336,23 +338,27 @@ fn dial_any<'a, L: Send + 'a, F: Future<Output = Result<L, ConnectError>> + Send
     })
 }
 
-/// Closes a connection when the node's TLS certificate expires. Returns early if the connection is
-/// dropped.
-async fn end_when_expired(
+/// Closes a connection when the node's TLS certificate expires, or its port refuses packets.
+/// Returns early if the connection ends.
+async fn end_when_useless(
     carrier: Weak<Carrier>,
+    connection: Arc<dyn Connection>,
     node: NodeId,
     not_after: SystemTime,
     gone: oneshot::Receiver<()>,
 ) {
     let left = not_after.duration_since(SystemTime::now()).unwrap_or_default();
-    tokio::select! {
-        _ = gone => {}
+    let (code, description) = tokio::select! {
+        biased;
+        _ = gone => return,
+        _ = connection.closed() => return,
         () = tokio::time::sleep(left) => {
-            if let Some(carrier) = carrier.upgrade() {
-                let description = format!("the certificate that {node} presented has expired");
-                carrier.end(CloseCode::Distrusted, &description);
-            }
+            (CloseCode::Distrusted, format!("the certificate that {node} presented has expired"))
         }
+        () = connection.refused() => (CloseCode::Closed, format!("{node} no longer listens")),
+    };
+    if let Some(carrier) = carrier.upgrade() {
+        carrier.end(code, &description);
     }
 }
 

@@ -48,6 +48,7 @@ mod frame_stream;
 #[doc(hidden)]
 pub mod fuzzing;
 mod hello;
+mod hints;
 mod https;
 mod identity;
 mod introduce;

@@ -18,6 +18,7 @@ use crate::bulk_receive;
 use crate::codec::{Frame, Kind};
 use crate::explain;
 use crate::frame_stream::{FrameStream, StreamError};
+use crate::hints;
 use crate::node::Node;
 use crate::peer::{Link, Peer};
 use crate::protocol::{CloseCode, Connection, Ended, SendStream};
@@ -57,6 +58,7 @@ pub(crate) async fn serve(node: &Arc<Node>, peer: &Arc<Peer>, link: Arc<Link>) {
     }
     node.changed();
     tracing::info!(node = %node.id, peer = %peer.id, incarnation = link.incarnation, "connected");
+    node.spawn(hints::watch(Arc::clone(node), Arc::clone(peer), Arc::clone(&link)));
     run(node, peer, &link, &inbound).await;
 }
 

@@ -8,6 +8,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::Limits;
 use crate::contact::Contact;
+use crate::hints::HintLimit;
 use crate::protocol::{CloseCode, Connection};
 use crate::queue::Queue;
 use crate::status::PeerStatus;
@@ -40,6 +41,7 @@ struct State {
     /// with the address that worked last.
     failed: usize,
     contact: Contact,
+    hint_limit: HintLimit,
     /// The active connection.
     connection: Option<Arc<dyn Connection>>,
 }
@@ -78,7 +80,13 @@ impl Peer {
             moved: Notify::new(),
             serving: tokio::sync::Mutex::default(),
             sinks: Arc::new(Semaphore::new(limits.bulk_transfers_max as usize)),
-            state: Mutex::new(State { addresses, failed: 0, contact, connection: None }),
+            state: Mutex::new(State {
+                addresses,
+                failed: 0,
+                contact,
+                hint_limit: HintLimit::default(),
+                connection: None,
+            }),
         }
     }
 
@@ -150,6 +158,10 @@ impl Peer {
     /// Runs a closure on the peer's [`Contact`] under the lock.
     pub(crate) fn contact<T>(&self, ask: impl FnOnce(&mut Contact) -> T) -> T {
         ask(&mut self.state().contact)
+    }
+
+    pub(crate) fn hint_limit<T>(&self, ask: impl FnOnce(&mut HintLimit) -> T) -> T {
+        ask(&mut self.state().hint_limit)
     }
 
     /// Like [`contact`](Self::contact), but if `number` finds a generation in the result, activates

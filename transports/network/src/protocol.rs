@@ -64,6 +64,12 @@ pub trait Endpoint: Debug + Send + Sync {
     /// Dials a node, and returns when the TLS handshake is complete at this end.
     async fn connect(&self, address: SocketAddr) -> Result<Arc<dyn Connection>, ConnectionError>;
 
+    /// Returns whether the reset of a connection to the node at `address` seems due to its death.
+    async fn was_reset_by_death(&self, address: SocketAddr) -> bool {
+        let _ = address;
+        false
+    }
+
     /// Uses another identity for future connections.
     fn set_identity(&self, identity: &Identity);
 
@@ -141,6 +147,11 @@ pub trait Connection: Debug + Send + Sync {
 
     /// Waits until the connection has ended.
     async fn closed(&self) -> ConnectionError;
+
+    /// Waits until the remote port refuses packets, although the connection is still open.
+    async fn refused(&self) {
+        std::future::pending().await
+    }
 }
 
 /// The machine-readable cause of a close. A human-readable reason accompanies it.

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use quorate_transport_network::protocol::{
 use rustls::pki_types::CertificateDer;
 
 use crate::congestion::flush_close;
+use crate::probe::{self, Writes};
 use crate::windows;
 
 /// The code with which a stream is reset.
@@ -31,73 +33,98 @@ const APPLICATION_ERROR: u64 = 0xc;
 const NO_APPLICATION_PROTOCOL: u64 = 0x178;
 
 #[derive(Debug)]
-pub(crate) struct QuicConnection(pub(crate) quinn::Connection);
+pub(crate) struct QuicConnection {
+    connection: quinn::Connection,
+    /// Whether this end is a client.
+    is_client: bool,
+    writes: Arc<Writes>,
+}
+
+impl QuicConnection {
+    pub(crate) fn new(connection: quinn::Connection, is_client: bool) -> Self {
+        Self { connection, is_client, writes: Arc::default() }
+    }
+
+    fn sending(&self, stream: quinn::SendStream) -> Box<dyn SendStream> {
+        Box::new(Sending(stream, Arc::clone(&self.writes)))
+    }
+
+    fn boxed(&self, (send, recv): (quinn::SendStream, quinn::RecvStream)) -> Streams {
+        (self.sending(send), Box::new(Receiving(recv)))
+    }
+}
 
 #[async_trait]
 impl Connection for QuicConnection {
     fn certificates(&self) -> Vec<CertificateDer<'static>> {
-        let chain = self.0.peer_identity().and_then(|identity| identity.downcast().ok());
+        let chain = self.connection.peer_identity().and_then(|identity| identity.downcast().ok());
         chain.map_or_else(Vec::new, |chain| *chain)
     }
 
     fn remote_address(&self) -> SocketAddr {
-        self.0.remote_address()
+        self.connection.remote_address()
     }
 
     fn rtt(&self) -> Duration {
-        self.0.rtt()
+        self.connection.rtt()
     }
 
     fn arrived(&self) -> u64 {
-        self.0.stats().frame_rx.stream
+        self.connection.stats().frame_rx.stream
     }
 
     fn admit(&self, remote: Remote, limits: &Limits) {
         match remote {
-            Remote::Peer => windows::open_to_peer(limits, &self.0),
-            Remote::Client => windows::open_to_client(limits, &self.0),
+            Remote::Peer => windows::open_to_peer(limits, &self.connection),
+            Remote::Client => windows::open_to_client(limits, &self.connection),
         }
     }
 
     async fn open_uni(&self) -> Result<Box<dyn SendStream>, ConnectionError> {
-        Ok(Box::new(Sending(self.0.open_uni().await.map_err(lost)?)))
+        Ok(self.sending(self.connection.open_uni().await.map_err(lost)?))
     }
 
     async fn open_bi(&self) -> Result<Streams, ConnectionError> {
-        self.0.open_bi().await.map(boxed).map_err(lost)
+        self.connection.open_bi().await.map(|streams| self.boxed(streams)).map_err(lost)
     }
 
     async fn accept_uni(&self) -> Result<Box<dyn RecvStream>, ConnectionError> {
-        Ok(Box::new(Receiving(self.0.accept_uni().await.map_err(lost)?)))
+        Ok(Box::new(Receiving(self.connection.accept_uni().await.map_err(lost)?)))
     }
 
     async fn accept_bi(&self) -> Result<Streams, ConnectionError> {
-        self.0.accept_bi().await.map(boxed).map_err(lost)
+        self.connection.accept_bi().await.map(|streams| self.boxed(streams)).map_err(lost)
     }
 
     fn close(&self, code: CloseCode, reason: &str) {
         // quinn would replace the first cause.
-        if self.0.close_reason().is_none() {
-            self.0.close((code as u32).into(), reason.as_bytes());
+        if self.connection.close_reason().is_none() {
+            self.connection.close((code as u32).into(), reason.as_bytes());
         }
-        flush_close(&self.0);
+        flush_close(&self.connection);
     }
 
     fn close_reason(&self) -> Option<ConnectionError> {
-        self.0.close_reason().map(lost)
+        self.connection.close_reason().map(lost)
     }
 
     async fn closed(&self) -> ConnectionError {
-        lost(self.0.closed().await)
+        lost(self.connection.closed().await)
+    }
+
+    async fn refused(&self) {
+        // A node may acknowledge a client's request, and die before it answers. A peer owes no
+        // answer, and is sent heartbeats anyway.
+        let answers = || match self.is_client {
+            true => self.arrived(),
+            false => self.connection.stats().udp_rx.datagrams,
+        };
+        probe::refusal(&self.connection, &self.writes, answers).await;
     }
 }
 
-fn boxed((send, recv): (quinn::SendStream, quinn::RecvStream)) -> Streams {
-    (Box::new(Sending(send)), Box::new(Receiving(recv)))
-}
-
 #[derive(Debug)]
-struct Sending(quinn::SendStream);
+struct Sending(quinn::SendStream, Arc<Writes>);
 
 impl SendStream for Sending {
     fn poll_write(
@@ -105,6 +132,7 @@ impl SendStream for Sending {
         context: &mut Context<'_>,
         chunks: &mut [Bytes],
     ) -> Poll<Result<usize, Ended>> {
+        self.1.record();
         // The future has no state, and leaves the waker with the connection.
         let written = pin!(self.0.write_chunks(chunks)).poll(context);
         written.map_ok(|written| written.chunks).map_err(|error| match error {

@@ -54,6 +54,7 @@ impl Protocol for Quic {
 struct QuicEndpoint {
     endpoint: quinn::Endpoint,
     local_addr: SocketAddr,
+    is_client: bool,
     limits: Limits,
     dials: Mutex<quinn::ClientConfig>,
 }
@@ -74,7 +75,13 @@ impl QuicEndpoint {
         config.max_udp_payload_size(datagrams::BYTES_MAX).expect("QUIC allows this size");
         let endpoint = quinn::Endpoint::new(config, server, socket, Arc::new(OwnedRuntime(tasks)))?;
         let dials = Mutex::new(dial_config(identity, limits));
-        Ok(Self { endpoint, local_addr, limits: limits.clone(), dials })
+        Ok(Self {
+            endpoint,
+            local_addr,
+            is_client: identity.node().is_none(),
+            limits: limits.clone(),
+            dials,
+        })
     }
 }
 
@@ -94,7 +101,12 @@ impl Endpoint for QuicEndpoint {
             .endpoint
             .connect_with(config, address, SERVER_NAME)
             .map_err(|error| ConnectionError::Other(format!("cannot be dialled: {error}")))?;
-        Ok(Arc::new(QuicConnection(connecting.await.map_err(lost)?)))
+        Ok(Arc::new(QuicConnection::new(connecting.await.map_err(lost)?, self.is_client)))
+    }
+
+    async fn was_reset_by_death(&self, _: SocketAddr) -> bool {
+        // Only a restarted node has the key for the reset, and does not know the connection.
+        true
     }
 
     fn set_identity(&self, identity: &Identity) {
@@ -136,7 +148,7 @@ impl Incoming for QuicIncoming {
         let connecting = self.0.accept();
         Box::pin(async move {
             let connection = connecting.map_err(lost)?.await.map_err(lost)?;
-            Ok(Arc::new(QuicConnection(connection)) as _)
+            Ok(Arc::new(QuicConnection::new(connection, false)) as _)
         })
     }
 }

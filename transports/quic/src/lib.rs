@@ -28,6 +28,7 @@ mod endpoint;
 mod handshake_limit;
 #[cfg(target_os = "linux")]
 mod linux_socket;
+mod probe;
 mod runtime;
 mod socket;
 mod windows;

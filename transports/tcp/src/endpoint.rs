@@ -28,6 +28,14 @@ const UNSENT_BYTES_MAX: u32 = 64 << 10;
 /// The pause after a failure to accept, such as at the limit of open files.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
+/// The pauses before the dials that look for a closed port. A dying process closes its sockets one
+/// by one, so its listener can outlast a connection.
+const REDIAL_PAUSES: [Duration; 3] =
+    [Duration::ZERO, Duration::from_millis(5), Duration::from_millis(20)];
+
+/// A later refusal would gain nothing over the timeouts.
+const REDIAL_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The protocol TLS 1.3 over TCP.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tcp;
@@ -102,6 +110,18 @@ impl Endpoint for TcpEndpoint {
             Ok(tls) => Ok(self.connector.start(tls.into(), address, Side::Dialler)),
             Err((error, socket)) => Err(failed(&error, &socket, ConnectionError::Refused)),
         }
+    }
+
+    async fn was_reset_by_death(&self, address: SocketAddr) -> bool {
+        for pause in REDIAL_PAUSES {
+            tokio::time::sleep(pause).await;
+            match tokio::time::timeout(REDIAL_TIMEOUT, TcpStream::connect(address)).await {
+                Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => return true,
+                Ok(_) => {}
+                Err(_) => break,
+            }
+        }
+        false
     }
 
     fn set_identity(&self, identity: &Identity) {

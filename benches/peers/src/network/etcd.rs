@@ -29,28 +29,11 @@ pub(super) fn start(
     connections: usize,
 ) -> Result<Store> {
     let tls = has_tls.then(|| Tls::create(directory)).transpose()?;
-    let (tls, scheme) = (tls.as_ref(), if has_tls { "https" } else { "http" });
-    let addresses = free_addresses(2 * NODES)?;
+    let (tls, addresses) = (tls.as_ref(), free_addresses(2 * NODES)?);
     let (clients, peers) = addresses.split_at(NODES as usize);
-    let members: Vec<_> =
-        (1..).zip(peers).map(|(n, peer)| format!("e{n}={scheme}://{peer}")).collect();
-    let mut servers = Vec::new();
-    for (n, (client, peer)) in (1..).zip(clients.iter().zip(peers)) {
-        let mut command = server::command(program);
-        command
-            .arg(format!("--name=e{n}"))
-            .arg("--data-dir")
-            .arg(directory.join(format!("e{n}")))
-            .arg(format!("--listen-client-urls={scheme}://{client}"))
-            .arg(format!("--advertise-client-urls={scheme}://{client}"))
-            .arg(format!("--listen-peer-urls={scheme}://{peer}"))
-            .arg(format!("--initial-advertise-peer-urls={scheme}://{peer}"))
-            .arg(format!("--initial-cluster={}", members.join(",")))
-            .args(tls.iter().flat_map(|tls| tls.arguments()))
-            // Under load, etcd would spend time on a warning for each slow request.
-            .arg("--log-level=error");
-        servers.push(Server::start(&mut command, directory.join(format!("e{n}.log")))?);
-    }
+    let launch = |member| launch(program, directory, member, peers, tls);
+    let mut servers: Vec<_> =
+        clients.iter().copied().enumerate().map(launch).collect::<Result<_>>()?;
     let pause = Duration::from_millis(100);
     let leader = server::wait_for(&mut servers, pause, |_| runtime.block_on(leader(clients, tls)))?;
     let connect = |_| Ok(Arc::new(runtime.block_on(Channel::connect(leader, tls))?) as _);
@@ -58,7 +41,34 @@ pub(super) fn start(
     Ok(Store { connections, servers })
 }
 
-fn free_addresses(count: u64) -> Result<Vec<SocketAddr>> {
+/// Starts the member with this index in `peers`, which serves clients at `client`.
+pub(crate) fn launch(
+    program: &Path,
+    directory: &Path,
+    (index, client): (usize, SocketAddr),
+    peers: &[SocketAddr],
+    tls: Option<&Tls>,
+) -> Result<Server> {
+    let (n, peer, scheme) = (index + 1, peers[index], if tls.is_some() { "https" } else { "http" });
+    let members: Vec<_> =
+        (1..).zip(peers).map(|(n, peer)| format!("e{n}={scheme}://{peer}")).collect();
+    let mut command = server::command(program);
+    command
+        .arg(format!("--name=e{n}"))
+        .arg("--data-dir")
+        .arg(directory.join(format!("e{n}")))
+        .arg(format!("--listen-client-urls={scheme}://{client}"))
+        .arg(format!("--advertise-client-urls={scheme}://{client}"))
+        .arg(format!("--listen-peer-urls={scheme}://{peer}"))
+        .arg(format!("--initial-advertise-peer-urls={scheme}://{peer}"))
+        .arg(format!("--initial-cluster={}", members.join(",")))
+        .args(tls.iter().flat_map(|tls| tls.arguments()))
+        // Under load, etcd would spend time on a warning for each slow request.
+        .arg("--log-level=error");
+    Server::start(&mut command, directory.join(format!("e{n}.log")))
+}
+
+pub(crate) fn free_addresses(count: u64) -> Result<Vec<SocketAddr>> {
     // Keep all sockets open until the last one is bound, so that the ports differ.
     let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
     let sockets: Vec<_> = (0..count).map(bind).collect::<Result<_, _>>()?;

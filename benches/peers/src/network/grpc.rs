@@ -22,14 +22,14 @@ const PREFIX_BYTES: usize = 5;
 const WINDOW_BYTES: u32 = 16 << 20;
 
 /// One HTTP/2 connection.
-pub(super) struct Channel {
+pub(crate) struct Channel {
     sender: SendRequest<Bytes>,
     scheme: Scheme,
     authority: Authority,
 }
 
 impl Channel {
-    pub(super) async fn connect(address: SocketAddr, tls: Option<&Tls>) -> Result<Self> {
+    pub(crate) async fn connect(address: SocketAddr, tls: Option<&Tls>) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let (sender, scheme) = match tls {

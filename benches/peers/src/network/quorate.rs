@@ -31,7 +31,12 @@ pub(super) fn start(
     let options = ["--driver", "raft", "--transport", cluster.transport];
     let deployment = Deployment::create(program, directory, &options, cluster.nodes)?;
     let groups = cluster.groups.to_string();
-    let serve = |n| deployment.start(n, |it| it.arg("serve").env("QUORATE_SHARD_GROUPS", &groups));
+    let together =
+        cluster.are_leaders_together.then_some(("QUORATE_SHARD_LEADERS_TOGETHER", "true"));
+    let serve = |n| {
+        deployment
+            .start(n, |it| it.arg("serve").env("QUORATE_SHARD_GROUPS", &groups).envs(together))
+    };
     let mut servers: Vec<_> = (1..=cluster.nodes).map(serve).collect::<Result<_>>()?;
     let mut config = deployment.client_config()?;
     config.groups = Some(cluster.groups.try_into()?);
@@ -39,11 +44,9 @@ pub(super) fn start(
     let pause = Duration::from_millis(250);
     let leader = server::wait_for(&mut servers, pause, |_| runtime.block_on(leader(&config)))?;
     config.nodes.retain(|node, _| *node == leader);
-    let shard = |number| ShardKey::new("quorate", &format!("bench{number}"));
-    let shards: Vec<_> = (0..cluster.namespaces).map(shard).collect::<Result<_, _>>()?;
     let connect = |_| {
         let client = runtime.block_on(Client::connect(config.clone()))?;
-        Ok(Arc::new(Link { client, shards: shards.clone() }) as _)
+        Ok(Arc::new(Link::new(client, cluster.namespaces)?) as _)
     };
     let connections = (0..connections).map(connect).collect::<Result<_>>()?;
     Ok(Store { connections, servers })
@@ -70,13 +73,18 @@ async fn leader_among_nodes_of(client: &Client) -> Result<Option<NodeId>> {
     Ok(leader)
 }
 
-/// A client that knows only one node.
-struct Link {
+/// A client that spreads its keys over namespaces.
+pub(crate) struct Link {
     client: Client,
     shards: Vec<ShardKey>,
 }
 
 impl Link {
+    pub(crate) fn new(client: Client, namespaces: u64) -> Result<Self> {
+        let shard = |number| ShardKey::new("quorate", &format!("bench{number}"));
+        Ok(Self { client, shards: (0..namespaces).map(shard).collect::<Result<_, _>>()? })
+    }
+
     /// Returns the namespace of a key, which is a decimal number.
     fn shard(&self, key: &[u8]) -> &ShardKey {
         let number = key.iter().fold(0, |number, digit| 10 * number + usize::from(digit - b'0'));

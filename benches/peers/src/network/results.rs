@@ -158,8 +158,14 @@ pub(super) fn report(report: &mut Report, row: &Row, systems: &[Measured]) {
         Varies::Bytes => systems.iter().for_each(|system| plot_bytes(report, system)),
         Varies::Scale(quantity) => {
             let axes = Axes { title: "Puts: server CPU", x: quantity, y: "µs" };
+            // The words of the row's name that tell it from the others with this quantity.
+            let series = row
+                .id
+                .split(' ')
+                .filter(|it| it.starts_with("clients=") || it.starts_with("leaders="));
+            let series = series.collect::<Vec<_>>().join(" ");
             for system in systems.iter().rev() {
-                report.point(&HEADING, axes, "quorate", &system.name, system.server_cpu_us());
+                report.point(&HEADING, axes, &series, &system.name, system.server_cpu_us());
             }
         }
     }

@@ -61,9 +61,16 @@ pub(super) struct Cluster {
     pub(super) nodes: u64,
     pub(super) groups: u64,
     pub(super) namespaces: u64,
+    pub(super) are_leaders_together: bool,
 }
 
-const USUAL: Cluster = Cluster { transport: "quic", nodes: NODES, groups: 1, namespaces: 1 };
+const USUAL: Cluster = Cluster {
+    transport: "quic",
+    nodes: NODES,
+    groups: 1,
+    namespaces: 1,
+    are_leaders_together: false,
+};
 
 /// Returns all rows. `keys` is the number of keys wherever a row does not choose its own.
 pub(super) fn all(keys: u64) -> Vec<Row> {
@@ -103,23 +110,34 @@ fn sizes() -> impl Iterator<Item = Row> {
     })
 }
 
-fn scales(keys: u64) -> [Row; 3] {
-    let pace = Pace::Closed { clients: 64 };
-    let work = Work { operation: Operation::Put, pace, keys, bytes: BYTES };
+fn scales(keys: u64) -> Vec<Row> {
+    let work = |clients| Work {
+        operation: Operation::Put,
+        pace: Pace::Closed { clients },
+        keys,
+        bytes: BYTES,
+    };
     let row = |quantity, counts: [u64; 3], vary: &dyn Fn(u64) -> (Cluster, Work)| {
         let setup = |count: u64| {
             let (cluster, work) = vary(count);
             Setup { name: whole(count as f64), system: System::Quorate(cluster), work }
         };
-        let id = format!("scale {quantity} put {pace} bytes={BYTES}");
+        let (Cluster { are_leaders_together, .. }, Work { pace, .. }) = vary(1);
+        let leaders = if are_leaders_together { " leaders=together" } else { "" };
+        let id = format!("scale {quantity} put {pace} bytes={BYTES}{leaders}");
         Row { id, varies: Varies::Scale(quantity), setups: counts.map(setup).into() }
     };
-    let spread = Cluster { namespaces: NAMESPACES, ..USUAL };
-    [
-        row("keys", [100 * keys, 10 * keys, keys], &|keys| (USUAL, Work { keys, ..work })),
-        row("groups", [100, 10, 1], &|groups| (Cluster { groups, ..spread }, work)),
-        row("nodes", [7, 5, 3], &|nodes| (Cluster { nodes, ..USUAL }, work)),
-    ]
+    let mut rows = vec![
+        row("keys", [100 * keys, 10 * keys, keys], &|keys| (USUAL, Work { keys, ..work(64) })),
+        row("nodes", [7, 5, 3], &|nodes| (Cluster { nodes, ..USUAL }, work(64))),
+    ];
+    for (clients, are_leaders_together) in [(64, false), (64, true), (1024, false), (1024, true)] {
+        let spread = Cluster { namespaces: NAMESPACES, are_leaders_together, ..USUAL };
+        rows.push(row("groups", [100, 10, 1], &|groups| {
+            (Cluster { groups, ..spread }, work(clients))
+        }));
+    }
+    rows
 }
 
 fn setups(systems: &[(&str, System)], work: Work) -> Vec<Setup> {

@@ -10,7 +10,7 @@ use crate::server::Server;
 
 /// A connection to one server. It carries the requests of many clients at a time.
 #[async_trait]
-pub(super) trait Connection: Send + Sync {
+pub(crate) trait Connection: Send + Sync {
     /// Returns once the value is durable on a majority.
     async fn put(&self, key: Bytes, value: Bytes) -> Result<()>;
 

@@ -10,7 +10,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
-pub(super) struct Tls {
+pub(crate) struct Tls {
     directory: PathBuf,
     pub(super) connector: TlsConnector,
 }

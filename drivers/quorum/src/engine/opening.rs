@@ -9,6 +9,7 @@ use quorate_driver_api::{Checkpointed, Opening, Output};
 use quorate_replicator::planted;
 use quorate_storage::{Entry, Index, Record, Recovered, Tag};
 
+use super::absent::Absent;
 use super::catch_up::CatchUp;
 use super::consensus::Consensus;
 use super::decision::{Decision, header_of};
@@ -75,6 +76,7 @@ pub(crate) fn open(
         log,
         history_check,
         wakeup: Wakeup::default(),
+        absent: Absent::default(),
         consensus: Consensus::new(timing),
         catch_up: CatchUp::default(),
         member_changes: MemberChanges::default(),

@@ -1,9 +1,12 @@
 //! Ticks, elections and leadership changes.
 
+use std::time::Duration;
+
 use quorate_driver_api::{Now, Output};
+use raft::StateRole;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Core, CoreRole};
+use super::{Core, CoreRole, is_pre_vote_request};
 use crate::membership::RaftId;
 
 impl Core {
@@ -68,6 +71,48 @@ impl Core {
             && self.members.voters().next().is_some_and(|first| first.raft_id == self.id())
         {
             self.campaign_without_pre_vote();
+        }
+    }
+
+    /// Returns whether this node has heard its leader within the election timeout, and therefore
+    /// ignores requests for votes.
+    pub(crate) fn protects_leader(&self) -> bool {
+        self.leader().is_some() && self.raw.raft.election_elapsed < self.timing.election_ticks
+    }
+
+    /// On a follower, records that its leader has been silent for at least this long.
+    pub(crate) fn count_silence(&mut self, silence: Duration) {
+        let ticks =
+            silence.min(self.timing.election_timeout).as_nanos() / self.timing.tick.as_nanos();
+        let ticks = usize::try_from(ticks).expect("an election timeout has few ticks");
+        self.raw.raft.election_elapsed = self.raw.raft.election_elapsed.max(ticks);
+    }
+
+    /// On a follower, records a sign of life from its leader that `raft` does not see.
+    pub(crate) fn hear_leader(&mut self) {
+        self.raw.raft.election_elapsed = 0;
+    }
+
+    /// Returns whether `message` asks for a pre-vote, with a log that is as new as this node's.
+    pub(crate) fn would_support(&self, message: &Message) -> bool {
+        is_pre_vote_request(message)
+            && message.term > self.term()
+            && self.raw.raft.raft_log.is_up_to_date(message.index, message.log_term)
+    }
+
+    /// Starts an election that a majority's trust in its leader prevents.
+    pub(crate) fn campaign_with_pre_vote(&mut self) {
+        if self.may_campaign() {
+            self.campaign(false);
+        }
+    }
+
+    /// Ignores the answers to this node's request for pre-votes.
+    pub(crate) fn withdraw_pre_vote(&mut self) {
+        if self.raw.raft.state == StateRole::PreCandidate {
+            let term = self.term();
+            self.raw.raft.become_follower(term, 0);
+            self.update_election_timer();
         }
     }
 

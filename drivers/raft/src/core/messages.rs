@@ -25,6 +25,10 @@ pub(crate) fn summarize(m: &Message) -> Summary {
     }
 }
 
+pub(crate) fn is_pre_vote_request(m: &Message) -> bool {
+    m.get_msg_type() == MessageType::MsgRequestPreVote
+}
+
 /// Returns whether the message may overtake appends. A commit notice would then have no effect.
 pub(crate) fn is_urgent(m: &Message) -> bool {
     m.get_msg_type() != MessageType::MsgAppend && !is_commit_notice(m)

@@ -15,7 +15,7 @@ use quorate_storage::{Body, Entry, Index, Record, Seq};
 use crate::core::{format_message, read_message};
 use crate::head::Head;
 use crate::hello::ReceiverView;
-use crate::timing::{COMMIT_DELAY, COMMIT_TIMER, TICK};
+use crate::timing::{COMMIT_DELAY, COMMIT_TIMER, FAILOVER_TIMER, TICK};
 use crate::{RaftConfig, RaftDriver};
 
 #[derive(Default)]
@@ -88,6 +88,8 @@ impl Group {
             "heal" => self.blocked_links.clear(),
             "crash" => self.node(id(1)).crash(0),
             "lost" => self.step(id(1), Input::Peer { node: NodeId::new(id(2)), alive: false }),
+            "hint" => self.hint(id(1), id(2)),
+            "failover-timer" => self.step(id(1), Input::Timer(FAILOVER_TIMER)),
             "lose-disk" => {
                 self.node(id(1)).lose_disk();
                 self.start(id(1));
@@ -191,6 +193,15 @@ impl Group {
     fn tick(&mut self, node: u64) {
         self.now += Duration::from_millis(50);
         self.step(node, Input::Timer(TICK));
+    }
+
+    fn hint(&mut self, node: u64, about: u64) {
+        let now = self.now;
+        self.node(node).call(now, |engine, out| {
+            engine.peer_gone(now, NodeId::new(about), out);
+            engine.settle(now, out);
+        });
+        self.drain(node);
     }
 
     fn propose(&mut self, node: u64, what: &str, forwarder: Option<u64>) {

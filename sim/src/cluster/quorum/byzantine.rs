@@ -422,6 +422,10 @@ impl Engine for ByzantineEngine {
         self.engine.forwarded_by(batch, node);
     }
 
+    fn peer_gone(&mut self, now: Now, node: NodeId, out: &mut Output) {
+        self.engine.peer_gone(now, node, out);
+    }
+
     fn settle(&mut self, now: Now, out: &mut Output) {
         self.engine.settle(now, out);
         for delivery in &out.deliveries {

@@ -17,10 +17,18 @@ use crate::engine::evidence::EvidenceStore;
 use crate::engine::tickets::Tickets;
 use crate::engine::timers::EMPTY;
 use crate::engine::view::View;
-use crate::tendermint::Tendermint;
+use crate::tendermint::{Tendermint, propose_timer};
 
 /// How long a woken proposer waits for local frames before it proposes an empty batch.
 const EMPTY_AFTER: Duration = Duration::from_millis(1);
+
+/// How a hint has changed the wait for the proposal of round 0. Each step happens once per height.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum FirstWait {
+    Full,
+    Shortened,
+    Restored,
+}
 
 /// This node's part in deciding the next height.
 #[derive(Debug)]
@@ -33,6 +41,7 @@ pub(crate) struct Consensus {
     pub(super) clock: Clock,
     pub(super) suspicion: Suspicion,
     is_empty_timer_set: bool,
+    first_wait: FirstWait,
 }
 
 impl Consensus {
@@ -45,6 +54,7 @@ impl Consensus {
             clock: Clock::default(),
             suspicion: Suspicion::default(),
             is_empty_timer_set: false,
+            first_wait: FirstWait::Full,
         }
     }
 
@@ -120,6 +130,27 @@ impl Consensus {
         self.is_empty_timer_set = false;
     }
 
+    /// Ends the wait for the proposal of round 0 after `wait`, because its proposer seems dead.
+    pub(crate) fn shorten_first_wait(&mut self, wait: Duration, out: &mut Output) {
+        if self.first_wait == FirstWait::Full {
+            self.set_first_wait(FirstWait::Shortened, wait.min(self.timing.propose), out);
+        }
+    }
+
+    /// Gives a proposer that has been heard after all its full time.
+    pub(crate) fn restore_first_wait(&mut self, out: &mut Output) {
+        if self.first_wait == FirstWait::Shortened {
+            self.set_first_wait(FirstWait::Restored, self.timing.propose, out);
+        }
+    }
+
+    fn set_first_wait(&mut self, first_wait: FirstWait, wait: Duration, out: &mut Output) {
+        if self.core.as_ref().is_some_and(Tendermint::awaits_first_proposal) {
+            self.first_wait = first_wait;
+            out.timers.push((TimerId(propose_timer(0)), Some(wait)));
+        }
+    }
+
     /// Records the host's reading of the log time.
     pub(crate) const fn set_clock(&mut self, log_time: LogTime, now: Now) {
         self.clock.set(log_time, now);
@@ -186,6 +217,7 @@ impl Consensus {
             evidence.add(core.take_evidence(), &view.chain, out);
             out.timers.extend(core.timers().map(|timer| (TimerId(timer), None)));
         }
+        self.first_wait = FirstWait::Full;
         self.candidates.clear();
         self.clock.take_early();
         self.suspicion.take_withheld();

@@ -19,6 +19,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Debug, Default)]
 pub(crate) struct Receiver {
     pub(crate) messages: AtomicU64,
+    pub(crate) hints: AtomicU64,
     pub(crate) last: Mutex<Option<(NodeId, Channel, Bytes)>>,
     pub(crate) bodies: Mutex<Vec<Bytes>>,
 }
@@ -43,6 +44,10 @@ impl Inbound for Receiver {
     }
 
     fn peer(&self, _: NodeId, _: PeerState) {}
+
+    fn peer_gone(&self, _: NodeId) {
+        self.hints.fetch_add(1, Ordering::SeqCst);
+    }
 
     fn bulk(&self, _: NodeId, offer: BulkOffer) -> Result<Box<dyn BulkSink>, String> {
         Ok(Box::new(Body { bytes: offer.bytes, taken: 0 }))

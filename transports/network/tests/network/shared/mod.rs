@@ -2,5 +2,6 @@
 
 mod certificates;
 mod clients;
+mod hints;
 mod membership;
 mod secret;

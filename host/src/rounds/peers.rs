@@ -1,0 +1,81 @@
+//! The step of a round that concerns the other nodes: their liveness, and who should lead.
+
+use std::time::Duration;
+
+use quorate_engine::MemberList;
+use quorate_engine::engine::Input;
+use quorate_replicator::NodeId;
+
+use super::Rounds;
+use crate::peer_reports::Report;
+
+impl Rounds {
+    /// Sends liveness packets, and tells the cores of peers that have gone silent.
+    pub(super) fn check_peers(&mut self, now: Duration) {
+        let Some(network) = &mut self.network else { return };
+        if network.wake_at() <= now {
+            let (stopped, is_stalled) = {
+                let status_cache = self.shared.status_cache();
+                (status_cache.stopped_groups(), status_cache.is_stalled())
+            };
+            for gone in network.tick(now, stopped) {
+                self.report_peer(gone, Report::Alive(false));
+            }
+            self.move_leaders(now, is_stalled);
+        }
+        for (group, node, report) in self.peer_reports.take(now) {
+            self.pass_report(group, node, report);
+        }
+    }
+
+    /// Handles the transport's hint that a peer has died.
+    pub(super) fn peer_gone(&mut self, now: Duration, node: NodeId) {
+        if self.network.as_mut().is_some_and(|network| network.admits_hint(node, now)) {
+            tracing::info!(node = %self.node, peer = %node, "the peer's process seems to have ended");
+            self.report_peer(node, Report::Gone);
+        }
+    }
+
+    pub(super) fn report_peer(&mut self, node: NodeId, report: Report) {
+        self.meter.peer(node, report);
+        let (idle, busy): (_, Vec<_>) =
+            (0..self.groups.len()).partition(|group| self.is_idle(*group));
+        busy.into_iter().for_each(|group| self.pass_report(group, node, report));
+        self.peer_reports.add(node, report, idle);
+    }
+
+    /// The first group is never put off, because clients follow its leader.
+    fn is_idle(&self, group: usize) -> bool {
+        group > 0 && !self.schedule.is_due(group) && self.groups[group].core.is_idle()
+    }
+
+    fn pass_report(&mut self, group: usize, node: NodeId, report: Report) {
+        self.schedule.wake(group);
+        let core = &mut self.groups[group].core;
+        match report {
+            Report::Alive(alive) => core.input(Input::Peer { node, alive }),
+            Report::Gone => core.peer_gone(node),
+        }
+    }
+
+    /// Gives up all groups when the disk stalls, and those that should follow the first group.
+    fn move_leaders(&mut self, now: Duration, is_stalled: bool) {
+        if std::mem::replace(&mut self.is_stalled, is_stalled) != is_stalled {
+            self.schedule.wake_all();
+            self.groups.iter_mut().for_each(|slot| slot.core.storage_stalled(is_stalled));
+        }
+        for (group, to) in self.leaders.iter_mut().flat_map(|leaders| leaders.take_due(now)) {
+            self.groups[group].core.pass_leadership(to);
+            self.schedule.wake(group);
+        }
+    }
+
+    /// Passes the members of all groups to the transport, if any have changed in this round.
+    pub(super) fn update_members(&mut self, now: Duration) {
+        if let (true, Some(network)) =
+            (std::mem::take(&mut self.has_new_members), &mut self.network)
+        {
+            network.members(now, MemberList::merge(self.groups.iter().map(|slot| &slot.members)));
+        }
+    }
+}
