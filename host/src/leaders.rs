@@ -1,4 +1,4 @@
-//! Keeps the leaders of all groups on the node that leads the first, where clients send their calls.
+//! Keeps the leaders of all groups on the leader of the first, where clients send their calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Passes news about a peer to the groups: to the busy ones at once, and to the idle ones in slices.
+//! Passes news about a peer to the busy groups at once, and to the idle ones in slices.
 //!
 //! The loss of a node can start an election in every group. The slices keep thousands of them from
 //! delaying the groups that have callers, and from timing out on each other.

@@ -22,6 +22,7 @@ mod event;
 mod faults;
 mod forming;
 mod healing;
+mod hint_draws;
 mod hints;
 mod invariants;
 mod machine;
@@ -162,7 +163,7 @@ struct Cluster<'t> {
     swarm: Swarm,
     short: Option<ShortRun>,
     upgrades: upgrades::Upgrades,
-    death_hints: hints::Hints,
+    death_hints: hint_draws::HintDraws,
     now: Duration,
     queue: Queue,
     machines: Vec<Machine>,
@@ -242,7 +243,7 @@ impl<'t> Cluster<'t> {
         Self {
             watcher: Watcher::new(seed, oracle.checker.clone(), swarm.large),
             upgrades: upgrades::Upgrades::new(seed, may_be_old),
-            death_hints: hints::Hints::new(seed),
+            death_hints: hint_draws::HintDraws::new(seed),
             opens,
             term_of,
             rng,

@@ -3,7 +3,7 @@
 //! Each part owns its state, and borrows only from the parts to its right:
 //!
 //! ```text
-//!   engine --> identity, admin, sleep, failover, reads --> peers --> core --> membership, snapshots
+//!   engine -> identity, admin, sleep, failover, reads -> peers -> core -> membership, snapshots
 //! ```
 
 use std::collections::BTreeMap;

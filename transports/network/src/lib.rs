@@ -48,6 +48,7 @@ mod frame_stream;
 #[doc(hidden)]
 pub mod fuzzing;
 mod hello;
+mod hint_limit;
 mod hints;
 mod https;
 mod identity;

@@ -8,7 +8,7 @@ use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::Limits;
 use crate::contact::Contact;
-use crate::hints::HintLimit;
+use crate::hint_limit::HintLimit;
 use crate::protocol::{CloseCode, Connection};
 use crate::queue::Queue;
 use crate::status::PeerStatus;
