@@ -170,10 +170,18 @@ impl NodeBuilder {
         mut machine: Box<dyn StateMachine>,
     ) -> Result<Node<()>, NodeError> {
         let readers = machine.own_disk().and_then(|database| database.readers());
-        Node::without_services(self.open_replicator(machine, None, Arc::default()).await?, readers)
+        let guards = readers.as_ref().and_then(|it| it.guards()?.downcast_ref::<Shards>()).cloned();
+        let staleness = self.config.limits.access_staleness_max;
+        let waits = !self.config.node.open_within.is_zero();
+        let opened = self.open_replicator(machine, guards.as_ref(), Arc::default()).await?;
+        let node = Node::without_services(opened, readers, guards, staleness)?;
+        if waits {
+            node.upgrade_types_if_alone().await;
+        }
+        Ok(node)
     }
 
-    /// `shards` is the state of `machine`, unless that is a custom one.
+    /// `shards` is the state of `machine` or the guards of its database.
     async fn open_replicator(
         self,
         machine: Box<dyn StateMachine>,
@@ -184,7 +192,7 @@ impl NodeBuilder {
         config.follow_secret();
         config.check()?;
         if shards.is_none() && !config.cluster.admin.is_empty() {
-            let problem = "needs access rules, which a custom state machine lacks";
+            let problem = "needs access rules, which a low-level state machine lacks";
             return Err(config.problem_with("cluster.admin", problem).into());
         }
         match &registry {

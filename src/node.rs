@@ -16,10 +16,10 @@ use quorate_replicator::{
 };
 use quorate_shard::access::{Access, Caller};
 use quorate_shard::moves::Moves;
-use quorate_shard::state::{Replicated, TypeStatus};
+use quorate_shard::state::{Emits, Replicated, TypeStatus};
 use quorate_shard::{Kv, Shards};
 use quorate_state::database::{self, Database, LocalQueries};
-use quorate_state::{Activator, State, Types};
+use quorate_state::{Activator, EffectHandler, State, Types, run_effects};
 #[cfg(feature = "watch")]
 use quorate_watch::{Watch, WatchError, WatchOptions};
 
@@ -59,7 +59,7 @@ pub struct Node<S: ?Sized = Namespaces> {
     /// The locks to close with the node; `None` with a custom state machine.
     locks: Option<Locks>,
     cooler: Option<Cooler>,
-    /// `None` without replicated types.
+    /// `None` without replicated types or a database.
     activator: Option<Activator>,
     /// `None` unless the state machine has a database.
     database: Option<Arc<database::Link>>,
@@ -96,22 +96,30 @@ pub(crate) struct Opened {
 }
 
 impl Node<()> {
-    /// `readers` are those of the state machine's databases.
+    /// `readers` are those of the state machine's databases, and `guards` their guards.
     pub(crate) fn without_services(
         opened: Opened,
         readers: Option<Arc<dyn Readers>>,
+        guards: Option<Shards>,
+        access_staleness_max: Duration,
     ) -> Result<Self, NodeError> {
-        let Opened { replicator, transport, clock, reports, .. } = opened;
-        let mut database = None;
-        if let Some(readers) = readers {
-            let session = Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?;
+        let Opened { mut replicator, transport, clock, reports, .. } = opened;
+        let (mut database, mut activator) = (None, None);
+        if let Some((readers, guards)) = readers.zip(guards.as_ref()) {
+            replicator = Arc::new(Caller::embedded(replicator, guards));
             let queries = Arc::new(LocalQueries::new(Arc::clone(&replicator), readers));
-            database = Some(Arc::new(database::Link { session, queries }));
+            database = Some(Arc::new(database::Link { kv: new_kv(&replicator, guards)?, queries }));
+            let (kv, report) =
+                (new_kv(&replicator, guards)?, reports.of(ProblemKind::TypeNotActive));
+            activator = Some(match guards.types().iter().any(|it| it.program_version > 1) {
+                true => Activator::start(kv, report),
+                false => Activator::start_later(kv, report),
+            });
         }
         let problems = Arc::new(Problems {
             replicator: Arc::clone(&replicator),
             transport: transport.clone(),
-            shards: None,
+            shards: guards,
             reports,
         });
         Ok(Self {
@@ -121,13 +129,13 @@ impl Node<()> {
             database,
             locks: None,
             cooler: None,
-            activator: None,
+            activator,
             problems,
             #[cfg(feature = "quic")]
             life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]
             renewer: opened.renewer,
-            access_staleness_max: Duration::ZERO,
+            access_staleness_max,
             state: (),
         })
     }
@@ -149,17 +157,14 @@ impl Node<Namespaces> {
     ) -> Result<Self, NodeError> {
         let Opened { replicator, transport, clock, reports, .. } = opened;
         let replicator: Arc<dyn Replicator> = Arc::new(Caller::embedded(replicator, &shards));
-        let session = Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?;
-        let kv = Kv::new(Arc::new(session), &shards);
+        let kv = new_kv(&replicator, &shards)?;
         let locks = Locks::new(kv.clone()).map_err(NodeError::Random)?;
         let event_store = EventStore::new(kv.clone());
         let mut activator = None;
         if !shards.types().is_empty() {
             // Its own session ends with the task.
-            let session = Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?;
-            let reports = Arc::clone(&reports);
-            let report = move |problem| reports.set(ProblemKind::TypeNotActive, problem);
-            activator = Some(Activator::start(Kv::new(Arc::new(session), &shards), report));
+            let kv = new_kv(&replicator, &shards)?;
+            activator = Some(Activator::start(kv, reports.of(ProblemKind::TypeNotActive)));
         }
         let problems = Arc::new(Problems {
             replicator: Arc::clone(&replicator),
@@ -186,19 +191,6 @@ impl Node<Namespaces> {
             access_staleness_max,
             state,
         })
-    }
-
-    /// Lets a single node activate the new versions of its types, so that even its first read sees
-    /// migrated values. A cluster serves the old versions until all members have the new ones.
-    pub(crate) async fn upgrade_types_if_alone(&self) {
-        let is_outdated = |it: &TypeStatus| !it.is_current && it.active_version.is_some();
-        let is_alone = |it: &GroupStatus| it.members.len() + it.learners.len() == 1;
-        if let Some(activator) = &self.activator
-            && self.state.shards.types().iter().any(is_outdated)
-            && self.replicator.status().groups.iter().all(is_alone)
-        {
-            activator.settled().await;
-        }
     }
 
     /// Returns the key-value store. The handle and its clones share one session.
@@ -228,6 +220,26 @@ impl Node<Namespaces> {
     /// handle shares the session of [`kv`](Self::kv).
     pub fn state<T: Replicated>(&self, namespace: &crate::ShardKey) -> State<T> {
         State::new(self.kv().clone(), namespace)
+    }
+
+    /// Runs `handler` for the [effects](crate::state::Emits) of `T`, until the node is closed.
+    ///
+    /// Call this in several processes. They elect one, which runs each effect at least once, in
+    /// order within its namespace, and repeats one that fails. At a failover, two may overlap.
+    ///
+    /// # Errors
+    ///
+    /// The nodes lack the type, or the lock service.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the running effects are dropped, and run again later.
+    pub async fn run_effects<T: Emits>(
+        &self,
+        handler: impl EffectHandler<T::Effect>,
+    ) -> Result<(), crate::Error> {
+        let report = self.problems.reports.of(ProblemKind::EffectFailing);
+        run_effects::<T>((self.kv().clone(), self.locks().clone()), handler, report).await
     }
 
     /// Returns the versions of the cluster's replicated types.
@@ -267,18 +279,45 @@ impl Node<Namespaces> {
     /// The node's other handles have every right.
     #[cfg(feature = "quic")]
     pub fn authorizer(&self, principal: &str) -> Authorizer {
-        let replicator = Arc::clone(&self.replicator);
-        Authorizer::new(replicator, self.shards(), principal, self.access_staleness_max)
+        self.any_authorizer(principal).expect("the node has shards")
     }
 }
 
 impl<S: ?Sized> Node<S> {
+    /// Lets a single node activate the new versions of its types, so that even its first read sees
+    /// migrated values. A cluster serves the old versions until all members have the new ones.
+    pub(crate) async fn upgrade_types_if_alone(&self) {
+        let is_outdated = |it: &TypeStatus| !it.is_current && it.active_version.is_some();
+        let is_alone = |it: &GroupStatus| it.members.len() + it.learners.len() == 1;
+        if let Some(activator) = &self.activator
+            && self.problems.shards.iter().flat_map(Shards::types).any(|it| is_outdated(&it))
+            && self.replicator.status().groups.iter().all(is_alone)
+        {
+            activator.settled().await;
+        }
+    }
+
+    /// Returns the client for the access policy and the version of the node's database, if it has
+    /// one.
+    #[doc(hidden)]
+    pub fn guards(&self) -> Option<&Kv> {
+        self.database.as_ref().map(|link| &link.kv)
+    }
+
+    /// Like [`authorizer`](Node::authorizer), or `None` with a low-level state machine.
+    #[cfg(feature = "quic")]
+    #[doc(hidden)]
+    pub fn any_authorizer(&self, principal: &str) -> Option<Authorizer> {
+        let (replicator, shards) = (Arc::clone(&self.replicator), self.problems.shards.as_ref()?);
+        Some(Authorizer::new(replicator, shards, principal, self.access_staleness_max))
+    }
+
     /// Starts serving clients on the address that peers connect to.
     ///
     /// The node refuses clients before this call, and again once it is closed or dropped.
     ///
-    /// A custom state machine has no access rules: every client TLS certificate of the cluster
-    /// grants full access. Such a node refuses the requests of keys, locks and events.
+    /// A node with a database or a low-level state machine refuses the requests of keys, locks and
+    /// events. The latter has no access rules: every client TLS certificate grants full access.
     ///
     /// # Errors
     ///
@@ -290,11 +329,11 @@ impl<S: ?Sized> Node<S> {
             Some(shards) => {
                 Service::new(replicator, shards).access_staleness_max(self.access_staleness_max)
             }
-            None => Service::for_custom_machine(replicator)
-                .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries))),
+            None => Service::for_custom_machine(replicator),
         };
         let network = self.network()?;
         let service = service
+            .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries)))
             .problems(Arc::clone(&self.problems) as _)
             .addresses(&network)
             .life_cycle(self.life.clone());
@@ -550,6 +589,12 @@ impl<S: fmt::Debug + ?Sized> fmt::Debug for Node<S> {
             .field("state", &&self.state)
             .finish()
     }
+}
+
+/// Creates a client with a session of its own.
+fn new_kv(replicator: &Arc<dyn Replicator>, shards: &Shards) -> Result<Kv, NodeError> {
+    let session = Session::new(Arc::clone(replicator)).map_err(NodeError::Random)?;
+    Ok(Kv::new(Arc::new(session), shards))
 }
 
 /// Waits until all previously accepted frames are applied. Read barriers avoid polling for this.

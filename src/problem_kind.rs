@@ -56,6 +56,12 @@ pub enum ProblemKind {
     StageNotStored,
     /// The etcd API cannot announce its URL, or compact by age.
     EtcdTaskFailing,
+    /// Values of replicated types take more than their namespace or their group may hold.
+    ValueOverLimit,
+    /// Effects are held after a restore, or their outbox has not advanced for a minute.
+    EffectsWaiting,
+    /// The handler of an effect fails on this node.
+    EffectFailing,
 }
 
 impl ProblemKind {
@@ -86,6 +92,9 @@ impl ProblemKind {
         Self::SeedsOutdated,
         Self::StageNotStored,
         Self::EtcdTaskFailing,
+        Self::ValueOverLimit,
+        Self::EffectsWaiting,
+        Self::EffectFailing,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -116,6 +125,9 @@ impl ProblemKind {
             Self::SeedsOutdated => "seeds_outdated",
             Self::StageNotStored => "stage_not_stored",
             Self::EtcdTaskFailing => "etcd_task_failing",
+            Self::ValueOverLimit => "value_over_limit",
+            Self::EffectsWaiting => "effects_waiting",
+            Self::EffectFailing => "effect_failing",
         }
     }
 
@@ -155,6 +167,18 @@ impl ProblemKind {
                  members, limits and access rules wait."
             }
             Self::EtcdTaskFailing => "Check the access rules and limits. The node tries again.",
+            Self::ValueOverLimit => {
+                "No limit stops a value from growing until the nodes lack memory. Shrink or remove \
+                 it, revoke the right to write to it, or raise the limit."
+            }
+            Self::EffectsWaiting => {
+                "After a restore, run `quorate type release-effects`. Otherwise check that a \
+                 process runs the handler, and read its log. A full outbox refuses commands."
+            }
+            Self::EffectFailing => {
+                "The node tries again, and later effects of the namespace wait. Mend what the \
+                 handler needs, or see `quorate type discard-effects --help`."
+            }
             Self::BackupOverdue => "The status and the logs of the nodes name the reason.",
             Self::BackupFailing => {
                 "Check the location, its free space and the credentials. The node tries again."

@@ -48,6 +48,12 @@ impl Reports {
         };
     }
 
+    /// Returns the function through which a task reports.
+    pub(crate) fn of(self: &Arc<Self>, kind: ProblemKind) -> impl Fn(Option<String>) + use<> {
+        let reports = Arc::clone(self);
+        move |message| reports.set(kind, message)
+    }
+
     pub(crate) fn set_backups(&self, metrics: Option<BackupMetrics>) {
         let mut backups = lock(&self.backups);
         let since = backups.map_or_else(SystemTime::now, |(_, since)| since);
@@ -81,7 +87,7 @@ pub(crate) struct Problems {
         allow(dead_code, reason = "only the network has certificates")
     )]
     pub(crate) transport: Option<Arc<dyn Transport>>,
-    /// `None` with a custom state machine.
+    /// The guards of a database, or `None` with a low-level state machine.
     pub(crate) shards: Option<Shards>,
     pub(crate) reports: Arc<Reports>,
 }
@@ -94,6 +100,8 @@ impl Problems {
             shards.and_then(moves),
             shards.and_then(|shards| state(&shards.state_limits())),
             shards.and_then(unstorable),
+            shards.and_then(|it| Some((ProblemKind::ValueOverLimit, it.oversized_values()?))),
+            shards.and_then(|it| Some((ProblemKind::EffectsWaiting, it.waiting_effects()?))),
             status.groups.iter().find_map(|it| Some((ProblemKind::GroupHalted, it.halt.clone()?))),
             status.groups.iter().find_map(|it| {
                 Some((

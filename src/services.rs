@@ -13,23 +13,9 @@ pub fn shards() -> ShardsBuilder {
     with_verifier(Shards::builder().extension(LockExtension).extension(Events).extension(Etcd))
 }
 
-/// Lets the machine verify the signatures of principals.
-#[cfg(feature = "quorum")]
+/// Lets the machine verify the signatures of principals, if this build can.
 pub(crate) fn with_verifier(shards: ShardsBuilder) -> ShardsBuilder {
-    use quorate_certificate::{PublicKey, Signature};
-
-    shards.verifier(|key, message, signature| {
-        let Ok(key) = PublicKey::try_from(key.to_owned()) else { return false };
-        let signature = Signature::from_bytes(signature.to_vec().into());
-        // Anyone can sign for a key of small order.
-        key.check_usable().is_ok() && signature.is_ok_and(|it| key.verify(message, &it))
-    })
-}
-
-/// Only driver `quorum` needs signatures, and their library is large.
-#[cfg(not(feature = "quorum"))]
-pub(crate) const fn with_verifier(shards: ShardsBuilder) -> ShardsBuilder {
-    shards
+    quorate_state::VERIFIER.into_iter().fold(shards, ShardsBuilder::verifier)
 }
 
 /// Like [`shards`], for a program that inspects the stopped data directory of `config`.

@@ -19,14 +19,18 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Replicator, Session, ShardKey};
+use bytes::Bytes;
+use quorate_replicator::own_disk::Answer;
+use quorate_replicator::{ReadError, Replicator, Session, ShardKey};
 use quorate_shard::access::{Caller, Denial, Right};
+use quorate_shard::kv::ReadOptions;
 use quorate_shard::{Kv, Shards};
+use quorate_state::database::Queries;
 
 use crate::account::Account;
 pub(crate) use reads::{AuthorizedReads, Barrier};
 pub(crate) use replicator::AuthorizedReplicator;
-use rights::{Need, Rights, STATUS};
+use rights::{Need, Rights, STATUS, read_error};
 pub(crate) use status::redact;
 
 /// A node as one principal may use it. The servers for lanes and HTTP serve requests through it.
@@ -99,6 +103,17 @@ impl Authorizer {
     /// The principal lacks the right.
     pub fn check_monitor(&self) -> Result<(), Denial> {
         self.rights.check_monitor()
+    }
+
+    /// Answers a query of a database, which sees all its namespaces.
+    pub(crate) async fn ask_database(
+        &self,
+        queries: &dyn Queries,
+        (shard, query): (&ShardKey, Bytes),
+        options: ReadOptions,
+    ) -> Result<Answer, ReadError> {
+        let asked = async { Ok(queries.ask(shard, query, options).await?) };
+        self.rights.around(Need::Whole(shard), options.within, asked).await.map_err(read_error)
     }
 
     /// Returns whether this node's rules give the principal any right, however stale they are.

@@ -11,9 +11,10 @@ use quorate_shard::Kv;
 use quorate_shard::access::Access;
 use quorate_shard::access::ROOT;
 use quorate_shard::moves::Moves;
+use quorate_shard::state::Emits;
 use quorate_shard::state::Replicated;
 use quorate_state::database::{self, Database};
-use quorate_state::{State, Types};
+use quorate_state::{EffectHandler, State, Types, run_effects};
 use quorate_transport_network::Identity;
 use quorate_transport_network::Subject;
 use quorate_watch::{Watch, WatchError, WatchOptions};
@@ -141,13 +142,14 @@ impl Client {
         }
         let groups = links.groups().expect("a node is connected");
         let trust = genesis.map(|genesis| Trust::new(genesis, config.known_changes.clone()));
-        let trust = trust.map(|trust| trust.with_principal_key(principal_key));
+        let trust = trust.map(|trust| Arc::new(trust.with_principal_key(principal_key)));
         let remote = |trust, marks_proposals| {
             let (network, links) = (Arc::clone(&network), Arc::clone(&links));
             Arc::new(Remote::new(network, links, groups, trust, marks_proposals))
         };
         // The node refuses frames without the mark, so no write of `kv` reaches such a machine.
-        let unmarked = link.has_custom_machine.then(|| remote(None, false));
+        // The guards of a database take their own operations, and refuse the others.
+        let unmarked = link.has_custom_machine.then(|| remote(trust.clone(), false));
         let remote = remote(trust, link.has_custom_machine);
         if let Err(problem) = remote.find_known_changes(config.connect_within).await {
             remote.links().close();
@@ -162,8 +164,9 @@ impl Client {
         let mut database = None;
         if link.has_custom_machine {
             let session = Session::new(Arc::clone(&remote) as _).map_err(ClientError::Random)?;
-            database =
-                Some(Arc::new(database::Link { session, queries: Arc::clone(&remote) as _ }));
+            let kv =
+                Kv::with_reads(Arc::new(session), Arc::clone(&remote) as _).known_as(&principal);
+            database = Some(Arc::new(database::Link { kv, queries: Arc::clone(&remote) as _ }));
         }
         Ok(Self { network, remote, kv, locks, event_store, database })
     }
@@ -206,6 +209,25 @@ impl Client {
     /// Keep the client: dropping it closes all its handles.
     pub fn database<D: Database>(&self, namespace: &ShardKey) -> database::Handle<D> {
         database::Handle::new(self.database.clone(), namespace)
+    }
+
+    /// Runs `handler` for the [effects](Emits) of `T`, until the client is closed.
+    ///
+    /// Call this in several processes. They elect one, which runs each effect at least once, in
+    /// order within its namespace, and repeats one that fails. At a failover, two may overlap.
+    ///
+    /// # Errors
+    ///
+    /// The nodes lack the type, or the lock service.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the running effects are dropped, and run again later.
+    pub async fn run_effects<T: Emits>(
+        &self,
+        handler: impl EffectHandler<T::Effect>,
+    ) -> Result<(), quorate_replicator::Error> {
+        run_effects::<T>((self.kv.clone(), self.locks.clone()), handler, drop).await
     }
 
     /// Returns the versions of the cluster's replicated types.
@@ -293,7 +315,7 @@ impl Client {
         self.locks.close(CLOSE_TIMEOUT).await;
         if let Some(database) = &self.database {
             // Otherwise the session ends when it has been idle for long enough.
-            let _ = database.session.close(CLOSE_TIMEOUT).await;
+            let _ = database.kv.session().close(CLOSE_TIMEOUT).await;
         }
         self.remote.links().close();
         self.network.close().await;

@@ -2,16 +2,16 @@
 //!
 //! Such a machine may give any payload a meaning, so a node cannot recognise a put by its bytes. A
 //! client therefore marks the proposals that are meant for the machine, and the node refuses all
-//! others. Released clients mark none.
+//! others. Released clients mark none. A database tells its frames apart by itself.
 
 use quorate_replicator::ProposeError;
-use quorate_shard::Refusal;
 use quorate_shard::kv::KvReadError;
+use quorate_shard::{Guards, Refusal};
 
 use crate::protocol::Request;
 
-const NO_NAMESPACES: &str = "this cluster runs a custom state machine, and has no keys, locks, \
-                             events or access rules; use its application's own client";
+const NO_NAMESPACES: &str = "this cluster runs a custom state machine, and has no keys, locks or \
+                             events; use its application's own client";
 
 /// Removes the mark of a request.
 ///
@@ -35,6 +35,25 @@ pub(crate) fn admit(request: Request, has_custom_machine: bool) -> Result<Reques
         other => return Ok(other),
     };
     Err(ProposeError::Invalid { reason: reason.into() })
+}
+
+/// Removes the mark of a request to a database.
+pub(crate) fn unmarked(request: Request) -> Request {
+    if let Request::ForCustomMachine(marked) = request { *marked } else { request }
+}
+
+/// Returns whether a request reads namespaces, other than for the guards of a database.
+pub(crate) fn reads_namespaces(request: &Request) -> bool {
+    match request {
+        Request::Query { question, .. } => !Guards::answers(question),
+        Request::Get { .. }
+        | Request::Scan { .. }
+        | Request::Changes { .. }
+        | Request::Orgs { .. }
+        | Request::Namespaces { .. }
+        | Request::ScanOrg { .. } => true,
+        _ => false,
+    }
 }
 
 /// Returns the answer to a read of namespaces, as a variant that released clients can decode.

@@ -42,7 +42,7 @@ const HOLD_MARGIN: Duration = Duration::from_secs(1);
 pub(crate) struct Dispatcher {
     /// The replicator of `client`, if there is one.
     replicator: Arc<dyn Replicator>,
-    /// `None` with a custom state machine, which has neither namespaces nor access rules.
+    /// `None` with a low-level state machine, which has neither namespaces nor access rules.
     client: Option<Authorizer>,
     proofs: Arc<Proofs>,
     /// The remaining byte budget for the requests in flight of all clients.
@@ -225,6 +225,15 @@ impl Dispatcher {
         lane: &'a proofs::Lane,
         polls: Option<&'a LongPolls<'_>>,
     ) -> Option<Job<'a, impl Future<Output = Finished<'a>> + use<'a>>> {
+        let request = match self.queries.as_ref().and(self.client.as_ref()) {
+            Some(_) if custom_machine::reads_namespaces(&request) => {
+                let refusal =
+                    protocol::answer(number, &Err::<(), _>(custom_machine::refused_read()));
+                return Some(Job::Right(ready(Finished::Encoded(refusal)).boxed()));
+            }
+            Some(_) => custom_machine::unmarked(request),
+            None => request,
+        };
         if !self.life.stage().admits(true) && request.is_proposal() {
             let held = async move {
                 let began = tokio::time::Instant::now();
@@ -391,9 +400,13 @@ impl Dispatcher {
                 protocol::answer(number, &answer.await)
             }
             Request::DatabaseQuery { shard, query, options } => {
-                let answer = match &self.queries {
-                    Some(queries) => queries.ask(&shard, query, options.within(within)).await,
-                    None => Ok(Answer::Invalid("this node has no database".into())),
+                let options = options.within(within);
+                let answer = match (&self.queries, client) {
+                    (Some(it), Some(client)) => {
+                        client.ask_database(&**it, (&shard, query), options).await
+                    }
+                    (Some(queries), None) => queries.ask(&shard, query, options).await,
+                    (None, _) => Ok(Answer::Invalid("this node has no database".into())),
                 };
                 protocol::answer(number, &answer)
             }
@@ -448,6 +461,7 @@ impl Dispatcher {
             Request::Watch
             | Request::Subscribe { .. }
             | Request::SubscribeWithReplies { .. }
+            | Request::SubscribeWithoutVoids { .. }
             | Request::Taken
             | Request::Backup { .. }
             | Request::BackupWithOrigin { .. }

@@ -24,7 +24,7 @@
 //! 5. **Pipelining.** All calls share long-lived streams. Answers arrive in any order, and long
 //!    answers use a separate stream.
 //! 6. **Access rules.** The service reaches its node only through the [`Authorizer`] of the name in
-//!    the client's TLS certificate. A custom state machine has no access rules.
+//!    the client's TLS certificate. A low-level state machine has no access rules.
 
 #[doc(hidden)]
 pub mod account;

@@ -190,6 +190,12 @@ pub(crate) enum Request {
     CompareState {
         group: GroupId,
     },
+    /// Like [`Request::Subscribe`], but leaves out [void](quorate_replicator::Outcomes::void)
+    /// frames. Only a node with protocol version 5 knows this request.
+    SubscribeWithoutVoids {
+        scope: Scope,
+        from: Cursor,
+    },
 }
 
 /// The header and certificate of a decided batch.

@@ -51,7 +51,7 @@ pub(crate) struct Remote {
     /// The number of home groups.
     groups: u32,
     /// Verifies the proofs of accepted frames. If `None`, nodes are trusted.
-    trust: Option<Trust>,
+    trust: Option<Arc<Trust>>,
     /// Whether proposals are marked as meant for a [custom state machine](crate::custom_machine).
     marks_proposals: bool,
     confirmer: Confirmer,
@@ -127,7 +127,7 @@ impl Remote {
         network: Arc<Network>,
         links: Arc<Links>,
         groups: u32,
-        trust: Option<Trust>,
+        trust: Option<Arc<Trust>>,
         marks_proposals: bool,
     ) -> Self {
         let confirmer = Confirmer::new(Arc::clone(&links));

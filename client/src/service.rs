@@ -57,7 +57,7 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub struct Service {
     replicator: Arc<dyn Replicator>,
-    /// `None` with a custom state machine.
+    /// `None` with a low-level state machine.
     shards: Option<Shards>,
     access_staleness_max: Duration,
     proofs: Arc<Proofs>,
@@ -323,14 +323,14 @@ impl Service {
             Ok(Some(Call { number, request: Request::Watch, within, .. })) => {
                 let with_added_groups = number == protocol::WITH_ADDED_GROUPS;
                 let with_timeline = within == protocol::WITH_NEW_NOTICES;
-                let first =
-                    (with_timeline && authorizer.is_none()).then_some(Notice::CustomMachine);
+                let is_custom = self.shards.as_ref().is_none_or(Shards::guards_database);
+                let first = (with_timeline && is_custom).then_some(Notice::CustomMachine);
                 let (sender, receiver) = (&mut sender, &mut receiver);
                 self.watch(&*replicator, with_added_groups, with_timeline, first, sender, receiver)
                     .await
             }
             Ok(Some(Call { number, request: Request::Subscribe { scope, from }, .. })) => {
-                let frames = FrameSender::new(number, sender, false);
+                let frames = FrameSender::new(number, sender, Wanted::Frames);
                 subscribe(&*replicator, scope, from, frames, &mut receiver).await
             }
             Ok(Some(Call {
@@ -338,7 +338,15 @@ impl Service {
                 request: Request::SubscribeWithReplies { scope, from },
                 ..
             })) => {
-                let frames = FrameSender::new(number, sender, true);
+                let frames = FrameSender::new(number, sender, Wanted::WithReplies);
+                subscribe(&*replicator, scope, from, frames, &mut receiver).await
+            }
+            Ok(Some(Call {
+                number,
+                request: Request::SubscribeWithoutVoids { scope, from },
+                ..
+            })) => {
+                let frames = FrameSender::new(number, sender, Wanted::WithoutVoids);
                 subscribe(&*replicator, scope, from, frames, &mut receiver).await
             }
             Ok(Some(Call { request: Request::Backup { request, within }, .. })) => {
@@ -425,13 +433,20 @@ struct FrameSender {
     number: u64,
     sender: Mutex<LaneSender>,
     ahead: Semaphore,
-    wants_replies: bool,
+    wanted: Wanted,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wanted {
+    Frames,
+    WithReplies,
+    WithoutVoids,
 }
 
 impl FrameSender {
-    fn new(number: u64, sender: LaneSender, wants_replies: bool) -> Arc<Self> {
+    fn new(number: u64, sender: LaneSender, wanted: Wanted) -> Arc<Self> {
         let (sender, ahead) = (Mutex::new(sender), Semaphore::new(BATCHES_AHEAD));
-        Arc::new(Self { number, sender, ahead, wants_replies })
+        Arc::new(Self { number, sender, ahead, wanted })
     }
 
     /// Sends a batch when the subscriber has room for it.
@@ -453,7 +468,11 @@ impl Handler for FrameSender {
     }
 
     fn wants_replies(&self) -> bool {
-        self.wants_replies
+        self.wanted == Wanted::WithReplies
+    }
+
+    fn omits_voids(&self) -> bool {
+        self.wanted == Wanted::WithoutVoids
     }
 
     async fn handle_with_replies(

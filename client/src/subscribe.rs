@@ -37,6 +37,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 struct Wanted {
     scope: Scope,
     replies: bool,
+    omits_voids: bool,
 }
 
 /// Starts a subscription, which then runs in its own task.
@@ -46,7 +47,8 @@ pub(crate) async fn subscribe(
     from: Cursor,
     handler: Arc<dyn Handler>,
 ) -> Result<Subscription, SubscribeError> {
-    let wanted = Wanted { scope, replies: handler.wants_replies() };
+    let wanted =
+        Wanted { scope, replies: handler.wants_replies(), omits_voids: handler.omits_voids() };
     let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;
     let first = loop {
         let link = links.current(deadline).await.map_err(|no_link| match no_link {
@@ -205,6 +207,7 @@ impl FrameReceiver {
     ) -> Result<Result<Self, SubscribeError>, String> {
         let (scope, from) = (wanted.scope.clone(), from.clone());
         let request = match wanted.replies {
+            _ if wanted.omits_voids => Request::SubscribeWithoutVoids { scope, from },
             true => Request::SubscribeWithReplies { scope, from },
             false => Request::Subscribe { scope, from },
         };

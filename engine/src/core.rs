@@ -431,7 +431,7 @@ impl<C: Responders> HostCore<C> {
         let (index, replies) = (entry.index, std::mem::take(&mut batch.replies));
         self.status.count_decided(batch.accepted.len() as u64, batch.rejected);
         self.meter.applied(batch.frames, batch.after.bytes - batch.before.bytes);
-        self.subscriptions.applied(batch.position, &mut batch.accepted, replies);
+        self.subscriptions.applied(batch.position, &mut batch.accepted, replies, &self.state);
         self.observe_log_time(now, batch.after.log_time, batch.is_remote);
         self.checkpoints.applied(now, index, mark, [batch.before, batch.after]);
         self.reads.applied(Placed { index, tag: entry.tag });

@@ -4,6 +4,7 @@
 mod commit;
 mod loan;
 mod skipping;
+pub(crate) mod skips;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -11,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use quorate_driver_api::msgpack;
 use quorate_driver_api::{HistoryHash, ProtocolVersion};
+use quorate_replicator::own_disk::MACHINE_KEY;
 use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, Commit, Decision, Frame, FrameId, FrameRole, GroupId,
@@ -228,6 +230,7 @@ impl GroupState {
         while let Some((key, value)) = host.next()? {
             match key.split_first() {
                 Some((&SESSION_KEY, id)) => sessions.restore(id, &value)?,
+                Some((&MACHINE_KEY, _)) if self.has_database() => {}
                 _ => return Err(RestoreError::new(format!("unknown host key {key:02x?}"))),
             }
         }
@@ -239,6 +242,9 @@ impl GroupState {
         self.history = History::new(index, history);
         self.sessions = sessions;
         self.skips = skips;
+        self.doubt_voids();
+        let position = self.position_of(index, u32::MAX);
+        self.application().into_iter().for_each(|it| it.restored_at(position));
         Ok(own.log)
     }
 
@@ -297,7 +303,7 @@ impl GroupState {
             self.frame_outcomes.push((id, hash, frame_outcome));
         }
         self.apply_fresh(index, &fresh);
-        self.note_skips(index, fresh.len());
+        self.note_skips(index, &fresh);
         if let Some(last) = fresh.last() {
             self.accepted = (index, last.slot);
         }
@@ -389,17 +395,6 @@ impl GroupState {
         }
     }
 
-    fn note_skips(&mut self, index: Index, fresh: usize) {
-        planted!(SkipsForgotten, return);
-        if fresh == self.frame_outcomes.len() {
-            return;
-        }
-        let skipped = (0..)
-            .zip(&self.frame_outcomes)
-            .filter(|(_, (.., frame_outcome))| *frame_outcome != FrameOutcome::Fresh);
-        self.skips.insert(index, skipped.map(|(slot, _)| slot).collect());
-    }
-
     /// Returns the timeline.
     pub(crate) const fn timeline(&self) -> Timeline {
         self.timeline
@@ -459,20 +454,6 @@ impl GroupState {
     /// Returns whether the frame's session has room for it.
     pub(crate) fn session_has_capacity(&self, frame: &Frame) -> bool {
         self.sessions.has_capacity(frame)
-    }
-
-    /// Returns the slots of a retained batch whose frames were not accepted in that slot, in order.
-    pub(crate) fn skipped(&self, index: Index) -> &[u32] {
-        self.skips.get(&index).map_or(&[], Vec::as_slice)
-    }
-
-    /// Forgets the skipped slots of entries below `below`, which were trimmed from the log.
-    pub(crate) fn trim(&mut self, below: Index) {
-        let retained = self.skips.split_off(&below);
-        let trimmed = std::mem::replace(&mut self.skips, retained);
-        if let Some(stale) = &mut self.stale_skips {
-            stale.extend(trimmed.into_keys());
-        }
     }
 
     /// Adds the size of a batch to the total.

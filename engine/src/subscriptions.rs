@@ -17,6 +17,8 @@ use crate::effects::{Fetch, FetchFor, Fetched};
 use crate::hashed_frame::cost;
 use crate::subscription_output::{Chunk, SubscriptionEndReason, SubscriptionId};
 
+use crate::state::GroupState;
+use crate::state::skips::is_void;
 pub(crate) use retained::Retained;
 
 /// Maximum number of frames per chunk.
@@ -34,6 +36,7 @@ const FETCH_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 struct Subscriber {
     scope: Scope,
+    omits_voids: bool,
     /// The index and slot up to which frames have been delivered.
     cursor: (Index, u32),
     state: State,
@@ -58,6 +61,8 @@ struct Cached {
     accepted: Vec<Accepted>,
     /// One for each accepted frame.
     replies: Vec<Bytes>,
+    /// See [`is_void`].
+    skipped: Vec<u32>,
     bytes: usize,
 }
 
@@ -94,14 +99,14 @@ impl Subscriptions {
     /// Adds a subscription, unless the frames after `from` are unavailable.
     pub(crate) fn add(
         &mut self,
-        scope: Scope,
+        (scope, omits_voids): (Scope, bool),
         from: &Cursor,
         retained: &Retained<'_>,
     ) -> Result<SubscriptionId, SubscribeError> {
-        let cursor = retained.start(from)?;
+        let cursor = retained.start(from, omits_voids)?;
         let id = SubscriptionId(self.next);
         self.next += 1;
-        self.subscribers.insert(id, Subscriber { scope, cursor, state: State::Ready });
+        self.subscribers.insert(id, Subscriber { scope, omits_voids, cursor, state: State::Ready });
         Ok(id)
     }
 
@@ -127,6 +132,7 @@ impl Subscriptions {
         end: Position,
         accepted: &mut Vec<BatchFrame>,
         replies: Vec<Bytes>,
+        state: &GroupState,
     ) {
         if self.subscribers.is_empty() {
             return;
@@ -135,15 +141,22 @@ impl Subscriptions {
             position: Position { slot, ..end },
             frame,
         });
-        self.cache(end.index, accepted.collect(), replies);
+        self.cache(end.index, accepted.collect(), replies, state.skipped(end.index).to_vec());
     }
 
-    fn cache(&mut self, index: Index, accepted: Vec<Accepted>, replies: Vec<Bytes>) {
+    fn cache(
+        &mut self,
+        index: Index,
+        accepted: Vec<Accepted>,
+        replies: Vec<Bytes>,
+        skipped: Vec<u32>,
+    ) {
         let frames = accepted.iter().map(|accepted| cost(&accepted.frame));
         let reply_bytes = replies.iter().map(|reply| size_of::<Bytes>() + reply.len());
-        let bytes = BATCH_BYTES + frames.chain(reply_bytes).sum::<usize>();
+        let bytes =
+            BATCH_BYTES + size_of_val(&skipped[..]) + frames.chain(reply_bytes).sum::<usize>();
         self.recent_bytes += bytes;
-        self.recent.push_back(Cached { index, accepted, replies, bytes });
+        self.recent.push_back(Cached { index, accepted, replies, skipped, bytes });
         while self.recent_bytes > RECENT_BYTES_MAX && self.recent.len() > 1 {
             self.recent_bytes -= self.recent.pop_front().expect("the cache is not empty").bytes;
         }
@@ -212,7 +225,8 @@ impl Subscriptions {
                 continue;
             };
             let skip = usize::try_from(from - first).expect("recent batches are in memory");
-            let batches = recent.iter().skip(skip).map(|batch| (batch.index, &batch.accepted[..]));
+            let batches =
+                recent.iter().skip(skip).map(|it| (it.index, &it.accepted[..], &it.skipped[..]));
             chunks.extend(subscriber.take(*id, group, epoch, batches));
         }
     }
@@ -250,7 +264,9 @@ impl Subscriptions {
         if let Some(subscriber) = self.subscribers.get_mut(&id) {
             assert_eq!(subscriber.state, State::Fetching, "a fetch is in progress");
             subscriber.state = State::Ready;
-            let batches = batches.iter().map(|(index, batch)| (*index, &batch[..]));
+            let batches = batches
+                .iter()
+                .map(|(index, batch)| (*index, &batch[..], retained.state.skipped(*index)));
             chunks.extend(subscriber.take(
                 id,
                 self.group,
@@ -276,11 +292,11 @@ impl Subscriber {
         id: SubscriptionId,
         group: GroupId,
         epoch: u32,
-        batches: impl Iterator<Item = (Index, &'a [Accepted])>,
+        batches: impl Iterator<Item = (Index, &'a [Accepted], &'a [u32])>,
     ) -> Option<Chunk> {
         let mut frames = Vec::new();
         let before = self.cursor;
-        for (index, batch) in batches {
+        for (index, batch, skipped) in batches {
             // Never split a batch. A single batch always fits in a chunk.
             if frames.len() + batch.len() > CHUNK_FRAMES_MAX && !frames.is_empty() {
                 break;
@@ -288,6 +304,7 @@ impl Subscriber {
             let wanted = batch.iter().filter(|accepted| {
                 (index, accepted.position.slot) > before
                     && self.scope.holds(group, &accepted.frame.shard)
+                    && !(self.omits_voids && is_void(skipped, accepted.position.slot))
             });
             frames.extend(wanted.cloned());
             self.cursor = (index, u32::MAX);
@@ -312,7 +329,7 @@ mod tests {
     fn cache_of_empty_batches_is_bounded() {
         let mut subscriptions = Subscriptions::new(GroupId::new(0));
         for index in 1..=1_000_000 {
-            subscriptions.cache(index, Vec::new(), Vec::new());
+            subscriptions.cache(index, Vec::new(), Vec::new(), Vec::new());
         }
         let kept = subscriptions.recent.len();
         assert!((1000..100_000).contains(&kept), "{kept}");

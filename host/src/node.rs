@@ -362,8 +362,9 @@ impl Replicator for HostNode {
         let from = self.resolve_cursor(from, groups.clone()).await?;
         let (events, receiver) = mpsc::unbounded_channel();
         let control = Arc::new(Control::new(from.clone()));
-        let wants_replies = handler.wants_replies();
-        let recipient = Recipient { events, control: Arc::clone(&control), wants_replies };
+        let (wants_replies, omits_voids) = (handler.wants_replies(), handler.omits_voids());
+        let recipient =
+            Recipient { events, control: Arc::clone(&control), wants_replies, omits_voids };
         let mut ids = Vec::new();
         // An error drops the receiver, which cancels the subscriptions in earlier groups.
         for group in groups {

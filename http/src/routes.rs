@@ -29,8 +29,8 @@ pub(crate) struct Routers {
     server: ServerState,
     public: Router,
     routes: Router<AppState>,
-    /// The router of all principals of a custom state machine.
-    monitoring_only: Router,
+    /// The routes of a custom state machine.
+    monitoring_only: Router<Monitor>,
     by_principal: Mutex<BTreeMap<Box<str>, (Router, AppState)>>,
 }
 
@@ -43,10 +43,8 @@ impl Routers {
             .merge(v1::routes())
             .fallback(unknown_route)
             .method_not_allowed_fallback(unknown_method);
-        let monitoring_only = monitoring(history)
-            .fallback(no_namespaces)
-            .method_not_allowed_fallback(unknown_method)
-            .with_state(Monitor::without_rules(server.clone()));
+        let monitoring_only =
+            monitoring(history).fallback(no_namespaces).method_not_allowed_fallback(unknown_method);
         let public = public.with_state(server.clone());
         Self { server, public, routes, monitoring_only, by_principal: Mutex::default() }
     }
@@ -67,7 +65,8 @@ impl Routers {
     /// Returns the router of a principal, and its state if the node has namespaces.
     pub(crate) fn of(&self, principal: &str) -> Result<(Router, Option<AppState>), ApiError> {
         let Some(node) = &self.server.served().standard else {
-            return Ok((self.monitoring_only.clone(), None));
+            let monitor = Monitor::of_custom_machine(self.server.clone(), principal);
+            return Ok((self.monitoring_only.clone().with_state(monitor), None));
         };
         // Every update is a single step, so poisoning is harmless.
         let mut routers = self.by_principal.lock().unwrap_or_else(PoisonError::into_inner);

@@ -123,13 +123,13 @@ impl AppState {
 #[derive(Clone, Debug)]
 pub(crate) struct Monitor {
     server: ServerState,
-    /// `None` with a custom state machine, which has no access rules.
+    /// `None` with a low-level state machine, which has no access rules.
     authorizer: Option<Authorizer>,
 }
 
 impl Monitor {
-    pub(crate) const fn without_rules(server: ServerState) -> Self {
-        Self { server, authorizer: None }
+    pub(crate) fn of_custom_machine(server: ServerState, principal: &str) -> Self {
+        Self { authorizer: server.node().any_authorizer(principal), server }
     }
 
     /// Returns the server with its node, if the principal may monitor that.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 use quorate::shard::ShardsBuilder;
-use quorate::state::Replicated;
+use quorate::state::{EffectHandler, Emits, Replicated};
 use quorate::{Config, Namespaces, Node, StateMachine};
 
 use crate::cli::{Cli, Global};
@@ -103,6 +103,11 @@ impl App {
         self.shards(ShardsBuilder::register::<T>)
     }
 
+    /// Lets the `serve` processes run `handler` for the effects of `T`, as [`Node::run_effects`].
+    pub fn effects<T: Emits>(self, handler: impl EffectHandler<T::Effect>) -> Self {
+        self.task(|node| async move { node.run_effects::<T>(handler).await })
+    }
+
     /// Adds extensions or rules. `extend` runs for each state machine that a command creates.
     pub fn shards(
         mut self,
@@ -118,8 +123,8 @@ impl App<()> {
     /// Creates a program with a [database](quorate::database) or a low-level state machine, and
     /// without keys, locks and events.
     ///
-    /// `create` returns an empty machine. A node calls it once. A command that reads stored data,
-    /// such as `verify`, calls it at least once for each group.
+    /// `create` returns an empty machine. The program calls it several times, and a command that
+    /// reads stored data, such as `verify`, at least once for each group.
     pub fn with_machine<M: StateMachine>(
         name: &'static str,
         create: impl Fn() -> M + Send + Sync + 'static,
@@ -202,8 +207,7 @@ impl<S: 'static> App<S> {
     pub fn run(self) -> ExitCode {
         let Self { name, version, machine, own, handlers, tasks, .. } = self;
         program::set_name(name);
-        let has_shards = matches!(machine, Machine::Shards(_));
-        let definition = definition::complete(own.version(versions(name, version)), has_shards);
+        let definition = definition::complete(own.version(versions(name, version)), &machine);
         let matches =
             definition.clone().try_get_matches().unwrap_or_else(|error| {
                 match without_keys(&error.to_string()) {

@@ -789,6 +789,18 @@ pub(crate) enum TypeCommand {
         /// The name of the type
         name: String,
     },
+    /// Let the effects of a restored or recovered cluster run
+    ///
+    /// Those that the original has run since the backup run again, with the same ids.
+    ReleaseEffects,
+    /// Delete the waiting effects of a value, without running them
+    DiscardEffects {
+        /// The name of the type
+        name: String,
+        /// The namespace, as in acme/bank
+        #[arg(value_parser = shard)]
+        namespace: ShardKey,
+    },
 }
 
 #[derive(Debug, Subcommand)]

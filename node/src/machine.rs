@@ -16,6 +16,10 @@ pub(crate) enum Machine {
 }
 
 impl Machine {
+    pub(crate) fn has_database(&self) -> bool {
+        matches!(self, Self::Custom(create) if create().own_disk().is_some())
+    }
+
     /// Returns a factory of machines that inspect the stopped data directory of `config`.
     pub(crate) fn offline(
         &self,

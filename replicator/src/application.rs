@@ -8,6 +8,8 @@ use std::sync::{Arc, OnceLock};
 pub use read_gate::{Applying, Read, ReadGate, Reading, RunningRead};
 use serde::{Deserialize, Serialize};
 
+use crate::Position;
+
 /// A state machine that runs code of the application.
 pub trait Application {
     /// After a panic in `apply`, returns the step of the application that has raised it.
@@ -24,6 +26,11 @@ pub trait Application {
     /// checkpoint whose review has failed, and must add its pairs to the next one.
     fn review(&mut self) -> Option<Review> {
         None
+    }
+
+    /// Names the position of the checkpoint that the machine has just restored.
+    fn restored_at(&mut self, position: Position) {
+        let _ = position;
     }
 
     /// Returns the gate that the application's reads hold, if they block `apply`.

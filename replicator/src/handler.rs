@@ -50,6 +50,12 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the subscription leaves out [void](crate::Outcomes::void) frames.
+    #[doc(hidden)]
+    fn omits_voids(&self) -> bool {
+        false
+    }
+
     /// Like [`handle`](Self::handle), with the state machine's reply to each frame of `batch`.
     ///
     /// A reply shows the outcome of an operation, such as a failed compare. The log has no replies,

@@ -316,6 +316,7 @@ pub struct BatchFrame {
 #[derive(Debug, Default)]
 pub struct Outcomes {
     replies: Vec<Bytes>,
+    voids: Vec<usize>,
     changes: Vec<u8>,
     records_changes: bool,
     protocol: Option<u8>,
@@ -325,6 +326,19 @@ impl Outcomes {
     /// Records the reply to the next frame.
     pub fn answer(&mut self, reply: impl Into<Bytes>) {
         self.replies.push(reply.into());
+    }
+
+    /// Marks the frame that was answered last as *void*: the application has not seen it, because
+    /// the machine has refused it, or has recognised it as a repeat. This is not hashed.
+    #[doc(hidden)]
+    pub fn void(&mut self) {
+        self.voids.extend(self.replies.len().checked_sub(1));
+    }
+
+    /// For hosts: the numbers of the replies whose frames are [void](Self::void).
+    #[doc(hidden)]
+    pub fn voids(&self) -> &[usize] {
+        &self.voids
     }
 
     /// Records a state change, in any deterministic encoding.
@@ -356,6 +370,7 @@ impl Outcomes {
     /// For hosts: empties this value for the next batch.
     pub fn reset(&mut self, records_changes: bool) {
         self.replies.clear();
+        self.voids.clear();
         self.changes.clear();
         self.records_changes = records_changes;
     }

@@ -2,6 +2,7 @@
 //!
 //! Applications implement `quorate::database::Database`, which documents the contract.
 
+use std::any::Any;
 use std::fmt::Debug;
 use std::io::{Read, Write};
 use std::path::Path;
@@ -11,6 +12,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{GroupId, Pair};
+
+/// Begins the keys of the records that the state machine keeps for itself. Stored; must not change.
+pub const MACHINE_KEY: u8 = b'g';
 
 /// The directory of a database. Dropping it may remove the directory.
 pub type Directory = Box<dyn AsRef<Path> + Send>;
@@ -41,6 +45,12 @@ pub trait OwnDisk {
     /// Fixes the committed content.
     fn snapshot(&mut self) -> Result<Export, String>;
 
+    /// Returns the committed records whose keys begin with [`MACHINE_KEY`], in order. An export
+    /// carries them.
+    fn machine_records(&self) -> Vec<Pair> {
+        Vec::new()
+    }
+
     /// Replaces the content and all records atomically.
     fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), String>;
 
@@ -55,6 +65,11 @@ pub trait OwnDisk {
 pub trait Readers: Debug + Send + Sync + 'static {
     /// Answers an encoded query, or returns `None` if the database is closed. Blocks on I/O.
     fn answer(&self, group: GroupId, query: &[u8]) -> Option<Answer>;
+
+    /// Returns the `Shards` that hold the access policy and the versions of the databases.
+    fn guards(&self) -> Option<&dyn Any> {
+        None
+    }
 }
 
 /// The result of a query. The variant names are sent to clients, and must not change.

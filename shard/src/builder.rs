@@ -22,6 +22,7 @@ pub struct ShardsBuilder {
     extensions: Vec<Arc<dyn Extension>>,
     rules: RuleBook,
     types: TypesExtension,
+    pub(crate) database: Option<&'static str>,
     limits: Limits,
     history_bytes: u64,
     cold: Option<(Box<dyn ColdFile>, ColdLimits)>,
@@ -36,6 +37,7 @@ impl Shards {
             extensions: vec![Arc::new(KvExtension), Arc::new(LimitExtension)],
             rules: RuleBook::default(),
             types: TypesExtension::default(),
+            database: None,
             limits: Limits::default(),
             history_bytes: 0,
             cold: None,
@@ -140,6 +142,7 @@ impl ShardsBuilder {
         self.extensions.push(Arc::new(self.rules.clone()));
         let mut extensions = Extensions::new(self.extensions, self.rules);
         (extensions.types, extensions.jump_clock) = (self.types, self.jump_clock);
+        extensions.database = self.database;
         let extensions = Arc::new(extensions);
         let cooling =
             self.cold.map(|(file, limits)| Cooling::new(file, limits, Arc::clone(&extensions)));

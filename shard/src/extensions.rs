@@ -19,6 +19,8 @@ pub(crate) struct Extensions {
     list: Vec<Arc<dyn Extension>>,
     pub(crate) rules: RuleBook,
     pub(crate) types: TypesExtension,
+    /// The name of the database, if the machine only holds its [guards](crate::Guards).
+    pub(crate) database: Option<&'static str>,
     pub(crate) jump_clock: Arc<JumpClock>,
     /// Whether the node has had an operation or a row of an extension whose work can be slow.
     may_be_slow: AtomicBool,
@@ -54,7 +56,7 @@ impl Extensions {
             }
         }
         let (types, jump_clock, may_be_slow) = Default::default();
-        Self { list, rules, types, jump_clock, may_be_slow }
+        Self { list, rules, types, database: None, jump_clock, may_be_slow }
     }
 
     /// Returns the machine's name: the joined names of its required extensions and its types.

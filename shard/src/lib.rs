@@ -195,6 +195,8 @@ pub use idempotency::IdempotencyKey;
 pub use kv::Kv;
 pub use limits::Limits;
 pub use machine::ShardMachine;
+#[doc(hidden)]
+pub use machine::guards::Guards;
 pub use refusal::Refusal;
 pub use row::RowView;
 pub use rules::Rules;

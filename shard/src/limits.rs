@@ -59,6 +59,15 @@ pub const TYPE_NAME_BYTES_MAX: usize = 48;
 /// Maximum number of variants of a type's command. One frame lists them all.
 pub const COMMANDS_MAX: usize = 1024;
 
+/// Number of waiting effects of a namespace from which it refuses the commands that could add more.
+pub const OUTBOX_EFFECTS_MAX: usize = 10_000;
+
+/// Maximum number of effects that one command, deadline or migration emits.
+pub const EMITTED_EFFECTS_MAX: usize = 1000;
+
+/// Maximum size of all those effects together, in bytes.
+pub const EMITTED_BYTES_MAX: usize = 1 << 20;
+
 /// Maximum nesting of a type's command or query, so that decoding it cannot overflow the stack.
 pub const REQUEST_DEPTH_MAX: usize = 64;
 

@@ -1,5 +1,6 @@
 //! The state machine: frames in, answers out.
 
+pub(crate) mod guards;
 mod slow_work;
 
 use std::fmt;
@@ -38,7 +39,7 @@ use crate::rules::RuleBook;
 use crate::shard::{Shard, ShardView, State};
 use crate::state::apply::TypeOperation;
 use crate::state::extension::validate as validate_command;
-use crate::state::wire::KINDS as TYPE_KINDS;
+use crate::state::wire::{COMMAND, KINDS as TYPE_KINDS, is_command};
 use crate::state::{admission, migration};
 use crate::transact::transact;
 use crate::world::World;
@@ -89,6 +90,57 @@ impl ShardMachine {
         }
     }
 
+    fn next_group(&self, group: GroupId) -> Self {
+        let mut core = Core::new(self.core.limits);
+        core.retention = Retention::new(self.core.retention.budget().sibling());
+        core.access = AccessState::new(self.core.access.verifier());
+        let sibling = Self::new(self.shards.clone(), core, Arc::clone(&self.extensions));
+        assert_eq!(
+            sibling.world_index,
+            group.number() as usize,
+            "siblings must be created in group order"
+        );
+        sibling
+    }
+
+    #[inline]
+    fn begin_batch(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+        if let Some(cause) = self.world.fault() {
+            panic!("{cause}");
+        }
+        self.core.protocol = outcomes.protocol();
+        (self.moves.group, self.moves.index) = (batch.group, batch.index);
+        let (group, epoch, index) = (batch.group, batch.epoch, batch.index.saturating_sub(1));
+        self.core.types.before_batch = Position { group, epoch, index, slot: u32::MAX };
+        // Reset the budget, because a restored node does not know the previous batch's remainder.
+        self.core.removals = BATCH_REMOVALS_MAX;
+        self.handle_due(batch.log_time, outcomes);
+        self.core.make_room();
+        self.core.reply_budget = BATCH_REPLY_BYTES_MAX;
+        self.core.removals = BATCH_REMOVALS_MAX;
+    }
+
+    #[inline]
+    fn end_batch(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+        if self.core.types.has_definitions() {
+            self.activate_types(batch, outcomes);
+        }
+        self.core.types.steps.skipped.clear();
+        if !self.moves.fences.is_empty() {
+            self.apply_fences(batch.log_time, outcomes);
+        }
+        self.world.set_bytes(self.core.bytes, self.core.limits.state_bytes_max);
+        self.world.last_batch.set(batch.log_time);
+        if !self.extensions.types.0.is_empty() {
+            self.world
+                .set_position(Position { index: batch.index, ..self.core.types.before_batch });
+        }
+        self.core.retention.trim();
+        while let Some(waker) = self.woken.pop() {
+            waker.wake();
+        }
+    }
+
     /// Handles up to `DUE_MAX` due deadlines.
     fn handle_due(&mut self, now: LogTime, outcomes: &mut Outcomes) {
         for _ in 0..DUE_MAX {
@@ -122,10 +174,7 @@ impl ShardMachine {
     /// Applies frames of one shard under one lock.
     fn apply_run(&mut self, run: &[BatchFrame], batch: &Batch<'_>, outcomes: &mut Outcomes) {
         let name = &run[0].frame.shard;
-        let known = self.world.shard(name);
-        let is_new = known.is_none();
-        let unused = || Shard::new(name.clone(), State::above(self.world.floor()));
-        let shard = known.unwrap_or_else(unused);
+        let (shard, is_new) = self.shard(name);
         let mut work = self.start_work();
         let mut state = self.world.write(&shard);
         let from = state.revision + 1;
@@ -141,11 +190,30 @@ impl ShardMachine {
                     self.change_policy(frame, admission, &shard, &mut state, at, outcomes);
                 }
                 Ok(admission) => self.apply_frame(admission, &shard, &mut state, at, outcomes),
-                Err(denial) => outcomes.answer(envelope::encode_refusal(&denial.into())),
+                Err(denial) => {
+                    outcomes.answer(envelope::encode_refusal(&denial.into()));
+                    if is_command(access::operation_of(&frame.payload)) {
+                        outcomes.void();
+                    }
+                }
             }
             self.totals.changed(name, before, footprint(&state));
             work = work.map(|start| self.end_work(start, frame, outcomes));
         }
+        self.end_run((&shard, is_new), &state, from);
+    }
+
+    /// Returns the shard of a namespace, and whether the group lacks it.
+    #[inline]
+    fn shard(&self, name: &ShardKey) -> (Arc<Shard>, bool) {
+        let unused = || (Shard::new(name.clone(), State::above(self.world.floor())), true);
+        self.world.shard(name).map_or_else(unused, |known| (known, false))
+    }
+
+    /// Lists or removes a shard whose operations began at revision `from`, and wakes its readers.
+    #[inline]
+    fn end_run(&mut self, (shard, is_new): (&Arc<Shard>, bool), state: &State, from: u64) {
+        let name = shard.key();
         if !is_new && !state.exists() {
             self.world.remove(name);
         } else if state.revision < from && state.placement.is_none() {
@@ -154,9 +222,9 @@ impl ShardMachine {
         }
         if is_new {
             // A reader that registers after the notification must find the shard.
-            self.world.insert(Arc::clone(&shard));
+            self.world.insert(Arc::clone(shard));
         }
-        self.notify(name, &state, from);
+        self.notify(name, state, from);
     }
 
     /// Marks the waiters for the rows that changed from revision `from` on.
@@ -215,6 +283,9 @@ impl ShardMachine {
     ) {
         let checked = self.core.access.check_change(frame, admission.operation, self.core.protocol);
         let applied = checked.and_then(|checked| {
+            if self.extensions.database.is_some() {
+                checked.check_for_database()?;
+            }
             let (mut is_new, is_serving) = (false, state.phase() == Phase::Serving);
             let mut reply = |_: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
                 envelope::write_body(answer, &checked.is_installed);
@@ -262,7 +333,10 @@ impl ShardMachine {
     ) {
         let (extension, kind, body) = match self.extensions.of_op(admission.operation) {
             Ok(found) if state.phase() == Phase::Serving => found,
-            Ok(_) => return outcomes.answer(envelope::encode_refusal(&not_serving())),
+            Ok(_) => {
+                outcomes.answer(envelope::encode_refusal(&not_serving()));
+                return outcomes.void();
+            }
             Err(_) if is_step(admission.operation) => {
                 return self.move_context(shard, state, now, outcomes).apply(admission.operation);
             }
@@ -292,7 +366,12 @@ impl ShardMachine {
                 position,
             };
             let applied = operation.apply(kind, body, answer.begin());
-            return self.reply(applied, outcomes);
+            let is_void = kind == COMMAND && applied != Ok(true);
+            self.reply(applied.map(drop), outcomes);
+            if is_void {
+                outcomes.void();
+            }
+            return;
         }
         let applied = transact(core, shard, state, extension.tables(), now, outcomes, |context| {
             let (answer, stored) = (answer.begin(), context.stored_bytes());
@@ -322,37 +401,13 @@ const NOT_REGISTERED: &str = "rules of this version are not registered";
 
 impl StateMachine for ShardMachine {
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
-        if let Some(cause) = self.world.fault() {
-            panic!("{cause}");
-        }
-        self.core.protocol = outcomes.protocol();
-        (self.moves.group, self.moves.index) = (batch.group, batch.index);
-        let (group, epoch, index) = (batch.group, batch.epoch, batch.index.saturating_sub(1));
-        self.core.types.before_batch = Position { group, epoch, index, slot: u32::MAX };
-        // Reset the budget, because a restored node does not know the previous batch's remainder.
-        self.core.removals = BATCH_REMOVALS_MAX;
-        self.handle_due(batch.log_time, outcomes);
-        self.core.make_room();
-        self.core.reply_budget = BATCH_REPLY_BYTES_MAX;
-        self.core.removals = BATCH_REMOVALS_MAX;
+        self.begin_batch(batch, outcomes);
         for run in batch.frames.chunk_by(|a, b| a.frame.shard == b.frame.shard) {
             self.apply_run(run, batch, outcomes);
             self.core.make_room();
             planted!(FencedWithinBatch, self.apply_fences(batch.log_time, outcomes));
         }
-        if self.core.types.has_definitions() {
-            self.activate_types(batch, outcomes);
-        }
-        self.core.types.steps.skipped.clear();
-        if !self.moves.fences.is_empty() {
-            self.apply_fences(batch.log_time, outcomes);
-        }
-        self.world.set_bytes(self.core.bytes, self.core.limits.state_bytes_max);
-        self.world.last_batch.set(batch.log_time);
-        self.core.retention.trim();
-        while let Some(waker) = self.woken.pop() {
-            waker.wake();
-        }
+        self.end_batch(batch, outcomes);
     }
 
     fn knows(&self, frame: &Frame) -> Result<(), String> {
@@ -466,6 +521,7 @@ impl StateMachine for ShardMachine {
         let clock = &self.extensions.jump_clock;
         // Only the key spaces of the etcd API have slow work.
         clock.has_key_space.fetch_or(self.extensions.may_be_slow(), Relaxed);
+        self.core.types.group.hold_effects();
         fork::begin_timeline(&self.world, &mut self.core.journal, timeline, clock);
     }
 
@@ -474,16 +530,7 @@ impl StateMachine for ShardMachine {
     }
 
     fn sibling(&mut self, group: GroupId) -> Option<Box<dyn StateMachine>> {
-        let mut core = Core::new(self.core.limits);
-        core.retention = Retention::new(self.core.retention.budget().sibling());
-        core.access = AccessState::new(self.core.access.verifier());
-        let sibling = Self::new(self.shards.clone(), core, Arc::clone(&self.extensions));
-        assert_eq!(
-            sibling.world_index,
-            group.number() as usize,
-            "siblings must be created in group order"
-        );
-        Some(Box::new(sibling))
+        Some(Box::new(self.next_group(group)))
     }
 
     fn router(&self) -> Option<Arc<dyn Router>> {
@@ -522,6 +569,10 @@ impl Application for ShardMachine {
 
     fn review(&mut self) -> Option<Review> {
         self.core.types.review()
+    }
+
+    fn restored_at(&mut self, position: Position) {
+        self.world.set_position(position);
     }
 
     fn read_gate(&self) -> Option<Arc<ReadGate>> {

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_replicator::{ProposeError, Session, SessionError, ShardKey};
 
 use crate::kv::Op;
@@ -11,14 +12,18 @@ use crate::kv::Op;
 /// How many writes may pass before a group must have risen.
 pub(crate) const PROBES_MAX: usize = 2;
 
-/// Proposes an operation that every program refuses.
+/// Returns an operation that every program refuses.
+pub(crate) fn operation() -> Bytes {
+    Op::DeletePrefix { prefix: b"", keys_max: 0 }.encode()
+}
+
+/// Proposes that operation.
 pub(crate) async fn probe(
     session: &Session,
     shard: &ShardKey,
     within: Duration,
 ) -> Result<(), SessionError> {
-    let probe = Op::DeletePrefix { prefix: b"", keys_max: 0 }.encode();
-    match session.propose(shard, probe, within).await {
+    match session.propose(shard, operation(), within).await {
         Ok(_)
         | Err(SessionError::Rejected(_) | SessionError::Propose(ProposeError::Invalid { .. })) => {
             Ok(())

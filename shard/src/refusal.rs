@@ -11,6 +11,9 @@ use crate::access::Denial;
 /// The code of a query that has panicked. It is one of the kinds of replicated types.
 const FAILED_QUERY_CODE: u16 = 159;
 
+/// The code of a [`Refusal::Other`] about a full outbox. It must not change.
+pub(crate) const OUTBOX_FULL_CODE: u16 = 152;
+
 /// The code of a [`Refusal::Other`] that holds a [`Denial`]. It must not change.
 const DENIAL_CODE: u16 = 110;
 
@@ -94,7 +97,7 @@ impl Refusal {
     /// Returns what the error means for the caller. An extension's own refusal is a conflict.
     pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::StateFull { .. } => ErrorKind::Full,
+            Self::StateFull { .. } | Self::Other { code: OUTBOX_FULL_CODE, .. } => ErrorKind::Full,
             Self::UnknownVersion { .. }
             | Self::UnknownKind { .. }
             | Self::Malformed { .. }

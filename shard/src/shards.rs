@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::{fmt, io};
 
 use bytes::Bytes;
-use quorate_replicator::{GroupId, LogTime, ReadError, Replicator, Route, ShardKey};
+use quorate_replicator::{GroupId, LogTime, Position, ReadError, Replicator, Route, ShardKey};
 
 use crate::access::{Policy, PolicyObserver, Published, is_policy_query, is_revocations_query};
 use crate::cold::cooling::{Cooling, GroupCooling};
@@ -15,15 +15,16 @@ use crate::effort::{Accountant, SLOW_ROWS};
 use crate::envelope;
 use crate::extension::Awaited;
 use crate::extensions::Extensions;
+use crate::limits::PAGE_KEYS_MAX;
 use crate::occupancy::Occupancy;
 use crate::placement::{Placement, Role};
 use crate::refusal::Refusal;
 use crate::route::route;
 use crate::shard::ShardView;
 use crate::state::guard::catching;
-use crate::state::reads;
 use crate::state::status::of_group;
 use crate::state::{Codecs, Replicated, TypeStatus, wire};
+use crate::state::{reads, troubles};
 use crate::state_limit::StateLimit;
 use crate::world::{World, moving};
 
@@ -89,14 +90,20 @@ impl Shards {
             let encoded = wire::Encoding::Plain.encode(&types).expect("a status can be encoded");
             return Ok(envelope::encode_answer(&Bytes::from(encoded)));
         }
+        if let Ok((wire::OUTBOXES, body)) = envelope::open_op(query) {
+            let refused = |refusal| envelope::encode_refusal(&refusal);
+            return Ok(self.outboxes(body).map_or_else(refused, |it| envelope::encode_answer(&it)));
+        }
         let world = self.world_of(shard)?;
+        let is_positioned = query.starts_with(&envelope::header(wire::POSITIONED));
+        let position = is_positioned.then(|| world.position()).transpose()?;
         let answer = |view: ShardView<'_>| {
             let (extension, kind, body) = self.extensions.of_op(query)?;
             let mut answer = Vec::new();
             envelope::begin_answer(&mut answer);
             let types = (&self.extensions.types.0, &*world.types);
             let answered = catching(|| match reads::reads_value(query) {
-                true => reads::answer(types, (kind, body), view, &mut answer),
+                true => reads::answer(types, (kind, body), position, view, &mut answer),
                 false => extension.query(kind, body, view, &mut answer),
             });
             answered.map_err(|panic| Refusal::failed_query(&panic))??;
@@ -104,6 +111,20 @@ impl Shards {
         };
         let answer = world.read_or_empty(shard, answer)?;
         Ok(answer.unwrap_or_else(|refusal| envelope::encode_refusal(&refusal)))
+    }
+
+    /// Answers the query [`OUTBOXES`](wire::OUTBOXES).
+    fn outboxes(&self, body: &[u8]) -> Result<Vec<ShardKey>, Refusal> {
+        let (name, after): (_, Option<ShardKey>) = envelope::decode_body(body)?;
+        let wanted =
+            (self.extensions.types.0.get(name).map_err(Refusal::malformed)?.name, after.as_ref());
+        let mut found = Vec::new();
+        self.worlds()
+            .iter()
+            .for_each(|it| it.types.list_outboxes(wanted, PAGE_KEYS_MAX, &mut found));
+        found.sort_unstable();
+        found.truncate(PAGE_KEYS_MAX);
+        Ok(found)
     }
 
     /// Returns the namespaces that slow work has locked.
@@ -153,12 +174,32 @@ impl Shards {
         shard: &ShardKey,
         read: impl FnOnce(&T) -> R,
     ) -> Result<R, ReadError> {
+        self.read_value_in(&*self.world_of(shard)?, shard, read)
+    }
+
+    /// Like [`read_value`](Self::read_value), with the position of the value. The caller must be
+    /// within the read gate.
+    #[doc(hidden)]
+    pub fn read_positioned<T: Replicated, R>(
+        &self,
+        shard: &ShardKey,
+        read: impl FnOnce(&T) -> R,
+    ) -> Result<(Position, R), ReadError> {
+        let world = self.world_of(shard)?;
+        Ok((world.position()?, self.read_value_in(&world, shard, read)?))
+    }
+
+    fn read_value_in<T: Replicated, R>(
+        &self,
+        world: &World,
+        shard: &ShardKey,
+        read: impl FnOnce(&T) -> R,
+    ) -> Result<R, ReadError> {
         let mut read = Some(read);
         let mut call = |value: &dyn Any| {
             let value = value.downcast_ref().expect("another type is registered under this name");
             read.take().expect("only one of the calls is made")(value)
         };
-        let world = self.world_of(shard)?;
         let found = world.read(shard, |view| Some(call(view.state.values.get(T::NAME)?)))?;
         Ok(found.flatten().unwrap_or_else(|| match self.extensions.types.0.get(T::NAME) {
             Ok(own) => call(&*own.create(&world.types)),
@@ -171,6 +212,27 @@ impl Shards {
     pub fn unstorable_values(&self) -> Vec<String> {
         let of_world = |world: &Arc<World>| world.types.unstorable().clone().into_values();
         self.worlds().iter().flat_map(of_world).collect()
+    }
+
+    /// Describes a size limit that the values of some group exceed.
+    #[doc(hidden)]
+    pub fn oversized_values(&self) -> Option<String> {
+        (0..).map(GroupId::new).zip(self.worlds()).find_map(|(group, world)| {
+            let room = world.bytes_max().saturating_sub(world.bytes());
+            troubles::oversized((group, &world.types), &self.policies.of(group), room)
+        })
+    }
+
+    /// Describes an outbox whose effects are held or stuck.
+    #[doc(hidden)]
+    pub fn waiting_effects(&self) -> Option<String> {
+        self.worlds().iter().find_map(|world| troubles::waiting_effects(&world.types))
+    }
+
+    /// Returns whether these are the [guards](crate::Guards) of a database.
+    #[doc(hidden)]
+    pub fn guards_database(&self) -> bool {
+        self.extensions.database.is_some()
     }
 
     /// Returns whether `T` is the type that is registered under its name.

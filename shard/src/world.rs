@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use dashmap::DashMap;
 use quorate_replicator::application::ReadGate;
 use quorate_replicator::limits::NAMESPACE_BYTES_MAX;
-use quorate_replicator::{NameError, ReadError, ShardKey};
+use quorate_replicator::{GroupId, NameError, Position, ReadError, ShardKey};
 
 use crate::cold::cooling::GroupCooling;
 use crate::group_query::LastBatch;
@@ -32,6 +32,8 @@ pub(crate) struct World {
     pub(crate) types: Arc<GroupTypes>,
     pub(crate) read_gate: Arc<ReadGate>,
     pub(crate) last_batch: LastBatch,
+    /// The end of the last batch, in a machine with types. It is unknown during a restore.
+    position: Mutex<Option<Position>>,
     /// `None` if all shards stay in memory.
     pub(crate) cooling: Option<GroupCooling>,
 }
@@ -49,6 +51,7 @@ impl World {
             types: Arc::clone(types),
             read_gate: Arc::default(),
             last_batch: LastBatch::new(),
+            position: Mutex::new(Some(Position::origin(GroupId::new(0)))),
             cooling,
         }
     }
@@ -69,7 +72,18 @@ impl World {
             }
         }
         let names = shards.iter().map(|shard| shard.key().clone()).collect();
-        Self { shards: by_name, names: RwLock::new(names), placements, ..Self::new(cooling, types) }
+        let (names, position) = (RwLock::new(names), Mutex::default());
+        Self { shards: by_name, names, placements, position, ..Self::new(cooling, types) }
+    }
+
+    pub(crate) fn set_position(&self, position: Position) {
+        *self.position.lock().unwrap_or_else(PoisonError::into_inner) = Some(position);
+    }
+
+    /// Returns the end of the last batch. A caller within the read gate sees the state at that end.
+    pub(crate) fn position(&self) -> Result<Position, ReadError> {
+        let position = *self.position.lock().unwrap_or_else(PoisonError::into_inner);
+        position.ok_or(ReadError::Timeout)
     }
 
     pub(crate) fn shard(&self, key: &ShardKey) -> Option<Arc<Shard>> {

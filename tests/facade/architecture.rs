@@ -36,7 +36,11 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
         }
         "quorate-shard" => allowed.push("quorate-replicator"),
         // Services of the namespaces.
-        "quorate-lock" | "quorate-etcd" | "quorate-events" | "quorate-state" | "quorate-watch" => {
+        "quorate-lock" | "quorate-etcd" | "quorate-events" | "quorate-watch" => {
+            allowed.extend(["quorate-replicator", "quorate-shard"]);
+        }
+        "quorate-state" => {
+            allowed.extend(["quorate-certificate", "quorate-lock"]);
             allowed.extend(["quorate-replicator", "quorate-shard"]);
         }
         "quorate-client" => {

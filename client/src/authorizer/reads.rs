@@ -13,6 +13,7 @@ use quorate_shard::kv::{
     Page, ReadOptions, Reads, Scan, WaitingQuery,
 };
 use quorate_shard::limits::PAGE_KEYS_MAX;
+use quorate_shard::state::wire;
 use tokio::time::{Instant, timeout};
 
 use super::rights::{Need, Rights, refused};
@@ -309,6 +310,8 @@ fn need_of_query<'a>(shard: &'a ShardKey, query: &[u8]) -> Need<'a> {
         Need::ClusterAdmin(shard)
     } else if access::is_revocations_query(query) {
         Need::Position(shard)
+    } else if wire::is_outboxes_query(query) {
+        Need::Whole(shard)
     } else {
         Need::Namespace(Right::Read, shard)
     }

@@ -25,6 +25,8 @@ pub(super) enum Need<'a> {
     Position(&'a ShardKey),
     /// The right to administer the cluster, by the rules of the group of this namespace.
     ClusterAdmin(&'a ShardKey),
+    /// The right to read all namespaces, by the rules of the group of this one.
+    Whole(&'a ShardKey),
     /// A right on all namespaces.
     All(Right),
     /// A right on all namespaces of an organisation.
@@ -42,6 +44,7 @@ impl<'a> Need<'a> {
             Self::Namespace(_, shard)
             | Self::Revision(shard)
             | Self::Position(shard)
+            | Self::Whole(shard)
             | Self::ClusterAdmin(shard) => Some(shard),
             Self::All(_) | Self::AllOfOrg(..) | Self::Any(_) | Self::AnyOfOrg(..) => None,
         }
@@ -58,6 +61,7 @@ impl<'a> Need<'a> {
                 lacks("right on any namespace".into())
             }
             Self::ClusterAdmin(_) => policy.check_all(principal, Right::Admin),
+            Self::Whole(_) => policy.check_all(principal, Right::Read),
             Self::All(right) => policy.check_all(principal, right),
             Self::AllOfOrg(right, org) if !policy.allows_org(principal, right, org) => {
                 lacks(format!("{right} right on all namespaces of {org:?}"))

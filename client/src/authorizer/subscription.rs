@@ -129,6 +129,10 @@ impl Handler for AuthorizedHandler {
         self.inner.wants_replies()
     }
 
+    fn omits_voids(&self) -> bool {
+        self.inner.omits_voids()
+    }
+
     async fn handle_with_replies(
         &self,
         batch: &[Accepted],

@@ -205,7 +205,23 @@ impl<C: Responders> HostCore<C> {
         responder: C::Subscribe,
         effects: &mut Effects<C>,
     ) {
-        effects.answers.push(Answer::Subscribe(responder, self.add_subscription(scope, from)));
+        effects
+            .answers
+            .push(Answer::Subscribe(responder, self.add_subscription((scope, false), from)));
+    }
+
+    /// Begins a subscription that leaves out [void](quorate_replicator::Outcomes::void) frames.
+    #[doc(hidden)]
+    pub fn subscribe_without_voids(
+        &mut self,
+        scope: Scope,
+        from: &Cursor,
+        responder: C::Subscribe,
+        effects: &mut Effects<C>,
+    ) {
+        effects
+            .answers
+            .push(Answer::Subscribe(responder, self.add_subscription((scope, true), from)));
     }
 
     /// Returns the replies to the frames of a chunk, or `None` if they were read from the log,
@@ -216,7 +232,7 @@ impl<C: Responders> HostCore<C> {
 
     fn add_subscription(
         &mut self,
-        scope: Scope,
+        wanted: (Scope, bool),
         from: &Cursor,
     ) -> Result<SubscriptionId, SubscribeError> {
         if let Some(stopped) = self.status.stopped() {
@@ -225,7 +241,7 @@ impl<C: Responders> HostCore<C> {
         self.admission.check_subscription(self.subscriptions.len())?;
         let checkpoint = self.checkpoints.on_disk();
         let retained = Retained { state: &self.state, log: &self.log, checkpoint };
-        self.subscriptions.add(scope, from, &retained)
+        self.subscriptions.add(wanted, from, &retained)
     }
 
     /// Reports that a subscriber has handled its chunk and is ready for the next.

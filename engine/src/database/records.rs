@@ -1,6 +1,7 @@
 //! The pairs that the host commits in a database. Their keys and formats are stored.
 //!
 //! ```text
+//!   g <key>     a pair of the state machine: its access policy, versions and idempotency keys
 //!   h           the head: where the database stands, and which log it follows
 //!   k <index>   the slots of that batch whose frames were not accepted
 //!   s <id>      a session, as in a checkpoint
@@ -66,7 +67,7 @@ pub(crate) fn skip_record(index: Index, slots: Option<&[u32]>) -> Pair {
 pub(super) struct Records {
     pub(super) head: Head,
     pub(super) skips: BTreeMap<Index, Vec<u32>>,
-    /// In key order.
+    /// In key order, after the pairs of the state machine.
     pub(super) sessions: Vec<(Bytes, Bytes)>,
 }
 

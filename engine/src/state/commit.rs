@@ -58,7 +58,8 @@ impl GroupState {
     /// Returns a checkpoint with all sessions, and the export of the database's content.
     pub(crate) fn export(&mut self) -> Result<(StateCheckpoint, Export), String> {
         let export = self.database().snapshot()?;
-        let host = Box::new(self.sessions.all().pairs(SESSION_KEY));
+        let own = self.database().machine_records().into_iter();
+        let host = Box::new(own.chain(self.sessions.all().pairs(SESSION_KEY)));
         Ok((StateCheckpoint { host, ..self.position_checkpoint() }, export))
     }
 

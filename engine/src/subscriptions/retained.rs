@@ -20,7 +20,11 @@ pub(crate) struct Retained<'a> {
 
 impl Retained<'_> {
     /// Returns the index and slot after which a subscription from `from` starts.
-    pub(super) fn start(&self, from: &Cursor) -> Result<(Index, u32), SubscribeError> {
+    pub(super) fn start(
+        &self,
+        from: &Cursor,
+        omits_voids: bool,
+    ) -> Result<(Index, u32), SubscribeError> {
         let reached = self.state.position();
         let cursor = match from.position(reached.group) {
             None if from.is_from_now() => (reached.index, u32::MAX),
@@ -35,7 +39,9 @@ impl Retained<'_> {
         };
         planted!(GivenAgain, cursor = (cursor.0.saturating_sub(1), cursor.1));
         let first_wanted = if cursor.1 == u32::MAX { cursor.0 + 1 } else { cursor.0 };
-        if first_wanted < self.log.first() && first_wanted <= reached.index {
+        if first_wanted < self.log.first() && first_wanted <= reached.index
+            || omits_voids && !self.state.knows_voids_from(first_wanted)
+        {
             return Err(self.compacted());
         }
         Ok(cursor)

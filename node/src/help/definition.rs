@@ -4,10 +4,11 @@ use clap::{Command, CommandFactory as _};
 
 use crate::cli::Cli;
 use crate::help::command_list::grouped;
+use crate::machine::Machine;
 use crate::program::STOCK;
 
 /// The commands that need the standard state machine.
-const NEED_SHARDS: [&str; 13] = [
+const NEED_SHARDS: [&str; 11] = [
     "import",
     "export",
     "kv",
@@ -17,11 +18,12 @@ const NEED_SHARDS: [&str; 13] = [
     "lock",
     "lease",
     "elect",
-    "access",
     "namespace",
-    "type",
     "bench",
 ];
+
+/// The commands that need it or a database.
+const NEED_GUARDS: [&str; 2] = ["access", "type"];
 
 /// Adds the stock options and commands to `own`, which has the commands of an application.
 ///
@@ -31,14 +33,17 @@ const NEED_SHARDS: [&str; 13] = [
 /// # Panics
 ///
 /// Panics if an own argument has the name of an option of every command. clap would mix them up.
-pub(crate) fn complete(own: Command, has_shards: bool) -> Command {
+pub(crate) fn complete(own: Command, machine: &Machine) -> Command {
+    let has_shards = matches!(machine, Machine::Shards(_));
+    let has_guards = has_shards || machine.has_database();
     let (stock, name) = (Cli::command(), own.get_name().to_owned());
     own.get_subcommands().for_each(|command| assert_distinct_arguments(command, &stock));
     let inherited: Vec<_> = stock
         .get_subcommands()
         .filter(|command| own.find_subcommand(command.get_name()).is_none())
         .map(|command| {
-            let is_useless = !has_shards && NEED_SHARDS.contains(&command.get_name());
+            let is_useless = !has_shards && NEED_SHARDS.contains(&command.get_name())
+                || !has_guards && NEED_GUARDS.contains(&command.get_name());
             // Without an order of its own, a command is listed after those that were added before.
             let command = renamed(command.clone(), &name).display_order(None);
             if is_useless { command.hide(true) } else { command }
@@ -85,7 +90,7 @@ mod tests {
     use super::*;
 
     fn with(command: Command) -> Command {
-        complete(Command::new("taxi").version("1").subcommand(command), true)
+        complete(Command::new("taxi").version("1").subcommand(command), &Machine::default())
     }
 
     #[test]
@@ -113,8 +118,10 @@ mod tests {
 
     #[test]
     fn low_level_machine_hides_the_commands_of_the_store() {
-        let definition = complete(Command::new("ledger").version("1"), false);
+        let create = || Box::new(quorate::Shards::builder().build().0) as _;
+        let machine = Machine::Custom(std::sync::Arc::new(create));
+        let definition = complete(Command::new("ledger").version("1"), &machine);
         let is_hidden = |name| definition.find_subcommand(name).unwrap().is_hide_set();
-        assert!(NEED_SHARDS.into_iter().all(is_hidden) && !is_hidden("backup"));
+        assert!(NEED_SHARDS.into_iter().chain(NEED_GUARDS).all(is_hidden) && !is_hidden("backup"));
     }
 }

@@ -77,6 +77,14 @@ impl TargetSpec {
         self.with_shards()?.open_any_existing().await
     }
 
+    /// Like `open_existing`, for a command that the guards of a database serve, too.
+    pub(crate) async fn open_guarded(self) -> Result<Target, Failure> {
+        match &self {
+            Self::Local(_, machine) if machine.has_database() => self.open_any_existing().await,
+            _ => self.open_existing().await,
+        }
+    }
+
     fn with_shards(self) -> Result<Self, Failure> {
         match self {
             Self::Local(_, Machine::Custom(_)) => Err(Failure::usage(
@@ -176,6 +184,7 @@ impl Target {
 
     pub(crate) fn kv(&self) -> &Kv {
         match self {
+            Self::Node(Opened::Custom(node)) => node.guards().expect("the node has a database"),
             Self::Node(node) => node.standard().kv(),
             Self::Client(client) => client.kv(),
         }

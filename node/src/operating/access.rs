@@ -36,7 +36,7 @@ pub(crate) async fn run(
         AccessCommand::Keygen { file, scheme } => return keygen(file, *scheme, output),
         AccessCommand::Policy(command) => command,
     };
-    let target = spec()?.open_existing().await?;
+    let target = spec()?.open_guarded().await?;
     let work = execute(target.kv(), command, within.time(), output);
     let result = within.unless_majority_lost(&target, Duration::ZERO, work).await;
     let result = result.unwrap_or_else(|reason| match command {

@@ -18,7 +18,7 @@ pub(crate) async fn run(
     within: Within,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let target = spec.open_existing().await?;
+    let target = spec.open_guarded().await?;
     let result = execute(target.kv(), command, within, output).await;
     close_session(target.kv()).await;
     target.close(result.map(|()| Exit::Done)).await
@@ -49,6 +49,20 @@ async fn execute(
                 || format!("removed the value of {name}"),
             );
         }
+        TypeCommand::ReleaseEffects => {
+            let held = types.release_effects().await.map_err(|error| Failure::of(&error))?;
+            let text = if held { "released the effects" } else { "no effects were held" };
+            print_done(output, || json!({ "were_held": held }), || text.into());
+        }
+        TypeCommand::DiscardEffects { name, namespace } => {
+            let value = Untyped::new(kv.clone(), namespace, name).within(within.time());
+            let count = value.discard_effects().await.map_err(|error| Failure::of(&error))?;
+            print_done(
+                output,
+                || json!({ "discarded": count }),
+                || format!("discarded {count} effects"),
+            );
+        }
         TypeCommand::Activate { name } => {
             types.activate(name).await.map_err(|error| Failure::of(&error))?;
             print_done(output, || json!({ "name": name }), || format!("activated {name}"));
@@ -69,6 +83,7 @@ fn as_text(status: &TypeStatus) -> String {
     let waits_for: Vec<_> = status.waits_for.iter().map(ToString::to_string).collect();
     let change = format!("this node's version {program_version} and its commands wait for");
     let note = match (status.is_current, waits_for.is_empty()) {
+        (true, _) if status.has_other_programs() => "some members run another program".into(),
         (true, _) => "current".into(),
         (false, true) => format!("{change} their activation"),
         (false, false) => format!("{change} {}", waits_for.join(", ")),

@@ -111,7 +111,7 @@ pub(crate) fn switch_to(
         Machine::Custom(_) => builtin::switch_with(config, to, options, &machine.offline(config)),
     };
     let report = report.map_err(failure)?;
-    print_done(output, || as_json(&report), || as_text(config, &report, options));
+    print_done(output, || as_json(&report), || as_text(config, machine, &report, options));
     Ok(Exit::Done)
 }
 
@@ -156,20 +156,29 @@ fn as_json(report: &SwitchReport) -> Value {
     })
 }
 
-fn as_text(config: &Config, report: &SwitchReport, options: &SwitchOptions) -> String {
+fn as_text(
+    config: &Config,
+    machine: &Machine,
+    report: &SwitchReport,
+    options: &SwitchOptions,
+) -> String {
     let SwitchReport { from, to, node, backup, groups, namespaces, .. } = report;
     let sessions: u64 = groups.iter().map(|group| group.sessions).sum();
+    let (state, compared) = match machine {
+        Machine::Shards(_) => {
+            let compared =
+                format!("; all {} namespaces were read back and compared", namespaces.len());
+            (format!("namespaces   {}", named(report)), compared)
+        }
+        Machine::Custom(_) => ("state        that of the application, whole".into(), String::new()),
+    };
     let mut lines = vec![
         format!("driver       {to}, one voter: {node} (it was {from})"),
-        format!("namespaces   {}", named(report)),
+        state,
         format!("sessions     {sessions}"),
     ];
     if let Some(group) = groups.first() {
-        lines.push(format!(
-            "positions    continue in epoch {}; all {} namespaces were read back and compared",
-            group.position.epoch,
-            namespaces.len()
-        ));
+        lines.push(format!("positions    continue in epoch {}{compared}", group.position.epoch));
     }
     if options.from_this_replica {
         lines.push(

@@ -39,6 +39,21 @@ impl Activator {
         Self { task: tokio::spawn(run(Types::new(kv), paused, report)), has_paused }
     }
 
+    /// Like [`start`](Self::start), for a database at version 1, which needs no activation. It
+    /// writes nothing until the first commands have shown that all members have guards.
+    pub fn start_later(kv: Kv, report: impl Fn(Option<String>) + Send + 'static) -> Self {
+        let (paused, has_paused) = watch::channel(false);
+        let task = async move {
+            let (replicator, mut backoff) = (kv.session().replicator(), BACKOFF);
+            while replicator.newest_protocol().is_some_and(|it| it < wire::MARKED_FROM_PROTOCOL) {
+                paused.send_replace(true);
+                sleep(backoff.pause()).await;
+            }
+            run(Types::new(kv), paused, report).await;
+        };
+        Self { task: tokio::spawn(task), has_paused }
+    }
+
     /// Waits until the types are active, or wait for something else than this node.
     ///
     /// # Cancel safety

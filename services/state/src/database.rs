@@ -7,9 +7,13 @@
 mod contract;
 mod handle;
 mod machine;
+mod outline;
 mod queries;
+mod readers;
+mod stored_guards;
 mod wire;
 
+pub use crate::commands::{AppliedCommand, Commands};
 pub use contract::{Database, Result, Snapshot};
 pub use handle::Handle;
 #[doc(hidden)]

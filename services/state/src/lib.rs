@@ -6,14 +6,23 @@
 pub mod database;
 
 mod activator;
+mod commands;
+mod effects;
 mod retries;
 mod state;
 mod types;
 mod untyped;
+mod verifier;
 
 #[doc(hidden)]
 pub use activator::Activator;
+pub use commands::{AppliedCommand, Commands};
+#[doc(hidden)]
+pub use effects::run_effects;
+pub use effects::{Effect, EffectHandler};
 pub use state::State;
 pub use types::Types;
 #[doc(hidden)]
 pub use untyped::Untyped;
+#[doc(hidden)]
+pub use verifier::VERIFIER;

@@ -4,11 +4,15 @@ use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use quorate_replicator::{Consistency, Error, ErrorKind, ShardKey};
+use quorate_replicator::application::Reading;
+use quorate_replicator::{Consistency, Cursor, Error, ErrorKind, Scope, ShardKey};
+use quorate_shard::access::operation_of;
 use quorate_shard::state::{Query, Replicated, wire};
-use quorate_shard::{IdempotencyKey, Kv};
+use quorate_shard::{IdempotencyKey, Kv, Shards};
 use serde::de::DeserializeOwned;
+use serde_bytes::{ByteBuf, Bytes as ByteString};
 
+use crate::commands::{Commands, cursor_after};
 use crate::retries::in_time;
 use crate::untyped::Untyped;
 
@@ -111,18 +115,49 @@ impl<T: Replicated> State<T> {
     ///
     /// Cancel safe: it has no effect.
     pub async fn read<R>(&self, read: impl FnOnce(&T) -> R) -> Result<R, Error> {
-        let Untyped { kv, namespace, .. } = &self.untyped;
-        let Some(applied) = kv.reads().applied() else {
-            return Ok(read(&decode_answer(&self.untyped.value().await?.1)?));
+        match self.local().await? {
+            Some((shards, _reading)) => Ok(shards.read_value(&self.untyped.namespace, read)?),
+            None => Ok(read(&decode_answer(&self.untyped.value().await?.1)?)),
+        }
+    }
+
+    /// Like [`read`](Self::read), and returns the cursor at which the [commands](Self::commands)
+    /// continue that `read` has not seen.
+    ///
+    /// # Errors
+    ///
+    /// As `read`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn read_with_cursor<R>(
+        &self,
+        read: impl FnOnce(&T) -> R,
+    ) -> Result<(R, Cursor), Error> {
+        let (position, result) = match self.local().await? {
+            Some((shards, _reading)) => shards.read_positioned(&self.untyped.namespace, read)?,
+            None => {
+                let (position, (_, value)): (_, (u64, ByteBuf)) =
+                    self.untyped.ask_positioned(wire::MARKED_VALUE, &(T::NAME,)).await?;
+                (position, read(&decode_answer(&value)?))
+            }
         };
+        Ok((result, cursor_after(position)))
+    }
+
+    /// On a node, returns its shards once they are fresh enough, and the entry to their read gate.
+    async fn local(&self) -> Result<Option<(&Shards, Reading)>, Error> {
+        let Untyped { kv, namespace, .. } = &self.untyped;
+        let Some(applied) = kv.reads().applied() else { return Ok(None) };
         let refreshed = |options| in_time(options, applied.refreshed(namespace, options));
-        let (shards, _reading) = self.untyped.read(refreshed).await?;
+        let (shards, reading) = self.untyped.read(refreshed).await?;
         if !shards.is_registered::<T>() {
             let name = std::any::type_name::<T>();
             let problem = format!("{name} is not registered; register it when you build the node");
             return Err(Error::new(ErrorKind::Invalid, problem));
         }
-        Ok(shards.read_value(namespace, read)?)
+        Ok(Some((shards, reading)))
     }
 
     /// Lets a node answer a query.
@@ -138,6 +173,61 @@ impl<T: Replicated> State<T> {
     pub async fn query<Q: Query<T>>(&self, query: Q) -> Result<Q::Answer, Error> {
         let query = wire::Request::of(&query)?;
         decode_answer(&self.untyped.query(Q::NAME, query).await?)
+    }
+
+    /// Like [`query`](Self::query), with a cursor as in
+    /// [`read_with_cursor`](Self::read_with_cursor).
+    ///
+    /// # Errors
+    ///
+    /// As `query`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn query_with_cursor<Q: Query<T>>(
+        &self,
+        query: Q,
+    ) -> Result<(Q::Answer, Cursor), Error> {
+        let query = wire::Request::of(&query)?;
+        let body = (T::NAME, Q::NAME, ByteString::new(query.bytes()));
+        let (position, answer): (_, ByteBuf) =
+            self.untyped.ask_positioned(wire::QUERY, &body).await?;
+        Ok((decode_answer(&answer)?, cursor_after(position)))
+    }
+
+    /// Starts the stream of this value's commands after `from`, such as [`Cursor::now`].
+    ///
+    /// Deadlines, migrations and removals change the value too, but are no commands.
+    ///
+    /// # Errors
+    ///
+    /// The right to watch is missing. [`ErrorKind::Conflict`] if the log no longer reaches `from`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn commands(&self, from: Cursor) -> Result<Commands<T::Command>, Error> {
+        self.stream(Scope::Shard(self.untyped.namespace.clone()), from).await
+    }
+
+    /// Like [`commands`](Self::commands), for the values of `T` in all namespaces.
+    ///
+    /// # Errors
+    ///
+    /// As `commands`. It needs the right to watch all namespaces.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn all_commands(&self, from: Cursor) -> Result<Commands<T::Command>, Error> {
+        self.stream(Scope::All, from).await
+    }
+
+    async fn stream(&self, scope: Scope, from: Cursor) -> Result<Commands<T::Command>, Error> {
+        let replicator = &**self.untyped.kv.session().replicator();
+        Commands::start(replicator, scope, from, |it| wire::command_in(operation_of(it), T::NAME))
+            .await
     }
 
     /// Waits until the revision of the value differs from `seen`, and returns it.
@@ -160,7 +250,8 @@ impl<T: Replicated> State<T> {
     ///
     /// # Errors
     ///
-    /// The `admin` right on the namespace is missing. If the outcome is unknown, call again.
+    /// The `admin` right on the namespace is missing, or effects of the value still wait. If the
+    /// outcome is unknown, call again.
     ///
     /// # Cancel safety
     ///

@@ -80,6 +80,27 @@ impl Types {
         Ok(())
     }
 
+    /// Lets the effects of a restored or recovered cluster run. Returns whether any group held them.
+    ///
+    /// Effects that the original cluster has run since the backup run again, with the same ids.
+    ///
+    /// # Errors
+    ///
+    /// The `admin` right on all namespaces is missing. After any error, some groups may have
+    /// released theirs; call again.
+    ///
+    /// # Cancel safety
+    ///
+    /// Some groups may have released theirs.
+    pub async fn release_effects(&self) -> Result<bool, Error> {
+        let mut were_held = false;
+        for shard in self.kv.session().replicator().shard_of_each_active_group() {
+            were_held |=
+                self.kv.call::<bool>(&shard, wire::RELEASE_EFFECTS, &(), self.within).await?.answer;
+        }
+        Ok(were_held)
+    }
+
     pub(crate) fn read_options(&self) -> ReadOptions {
         ReadOptions::default().within(self.within)
     }

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Attempt, Consistency, Error, ErrorKind, ProposeError, Rejection, SessionError, ShardKey,
+    Attempt, Bytes, Consistency, Error, ErrorKind, Position, ProposeError, Rejection, SessionError,
+    ShardKey,
 };
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions, WaitingQuery};
-use quorate_shard::state::wire::{self, Request};
-use quorate_shard::{Kv, Refusal};
+use quorate_shard::limits::{EMITTED_EFFECTS_MAX, OUTBOX_EFFECTS_MAX};
+use quorate_shard::state::wire::{self, EffectId, Request};
+use quorate_shard::{Kv, Refusal, envelope};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
@@ -21,6 +23,25 @@ const WAIT: Duration = Duration::from_secs(30);
 
 /// How long a namespace remembers a [key](crate::State::with_key).
 const KEY_TTL: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Makes the operation of an encoded command.
+type Encode<'a> = &'a (dyn Fn(&[u8]) -> Bytes + Sync);
+
+/// What a handle writes.
+enum Operation<'a> {
+    /// A command, whose encoding an older node may ask to change.
+    Command(&'a mut Request, Encode<'a>),
+    Other(Bytes),
+}
+
+impl Operation<'_> {
+    fn encoded(&self) -> Bytes {
+        match self {
+            Self::Command(command, encode) => encode(command.bytes()),
+            Self::Other(operation) => operation.clone(),
+        }
+    }
+}
 
 /// The counterpart of [`State`](crate::State) for gateways, which know a type only by its name.
 #[derive(Clone, Debug)]
@@ -49,9 +70,20 @@ impl Untyped {
         Self { options: self.options.consistency(consistency), ..self }
     }
 
-    pub async fn propose(&self, mut command: Request) -> Result<Vec<u8>, Error> {
+    pub async fn propose(&self, command: Request) -> Result<Vec<u8>, Error> {
+        let encode =
+            |it: &[u8]| envelope::encode_op(wire::COMMAND, &(&*self.name, ByteString::new(it)));
+        self.propose_as(command, &encode).await
+    }
+
+    /// Like [`propose`](Self::propose), with the function that makes the operation.
+    pub(crate) async fn propose_as(
+        &self,
+        mut command: Request,
+        encode: Encode<'_>,
+    ) -> Result<Vec<u8>, Error> {
         let kv = self.writer(Some(&command))?;
-        reply_of(self.write(&kv, Some(&mut command), None).await)
+        reply_of(self.write(&kv, Operation::Command(&mut command, encode), None).await)
     }
 
     /// Returns the client that writes `command`, or else a removal.
@@ -68,14 +100,15 @@ impl Untyped {
     pub async fn resume(&self, error: Error) -> Result<Vec<u8>, Error> {
         match error.downcast_ref().and_then(KvError::unresolved) {
             Some(attempt) if self.kv.idempotency_key().is_none() && self.key.is_none() => {
-                reply_of(self.write(&self.kv, None, Some(attempt)).await)
+                reply_of(self.write(&self.kv, Operation::Other(Bytes::new()), Some(attempt)).await)
             }
             _ => Err(error),
         }
     }
 
     pub async fn remove(&self) -> Result<bool, Error> {
-        Ok(self.write(&*self.writer(None)?, None, None).await?)
+        let operation = Operation::Other(envelope::encode_op(wire::REMOVE, &(&*self.name,)));
+        Ok(self.write(&*self.writer(None)?, operation, None).await?)
     }
 
     pub async fn query(&self, name: &str, mut query: Request) -> Result<Vec<u8>, Error> {
@@ -87,6 +120,42 @@ impl Untyped {
                 answer => return answer.map(ByteBuf::into_vec),
             }
         }
+    }
+
+    /// Like [`ask`](Self::ask), with the position of the value that has answered.
+    pub(crate) async fn ask_positioned<T: DeserializeOwned>(
+        &self,
+        kind: u16,
+        body: &impl Serialize,
+    ) -> Result<(Position, T), Error> {
+        let mut encoded = Vec::new();
+        envelope::write_body(&mut encoded, body);
+        let (position, answer): (_, ByteBuf) =
+            self.ask(wire::POSITIONED, &(kind, ByteString::new(&encoded))).await?;
+        Ok((position, envelope::decode_body(&answer)?))
+    }
+
+    /// Returns the oldest waiting effects.
+    pub(crate) async fn effects(&self) -> Result<Vec<(EffectId, Bytes)>, Error> {
+        self.ask(wire::EFFECTS, &(&*self.name,)).await
+    }
+
+    /// Removes the waiting effects up to `last`, which is in the first page. Returns their number.
+    pub(crate) async fn remove_effects(&self, last: EffectId) -> Result<usize, Error> {
+        let operation = envelope::encode_op(wire::EFFECTS_DONE, &(&*self.name, last));
+        Ok(self.write(&self.kv, Operation::Other(operation), None).await?)
+    }
+
+    /// Removes the effects that wait now, without running them. Returns their number.
+    pub async fn discard_effects(&self) -> Result<usize, Error> {
+        let mut discarded = 0;
+        // Commands may emit more meanwhile, but a full outbox is gone after this many.
+        while discarded < OUTBOX_EFFECTS_MAX + EMITTED_EFFECTS_MAX
+            && let Some((last, _)) = self.effects().await?.pop()
+        {
+            discarded += self.remove_effects(last).await?;
+        }
+        Ok(discarded)
     }
 
     /// Returns the revision of the value's last change, and the value.
@@ -131,12 +200,12 @@ impl Untyped {
         retry_read(self.options, read).await
     }
 
-    /// Applies a command, or else a removal, at most once, and repeats or resumes it until the
+    /// Applies an operation at most once, and repeats or resumes it until the
     /// timeout. It begins with `attempt` if there is one, and then proposes no other frame.
     async fn write<T: DeserializeOwned>(
         &self,
         kv: &Kv,
-        mut command: Option<&mut Request>,
+        mut operation: Operation<'_>,
         mut attempt: Option<Attempt>,
     ) -> Result<T, KvError> {
         let (mut retries, mut within) = (Retries::new(self.options.within), self.options.within);
@@ -144,15 +213,9 @@ impl Untyped {
         // With a key, each attempt is a new frame, whose refusal says nothing about earlier ones.
         let mut unknown = None;
         loop {
-            let answered = match (attempt.take(), &command) {
-                (Some(attempt), _) => kv.resume_call(attempt, within).await,
-                (None, Some(command)) => {
-                    let body = (&*self.name, ByteString::new(command.bytes()));
-                    kv.call(&self.namespace, wire::COMMAND, &body, within).await
-                }
-                (None, None) => {
-                    kv.call(&self.namespace, wire::REMOVE, &(&*self.name,), within).await
-                }
+            let answered = match attempt.take() {
+                Some(attempt) => kv.resume_call(attempt, within).await,
+                None => kv.call_encoded(&self.namespace, operation.encoded(), within).await,
             };
             let error = match answered {
                 Ok(answered) => return Ok(answered.answer),
@@ -160,7 +223,8 @@ impl Untyped {
             };
             if let KvError::Session(SessionError::Propose(ProposeError::Invalid { reason })) =
                 &error
-                && command.as_mut().is_some_and(|command| command.adapt(reason))
+                && let Operation::Command(command, _) = &mut operation
+                && command.adapt(reason)
             {
                 continue;
             }
@@ -183,14 +247,14 @@ fn reply_of(written: Result<Option<ByteBuf>, KvError>) -> Result<Vec<u8>, Error>
     match written {
         Ok(reply) => reply.map(ByteBuf::into_vec).ok_or_else(wire::reply_too_large),
         Err(error) if error.kind() == ErrorKind::ReplyLost => Err(wire::reply_lost(error)),
-        Err(error) => match not_active(&error) {
-            Some(reason) => Err(Error::new(
-                ErrorKind::Unavailable,
-                format!("{reason}; the status of the nodes shows what they wait for"),
-            )),
-            None => Err(error.into()),
-        },
+        Err(error) => Err(not_active(&error).map(not_active_error).unwrap_or_else(|| error.into())),
     }
+}
+
+/// Returns the error of a command that its group has not accepted in time.
+pub(crate) fn not_active_error(reason: &str) -> Error {
+    let problem = format!("{reason}; the status of the nodes shows what they wait for");
+    Error::new(ErrorKind::Unavailable, problem)
 }
 
 /// Returns the reason, if the group does not accept the command yet.

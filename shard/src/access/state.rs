@@ -5,12 +5,12 @@ use std::sync::Arc;
 use quorate_replicator::{Frame, LogTime, Outcomes, Pair, RestoreError};
 
 use super::change::{Change, Decoded};
-use super::denial::Denial;
+use super::denial::{Denial, DenialKind};
 use super::limit::Limit;
-use super::policy::Policy;
+use super::policy::{Policy, Rule};
 use super::principal::ROOT;
 use super::rates::{RENEWALS_FROM_PROTOCOL, Rates};
-use super::right::Permission;
+use super::right::{Permission, Right};
 use super::signatures::{Signatures, Verifier};
 use super::wire::{Attributed, is_change};
 use crate::idempotency::wire::{KEYS_FROM_PROTOCOL, Keyed};
@@ -49,6 +49,26 @@ pub(crate) struct Checked {
     next: Option<Policy>,
     /// The reply: whether the group has the requested policy afterwards.
     pub(crate) is_installed: bool,
+}
+
+impl Checked {
+    /// Refuses what a database cannot enforce. A query or command of one reaches all its content.
+    pub(crate) fn check_for_database(&self) -> Result<(), Denial> {
+        let Some(next) = &self.next else { return Ok(()) };
+        let fits = |rule: &Rule<'_>| {
+            rule.namespaces.is_all()
+                || rule.namespaces.as_str() == "quorate/status" && rule.rights == [Right::Read]
+        };
+        // These texts are hashed into the history and must not change.
+        let problem = match next.rules().find(|rule| !fits(rule)) {
+            Some(Rule { namespaces, .. }) => format!(
+                "a right covers the whole database, so its pattern must be `*`, not `{namespaces}`"
+            ),
+            None if next.has_limits() => "a database has no limits of rates or sizes".into(),
+            None => return Ok(()),
+        };
+        Err(Denial::new(DenialKind::UnsafeChange, problem))
+    }
 }
 
 impl AccessState {

@@ -90,6 +90,11 @@ impl Handler for Subscriber {
         self.handler.wants_replies()
     }
 
+    fn omits_voids(&self) -> bool {
+        // The subscribers of a database expect only its commands.
+        self.handler.omits_voids() || self.shards.guards_database()
+    }
+
     async fn handle_with_replies(
         &self,
         batch: &[Accepted],

@@ -371,7 +371,9 @@ impl Kv {
         self.call_encoded(shard, envelope::encode_op(kind, body), within).await
     }
 
-    pub(crate) async fn call_encoded<T: DeserializeOwned>(
+    /// Like [`call`](Self::call), for an encoded operation.
+    #[doc(hidden)]
+    pub async fn call_encoded<T: DeserializeOwned>(
         &self,
         shard: &ShardKey,
         operation: Bytes,

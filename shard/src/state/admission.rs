@@ -10,7 +10,7 @@ use super::fields::{Fields, TRIALS_MAX, Without, by_name};
 use super::registry::{Registry, Type};
 use super::request::{check_protocol, check_received};
 use super::schema::Schema;
-use super::wire::{ACTIVATE, ANNOUNCE_SHAPES, COMMAND, DEFINE};
+use super::wire::{ACTIVATE, ANNOUNCE_SHAPES, COMMAND, DEFINE, EFFECTS_DONE, RELEASE_EFFECTS};
 use crate::envelope::{decode_body, open_op};
 
 /// Checks an operation on `namespace`. A malformed one is refused when it is applied.
@@ -21,7 +21,9 @@ pub(crate) fn check(
     protocol: u8,
 ) -> Result<(), String> {
     match open_op(operation) {
-        Ok((ANNOUNCE_SHAPES | DEFINE, _)) => check_protocol(protocol),
+        Ok((ANNOUNCE_SHAPES | DEFINE | EFFECTS_DONE | RELEASE_EFFECTS, _)) => {
+            check_protocol(protocol)
+        }
         Ok((ACTIVATE, body)) => {
             let Ok((name, Definition { version, .. })) = decode_body(body) else { return Ok(()) };
             let active = types.catalog().active.get(name).map(|active| active.version);
@@ -40,16 +42,26 @@ pub(crate) fn check(
             if let Some(problem) = types.why_unstorable(namespace, own.name) {
                 return Err(format!("{problem}; correct the program, or remove the value"));
             }
-            check_received(own.codecs.command, command, protocol)?;
-            check_others(own, types, command).map_err(|what| {
-                format!(
-                    "{NOT_ACTIVE}not all members have announced {what} in the commands \
-                 of type `{name}`"
-                )
-            })
+            check_command(own, types, command, protocol)
         }
         _ => Ok(()),
     }
+}
+
+/// Checks that all members read an encoded command alike.
+pub(crate) fn check_command(
+    own: &Type,
+    types: &GroupTypes,
+    command: &[u8],
+    protocol: u8,
+) -> Result<(), String> {
+    check_received(own.codecs.command, command, protocol)?;
+    check_others(own, types, command).map_err(|what| {
+        let name = own.name;
+        format!(
+            "{NOT_ACTIVE}not all members have announced {what} in the commands of type `{name}`"
+        )
+    })
 }
 
 /// Returns a part of the command that the active program may lack.

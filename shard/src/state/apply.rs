@@ -4,26 +4,27 @@
 //! therefore tried before the command runs.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use quorate_replicator::limits::REPLY_KEPT_BYTES_MAX;
 use quorate_replicator::{LogTime, Outcomes, Position};
 use serde_bytes::Bytes as ByteString;
 
 use super::catalog::{Definition, MARKED_FROM_PROTOCOL};
-use super::change;
 use super::context::Context;
 use super::registry::{Registry, Type, is_name};
 use super::row::{TABLE, TABLES};
 use super::steps::Task;
 use super::wire::{
-    self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, Announcement, COMMAND, DEFINE, FROM_PROTOCOL,
-    REMOVE, ShapeAnnouncement,
+    self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, Announcement, COMMAND, DEFINE, EFFECTS_DONE,
+    FROM_PROTOCOL, RELEASE_EFFECTS, REMOVE, ShapeAnnouncement,
 };
+use super::{change, outbox};
 use crate::access::{Admission, Permission, SizeLimits};
 use crate::core::Core;
 use crate::envelope::{self, decode_body, write_body};
 use crate::idempotency::replies::Once;
-use crate::shard::{Shard, State};
+use crate::shard::{Shard, ShardView, State};
 use crate::transact::transact;
 use crate::{Refusal, ShardContext};
 
@@ -40,9 +41,14 @@ pub(crate) struct TypeOperation<'a> {
     pub(crate) position: Position,
 }
 
-impl TypeOperation<'_> {
-    /// Applies the operation, and appends its reply to `answer`.
-    pub(crate) fn apply(self, kind: u16, body: &[u8], answer: &mut Vec<u8>) -> Result<(), Refusal> {
+impl<'a> TypeOperation<'a> {
+    /// Applies the operation, and appends its reply to `answer`. Returns whether a command has run.
+    pub(crate) fn apply(
+        self,
+        kind: u16,
+        body: &[u8],
+        answer: &mut Vec<u8>,
+    ) -> Result<bool, Refusal> {
         // The refusals are hashed into the history, so their texts must not change.
         match kind {
             _ if self.core.protocol < FROM_PROTOCOL => Err(Refusal::UnknownKind { kind }),
@@ -53,6 +59,12 @@ impl TypeOperation<'_> {
                 let own = self.registry.get(name).expect("checked when the type became active");
                 self.command(own, version, command, answer)
             }
+            _ => self.manage(kind, body, answer).map(|()| false),
+        }
+    }
+
+    fn manage(self, kind: u16, body: &[u8], answer: &mut Vec<u8>) -> Result<(), Refusal> {
+        match kind {
             REMOVE => self.remove(decode_body::<(_,)>(body)?.0, answer),
             ANNOUNCE => {
                 let (node, members, types): Announcement = decode_body(body)?;
@@ -95,6 +107,13 @@ impl TypeOperation<'_> {
                 self.core.types.defined.push((own.name, definition, shape));
                 self.changed_catalog(body, answer)
             }
+            EFFECTS_DONE => self.effects_done(body, answer),
+            RELEASE_EFFECTS => {
+                let was_held = std::mem::take(&mut self.core.types.group.catalog().holds_effects);
+                self.core.types.group.outboxes().values_mut().for_each(|it| *it = Instant::now());
+                write_body(answer, &was_held);
+                Ok(())
+            }
             _ => Err(Refusal::UnknownKind { kind }),
         }
     }
@@ -111,22 +130,41 @@ impl TypeOperation<'_> {
         version: u32,
         command: &[u8],
         answer: &mut Vec<u8>,
-    ) -> Result<(), Refusal> {
-        let once = self.admission.keyed.map(|keyed| Once { keyed, position: self.position });
-        let is_new = self.state.values.get(own.name).is_none();
-        if is_new || once.is_some() {
-            self.check_room(own, once)?;
-        }
+    ) -> Result<bool, Refusal> {
         let (namespace, now) = (self.shard.key().clone(), self.state.time(self.now));
-        let mut circumstances = Context::new(namespace, self.position, now).with_version(version);
-        if let Some(principal) = self.admission.principal {
-            circumstances = circumstances.with_principal(principal);
+        let circumstances = Context::new(namespace, self.position, now).with_version(version);
+        let circumstances = circumstances.of_type(own.name, self.core.protocol);
+        let circumstances =
+            self.admission.principal.into_iter().fold(circumstances, Context::with_principal);
+        let is_new = self.state.values.get(own.name).is_none();
+        let value = (self.shard.key().clone(), own.name);
+        self.core.types.steps.begin(Task::Command(self.position.slot), value);
+        let applied = self.run(Some((own.name, &circumstances)), is_new, answer, |context| {
+            change::command(own, command, &circumstances, context)
+        });
+        self.core.types.steps.end();
+        applied
+    }
+
+    /// Calls `command` and answers with its reply, unless the operation is a repeat or has no room.
+    /// Returns whether it was called. `value` is the type and the context of a value's command.
+    pub(crate) fn run(
+        &mut self,
+        value: Option<(&'static str, &Context)>,
+        is_new: bool,
+        answer: &mut Vec<u8>,
+        command: impl FnOnce(&mut ShardContext<'_>) -> Result<Option<Vec<u8>>, Refusal>,
+    ) -> Result<bool, Refusal> {
+        let (once, limits) = (self.once(), std::mem::take(&mut self.limits));
+        if is_new || once.is_some() {
+            self.check_room(value.map(|(name, _)| name), &limits)?;
         }
-        let mut too_long_to_keep = None;
+        let (mut too_long_to_keep, mut has_run) = (None, false);
         let run = |context: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
-            let reply = change::command(own, command, &circumstances, context)?;
-            let reply = reply.filter(|reply| context.charge_reply(reply.len()).is_ok());
-            match reply {
+            context.set_stored_bytes_max(limits.stored_bytes_max(context.stored_bytes()));
+            let reply = command(context)?;
+            has_run = true;
+            match reply.filter(|reply| context.charge_reply(reply.len()).is_ok()) {
                 Some(reply) if once.is_some() && reply.len() > REPLY_KEPT_BYTES_MAX => {
                     write_reply(answer, None);
                     too_long_to_keep = Some(reply);
@@ -135,28 +173,33 @@ impl TypeOperation<'_> {
             }
             Ok(())
         };
-        let value = (self.shard.key().clone(), own.name);
-        self.core.types.steps.begin(Task::Command(self.position.slot), value);
-        let applied = self.transact(|context| run_once(once, context, answer, run));
-        self.core.types.steps.end();
-        applied?;
+        self.transact(|context| {
+            run_once(once, context, answer, run)?;
+            // Effects come last, because they may take the room that was checked.
+            value.into_iter().for_each(|(name, step)| outbox::store(name, step, context));
+            Ok(())
+        })?;
         if let Some(reply) = too_long_to_keep {
             answer.clear();
             envelope::begin_answer(answer);
             write_reply(answer, Some(&reply));
         }
-        Ok(())
+        Ok(has_run)
+    }
+
+    fn once(&self) -> Option<Once<'a>> {
+        self.admission.keyed.map(|keyed| Once { keyed, position: self.position })
     }
 
     /// Writes the largest rows that a command can need, checks the limits, and rolls them back.
-    fn check_room(&mut self, own: &Type, once: Option<Once<'_>>) -> Result<(), Refusal> {
-        let (limits, mut checked) = (std::mem::take(&mut self.limits), Ok(()));
+    fn check_room(&mut self, row: Option<&str>, limits: &SizeLimits) -> Result<(), Refusal> {
+        let (once, mut checked) = (self.once(), Ok(()));
         let _always_refused = self.transact(|context| {
             let (stored, mut answer) = (context.stored_bytes(), Vec::new());
             envelope::begin_answer(&mut answer);
             checked = run_once(once, context, &mut answer, |context, answer| {
                 write_reply(answer, Some(&[0; REPLY_KEPT_BYTES_MAX]));
-                change::write_row(own.name, None, context)
+                row.map_or(Ok(()), |name| change::write_row(name, None, context))
             })
             .and_then(|()| limits.check(stored, context));
             Err(Refusal::KeyEmpty)
@@ -164,10 +207,28 @@ impl TypeOperation<'_> {
         checked
     }
 
+    fn effects_done(mut self, body: &[u8], answer: &mut Vec<u8>) -> Result<(), Refusal> {
+        let ((name, last), mut removed) = (decode_body(body)?, 0);
+        self.transact(|context| {
+            removed = outbox::remove(name, last, context);
+            Ok(())
+        })?;
+        if removed > 0 {
+            let own = self.registry.get(name).expect("an effect has a registered type");
+            let view = ShardView { state: self.state };
+            outbox::list(&self.core.types.group, own.name, self.shard.key(), view);
+        }
+        write_body(answer, &removed);
+        Ok(())
+    }
+
     fn remove(mut self, name: &str, answer: &mut Vec<u8>) -> Result<(), Refusal> {
-        let once = self.admission.keyed.map(|keyed| Once { keyed, position: self.position });
-        let mut existed = false;
+        let (once, mut existed) = (self.once(), false);
         let mut remove = |context: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
+            if outbox::has_any(context.view(), name) {
+                let detail = "effects of the value wait; run or discard them first".into();
+                return Err(Refusal::Other { code: REMOVE, detail });
+            }
             existed = context.remove(TABLE, name.as_bytes());
             write_body(answer, &existed);
             Ok(())

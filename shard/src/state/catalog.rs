@@ -1,7 +1,9 @@
 //! Which types a group uses, and which its members have. This is replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_replicator::{NodeId, ShardKey};
@@ -12,7 +14,7 @@ use super::variants;
 use crate::envelope;
 
 /// Begins the refusal of a command that the group may accept later.
-pub(super) const NOT_ACTIVE: &str = "not active yet: ";
+pub(crate) const NOT_ACTIVE: &str = "not active yet: ";
 
 /// The protocol version from which a group has the marked encoding, shapes and migrations.
 pub const MARKED_FROM_PROTOCOL: u8 = 5;
@@ -89,6 +91,9 @@ pub(super) struct Catalog {
     /// Absent before protocol version 5.
     #[serde(default, skip_serializing_if = "Shapes::is_empty")]
     pub(super) shapes: Shapes,
+    /// Whether the group is a restored or recovered copy, whose effects must not run yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) holds_effects: bool,
 }
 
 impl Catalog {
@@ -159,7 +164,12 @@ pub(crate) struct GroupTypes {
     catalog: Mutex<Catalog>,
     usage: Mutex<BTreeMap<&'static str, Usage>>,
     unstorable: Mutex<BTreeMap<ValueId, String>>,
+    outboxes: Mutex<Outboxes>,
+    large: Mutex<BTreeMap<ValueId, u64>>,
 }
+
+/// The outboxes that have effects, each with when this node last saw it advance.
+pub(super) type Outboxes = BTreeMap<(&'static str, ShardKey), Instant>;
 
 impl GroupTypes {
     pub(super) fn catalog(&self) -> MutexGuard<'_, Catalog> {
@@ -172,6 +182,48 @@ impl GroupTypes {
         self.unstorable.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Like [`Catalog::version_for`], but a type that is not active has no version, and no gate.
+    pub(crate) fn version_if_active(
+        &self,
+        name: &str,
+        command: &[u8],
+    ) -> Result<Option<u32>, String> {
+        let catalog = self.catalog();
+        catalog.active.contains_key(name).then(|| catalog.version_for(name, command)).transpose()
+    }
+
+    pub(super) fn outboxes(&self) -> MutexGuard<'_, Outboxes> {
+        self.outboxes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the sizes in the last checkpoint of those values that could matter for a limit.
+    pub(super) fn large(&self) -> MutexGuard<'_, BTreeMap<ValueId, u64>> {
+        self.large.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Holds the effects in a new timeline. Only a catalog with shapes can have any.
+    pub(crate) fn hold_effects(&self) {
+        let mut catalog = self.catalog();
+        catalog.holds_effects = !catalog.shapes.is_empty();
+    }
+
+    /// Adds up to `max` namespaces after `after` whose effects of one type may run.
+    pub(crate) fn list_outboxes(
+        &self,
+        (name, after): (&'static str, Option<&ShardKey>),
+        max: usize,
+        found: &mut Vec<ShardKey>,
+    ) {
+        if self.catalog().holds_effects {
+            return;
+        }
+        let outboxes = self.outboxes();
+        let from = after.map_or(Bound::Unbounded, |it| Bound::Excluded((name, it.clone())));
+        let listed = outboxes.range((from, Bound::Unbounded)).map(|(outbox, _)| outbox);
+        let own = listed.skip_while(|it| it.0 < name).take_while(|it| it.0 == name);
+        found.extend(own.take(max).map(|it| it.1.clone()));
+    }
+
     pub(super) fn why_unstorable(
         &self,
         namespace: &ShardKey,
@@ -179,6 +231,12 @@ impl GroupTypes {
     ) -> Option<String> {
         let unstorable = Some(self.unstorable()).filter(|all| !all.is_empty())?;
         unstorable.get(&(namespace.clone(), name)).cloned()
+    }
+
+    /// Returns the size of all values in the last checkpoint.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        let usage = self.usage.lock().unwrap_or_else(PoisonError::into_inner);
+        usage.values().map(|it| it.stored_bytes).sum()
     }
 
     pub(super) fn with_usage<T>(

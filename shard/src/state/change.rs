@@ -5,6 +5,7 @@ use quorate_replicator::{LogTime, Position};
 use super::catalog::MARKED_FROM_PROTOCOL;
 use super::context::Context;
 use super::encoding::Encoding;
+use super::outbox;
 use super::registry::Type;
 use super::row::{self, TABLE};
 use super::steps::Task;
@@ -12,6 +13,9 @@ use crate::{Refusal, ShardContext};
 
 /// The pause before a deadline that its value has left in the past is handled again.
 const DEADLINE_PAUSE_MS: u64 = 100;
+
+/// The pause before a deadline that has found the outbox full is tried again.
+const FULL_OUTBOX_PAUSE_MS: u64 = 1000;
 
 /// Applies a command to its value, which it creates if necessary, and returns the encoded reply.
 pub(super) fn command(
@@ -22,6 +26,7 @@ pub(super) fn command(
 ) -> Result<Option<Vec<u8>>, Refusal> {
     // This text is hashed into the history and must not change.
     let malformed = |_| Refusal::malformed("it is not a command of its type");
+    outbox::check_room(own.name, context)?;
     let (core, _, state) = context.parts();
     let reply = match state.values.get_mut(own.name.as_bytes()) {
         Some(held) => held.value.apply_encoded(command, circumstances).map_err(malformed)?,
@@ -38,18 +43,25 @@ pub(super) fn command(
 }
 
 /// Lets the value of the type `name` handle its deadline.
-pub(super) fn deadline(name: &[u8], context: &mut ShardContext<'_>) {
+pub(super) fn deadline(key: &[u8], context: &mut ShardContext<'_>) {
     let now = context.log_time();
-    let (core, shard, state) = context.parts();
-    let held = state.values.get_mut(name).expect("a row stands for a value");
-    if !core.types.steps.begin(Task::Deadline, (shard.key().clone(), held.name)) {
-        // The next command of the value sets its deadline again.
-        return write_row(held.name, None, context).expect("the row does not grow");
+    let name = context.parts().2.values.get_mut(key).expect("a row stands for a value").name;
+    if outbox::check_room(name, context).is_err() {
+        let later = Some(now.plus_ms(FULL_OUTBOX_PAUSE_MS));
+        return write_row(name, later, context).expect("the row does not grow");
     }
-    let version = core.types.group.catalog().active[held.name].version;
+    let (core, shard, state) = context.parts();
+    let held = state.values.get_mut(key).expect("it was just found");
+    if !core.types.steps.begin(Task::Deadline, (shard.key().clone(), name)) {
+        // The next command of the value sets its deadline again.
+        return write_row(name, None, context).expect("the row does not grow");
+    }
+    let version = core.types.group.catalog().active[name].version;
     let circumstances = Context::new(shard.key().clone(), core.types.before_batch, now);
-    held.value.handle_deadline(&circumstances.with_version(version));
-    changed(name, |next| if next > now { next } else { now.plus_ms(DEADLINE_PAUSE_MS) }, context);
+    let circumstances = circumstances.with_version(version).of_type(name, core.protocol);
+    held.value.handle_deadline(&circumstances);
+    changed(key, |next| if next > now { next } else { now.plus_ms(DEADLINE_PAUSE_MS) }, context);
+    outbox::store(name, &circumstances, context);
     context.parts().0.types.steps.end();
 }
 
@@ -64,8 +76,11 @@ pub(super) fn migration(
     let (core, shard, state) = context.parts();
     if core.types.steps.begin(Task::Migration, (shard.key().clone(), name)) {
         let held = state.values.get_mut(name.as_bytes()).expect("the namespace has this value");
-        held.value.migrate(from, to, Context::new(shard.key().clone(), position, now));
+        let circumstances =
+            Context::new(shard.key().clone(), position, now).of_type(name, core.protocol);
+        held.value.migrate(from, to, circumstances.clone());
         changed(name.as_bytes(), |deadline| deadline, context);
+        outbox::store(name, &circumstances, context);
         context.parts().0.types.steps.end();
     }
 }

@@ -4,6 +4,9 @@ use std::cell::Cell;
 
 use quorate_replicator::{LogTime, Position, ShardKey};
 
+use super::effects::{EmitError, Emits, Emitted};
+use super::encoding::decode;
+
 /// The circumstances of a command or deadline. They are the same on every node and in every replay.
 #[derive(Clone, Debug)]
 pub struct Context {
@@ -13,12 +16,15 @@ pub struct Context {
     version: u32,
     principal: Option<String>,
     drawn: Cell<u64>,
+    emitted: Emitted,
 }
 
 impl Context {
     /// Creates a context with version 1 and no principal, for a test that calls `apply` itself.
     pub const fn new(namespace: ShardKey, position: Position, log_time: LogTime) -> Self {
-        Self { namespace, position, log_time, version: 1, principal: None, drawn: Cell::new(0) }
+        let drawn = Cell::new(0);
+        let emitted = Emitted::new();
+        Self { namespace, position, log_time, version: 1, principal: None, drawn, emitted }
     }
 
     /// Sets the version.
@@ -33,6 +39,42 @@ impl Context {
     pub fn with_principal(mut self, principal: &str) -> Self {
         self.principal = Some(principal.into());
         self
+    }
+
+    /// Names the type whose code runs, and the protocol version of its group.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of_type(mut self, name: &'static str, protocol: u8) -> Self {
+        self.emitted.within = Some((name, protocol));
+        self
+    }
+
+    /// Stores an effect together with the change of the value: `context.emit::<Self>(&mail)`.
+    ///
+    /// To emit is new behaviour, so an existing command begins with it at a new
+    /// [version](Self::version).
+    ///
+    /// # Errors
+    ///
+    /// See [`EmitError`]. Emit before you change the value, so that you can still refuse.
+    pub fn emit<T: Emits>(&self, effect: &T::Effect) -> Result<(), EmitError> {
+        self.emitted.add::<T>(effect)
+    }
+
+    /// Removes and returns the emitted effects, for a test that calls `apply` itself.
+    ///
+    /// # Panics
+    ///
+    /// If they are those of another type.
+    pub fn take_effects<T: Emits>(&self) -> Vec<T::Effect> {
+        let effects = self.take_encoded_effects();
+        effects.iter().map(|it| decode(it).expect("the effects are those of `T`")).collect()
+    }
+
+    /// Like [`take_effects`](Self::take_effects), for any type.
+    #[doc(hidden)]
+    pub fn take_encoded_effects(&self) -> Vec<Vec<u8>> {
+        self.emitted.take()
     }
 
     /// Returns the namespace of the value.

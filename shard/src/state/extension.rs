@@ -5,10 +5,13 @@ use std::ops::RangeInclusive;
 use serde_bytes::Bytes as ByteString;
 
 use super::catalog::{Definition, GroupTypes};
-use super::change;
 use super::registry::Registry;
 use super::row::{self, TABLE};
-use super::wire::{self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, COMMAND, DEFINE, REMOVE};
+use super::wire::{
+    self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, COMMAND, DEFINE, EFFECTS_DONE, RELEASE_EFFECTS,
+    REMOVE,
+};
+use super::{change, outbox};
 use crate::access::Permission;
 use crate::envelope::{self, decode_body, write_body};
 use crate::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
@@ -60,14 +63,16 @@ impl Extension for TypesExtension {
     }
 
     fn knows(&self, kind: u16) -> bool {
-        matches!(kind, COMMAND..=DEFINE | ANNOUNCE_SHAPES)
+        matches!(kind, COMMAND..=DEFINE | ANNOUNCE_SHAPES | EFFECTS_DONE | RELEASE_EFFECTS)
     }
 
     fn permission(&self, kind: u16, _body: &[u8]) -> Permission {
         match kind {
             // A removal would bypass the checks of the type's own commands.
-            REMOVE => Permission::Admin,
-            ANNOUNCE | ANNOUNCE_SHAPES | ACTIVATE | DEFINE => Permission::ClusterAdmin,
+            REMOVE | EFFECTS_DONE => Permission::Admin,
+            ANNOUNCE | ANNOUNCE_SHAPES | ACTIVATE | DEFINE | RELEASE_EFFECTS => {
+                Permission::ClusterAdmin
+            }
             _ => Permission::ReadWrite,
         }
     }
@@ -100,6 +105,7 @@ impl Extension for TypesExtension {
                 self.0.get(name).map_err(Refusal::malformed)?;
                 write_body(answer, &revision(name));
             }
+            wire::EFFECTS => write_body(answer, &outbox::page(view, decode_body::<(_,)>(body)?.0)),
             wire::HAS_VALUES => write_body(answer, &!view.is_empty(TABLE)),
             _ => return Err(Refusal::UnknownKind { kind }),
         }
@@ -111,6 +117,13 @@ impl Extension for TypesExtension {
             decode_body(body).ok().filter(|_| kind == wire::REVISION)?;
         let is_unchanged = row::revision(view.get(TABLE, name.as_bytes())) == seen;
         (is_unchanged && self.0.get(name).is_ok()).then(|| Awaited::new(TABLE, name))
+    }
+
+    fn check_row(&self, table: u8, key: &[u8], _row: &[u8]) -> Result<(), String> {
+        match table == row::OUTBOX && outbox::EffectId::of_key(key).is_none() {
+            true => Err("it is no effect".into()),
+            false => Ok(()),
+        }
     }
 
     fn due(&self, _table: u8, key: &[u8], context: &mut ShardContext<'_>) {

@@ -7,6 +7,7 @@ use quorate_replicator::{RestoreError, ShardKey};
 use super::catalog::{Catalog, describe};
 use super::checkpoint::TypesState;
 use super::guard::on_deep_stack;
+use super::outbox;
 use super::registry::{ADD_DEFAULTS, Registry, Type};
 use super::row::{self, TABLE};
 use super::stored_map::Pairs;
@@ -93,6 +94,7 @@ impl<'a> ValueLoader<'a> {
         }
         state.values.insert(own.name, value, image.encoding());
         let TypesState { group, stored, corrections, .. } = &mut self.types;
+        outbox::list(group, own.name, shard.key(), ShardView { state: &state });
         group.with_usage(own.name, |usage| usage.values += 1);
         let mut stored = stored.lock().unwrap_or_else(PoisonError::into_inner);
         corrections.extend(

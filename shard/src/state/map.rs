@@ -131,6 +131,23 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
         Some(value)
     }
 
+    /// Returns the entries in the order of their keys, for changing their values.
+    ///
+    /// The next checkpoint encodes each entry that this has reached, to find the changed ones.
+    pub fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = (&K, &mut V)> {
+        Arc::make_mut(&mut self.root).all_mut().map(|(key, value)| (&*key, value))
+    }
+
+    /// Removes the entries for which `keep` returns `false`. It sees each once, in the order of the
+    /// keys, and costs as much as [`iter_mut`](Self::iter_mut).
+    pub fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
+        let gone =
+            self.iter_mut().filter_map(|(key, value)| (!keep(key, value)).then(|| key.clone()));
+        for key in Vec::from_iter(gone) {
+            self.remove(&key);
+        }
+    }
+
     /// Removes and returns the entry with the smallest key.
     pub fn pop_first(&mut self) -> Option<(K, V)> {
         let key = self.first_key_value()?.0.clone();

@@ -1,5 +1,6 @@
 //! Answers the queries that run code of the application.
 
+use quorate_replicator::Position;
 use serde_bytes::Bytes as ByteString;
 
 use super::catalog::GroupTypes;
@@ -7,7 +8,7 @@ use super::encoding::Encoding;
 use super::registry::Registry;
 use super::row::{self, TABLE};
 use super::value::Value;
-use super::wire::{MARKED_VALUE, QUERY, VALUE};
+use super::wire::{MARKED_VALUE, POSITIONED, QUERY, VALUE};
 use crate::envelope::{self, decode_body, write_body};
 use crate::refusal::Refusal;
 use crate::shard::ShardView;
@@ -16,16 +17,23 @@ type Read<'a> = &'a dyn Fn(&dyn Value) -> Result<Vec<u8>, String>;
 
 /// Returns whether a query is one of these, which may take any time.
 pub(crate) fn reads_value(query: &[u8]) -> bool {
-    matches!(envelope::open_op(query), Ok((QUERY | VALUE | MARKED_VALUE, _)))
+    matches!(envelope::open_op(query), Ok((QUERY | VALUE | MARKED_VALUE | POSITIONED, _)))
 }
 
-/// Appends the answer to such a query.
+/// Appends the answer to such a query. `position` is that of a [`POSITIONED`] one.
 pub(crate) fn answer(
     (registry, types): (&Registry, &GroupTypes),
     (kind, body): (u16, &[u8]),
+    position: Option<Position>,
     view: ShardView<'_>,
     answer: &mut Vec<u8>,
 ) -> Result<(), Refusal> {
+    if let Some(position) = position {
+        let ((kind, body), mut inner): ((_, &ByteString), _) = (decode_body(body)?, Vec::new());
+        self::answer((registry, types), (kind, body), None, view, &mut inner)?;
+        write_body(answer, &(position, ByteString::new(&inner)));
+        return Ok(());
+    }
     let read = |name, read: Read<'_>| {
         let read = registry.get(name).and_then(|own| match view.state.values.get(name) {
             Some(value) => read(value),

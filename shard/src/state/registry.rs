@@ -35,7 +35,7 @@ type Answer = Box<dyn Fn(&dyn Value, &str, &[u8]) -> Option<Result<Vec<u8>, Stri
 /// A [`Replicated`] type.
 pub(crate) struct Type {
     pub(crate) id: TypeId,
-    pub(super) name: &'static str,
+    pub(crate) name: &'static str,
     pub(super) definition: Definition,
     pub(crate) codecs: Codecs,
     pub(super) shape: Shape,
@@ -96,6 +96,10 @@ impl Type {
         let default = types.catalog().shape(self.name).and_then(|shape| shape.default.clone());
         let other = default.filter(|default| Some(default) != self.shape.default.as_ref());
         (self.create)(other.as_deref()).expect("checked when the type became active")
+    }
+
+    pub(crate) const fn version(&self) -> u32 {
+        self.definition.version
     }
 
     /// Returns whether values change on the way from one version to another.

@@ -15,7 +15,10 @@ use crate::table::Table;
 /// Stored in the data directory; must not change.
 pub(crate) const TABLE: u8 = 4;
 
-pub(super) const TABLES: &[Table] = &[Table::new(TABLE)];
+/// The table of the [outbox](super::outbox). Stored, too.
+pub(super) const OUTBOX: u8 = 11;
+
+pub(super) const TABLES: &[Table] = &[Table::new(TABLE), Table::new(OUTBOX)];
 
 /// Returns the zeros that follow the revision.
 pub(super) const fn padding(has_deadline: bool) -> &'static [u8] {

@@ -13,10 +13,14 @@ use super::map::Map;
 use super::stored_map::{Encoded, Pairs};
 use crate::layout;
 
+/// A smaller value is not held against the size limit of its namespace.
+const LARGE_BYTES: u64 = 4 << 10;
+
 /// The thread that stores a checkpoint brings this up to date.
 #[derive(Debug, Default)]
 pub(super) struct Stored {
-    images: BTreeMap<ValueId, Image>,
+    /// Each with the size of its pairs.
+    images: BTreeMap<ValueId, (Image, u64)>,
     /// The sum of the hashes of each value's pairs. Equal values can differ in the plain encoding,
     /// so only marked ones have a digest.
     digests: Map<ValueId, u64>,
@@ -32,7 +36,7 @@ impl Stored {
         new: Option<Image>,
         group: &GroupTypes,
     ) -> Result<Vec<Pair>, String> {
-        let old = self.images.get(id);
+        let old = self.images.get(id).map(|(image, _)| image);
         let (mut changed, mut gone, mut sums) = (Pairs::new(), Vec::new(), [Sum::default(); 2]);
         Image::compare(old, new.as_ref(), &mut |old, new: Option<Encoded>| {
             old.iter().for_each(|(key, value)| sums[0].add(key, value));
@@ -100,8 +104,14 @@ impl Stored {
             self.digests.insert(id.clone(), sum);
             self.total ^= digest(id, sum);
         }
+        let bytes =
+            (self.images.get(id).map_or(0, |it| it.1) + added.bytes).saturating_sub(gone.bytes);
+        match bytes >= LARGE_BYTES {
+            true => group.large().insert(id.clone(), bytes),
+            false => group.large().remove(id),
+        };
         match new {
-            Some(new) => self.images.insert(id.clone(), new),
+            Some(new) => self.images.insert(id.clone(), (new, bytes)),
             None => self.images.remove(id),
         };
     }

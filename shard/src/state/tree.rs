@@ -97,6 +97,15 @@ impl<K, V> Node<K, V> {
 }
 
 impl<K: Ord + Clone, V: Clone> Node<K, V> {
+    pub(super) fn all_mut(&mut self) -> Box<dyn DoubleEndedIterator<Item = &mut (K, V)> + '_> {
+        match self {
+            Self::Leaf(entries) => Box::new(entries.iter_mut()),
+            Self::Branch(children) => {
+                Box::new(children.iter_mut().flat_map(|(_, child)| Arc::make_mut(child).all_mut()))
+            }
+        }
+    }
+
     pub(super) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
     where
         K: Borrow<Q>,

@@ -12,6 +12,7 @@ use serde_bytes::{ByteBuf, Bytes as ByteString};
 pub use super::catalog::MARKED_FROM_PROTOCOL;
 use super::catalog::{Definition, NOT_ACTIVE, Shape, Summary};
 pub use super::encoding::{Encoding, decode, decode_request};
+pub use super::outbox::EffectId;
 use super::registry::Type;
 use super::replicated::Replicated;
 pub use super::request::{Request, check_received};
@@ -38,6 +39,10 @@ pub const ACTIVATE: u16 = 143;
 pub const DEFINE: u16 = 144;
 /// A [`shape_announcement`]. The reply is nil.
 pub const ANNOUNCE_SHAPES: u16 = 150;
+/// `(type, id)`: removes the waiting effects up to that id, or one page. The reply is their number.
+pub const EFFECTS_DONE: u16 = 152;
+/// Nil: lets the effects of a restored group run. The reply is whether they were held.
+pub const RELEASE_EFFECTS: u16 = 153;
 
 /// The query `(type, name of the query, query)`. The answer is the encoded answer.
 pub const QUERY: u16 = 145;
@@ -51,6 +56,30 @@ pub const TYPES: u16 = 148;
 pub const HAS_VALUES: u16 = 149;
 /// Like [`VALUE`], but the value has the marked encoding.
 pub const MARKED_VALUE: u16 = 151;
+/// The query `(type,)`. The answer lists the oldest effects, each as `(id, encoded effect)`.
+pub const EFFECTS: u16 = 154;
+/// The query `(type, after)`, to any namespace. The answer lists the next namespaces of all groups
+/// whose effects may run, as the node has applied them.
+pub const OUTBOXES: u16 = 155;
+/// The query `(kind, encoded body)`, of [`QUERY`] or [`MARKED_VALUE`]. The answer is `(position,
+/// encoded answer)`.
+pub const POSITIONED: u16 = 156;
+
+pub(crate) fn is_command(operation: &[u8]) -> bool {
+    operation.starts_with(&envelope::header(COMMAND))
+}
+
+/// Returns the encoded command in an operation, if that is a command of the type `name`.
+pub fn command_in<'a>(operation: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    let body = operation.strip_prefix(&envelope::header(COMMAND))?;
+    let (own, command): (&str, &ByteString) = envelope::decode_body(body).ok()?;
+    (own == name).then_some(command)
+}
+
+/// Returns whether a query is [`OUTBOXES`], which needs the right to read all namespaces.
+pub fn is_outboxes_query(query: &[u8]) -> bool {
+    query.starts_with(&envelope::header(OUTBOXES))
+}
 
 /// The nesting of a catalog with shapes.
 pub(super) const CATALOG_DEPTH_MAX: usize = 16;

@@ -33,7 +33,7 @@ pub type Snapshot = Box<dyn FnOnce(&mut dyn Write) -> Result<()> + Send>;
 ///   `apply`, the operator can skip the command; dropping the database must then discard its open
 ///   transaction.
 /// - **Stable.** A node that lags applies old commands with a new program, and must give the same
-///   replies. New behaviour needs a new command.
+///   replies. New behaviour needs a new command, or a new [`VERSION`](Self::VERSION).
 ///
 /// `quorate_conformance::database` tests an implementation.
 #[allow(clippy::missing_errors_doc, reason = "the contract says what an error means")]
@@ -47,8 +47,14 @@ pub trait Database: Send + 'static {
     /// refuses other databases, because validators attest a snapshot by its hash.
     const HAS_CANONICAL_SNAPSHOTS: bool = false;
 
-    /// A request to change the content. A node stops at a decided command that it cannot decode, so
-    /// upgrade all nodes before you use a new one.
+    /// The newest version of the rules that this program has, counted from 1.
+    ///
+    /// A group switches to it once all members have it. [`Context::version`] reports the switch at
+    /// the same command on every node.
+    const VERSION: u32 = 1;
+
+    /// A request to change the content. A group accepts a new variant or field once all members
+    /// have it.
     type Command: Serialize + DeserializeOwned;
 
     /// The result of a command. Its encoding is hashed into the history.
@@ -94,7 +100,23 @@ pub trait Database: Send + 'static {
     /// Returns a reader. The node calls this when it starts, and after each install.
     fn reader(&mut self) -> Result<Self::Reader>;
 
-    /// Answers a query from the committed content. Up to 16 run at once, beside the commands. An
-    /// error fails only this query.
+    /// Answers a query from the committed content. Up to 16 run at once, beside the commands,
+    /// and up to 48 more whose callers have given up. An error fails only this query.
     fn query(reader: &Self::Reader, query: Self::Query) -> Result<Self::Answer>;
+}
+
+/// Returns a function that names the failed method, and all causes of its error.
+pub(super) fn failed(
+    method: &str,
+) -> impl FnOnce(Box<dyn std::error::Error + Send + Sync>) -> String {
+    move |error| {
+        let mut message = format!("`{method}` returned: {error}");
+        for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+            let cause = cause.to_string();
+            if !message.contains(&cause) {
+                message = format!("{message}: {cause}");
+            }
+        }
+        message
+    }
 }

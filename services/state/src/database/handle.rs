@@ -7,22 +7,28 @@ use std::time::Duration;
 
 use quorate_replicator::own_disk::Answer;
 use quorate_replicator::{
-    Attempt, Bytes, Consistency, Error, ErrorKind, ProposeError, Session, SessionError, ShardKey,
+    Attempt, Bytes, Consistency, Cursor, Error, ErrorKind, ProposeError, Rejection, Scope,
+    SessionError, ShardKey,
 };
+use quorate_shard::access::operation_of;
 use quorate_shard::kv::ReadOptions;
-use quorate_shard::state::wire::{Request, decode, reply_lost, reply_too_large};
+use quorate_shard::state::wire::{Request, decode, is_not_active, reply_lost, reply_too_large};
+use quorate_shard::{Kv, envelope};
+use serde_bytes::ByteBuf;
 
 use super::contract::Database;
-use super::queries::Queries;
-use super::wire::payload;
+use super::queries::{Queries, TOO_SLOW};
+use super::wire::{WITH_POSITION, body, payload};
+use crate::commands::{Commands, cursor_after};
 use crate::retries::{DEFAULT_TIMEOUT, Retries, retry_read};
 use crate::state::decode_answer;
+use crate::untyped::{Untyped, not_active_error};
 
 /// How the handles of a node or a client reach the databases.
 #[derive(Debug)]
 pub struct Link {
-    /// Proposes the commands.
-    pub session: Session,
+    /// Its session proposes the commands.
+    pub kv: Kv,
     /// Answers the queries.
     pub queries: Arc<dyn Queries>,
 }
@@ -37,6 +43,7 @@ pub struct Handle<D> {
     link: Option<Arc<Link>>,
     namespace: ShardKey,
     options: ReadOptions,
+    key: Option<Arc<str>>,
     of: PhantomData<fn() -> D>,
 }
 
@@ -44,7 +51,7 @@ impl<D: Database> Handle<D> {
     #[doc(hidden)]
     pub fn new(link: Option<Arc<Link>>, namespace: &ShardKey) -> Self {
         let options = ReadOptions::default().within(DEFAULT_TIMEOUT);
-        Self { link, namespace: namespace.clone(), options, of: PhantomData }
+        Self { link, namespace: namespace.clone(), options, key: None, of: PhantomData }
     }
 
     /// Returns a handle whose calls give up after `within`. The default is ten seconds.
@@ -57,6 +64,17 @@ impl<D: Database> Handle<D> {
     #[must_use]
     pub fn consistency(&self, consistency: Consistency) -> Self {
         Self { options: self.options.consistency(consistency), ..self.clone() }
+    }
+
+    /// Returns a handle for one command that is applied at most once for `key`, such as the number
+    /// of an order, even if another process repeats it.
+    ///
+    /// A repeat gets the first reply, and another command with that key is a
+    /// [`Conflict`](ErrorKind::Conflict). The key has 1 to 255 bytes. It belongs to the caller's
+    /// principal and to the namespace, and the nodes keep it in memory for a day.
+    #[must_use]
+    pub fn with_key(&self, key: &str) -> Self {
+        Self { key: Some(key.into()), ..self.clone() }
     }
 
     /// Proposes a command, and returns its reply once it is durable in the log and committed in the
@@ -72,20 +90,37 @@ impl<D: Database> Handle<D> {
     ///
     /// # Cancel safety
     ///
-    /// Dropping the future leaves the outcome unknown.
+    /// Dropping the future leaves the outcome unknown. A command [with a key](Self::with_key)
+    /// can then be repeated.
     pub async fn propose(&self, command: D::Command) -> Result<D::Reply, Error> {
-        let mut command = Request::of(&command)?;
+        let (kv, mut command) = (&self.link()?.kv, Request::of(&command)?);
+        if self.key.is_some() {
+            let mut keyed =
+                Untyped::new(kv.clone(), &self.namespace, D::NAME).within(self.options.within);
+            keyed.key.clone_from(&self.key);
+            return decode(&keyed.propose_as(command, &payload::<D>).await?).map_err(reply_lost);
+        }
+        let (mut retries, mut within) = (Retries::new(self.options.within), self.options.within);
         loop {
-            let attempt = self.link()?.session.begin(&self.namespace, payload::<D>(&command), None);
-            let error = match self.submit(attempt).await {
+            let attempt = kv.session().begin(&self.namespace, payload::<D>(command.bytes()), None);
+            let error = match self.submit(attempt, within).await {
                 Err(error) => error,
                 reply => return reply,
             };
-            match error.downcast_ref() {
-                Some(SessionError::Propose(ProposeError::Invalid { reason }))
-                    if command.adapt(reason) => {}
-                _ => return Err(error),
+            let Some(
+                SessionError::Propose(ProposeError::Invalid { reason })
+                | SessionError::Rejected(Rejection::Refused { reason }),
+            ) = error.downcast_ref()
+            else {
+                return Err(error);
+            };
+            if command.adapt(reason) {
+                continue;
             }
+            if !is_not_active(reason) {
+                return Err(error);
+            }
+            within = retries.pause().await.ok_or_else(|| not_active_error(reason))?;
         }
     }
 
@@ -93,22 +128,23 @@ impl<D: Database> Handle<D> {
     ///
     /// # Errors
     ///
-    /// As `propose`. Returns `error` itself if there is nothing to resume.
+    /// As `propose`. Returns `error` itself if there is nothing to resume. That includes a
+    /// command with a key, which you propose again instead.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future leaves the outcome unknown.
     pub async fn resume(&self, error: Error) -> Result<D::Reply, Error> {
         match error.downcast_ref().and_then(SessionError::unresolved) {
-            Some(attempt) => self.submit(attempt).await,
+            Some(attempt) => self.submit(attempt, self.options.within).await,
             None => Err(error),
         }
     }
 
-    async fn submit(&self, attempt: Attempt) -> Result<D::Reply, Error> {
-        let (mut retries, mut within) = (Retries::new(self.options.within), self.options.within);
+    async fn submit(&self, attempt: Attempt, mut within: Duration) -> Result<D::Reply, Error> {
+        let mut retries = Retries::new(within);
         let commit = loop {
-            match self.link()?.session.resume(attempt.clone(), within).await {
+            match self.link()?.kv.session().resume(attempt.clone(), within).await {
                 Err(error) if error.is_transient() => {
                     within = retries.pause().await.ok_or(error)?
                 }
@@ -127,6 +163,7 @@ impl<D: Database> Handle<D> {
     /// # Errors
     ///
     /// - [`ErrorKind::Unavailable`]: no node could confirm the consistency and answer in time.
+    /// - [`ErrorKind::Denied`]: the right to read is missing.
     /// - [`ErrorKind::Invalid`]: the node cannot decode the query, or the answer is too large.
     /// - [`ErrorKind::Fault`]: [`Database::query`] has returned an error, or the node has stopped.
     ///
@@ -134,17 +171,74 @@ impl<D: Database> Handle<D> {
     ///
     /// Cancel safe: it has no effect. A query that has begun runs to its end.
     pub async fn query(&self, query: D::Query) -> Result<D::Answer, Error> {
-        let (queries, mut query) = (&self.link()?.queries, Request::of(&query)?);
+        decode_answer(&self.ask(&[], Request::of(&query)?).await?)
+    }
+
+    /// Like [`query`](Self::query), and returns the cursor at which the [commands](Self::commands)
+    /// continue that the query has not seen. The commands of the group wait while it runs.
+    ///
+    /// # Errors
+    ///
+    /// As `query`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As `query`.
+    pub async fn query_with_cursor(&self, query: D::Query) -> Result<(D::Answer, Cursor), Error> {
+        let both = self.ask(&[WITH_POSITION], Request::of(&query)?).await?;
+        let (position, answer): (Option<_>, ByteBuf) = envelope::decode_body(&both)?;
+        let installing =
+            || Error::new(ErrorKind::Unavailable, "the node installs a snapshot; try again");
+        Ok((decode_answer(&answer)?, cursor_after(position.ok_or_else(installing)?)))
+    }
+
+    async fn ask(&self, prefix: &[u8], mut query: Request) -> Result<Bytes, Error> {
+        let queries = &self.link()?.queries;
         loop {
-            let bytes = Bytes::from(payload::<D>(&query));
+            let bytes = Bytes::from([prefix, &payload::<D>(query.bytes())].concat());
             let ask = |options| queries.ask(&self.namespace, bytes.clone(), options);
             return match retry_read(self.options, ask).await? {
-                Answer::Encoded(answer) => decode_answer(&answer),
+                Answer::Encoded(answer) => Ok(answer),
                 Answer::Invalid(problem) if query.adapt(&problem) => continue,
                 Answer::Invalid(problem) => Err(Error::new(ErrorKind::Invalid, problem)),
+                Answer::Failed(problem) if problem.starts_with(TOO_SLOW) => {
+                    Err(Error::new(ErrorKind::Unavailable, problem))
+                }
                 Answer::Failed(problem) => Err(Error::new(ErrorKind::Fault, problem)),
             };
         }
+    }
+
+    /// Starts the stream of the commands of this handle's namespace after `from`, such as
+    /// [`Cursor::now`].
+    ///
+    /// # Errors
+    ///
+    /// The right to watch is missing. [`ErrorKind::Conflict`] if the log no longer reaches `from`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn commands(&self, from: Cursor) -> Result<Commands<D::Command>, Error> {
+        self.stream(Scope::Shard(self.namespace.clone()), from).await
+    }
+
+    /// Like [`commands`](Self::commands), for all namespaces.
+    ///
+    /// # Errors
+    ///
+    /// As `commands`.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    pub async fn all_commands(&self, from: Cursor) -> Result<Commands<D::Command>, Error> {
+        self.stream(Scope::All, from).await
+    }
+
+    async fn stream(&self, scope: Scope, from: Cursor) -> Result<Commands<D::Command>, Error> {
+        let replicator = &**self.link()?.kv.session().replicator();
+        Commands::start(replicator, scope, from, |it| body::<D>(operation_of(it))).await
     }
 
     fn link(&self) -> Result<&Link, Error> {
@@ -157,7 +251,8 @@ impl<D: Database> Handle<D> {
 
 impl<D> Clone for Handle<D> {
     fn clone(&self) -> Self {
-        Self { link: self.link.clone(), namespace: self.namespace.clone(), ..*self }
+        let (link, namespace, key) = (self.link.clone(), self.namespace.clone(), self.key.clone());
+        Self { link, namespace, key, ..*self }
     }
 }
 

@@ -1,21 +1,29 @@
 //! The state machine around a database.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::io::Read;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError};
 
 use quorate_replicator::application::{Application, Culprit, Step};
-use quorate_replicator::own_disk::{Answer, Directory, Export, OwnDisk, Readers};
+use quorate_replicator::own_disk::{Directory, Export, OwnDisk, Readers};
 use quorate_replicator::{
     Batch, BatchFrame, Bytes, CheckpointPairs, CheckpointReader, Frame, GroupId, Outcomes, Pair,
-    RestoreError, ShardKey, StateMachine,
+    Position, RestoreError, ShardKey, StateMachine,
 };
-use quorate_shard::state::wire::{Encoding, check_received};
-use quorate_shard::state::{Codec, Context};
+use quorate_shard::Guards;
+use quorate_shard::state::Context;
+use quorate_shard::state::wire::Encoding;
 
-use super::contract::{self, Database};
-use super::wire::{body, decode};
+use super::contract::{self, Database, failed};
+use super::outline::Outline;
+use super::readers::{GroupReaders, Slot};
+use super::stored_guards::StoredGuards;
+use super::wire::decode_body;
+use crate::verifier::VERIFIER;
+
+const UNOPENED: &str = "this driver does not open databases; use one that has an engine";
 
 /// The state machine of a [`Database`], for `Node::open_with` and `App::with_machine`.
 ///
@@ -24,7 +32,10 @@ pub struct Machine<D: Database> {
     open: Arc<Open<D>>,
     readers: Arc<GroupReaders<D>>,
     /// The entry of this group in `readers`.
-    reader: Slot<D>,
+    slot: Arc<Slot<D>>,
+    guards: StoredGuards,
+    /// The end of the last batch.
+    applied: Option<Position>,
     /// The directory comes last, because it must outlive the database.
     opened: Option<(D, Directory)>,
     /// Why a command has failed. No further command or commit reaches the database.
@@ -35,38 +46,36 @@ pub struct Machine<D: Database> {
 
 type Open<D> = dyn Fn(&Path) -> contract::Result<D> + Send + Sync;
 
-/// The reader of a database, while that is open. Each query holds the lock.
-type Slot<D> = Arc<RwLock<Option<<D as Database>::Reader>>>;
-
-/// The readers of a node, by group.
-struct GroupReaders<D: Database>(Mutex<Vec<Slot<D>>>);
-
 impl<D: Database> Machine<D> {
     /// Creates a machine whose `open` opens the database in a directory, or creates an empty one.
     ///
     /// The directory exists, and belongs to one group. It is `database/g0` and so on in the data
     /// directory, or a temporary one. The database must keep all its files in it.
     pub fn new(open: impl Fn(&Path) -> contract::Result<D> + Send + Sync + 'static) -> Self {
-        Self::for_next_group(Arc::new(open), Arc::new(GroupReaders(Mutex::default())))
+        let (guards, shards) = Guards::new::<Outline<D>>(D::NAME, VERIFIER);
+        Self::for_next_group(Arc::new(open), Arc::new(GroupReaders::new(shards)), guards)
     }
 
-    fn for_next_group(open: Arc<Open<D>>, readers: Arc<GroupReaders<D>>) -> Self {
-        let reader = Slot::<D>::default();
-        readers.0.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&reader));
-        Self { open, readers, reader, opened: None, failure: None, running: None }
+    fn for_next_group(open: Arc<Open<D>>, readers: Arc<GroupReaders<D>>, guards: Guards) -> Self {
+        let (slot, guards) = (readers.add(), StoredGuards::new(guards));
+        Self {
+            open,
+            readers,
+            slot,
+            guards,
+            applied: None,
+            opened: None,
+            failure: None,
+            running: None,
+        }
+    }
+
+    fn set_committed(&self, position: Option<Position>) {
+        *self.slot.committed.write().unwrap_or_else(PoisonError::into_inner) = position;
     }
 
     fn database(&mut self) -> &mut D {
-        let unopened = "this driver does not open databases; use one that has an engine";
-        &mut self.opened.as_mut().expect(unopened).0
-    }
-
-    /// Returns the encoded reply, which is empty if it is too large or cannot be encoded.
-    fn apply_frame(&mut self, batch: &Batch<'_>, next: &BatchFrame) -> contract::Result<Vec<u8>> {
-        let command = decode::<D, _>("command", &next.frame.payload)?;
-        let context = Context::new(next.frame.shard.clone(), batch.position(next), batch.log_time);
-        let reply = self.database().apply(command, &context)?;
-        Ok(Encoding::of(body::<D>(&next.frame.payload)).encode_limited(&reply).unwrap_or_default())
+        &mut self.opened.as_mut().expect(UNOPENED).0
     }
 
     /// Runs `change` while no query does, and then replaces the reader.
@@ -74,51 +83,57 @@ impl<D: Database> Machine<D> {
         &mut self,
         change: impl FnOnce(&mut D) -> Result<(), String>,
     ) -> Result<(), String> {
-        let slot = Arc::clone(&self.reader);
-        let mut reader = slot.write().unwrap_or_else(PoisonError::into_inner);
+        let slot = Arc::clone(&self.slot);
+        let mut reader = slot.reader.write().unwrap_or_else(PoisonError::into_inner);
         *reader = None;
+        self.set_committed(None);
         change(self.database())?;
         *reader = Some(self.database().reader().map_err(failed("reader"))?);
         Ok(())
     }
 }
 
-/// Returns a function that names the failed method, and all causes of its error.
-fn failed(method: &str) -> impl FnOnce(Box<dyn std::error::Error + Send + Sync>) -> String {
-    move |error| {
-        let mut message = format!("`{method}` returned: {error}");
-        for cause in std::iter::successors(error.source(), |cause| cause.source()) {
-            let cause = cause.to_string();
-            if !message.contains(&cause) {
-                message = format!("{message}: {cause}");
-            }
-        }
-        message
-    }
+/// Returns the encoded reply, which is empty if it is too large or cannot be encoded.
+fn run<D: Database>(
+    database: &mut D,
+    command: &[u8],
+    context: &Context,
+) -> contract::Result<Vec<u8>> {
+    let reply = database.apply(decode_body::<D, _>("command", command)?, context)?;
+    Ok(Encoding::of(command).encode_limited(&reply).unwrap_or_default())
 }
 
 impl<D: Database> StateMachine for Machine<D> {
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
-        for frame in batch.frames {
-            let mut reply = Vec::new();
-            if self.failure.is_none() {
-                self.running = Some((frame.slot, frame.frame.shard.clone()));
-                match self.apply_frame(batch, frame).map_err(failed("apply")) {
-                    Ok(encoded) => reply = encoded,
-                    Err(cause) => self.failure = Some(format!("at index {}, {cause}", batch.index)),
-                }
+        let Self { guards, opened, failure, running, .. } = self;
+        let mut run = |item: &BatchFrame, command: &[u8], context: &Context| {
+            if failure.is_some() {
+                return Vec::new();
             }
-            self.running = None;
-            outcomes.answer(reply);
-        }
+            *running = Some((item.slot, item.frame.shard.clone()));
+            let reply = run(&mut opened.as_mut().expect(UNOPENED).0, command, context);
+            *running = None;
+            let fail = |cause| *failure = Some(format!("at index {}, {cause}", batch.index));
+            reply.map_err(failed("apply")).map_err(fail).unwrap_or_default()
+        };
+        guards.guards.apply(batch, outcomes, &mut run);
+        let Batch { group, epoch, index, .. } = *batch;
+        self.applied = Some(Position { group, epoch, index, slot: u32::MAX });
     }
 
     fn knows(&self, frame: &Frame) -> Result<(), String> {
-        decode::<D, D::Command>("command", &frame.payload).map(drop)
+        match self.guards.guards.command_in(frame)? {
+            Some(command) => decode_body::<D, D::Command>("command", command).map(drop),
+            None => self.guards.guards.knows(frame),
+        }
+    }
+
+    fn validate(&self, frame: &Frame) -> Result<(), String> {
+        self.guards.guards.validate(frame)
     }
 
     fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
-        check_received(Codec::of::<D::Command>(), body::<D>(&frame.payload), protocol)
+        self.guards.guards.admits(frame, protocol)
     }
 
     fn application(&mut self) -> Option<&mut dyn Application> {
@@ -137,8 +152,9 @@ impl<D: Database> StateMachine for Machine<D> {
         format!("database:{}", D::NAME)
     }
 
-    fn sibling(&mut self, _: GroupId) -> Option<Box<dyn StateMachine>> {
-        Some(Box::new(Self::for_next_group(Arc::clone(&self.open), Arc::clone(&self.readers))))
+    fn sibling(&mut self, group: GroupId) -> Option<Box<dyn StateMachine>> {
+        let (open, readers) = (Arc::clone(&self.open), Arc::clone(&self.readers));
+        Some(Box::new(Self::for_next_group(open, readers, self.guards.guards.sibling(group))))
     }
 
     fn own_disk(&mut self) -> Option<&mut dyn OwnDisk> {
@@ -152,6 +168,10 @@ impl<D: Database> Application for Machine<D> {
         let description = format!("a command of database `{}` in {namespace}", D::NAME);
         Some(Culprit { step: Step::Frame(slot), description })
     }
+
+    fn restored_at(&mut self, position: Position) {
+        self.set_committed(Some(position));
+    }
 }
 
 impl<D: Database> OwnDisk for Machine<D> {
@@ -159,12 +179,17 @@ impl<D: Database> OwnDisk for Machine<D> {
         let database = (self.open)((*directory).as_ref()).map_err(failed("open"))?;
         self.opened = Some((database, directory));
         let records = self.database().records().map_err(failed("records"))?;
+        let records = Vec::from_iter(records.into_iter().map(|(key, it)| (key.into(), it.into())));
+        self.guards.restore(records.iter().map(|(key, value)| (key, value)))?;
         self.without_reader(|_| Ok(()))?;
-        Ok(records.into_iter().map(|(key, value)| (key.into(), value.into())).collect())
+        if records.is_empty() {
+            self.set_committed(Some(Position::origin(GroupId::new(0))));
+        }
+        Ok(records)
     }
 
     fn reopen(&mut self) -> Result<Vec<(Bytes, Bytes)>, String> {
-        *self.reader.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.slot.reader.write().unwrap_or_else(PoisonError::into_inner) = None;
         let (database, directory) = self.opened.take().ok_or("the database is not open")?;
         drop(database);
         self.open(directory)
@@ -172,7 +197,13 @@ impl<D: Database> OwnDisk for Machine<D> {
 
     fn commit(&mut self, records: &[Pair]) -> Result<(), String> {
         self.failure.clone().map_or(Ok(()), Err)?;
-        self.database().commit(records).map_err(failed("commit"))
+        let (own, slot) = (self.guards.take_changes(), Arc::clone(&self.slot));
+        let records =
+            if own.is_empty() { Cow::from(records) } else { [records, &own].concat().into() };
+        let mut committed = slot.committed.write().unwrap_or_else(PoisonError::into_inner);
+        self.database().commit(&records).map_err(failed("commit"))?;
+        *committed = self.applied.take().or(*committed);
+        Ok(())
     }
 
     fn flush(&mut self) -> Result<(), String> {
@@ -184,7 +215,13 @@ impl<D: Database> OwnDisk for Machine<D> {
         Ok(Box::new(|writer| snapshot(writer).map_err(failed("snapshot"))))
     }
 
+    fn machine_records(&self) -> Vec<Pair> {
+        self.guards.records()
+    }
+
     fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), String> {
+        // Queries must never see new content under the old rules.
+        self.guards.restore(records.iter().filter_map(|it| Some((&it.key, it.value.as_ref()?))))?;
         self.without_reader(|database| {
             database.install(snapshot, records).map_err(failed("install"))
         })
@@ -202,39 +239,12 @@ impl<D: Database> OwnDisk for Machine<D> {
 impl<D: Database> Drop for Machine<D> {
     fn drop(&mut self) {
         // Handles outlive the node, and must not keep its files open.
-        *self.reader.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.slot.reader.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 }
 
 impl<D: Database> fmt::Debug for Machine<D> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Machine").field(&D::NAME).finish()
-    }
-}
-
-impl<D: Database> Readers for GroupReaders<D> {
-    fn answer(&self, group: GroupId, query: &[u8]) -> Option<Answer> {
-        let encoding = Encoding::of(body::<D>(query));
-        let query = match decode::<D, _>("query", query) {
-            Ok(query) => query,
-            Err(problem) => return Some(Answer::Invalid(problem)),
-        };
-        let slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let slot = Arc::clone(slots.get(group.number() as usize)?);
-        drop(slots);
-        let reader = slot.read().unwrap_or_else(PoisonError::into_inner);
-        Some(
-            match D::query(reader.as_ref()?, query).map(|answer| encoding.encode_limited(&answer)) {
-                Ok(Ok(encoded)) => Answer::Encoded(encoded.into()),
-                Ok(Err(problem)) => Answer::Invalid(format!("the answer {problem}")),
-                Err(error) => Answer::Failed(failed("query")(error)),
-            },
-        )
-    }
-}
-
-impl<D: Database> fmt::Debug for GroupReaders<D> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Readers").field(&D::NAME).finish()
     }
 }

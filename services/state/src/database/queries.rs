@@ -9,8 +9,14 @@ use quorate_replicator::{Bytes, ReadError, Replicator, ShardKey};
 use quorate_shard::kv::ReadOptions;
 use tokio::sync::Semaphore;
 
-/// The most queries that run at once on a node. Each takes a thread, and the others wait.
+/// The most queries that run at once on a node for callers that wait. The others wait for them.
 const QUERIES_MAX: usize = 16;
+
+/// The most threads for queries. One whose caller has given up keeps its thread to its end.
+const THREADS_MAX: usize = 64;
+
+/// Begins the failure of a query that has run out of time. Clients recognise it.
+pub(super) const TOO_SLOW: &str = "the query has timed out";
 
 /// Answers queries, in this process or through another node.
 #[async_trait]
@@ -19,7 +25,7 @@ pub trait Queries: Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// The freshness was not confirmed in time, the query took too long, or the node has stopped.
+    /// The freshness was not confirmed in time, or the node has stopped.
     ///
     /// # Cancel safety
     ///
@@ -37,13 +43,15 @@ pub trait Queries: Debug + Send + Sync + 'static {
 pub struct LocalQueries {
     replicator: Arc<dyn Replicator>,
     readers: Arc<dyn Readers>,
-    permits: Arc<Semaphore>,
+    slots: Semaphore,
+    threads: Arc<Semaphore>,
 }
 
 impl LocalQueries {
     /// `readers` must belong to the state machine of `replicator`.
     pub fn new(replicator: Arc<dyn Replicator>, readers: Arc<dyn Readers>) -> Self {
-        Self { replicator, readers, permits: Arc::new(Semaphore::new(QUERIES_MAX)) }
+        let (slots, threads) = (Semaphore::new(QUERIES_MAX), Arc::new(Semaphore::new(THREADS_MAX)));
+        Self { replicator, readers, slots, threads }
     }
 }
 
@@ -58,14 +66,22 @@ impl Queries for LocalQueries {
         let ReadOptions { consistency, within, .. } = options;
         let began = tokio::time::Instant::now();
         let group = self.replicator.read_barrier(shard, consistency, within).await?.group;
+        let mut stage = "it waited while 16 other queries ran";
         let answer = async {
-            let permit = Arc::clone(&self.permits).acquire_owned().await.ok()?;
+            let _slot = self.slots.acquire().await.ok()?;
+            stage = "it waited for queries that still run although their callers have given up";
+            let thread = Arc::clone(&self.threads).acquire_owned().await.ok()?;
+            stage = "it still runs";
             let readers = Arc::clone(&self.readers);
-            let run = move || (readers.answer(group, &query), permit).0;
+            let run = move || (readers.answer(group, &query), thread).0;
             let answered = tokio::task::spawn_blocking(run).await;
             answered.unwrap_or_else(|panic| Some(Answer::Failed(format!("`query`: {panic}"))))
         };
-        let answer = tokio::time::timeout(within.saturating_sub(began.elapsed()), answer).await;
-        answer.map_err(|_| ReadError::Timeout)?.ok_or(ReadError::Closed)
+        // The cause must reach a remote caller before that gives up.
+        let left = within.saturating_sub(began.elapsed()).mul_f32(0.95);
+        match tokio::time::timeout(left, answer).await {
+            Ok(answer) => answer.ok_or(ReadError::Closed),
+            Err(_) => Ok(Answer::Failed(format!("{TOO_SLOW}: {stage}"))),
+        }
     }
 }

@@ -2,19 +2,23 @@
 //!
 //! Commands are stored in the log, so it must not change.
 
+use quorate_replicator::Bytes;
 use quorate_shard::state::wire;
 use serde::de::DeserializeOwned;
 
 use super::contract::Database;
 
-/// Encodes a command or a query for `D`.
-pub(super) fn payload<D: Database>(request: &wire::Request) -> Vec<u8> {
-    [D::NAME.as_bytes(), &[0], request.bytes()].concat()
+/// Precedes a query whose answer is to be `(position or nil, encoded answer)`. No text has it.
+pub(super) const WITH_POSITION: u8 = 0xff;
+
+/// Makes the payload of an encoded command or query for `D`.
+pub(super) fn payload<D: Database>(request: &[u8]) -> Bytes {
+    [D::NAME.as_bytes(), &[0], request].concat().into()
 }
 
-/// Returns what follows the name in a request that can be [decoded](decode).
-pub(super) fn body<D: Database>(bytes: &[u8]) -> &[u8] {
-    bytes.get(D::NAME.len() + 1..).unwrap_or_default()
+/// Returns what follows the name in a [`payload`].
+pub(super) fn body<D: Database>(bytes: &[u8]) -> Option<&[u8]> {
+    bytes.strip_prefix(D::NAME.as_bytes())?.strip_prefix(&[0])
 }
 
 /// Decodes a [`payload`] from a client. `what` names its kind.
@@ -22,10 +26,15 @@ pub(super) fn decode<D: Database, T: DeserializeOwned>(
     what: &str,
     bytes: &[u8],
 ) -> Result<T, String> {
-    let name = D::NAME;
-    match bytes.strip_prefix(name.as_bytes()) {
-        Some([0, body @ ..]) => wire::decode_request(body)
-            .map_err(|problem| format!("the {what} for `{name}` cannot be decoded: {problem}")),
-        _ => Err(format!("this is no {what} for `{name}`, the database of this node")),
-    }
+    let other = || format!("this is no {what} for `{}`, the database of this node", D::NAME);
+    decode_body::<D, T>(what, body::<D>(bytes).ok_or_else(other)?)
+}
+
+/// Like [`decode`], for a [`body`].
+pub(super) fn decode_body<D: Database, T: DeserializeOwned>(
+    what: &str,
+    body: &[u8],
+) -> Result<T, String> {
+    wire::decode_request(body)
+        .map_err(|problem| format!("the {what} for `{}` cannot be decoded: {problem}", D::NAME))
 }

@@ -1,0 +1,160 @@
+//! The stream of the commands that were applied to a type or a database.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use quorate_replicator::{
+    Accepted, Bytes, Cursor, Error, ErrorKind, Handler, HandlerError, Position, Replicator, Scope,
+    ShardKey, SubscribeError, Subscription, SubscriptionEnd,
+};
+use quorate_shard::state::wire;
+use serde::de::DeserializeOwned;
+use tokio::sync::{mpsc, watch};
+
+/// Returns the encoded command in a payload, if it has one of the wanted kind.
+pub(crate) type Select = fn(&[u8]) -> Option<&[u8]>;
+
+/// A command that the application's `apply` has received.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AppliedCommand<C> {
+    /// Its position, as its `Context` has reported it.
+    pub position: Position,
+    /// The namespace that it was proposed to.
+    pub namespace: ShardKey,
+    /// The command.
+    pub command: C,
+}
+
+/// The applied commands after a cursor, each once, in the order of its group.
+///
+/// It has the commands that `apply` refused in its reply, but none that the node refused or
+/// recognised as a repeat. A client's stream continues on another node after a failover.
+pub struct Commands<C> {
+    subscription: Subscription,
+    batches: mpsc::Receiver<Vec<AppliedCommand<Bytes>>>,
+    batch: VecDeque<AppliedCommand<Bytes>>,
+    /// Follows the last command that was returned.
+    cursor: Cursor,
+    decode: fn(&[u8]) -> Result<C, String>,
+}
+
+impl<C: DeserializeOwned> Commands<C> {
+    pub(crate) async fn start(
+        replicator: &dyn Replicator,
+        scope: Scope,
+        from: Cursor,
+        select: Select,
+    ) -> Result<Self, Error> {
+        let ((sender, batches), (started, has_started)) = (mpsc::channel(1), watch::channel(false));
+        let forwarder = Arc::new(Forwarder { sender, select, has_started });
+        let subscription = replicator.subscribe(scope, from, forwarder).await?;
+        let (cursor, batch) = (subscription.cursor(), VecDeque::new());
+        started.send_replace(true);
+        Ok(Self { subscription, batches, batch, cursor, decode: wire::decode_request })
+    }
+}
+
+impl<C> Commands<C> {
+    /// Waits for the next command.
+    ///
+    /// # Errors
+    ///
+    /// - [`ErrorKind::Conflict`]: the reader has fallen behind the log. Read the state again with
+    ///   `query_with_cursor`, and start a stream at that cursor.
+    /// - [`ErrorKind::Invalid`]: this program cannot decode the command. The next call goes on
+    ///   after it.
+    /// - Any other kind: the stream has ended. Another can start at its [cursor](Self::cursor).
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: no command is lost.
+    pub async fn next(&mut self) -> Result<AppliedCommand<C>, Error> {
+        let AppliedCommand { position, namespace, command } = loop {
+            if let Some(next) = self.batch.pop_front() {
+                break next;
+            }
+            self.cursor = self.cursor();
+            tokio::select! {
+                biased;
+                Some(batch) = self.batches.recv() => self.batch = batch.into(),
+                end = self.subscription.ended() => if self.batches.is_empty() {
+                    return Err(ended(end));
+                }
+            }
+        };
+        self.cursor.advance(position);
+        let command = (self.decode)(&command).map_err(|problem| {
+            let advice = "is it from another version of the program?";
+            let problem =
+                format!("the command at {position} cannot be decoded: {problem}; {advice}");
+            Error::new(ErrorKind::Invalid, problem)
+        })?;
+        Ok(AppliedCommand { position, namespace, command })
+    }
+
+    /// Returns the cursor after the last command that [`next`](Self::next) has returned. Store it
+    /// with your work on that command.
+    pub fn cursor(&self) -> Cursor {
+        // The subscription passes a batch on before it advances, so it is read first.
+        let (reached, mut cursor) = (self.subscription.cursor(), self.cursor.clone());
+        if self.batch.is_empty() && self.batches.is_empty() {
+            cursor.merge(&reached);
+        }
+        cursor
+    }
+}
+
+impl<C> fmt::Debug for Commands<C> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Commands").field(&self.cursor).finish()
+    }
+}
+
+/// Returns the cursor after a state that was read at `position`.
+pub(crate) fn cursor_after(position: Position) -> Cursor {
+    if position.index == 0 { Cursor::beginning() } else { Cursor::after([position]) }
+}
+
+fn ended(end: SubscriptionEnd) -> Error {
+    match end {
+        SubscriptionEnd::Compacted { oldest, snapshot, .. } => {
+            SubscribeError::Compacted { oldest, snapshot }.into()
+        }
+        SubscriptionEnd::Faulted { cause, .. } => SubscribeError::Faulted { cause }.into(),
+        // A right was revoked, or the namespace has moved.
+        SubscriptionEnd::Failed { error, .. } => {
+            Error::new(SubscribeError::Unreachable { problem: error.clone() }.kind(), error)
+        }
+        _ => SubscribeError::Closed.into(),
+    }
+}
+
+#[derive(Debug)]
+struct Forwarder {
+    sender: mpsc::Sender<Vec<AppliedCommand<Bytes>>>,
+    select: Select,
+    /// Whether the stream has read its first cursor, which must precede all its commands.
+    has_started: watch::Receiver<bool>,
+}
+
+#[async_trait]
+impl Handler for Forwarder {
+    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+        self.has_started.clone().wait_for(|it| *it).await.map_err(HandlerError::new)?;
+        let selected = batch.iter().filter_map(|Accepted { position, frame }| {
+            let command = frame.payload.slice_ref((self.select)(&frame.payload)?);
+            Some(AppliedCommand { position: *position, namespace: frame.shard.clone(), command })
+        });
+        match Vec::from_iter(selected) {
+            none if none.is_empty() => Ok(()),
+            commands => self.sender.send(commands).await.map_err(HandlerError::new),
+        }
+    }
+
+    fn omits_voids(&self) -> bool {
+        true
+    }
+}

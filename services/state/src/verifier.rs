@@ -1,0 +1,18 @@
+//! Verifies the signatures of principals. Only driver `quorum` needs that, and the library is large.
+
+use quorate_shard::access::Verifier;
+
+/// The verifier of this build.
+#[cfg(feature = "signatures")]
+pub const VERIFIER: Option<Verifier> = Some(|key, message, signature| {
+    use quorate_certificate::{PublicKey, Signature};
+
+    let Ok(key) = PublicKey::try_from(key.to_owned()) else { return false };
+    let signature = Signature::from_bytes(signature.to_vec().into());
+    // Anyone can sign for a key of small order.
+    key.check_usable().is_ok() && signature.is_ok_and(|it| key.verify(message, &it))
+});
+
+/// The verifier of this build.
+#[cfg(not(feature = "signatures"))]
+pub const VERIFIER: Option<Verifier> = None;

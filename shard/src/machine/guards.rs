@@ -1,0 +1,199 @@
+//! Gives a database the access rules, idempotency keys and versions of the built-in store.
+//!
+//! ```text
+//!   frame --> principal, key, version --+-- a command --> the database
+//!                                       +-- a change of the policy or the version --> this machine
+//! ```
+//!
+//! A command is the name of the database, a zero byte, and its body. Without a key, its reply is
+//! that of the database, and nothing here is hashed, as in the releases without guards.
+
+use quorate_replicator::application::Application;
+use quorate_replicator::{
+    Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, Outcomes, RestoreError,
+    StateMachine,
+};
+
+use super::ShardMachine;
+use crate::access::{self, Permission, SizeLimits, Verifier, operation_of};
+use crate::state::apply::TypeOperation;
+use crate::state::catalog::NOT_ACTIVE;
+use crate::state::registry::Type;
+use crate::state::request::check_protocol;
+use crate::state::wire::{ANNOUNCE, ANNOUNCE_SHAPES, DEFINE, MARKED_FROM_PROTOCOL, TYPES};
+use crate::state::{Context, Replicated, admission};
+use crate::{Refusal, Shards, envelope, group_query, protocol_probe};
+
+/// Runs a command of the database, and returns its reply, which is empty if it is lost.
+type Run<'a> = &'a mut dyn FnMut(&BatchFrame, &[u8], &Context) -> Vec<u8>;
+
+/// The guards of one group's database.
+#[derive(Debug)]
+pub struct Guards {
+    machine: ShardMachine,
+    name: &'static str,
+    has_changed: bool,
+}
+
+impl Guards {
+    /// Creates the guards of the database `name`. The type `T` has its version and its commands.
+    pub fn new<T: Replicated>(name: &'static str, verifier: Option<Verifier>) -> (Self, Shards) {
+        let mut builder = verifier.into_iter().fold(Shards::builder(), |it, own| it.verifier(own));
+        builder.database = Some(name);
+        let (machine, shards) = builder.register::<T>().build();
+        (Self { machine, name, has_changed: false }, shards)
+    }
+
+    /// Creates the guards of the next group.
+    #[must_use]
+    pub fn sibling(&self, group: GroupId) -> Self {
+        Self { machine: self.machine.next_group(group), name: self.name, has_changed: false }
+    }
+
+    /// Returns whether guards answer this query of namespaces.
+    pub fn answers(query: &[u8]) -> bool {
+        access::is_policy_query(query)
+            || access::is_revocations_query(query)
+            || group_query::is_query(query)
+            || query.starts_with(&envelope::header(TYPES))
+    }
+
+    /// Returns the body of a frame's command, or `None` for an operation of the guards.
+    ///
+    /// # Errors
+    ///
+    /// The frame is neither.
+    pub fn command_in<'a>(&self, frame: &'a Frame) -> Result<Option<&'a [u8]>, String> {
+        let (name, operation) = (self.name, operation_of(&frame.payload));
+        if let Some([0, body @ ..]) = operation.strip_prefix(name.as_bytes()) {
+            return Ok(Some(body));
+        }
+        match envelope::open_op(operation) {
+            Ok((ANNOUNCE | ANNOUNCE_SHAPES | DEFINE, _)) => Ok(None),
+            Ok(_) if access::is_change(operation) || operation == protocol_probe::operation() => {
+                Ok(None)
+            }
+            Ok(_) => Err(format!(
+                "this cluster runs a custom state machine, the database `{name}`, and has no keys, \
+                 locks or events; use its application's own client"
+            )),
+            Err(_) => Err(format!("this is no command for `{name}`, the database of this node")),
+        }
+    }
+
+    fn own(&self) -> &Type {
+        self.machine.extensions.types.0.iter().next().expect("one type is registered")
+    }
+
+    /// Returns the version of a command, unless the group has yet to record one.
+    fn version(&self, command: &[u8]) -> Result<Option<u32>, String> {
+        self.machine.core.types.group.version_if_active(self.own().name, command)
+    }
+
+    /// As [`StateMachine::knows`], for an operation of the guards.
+    pub fn knows(&self, frame: &Frame) -> Result<(), String> {
+        self.machine.knows(frame)
+    }
+
+    /// As [`StateMachine::validate`].
+    pub fn validate(&self, frame: &Frame) -> Result<(), String> {
+        let Ok(Some(command)) = self.command_in(frame) else { return self.machine.validate(frame) };
+        self.machine
+            .core
+            .access
+            .authorize(frame, |_| Permission::Write)
+            .map_err(|it| it.message)?;
+        self.version(command).map(drop)
+    }
+
+    /// As [`StateMachine::admits`].
+    pub fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
+        // An earlier program stops at all but plain commands.
+        let Some(command) = self.command_in(frame)? else { return check_protocol(protocol) };
+        if operation_of(&frame.payload).len() < frame.payload.len() {
+            check_protocol(protocol)?;
+        }
+        let own = self.own();
+        if protocol >= MARKED_FROM_PROTOCOL && own.version() > 1 && self.version(command)?.is_none()
+        {
+            return Err(format!(
+                "{NOT_ACTIVE}not all members have announced the database's version"
+            ));
+        }
+        admission::check_command(own, &self.machine.core.types.group, command, protocol)
+    }
+
+    /// Applies a batch, and passes its commands to `run`.
+    pub fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes, run: Run<'_>) {
+        self.has_changed |= self.machine.next_deadline().is_some_and(|at| at <= batch.log_time);
+        self.machine.begin_batch(batch, outcomes);
+        for item in batch.frames {
+            match self.command_in(&item.frame) {
+                Ok(Some(command)) => self.apply_command(batch, (item, command), outcomes, run),
+                _ => {
+                    self.has_changed = true;
+                    self.machine.apply_run(std::slice::from_ref(item), batch, outcomes);
+                    outcomes.void();
+                }
+            }
+        }
+        self.machine.end_batch(batch, outcomes);
+    }
+
+    fn apply_command(
+        &mut self,
+        batch: &Batch<'_>,
+        (item, command): (&BatchFrame, &[u8]),
+        outcomes: &mut Outcomes,
+        run: Run<'_>,
+    ) {
+        let (frame, now, position) = (&item.frame, batch.log_time, batch.position(item));
+        let version = self.version(command).ok().flatten().unwrap_or(1);
+        // Each program that accepts a key knows keys, whichever version the batch names.
+        let admission = self.machine.core.access.admit(frame, now, u8::MAX, |_| false);
+        let admission = admission.expect("the policy of a database has no rates");
+        let context = Context::new(frame.shard.clone(), position, now).with_version(version);
+        let context = admission.principal.into_iter().fold(context, Context::with_principal);
+        if admission.keyed.is_none() {
+            return outcomes.answer(run(item, command, &context));
+        }
+        self.has_changed = true;
+        let (shard, is_new) = self.machine.shard(&frame.shard);
+        let mut locked = self.machine.world.write(&shard);
+        let (from, state) = (locked.revision + 1, &mut *locked);
+        let ShardMachine { core, extensions, answer, .. } = &mut self.machine;
+        let (registry, limits) = (&extensions.types.0, SizeLimits::default());
+        let mut operation = TypeOperation {
+            registry,
+            core,
+            shard: &shard,
+            state,
+            outcomes,
+            admission,
+            limits,
+            now,
+            position,
+        };
+        let applied: Result<_, Refusal> = operation.run(None, false, answer.begin(), |_| {
+            Ok(Some(run(item, command, &context)).filter(|reply| !reply.is_empty()))
+        });
+        let has_run = applied == Ok(true);
+        self.machine.reply(applied.map(drop), outcomes);
+        if !has_run {
+            outcomes.void();
+        }
+        self.machine.end_run((&shard, is_new), &locked, from);
+    }
+
+    /// Returns the pairs that may have changed since the last call.
+    pub fn take_changes(&mut self) -> Option<CheckpointPairs> {
+        std::mem::take(&mut self.has_changed).then(|| self.machine.begin_checkpoint())
+    }
+
+    /// As [`StateMachine::restore`], also after a panic of a command.
+    pub fn restore(&mut self, pairs: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
+        self.machine.take_culprit();
+        self.has_changed = false;
+        self.machine.restore(pairs)
+    }
+}
