@@ -1,15 +1,16 @@
-//! The next version of `bank.rs`, with a new field and a new command.
+//! The next version of `bank.rs`, with a new field, a new command, and a notice for each transfer.
 //!
 //! It opens the data and the backups of the first version, and runs beside it in a rolling upgrade;
 //! see docs/tutorial.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
+use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use quorate_node::clap::{self, Subcommand};
 use quorate_node::quorate::ShardKey;
-use quorate_node::quorate::state::{Context, Replicated};
+use quorate_node::quorate::state::{Context, Effect, Emits, Replicated};
 use quorate_node::{App, Invocation};
 use serde::{Deserialize, Serialize};
 
@@ -35,14 +36,17 @@ enum Refusal {
     Lacks { account: String, amount: i64 },
     #[error("{account} is frozen")]
     Frozen { account: String },
+    #[error("the notice cannot be stored")]
+    NoNotice,
 }
 
 impl Replicated for Bank {
     const NAME: &str = "bank";
+    const VERSION: u32 = 2;
     type Command = Command;
     type Reply = Result<(), Refusal>;
 
-    fn apply(&mut self, command: Command, _: &Context) -> Self::Reply {
+    fn apply(&mut self, command: Command, context: &Context) -> Self::Reply {
         match command {
             Command::Freeze { account } => drop(self.frozen.insert(account)),
             Command::Transfer { from, .. } if self.frozen.contains(&from) => {
@@ -53,12 +57,23 @@ impl Replicated for Bank {
                 if left < 0 && from != "mint" {
                     return Err(Refusal::Lacks { account: from, amount: -left });
                 }
+                if context.version() >= 2 && context.emit::<Self>(&(to.clone(), amount)).is_err() {
+                    return Err(Refusal::NoNotice);
+                }
                 self.balances.insert(from, left);
                 *self.balances.entry(to).or_default() += i64::from(amount);
             }
         }
         Ok(())
     }
+}
+
+impl Emits for Bank {
+    type Effect = (String, u32);
+}
+
+async fn notify(Effect { id, value: (to, amount), .. }: Effect<(String, u32)>) -> io::Result<()> {
+    writeln!(io::stderr(), "{to} has received {amount} (notice {id})")
 }
 
 async fn send(command: Command, call: &Invocation) -> Result<(), Box<dyn Error>> {
@@ -69,5 +84,5 @@ async fn send(command: Command, call: &Invocation) -> Result<(), Box<dyn Error>>
 }
 
 fn main() -> ExitCode {
-    App::new("bank").version("2").register::<Bank>().commands(send).run()
+    App::new("bank").version("2").register::<Bank>().effects::<Bank>(notify).commands(send).run()
 }

@@ -81,6 +81,22 @@ groups:
           summary: "A value prevents checkpoints in {{ $labels.job }}."
           description: "The status names it. Correct the program, or remove the value."
 
+      - alert: QuorateValueOverLimit
+        expr: max by (job) (quorate_problem{kind="value_over_limit"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Values exceed a size limit in {{ $labels.job }}."
+          description: "The status names the largest. Nothing stops it from growing."
+
+      - alert: QuorateEffectsStuck
+        expr: max by (job) (quorate_problem{kind=~"effects_waiting|effect_failing"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Effects do not run in {{ $labels.job }}."
+          description: "The status says why. A full outbox refuses commands."
+
       # A rolling upgrade to a new version of a type has this problem until its last node is done.
       - alert: QuorateTypeNotActive
         expr: max by (job) (quorate_problem{kind="type_not_active"}) == 1

@@ -249,6 +249,10 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="value_not_storable"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="value_over_limit"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="effect_failing"}'
+        values: 1x120
     promql_expr_test:
       - expr: *firing
         eval_time: 2h
@@ -256,6 +260,8 @@ tests:
           - { labels: '{alertname="QuorateGroupHalted"}', value: 1 }
           - { labels: '{alertname="QuorateStateDiffers"}', value: 1 }
           - { labels: '{alertname="QuorateValueNotStorable"}', value: 1 }
+          - { labels: '{alertname="QuorateValueOverLimit"}', value: 1 }
+          - { labels: '{alertname="QuorateEffectsStuck"}', value: 1 }
 
   - name: a cluster that does not heal
     interval: 1m

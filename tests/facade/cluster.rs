@@ -4,6 +4,7 @@ mod access;
 mod cancelled;
 mod close;
 mod conformance;
+mod effects;
 mod election;
 mod idempotency;
 mod joining;

@@ -31,6 +31,19 @@ const IMPORT_ORDER: &str = "INSERT INTO orders VALUES (?1->>1, ?1->>2, ?1->>3, ?
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 const QUERY_TIME_MAX: Duration = Duration::from_secs(10);
 
+/// The time is checked after this many steps of a query.
+const STEPS_PER_CHECK: i32 = 100;
+
+/// SQLite sorts in files of any size. A row takes at least three steps, so these allow a gigabyte.
+const SORTED_ROW_BYTES_MAX: i32 = 1000;
+const SORTING_STEPS_MAX: i32 = 3_000_000;
+
+/// Nothing interrupts a call of a function. These take linear time, unlike `instr` or `like`.
+const FUNCTIONS: [&str; 14] = [
+    "abs", "avg", "coalesce", "count", "ifnull", "length", "lower", "max", "min", "round",
+    "substr", "sum", "unicode", "upper",
+];
+
 #[derive(Clone, Serialize, Deserialize, Subcommand)]
 pub(crate) enum Command {
     /// Add to the stock of an item, and print the new stock
@@ -151,11 +164,18 @@ impl Database for Shop {
 
     fn query(path: &PathBuf, select: String) -> Result<Self::Answer> {
         let mut sql = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        let began = Instant::now();
-        sql.progress_handler(10_000, Some(move || began.elapsed() > QUERY_TIME_MAX))?;
         sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, 2 * ANSWER_BYTES_MAX as i32)?;
         sql.set_limit(Limit::SQLITE_LIMIT_COLUMN, 32)?;
         sql.authorizer(Some(only_reads_of_the_shop))?;
+        let (began, mut steps, sorts) = (Instant::now(), 0, may_sort(&sql, &select)?);
+        if sorts {
+            sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, SORTED_ROW_BYTES_MAX)?;
+        }
+        let is_over = move || {
+            steps += if sorts { STEPS_PER_CHECK } else { 0 };
+            steps > SORTING_STEPS_MAX || began.elapsed() > QUERY_TIME_MAX
+        };
+        sql.progress_handler(STEPS_PER_CHECK, Some(is_over))?;
         let (mut select, mut answer, mut bytes) = (sql.prepare(&select)?, Vec::new(), 0);
         let columns = select.column_count();
         for row in
@@ -175,11 +195,22 @@ impl Database for Shop {
 /// The SQL of a query comes from a client, which must not attach files or read the sessions.
 fn only_reads_of_the_shop(request: AuthContext<'_>) -> Authorization {
     match request.action {
-        AuthAction::Read { table_name: "items" | "orders", .. }
-        | AuthAction::Select
-        | AuthAction::Function { .. } => Authorization::Allow,
+        AuthAction::Read { table_name: "items" | "orders", .. } | AuthAction::Select => {
+            Authorization::Allow
+        }
+        AuthAction::Function { function_name } if FUNCTIONS.contains(&function_name) => {
+            Authorization::Allow
+        }
         _ => Authorization::Deny,
     }
+}
+
+/// Returns whether a query keeps rows in a temporary file.
+fn may_sort(sql: &Connection, select: &str) -> Result<bool> {
+    let mut program = sql.prepare(&format!("EXPLAIN {select}"))?;
+    let steps: Vec<String> =
+        program.query_map([], |it| it.get(1))?.collect::<rusqlite::Result<_>>()?;
+    Ok(steps.iter().any(|it| matches!(&**it, "SorterOpen" | "OpenEphemeral" | "OpenAutoindex")))
 }
 
 fn text(value: Value) -> String {

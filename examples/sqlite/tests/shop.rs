@@ -211,7 +211,7 @@ fn commands_for_stored_data_keep_the_tables() {
     assert_eq!(place.run("order ann socks 2").unwrap(), "1\n");
     assert!(place.run("order bob socks 2").unwrap_err().contains("fewer than 2"));
     for line in ["status", "verify", "rehearse", "backup saved", "driver switch --to raft"] {
-        place.run(line).unwrap();
+        assert!(!place.run(line).unwrap().contains("namespaces"), "{line}");
     }
     place.run("restore saved --data-dir restored").unwrap();
     for node in ["--driver raft", "--data-dir restored"] {
@@ -224,6 +224,76 @@ fn commands_for_stored_data_keep_the_tables() {
         let refusal = place.run(&format!("--driver raft sql {sql}")).unwrap_err();
         assert!(refusal.contains("authorized") || refusal.contains("prohibited"), "{refusal}");
     }
+}
+
+#[test]
+fn query_can_neither_outlast_its_time_nor_fill_the_disk() {
+    use quorate_node::quorate::database::Database as _;
+
+    let directory = tempfile::tempdir().unwrap();
+    let path = Shop::open(directory.path()).unwrap().reader().unwrap();
+    let refusal = |select: String| Shop::query(&path, select).unwrap_err().to_string();
+    for call in ["instr('ab', 'b')", "replace('ab', 'b', '')", "'ab' LIKE '%b'"] {
+        assert!(refusal(format!("SELECT {call}")).contains("not authorized"), "{call}");
+    }
+    let sort = |text: &str| {
+        let digits = "t(x) AS (VALUES (0), (1), (2), (3), (4), (5), (6), (7), (8), (9))";
+        format!("WITH {digits} SELECT a.x || '{text}' FROM t a, t, t, t, t, t, t ORDER BY 1")
+    };
+    assert!(refusal(sort(&"x".repeat(2000))).contains("too big"));
+    assert!(refusal(sort("x")).contains("interrupted"));
+    let grouped = "SELECT item, sum(count) FROM orders GROUP BY item";
+    assert_eq!(Shop::query(&path, grouped.into()).unwrap().len(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_writer_and_revoked_client_keep_their_rights_through_a_lost_database_and_a_restore()
+{
+    let mut place = Place::cluster();
+    let by = |place: &Place, name: &str, line: &str| {
+        place.run(&format!("--connect cluster/{name}/client.toml --within 600s {line}"))
+    };
+    until(
+        "the cluster serves",
+        PATIENCE,
+        || by(&place, "client", "stock socks 9"),
+        |it| it.is_ok(),
+    )
+    .await
+    .unwrap();
+    by(&place, "client", "access grant client * admin").unwrap();
+    for (name, rights) in [("reader", "read"), ("writer", "write"), ("thief", "read,write")] {
+        place.run(&format!("certs renew --client {name} --authority cluster")).unwrap();
+        by(&place, "client", &format!("access grant {name} * {rights}")).unwrap();
+    }
+    let narrow = by(&place, "client", "access grant reader acme/* read").unwrap_err();
+    assert!(narrow.contains("whole database"), "{narrow}");
+    by(&place, "thief", "order eve socks 1").unwrap();
+    by(&place, "client", "certs revoke --client thief --authority cluster").unwrap();
+    let check = |place: &Place| {
+        by(place, "writer", "order ann socks 1").unwrap();
+        assert!(by(place, "writer", "sql SELECT~1").unwrap_err().contains("no read right"));
+        assert!(by(place, "reader", "sql SELECT~*~FROM~orders").unwrap().contains("ann"));
+        assert!(by(place, "reader", "stock socks 1").unwrap_err().contains("no write right"));
+        place.run("--connect cluster/thief/client.toml --within 2s sql SELECT~1").unwrap_err();
+    };
+    check(&place);
+
+    by(&place, "client", "backup saved").unwrap();
+    for node in 1..=3 {
+        place.kill(node);
+        fs::remove_dir_all(place.data(node, "database")).unwrap();
+        place.start(node);
+        until("the node is back", PATIENCE, || by(&place, "client", "status"), |it| it.is_ok())
+            .await
+            .unwrap();
+    }
+    check(&place);
+
+    let rules = by(&place, "client", "access list").unwrap();
+    assert!(rules.contains("reader") && rules.contains("thief"), "{rules}");
+    place.run("restore saved --data-dir restored").unwrap();
+    assert_eq!(place.run("--data-dir restored access list").unwrap(), rules);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,5 +1,6 @@
 //! Nodes that replicate a database on redb. The example on SQLite tests their command line.
 
+mod guards;
 mod ways_out;
 
 use std::fs;

@@ -1,6 +1,7 @@
 //! Checks a replicated type. Its model is one more value of the same type, which never restarts.
 
 pub(crate) mod jobs;
+mod outbox;
 pub(crate) mod step;
 pub(crate) mod view;
 
@@ -19,11 +20,18 @@ use super::wire::{check_refused, decode, shard};
 use crate::coverage::Coverage;
 use crate::violation::{Checked, violation};
 use jobs::Jobs;
+use outbox::Outbox;
 use step::{Outcome, Simulated, Step};
 use view::View;
 
 /// The pause before a deadline that its value has left in the past is handled again.
 const DEADLINE_PAUSE_MS: u64 = 100;
+
+/// The pause before a deadline that has found the outbox full is tried again.
+const FULL_OUTBOX_PAUSE_MS: u64 = 1000;
+
+/// While effects wait, one in this many operations is that of a handler that has run some.
+const HANDLED_IN: u8 = 8;
 
 /// The simulated log has small segments, so that they fill and are recycled in a short run.
 const COMMAND_BYTES_MAX: usize = 4 << 10;
@@ -95,6 +103,7 @@ enum Expected {
     /// The reply to the command with this number among the steps.
     Reply(usize, Option<Vec<u8>>),
     Removed(bool),
+    EffectsRemoved(usize),
     Refusal,
 }
 
@@ -112,6 +121,9 @@ struct History {
     newest: (u64, LogTime),
     /// When the value's deadline is to be handled.
     due: Option<LogTime>,
+    /// The protocol version of the newest batch.
+    protocol: u8,
+    outbox: Outbox,
     /// The answers to the newest batch, by slot.
     expected: BTreeMap<u32, Expected>,
 }
@@ -155,6 +167,8 @@ impl TypeModel {
     pub(super) fn draw(&self, rng: &mut fastrand::Rng) -> Bytes {
         if !self.history.is_active {
             self.activation.clone()
+        } else if !self.history.outbox.is_empty() && rng.u8(..HANDLED_IN) == 0 {
+            envelope::encode_op(wire::EFFECTS_DONE, &(self.name, self.history.outbox.draw(rng)))
         } else if self.is_built_in && rng.u8(..REMOVALS_IN) == 0 {
             envelope::encode_op(wire::REMOVE, &(self.name,))
         } else {
@@ -169,8 +183,12 @@ impl TypeModel {
             return Ok(());
         }
         self.history.newest = (index, log_time);
+        self.history.protocol = protocol;
         self.history.expected.clear();
-        if self.history.due.is_some_and(|due| due <= log_time) {
+        let is_due = self.history.due.is_some_and(|due| due <= log_time);
+        if is_due && self.history.outbox.is_full() {
+            self.history.due = Some(log_time.plus_ms(FULL_OUTBOX_PAUSE_MS));
+        } else if is_due {
             self.coverage.count("deadlines");
             let before = Position { group, epoch, index: index - 1, slot: u32::MAX };
             self.step(Step::Deadline(self.context(before)))?;
@@ -204,6 +222,13 @@ impl TypeModel {
                 self.history.is_active = true;
                 None
             }
+            wire::EFFECTS_DONE => {
+                self.coverage.count("effects that have run");
+                let (_, last): (String, _) = super::wire::request(body);
+                Some(Expected::EffectsRemoved(self.history.outbox.remove(position.index, last)))
+            }
+            wire::REMOVE if !self.history.outbox.is_empty() => Some(Expected::Refusal),
+            wire::COMMAND if self.history.outbox.is_full() => Some(Expected::Refusal),
             wire::REMOVE => {
                 self.coverage.count("removals");
                 self.step(Step::Create)?;
@@ -223,7 +248,9 @@ impl TypeModel {
     }
 
     fn context(&self, position: Position) -> Context {
-        Context::new(shard(), position, self.history.newest.1).with_version(self.version)
+        Context::new(shard(), position, self.history.newest.1)
+            .with_version(self.version)
+            .of_type(self.name, self.history.protocol)
     }
 
     /// Records and applies a step. Returns its reply.
@@ -231,9 +258,14 @@ impl TypeModel {
         let (history, outcome) = (&mut self.history, self.value.apply(&step));
         let outcome = outcome
             .or_else(|panic| violation(format!("{} panics: {panic}", self.value.describe(&step))));
+        let position = step.context().map(Context::position);
         history.steps.push(step);
-        let Outcome { reply, view } = outcome?;
-        history.due = view.deadline;
+        let Outcome { reply, view, effects } = outcome?;
+        if let Some(position) = position {
+            history.outbox.add(history.newest.0, position, effects);
+        }
+        // A row stores no deadline as zero, so its earliest is at one millisecond.
+        history.due = view.deadline.map(|at| at.max(LogTime::from_ms(1)));
         history.views.insert(history.newest.0, view);
         Ok(reply)
     }
@@ -250,6 +282,7 @@ impl TypeModel {
                     }
                 }
                 Some(Expected::Removed(existed)) => super::wire::check_reply(answer, *existed)?,
+                Some(Expected::EffectsRemoved(count)) => super::wire::check_reply(answer, *count)?,
                 Some(Expected::Refusal) => check_refused(answer)?,
                 None => {}
             }
@@ -270,7 +303,7 @@ impl TypeModel {
         let (index, view) = self.history.views.range(..=applied).next_back().expect("it has 0");
         let found = self.value.view_on(node);
         if found == *view {
-            return Ok(*index);
+            return self.history.outbox.compare(node, self.name, applied).map(|()| *index);
         }
         let is_applied = |step: &&Step| step.index().is_none_or(|it| it <= applied);
         let last = self.history.steps.iter().take_while(is_applied).last();

@@ -127,7 +127,9 @@ impl<T: Simulated> Examination<T> {
         let later: Vec<_> = (0..REPLAYS).map(attempt).collect();
         let outcomes = [&self.attempts[number]].into_iter().chain(&later).flatten();
         let keys: Vec<_> = outcomes
-            .map(|Outcome { reply, view }| (reply, &view.encoded, view.deadline, view.lines()))
+            .map(|Outcome { reply, view, effects }| {
+                (reply, effects, &view.encoded, view.deadline, view.lines())
+            })
             .collect();
         let count = |order| keys.windows(2).filter(|it| it[0].cmp(&it[1]) == order).count();
         let (up, down) = (count(Ordering::Less), count(Ordering::Greater));

@@ -47,6 +47,13 @@ fn upgrade_under_load(driver: &str, size: u64) {
     let freeze_at =
         |node| run_new_as(&cluster, &cluster.client_of(&[node]), "freeze ann --within 2s");
     refused(&freeze_at(1), 4, &["not active yet"]);
+    let through_old =
+        ["--connect".into(), cluster.client_of(&[size]), "type".into(), "list".into()];
+    wait_until(|| {
+        let mut list = cluster.place.bare();
+        list.args(&through_old);
+        Ended::of(list).out.contains("some members run another program")
+    });
     refused(&freeze_at(size), 2, &["Freeze", "another version of the program"]);
     assert!(!balances(&cluster.client_toml()).contains_key("fees"));
 

@@ -152,3 +152,30 @@ fn served_bank_answers_http_and_makes_scheduled_backups() {
     assert_eq!(cluster.ok(&["transfer", "mint", "ann", "1"]).out, ann_has(6));
     wait_until(|| cluster.place.run_bare(&["backup", "verify", "cluster/n1/saved"]).code == 0);
 }
+
+#[test]
+fn restored_copy_holds_its_effects_until_the_operator_releases_them() {
+    let cluster = Cluster::in_place(TestDir::of_example("bank_v2"), 1, "raft", &[]);
+    let (cluster, copy) = (cluster.with_patient_client(), "--config cluster/n1/node.toml");
+    let place = &cluster.place;
+    for amount in [5, 6] {
+        place.ok(&format!("transfer mint ann {amount} {copy}"));
+    }
+    place.ok(&format!("backup saved {copy}"));
+    fs::remove_dir_all(place.path("cluster/n1/data")).unwrap();
+    place.ok(&format!("restore saved --keep-identity {copy}"));
+    for check in ["verify", "rehearse"] {
+        let ended = place.run_bare(&[check, "--config", "cluster/n1/node.toml"]);
+        assert!(ended.code == 0 && !ended.err.contains("notice"), "{ended:?}");
+    }
+    let mut node = cluster.serve(1);
+    node.wait_for("are held");
+    assert_eq!(
+        cluster.ok(&["type", "discard-effects", "bank", "acme/accounts"]).out,
+        "discarded 2 effects\n"
+    );
+    cluster.ok(&["transfer", "mint", "ann", "7"]);
+    assert_eq!(cluster.ok(&["type", "release-effects"]).out, "released the effects\n");
+    node.wait_for("ann has received 7");
+    assert_eq!(cluster.ok(&["type", "release-effects"]).out, "no effects were held\n");
+}

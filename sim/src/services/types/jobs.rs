@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use quorate_replicator::{LogTime, Position};
-use quorate_shard::state::{Context, Map, Replicated};
+use quorate_shard::state::{Context, Emits, Map, Replicated};
 use serde::{Deserialize, Serialize};
 
 /// Enough jobs for a map of several nodes, and few enough to compare after every batch.
@@ -81,6 +81,8 @@ impl Replicated for Jobs {
                 HashSet::from([job])
             }
             Command::Finish { worker, job } => {
+                // A group below protocol version 5 takes no effects.
+                let _ = self.leased.contains_key(&job).then(|| context.emit::<Self>(&job));
                 *self.statistics.finished.entry(worker).or_default() += 1;
                 self.leased.remove(&job).map(|_| job).into_iter().collect()
             }
@@ -103,9 +105,15 @@ impl Replicated for Jobs {
         let (&job, &Lease { attempts, .. }) = due.expect("a deadline is never early");
         self.leased.remove(&job);
         self.waiting.insert(job, attempts.wrapping_add(1));
+        let _ = (attempts > 0).then(|| context.emit::<Self>(&job));
         self.statistics.recent.push_front(context.position());
         self.statistics.recent.truncate(RECENT_MAX);
     }
+}
+
+impl Emits for Jobs {
+    /// A job that is finished, or whose lease has expired again.
+    type Effect = u16;
 }
 
 /// Returns a command. Its job has often gone by the time that it is applied.

@@ -28,35 +28,50 @@ pub(crate) struct Outcome {
     /// The encoded reply, if the step has one that can be encoded.
     pub(crate) reply: Option<Vec<u8>>,
     pub(crate) view: View,
+    /// The encoded effects that it has emitted.
+    pub(crate) effects: Vec<Vec<u8>>,
 }
 
 impl Step {
     /// Applies the step. The error is the message of a panic.
     pub(crate) fn apply<T: Simulated>(&self, value: &mut T) -> Result<Outcome, String> {
-        catch_panic(|| Outcome { reply: self.change(value), view: View::of(value) })
+        catch_panic(|| {
+            let (reply, effects) = self.change(value);
+            Outcome { reply, view: View::of(value), effects }
+        })
     }
 
-    /// Applies the step, and returns its encoded reply.
-    pub(crate) fn change<T: Simulated>(&self, value: &mut T) -> Option<Vec<u8>> {
+    /// Applies the step, and returns its encoded reply and effects.
+    pub(crate) fn change<T: Simulated>(&self, value: &mut T) -> (Option<Vec<u8>>, Vec<Vec<u8>>) {
         // A context counts the random numbers that it has given, so each call needs its own.
-        match self {
-            Self::Create => *value = T::default(),
-            Self::Deadline(context) => value.on_deadline(&context.clone()),
-            Self::Command(command, context) => {
-                return wire::Encoding::Marked
-                    .encode(&value.apply(decode::<T>(command), &context.clone()))
-                    .ok();
+        let Some(context) = self.context().cloned() else {
+            *value = T::default();
+            return (None, Vec::new());
+        };
+        // Clones share their effects, which an earlier panic may have left.
+        context.take_encoded_effects();
+        let reply = match self {
+            Self::Command(command, _) => {
+                wire::Encoding::Marked.encode(&value.apply(decode::<T>(command), &context)).ok()
             }
+            _ => {
+                value.on_deadline(&context);
+                None
+            }
+        };
+        (reply, context.take_encoded_effects())
+    }
+
+    pub(super) const fn context(&self) -> Option<&Context> {
+        match self {
+            Self::Create => None,
+            Self::Command(_, context) | Self::Deadline(context) => Some(context),
         }
-        None
     }
 
     /// Returns the index of the step's batch, if it is known.
-    pub(super) const fn index(&self) -> Option<u64> {
-        match self {
-            Self::Create => None,
-            Self::Command(_, context) | Self::Deadline(context) => Some(context.position().index),
-        }
+    pub(super) fn index(&self) -> Option<u64> {
+        self.context().map(|context| context.position().index)
     }
 
     /// Returns the step in the terms of the type's author.
