@@ -80,7 +80,7 @@ impl Types {
         Ok(())
     }
 
-    /// Lets the effects of a restored or recovered cluster run. Returns whether any group held them.
+    /// Lets the effects of a restored or recovered cluster run. Returns whether they were held.
     ///
     /// Effects that the original cluster has run since the backup run again, with the same ids.
     ///

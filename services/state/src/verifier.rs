@@ -1,4 +1,4 @@
-//! Verifies the signatures of principals. Only driver `quorum` needs that, and the library is large.
+//! Verifies the signatures of principals. The library is large, and only `quorum` needs it.
 
 use quorate_shard::access::Verifier;
 

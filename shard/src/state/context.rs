@@ -4,8 +4,7 @@ use std::cell::Cell;
 
 use quorate_replicator::{LogTime, Position, ShardKey};
 
-use super::effects::{EmitError, Emits, Emitted};
-use super::encoding::decode;
+use super::emitted::Emitted;
 
 /// The circumstances of a command or deadline. They are the same on every node and in every replay.
 #[derive(Clone, Debug)]
@@ -16,7 +15,7 @@ pub struct Context {
     version: u32,
     principal: Option<String>,
     drawn: Cell<u64>,
-    emitted: Emitted,
+    pub(super) emitted: Emitted,
 }
 
 impl Context {
@@ -47,28 +46,6 @@ impl Context {
     pub const fn of_type(mut self, name: &'static str, protocol: u8) -> Self {
         self.emitted.within = Some((name, protocol));
         self
-    }
-
-    /// Stores an effect together with the change of the value: `context.emit::<Self>(&mail)`.
-    ///
-    /// To emit is new behaviour, so an existing command begins with it at a new
-    /// [version](Self::version).
-    ///
-    /// # Errors
-    ///
-    /// See [`EmitError`]. Emit before you change the value, so that you can still refuse.
-    pub fn emit<T: Emits>(&self, effect: &T::Effect) -> Result<(), EmitError> {
-        self.emitted.add::<T>(effect)
-    }
-
-    /// Removes and returns the emitted effects, for a test that calls `apply` itself.
-    ///
-    /// # Panics
-    ///
-    /// If they are those of another type.
-    pub fn take_effects<T: Emits>(&self) -> Vec<T::Effect> {
-        let effects = self.take_encoded_effects();
-        effects.iter().map(|it| decode(it).expect("the effects are those of `T`")).collect()
     }
 
     /// Like [`take_effects`](Self::take_effects), for any type.

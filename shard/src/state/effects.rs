@@ -1,14 +1,12 @@
 //! What a type emits for the world outside.
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::catalog::MARKED_FROM_PROTOCOL;
+use super::context::Context;
+use super::emitted::EmitError;
+use super::encoding::decode;
 use super::replicated::Replicated;
-use super::request::Request;
-use crate::limits::{EMITTED_BYTES_MAX, EMITTED_EFFECTS_MAX};
 
 /// A type that [emits](super::Context::emit) effects, such as the mail after a booking.
 ///
@@ -19,66 +17,26 @@ pub trait Emits: Replicated {
     type Effect: Serialize + DeserializeOwned + Send + 'static;
 }
 
-/// Why an effect was not emitted. It is the same on all nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum EmitError {
-    /// The command, deadline or migration would emit more than 1,000 effects, or more than 1 MiB.
-    #[error("the effects of one command are too many, or too large")]
-    TooLarge,
-    /// The effect would not decode to what it is.
-    #[error("the effect cannot be stored")]
-    NotStorable,
-    /// The context belongs to another type.
-    #[error("a type can emit only its own effects")]
-    OtherType,
-    /// The group uses a protocol version below 5, because not all nodes are upgraded.
-    #[error("effects need protocol version 5")]
-    OldProtocol,
-}
-
-/// The encoded effects of one step. Clones share them.
-#[derive(Debug)]
-pub(super) struct Emitted {
-    /// The running type and the group's protocol version, unless a test has made the context.
-    pub(super) within: Option<(&'static str, u8)>,
-    /// Most steps emit nothing, and allocate nothing.
-    effects: OnceLock<Arc<Mutex<Vec<Vec<u8>>>>>,
-}
-
-impl Emitted {
-    pub(super) const fn new() -> Self {
-        Self { within: None, effects: OnceLock::new() }
+impl Context {
+    /// Stores an effect together with the change of the value: `context.emit::<Self>(&mail)`.
+    ///
+    /// To emit is new behaviour, so an existing command begins with it at a new
+    /// [version](Self::version).
+    ///
+    /// # Errors
+    ///
+    /// See [`EmitError`]. Emit before you change the value, so that you can still refuse.
+    pub fn emit<T: Emits>(&self, effect: &T::Effect) -> Result<(), EmitError> {
+        self.emitted.add(T::NAME, effect)
     }
 
-    pub(super) fn add<T: Emits>(&self, effect: &T::Effect) -> Result<(), EmitError> {
-        match self.within {
-            Some((name, _)) if name != T::NAME => return Err(EmitError::OtherType),
-            Some((_, ..MARKED_FROM_PROTOCOL)) => return Err(EmitError::OldProtocol),
-            _ => {}
-        }
-        let effect = Request::of(effect).map_err(|_| EmitError::NotStorable)?;
-        let mut effects = self.lock();
-        let bytes = effects.iter().map(Vec::len).sum::<usize>() + effect.bytes().len();
-        if effects.len() == EMITTED_EFFECTS_MAX || bytes > EMITTED_BYTES_MAX {
-            return Err(EmitError::TooLarge);
-        }
-        effects.push(effect.bytes().into());
-        Ok(())
-    }
-
-    pub(super) fn take(&self) -> Vec<Vec<u8>> {
-        self.effects.get().map(|_| std::mem::take(&mut *self.lock())).unwrap_or_default()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
-        self.effects.get_or_init(Arc::default).lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Clone for Emitted {
-    fn clone(&self) -> Self {
-        let effects = Arc::clone(self.effects.get_or_init(Arc::default)).into();
-        Self { within: self.within, effects }
+    /// Removes and returns the emitted effects, for a test that calls `apply` itself.
+    ///
+    /// # Panics
+    ///
+    /// If they are those of another type.
+    pub fn take_effects<T: Emits>(&self) -> Vec<T::Effect> {
+        let effects = self.take_encoded_effects();
+        effects.iter().map(|it| decode(it).expect("the effects are those of `T`")).collect()
     }
 }

@@ -19,6 +19,7 @@ pub(crate) mod checkpoint;
 mod codecs;
 mod context;
 mod effects;
+mod emitted;
 mod encoding;
 pub(crate) mod extension;
 mod fields;
@@ -49,7 +50,8 @@ pub mod wire;
 #[doc(hidden)]
 pub use codecs::{Codec, Codecs};
 pub use context::Context;
-pub use effects::{EmitError, Emits};
+pub use effects::Emits;
+pub use emitted::EmitError;
 pub use map::{Entry, Iter, Map};
 pub use query::{Queries, Query};
 pub use replicated::{Migration, Replicated};

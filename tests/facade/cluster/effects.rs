@@ -214,9 +214,9 @@ async fn stream_lacks_refused_and_repeated_commands_live_and_from_the_log() {
     cluster.restart(NodeId::new(2)).await.unwrap();
     let restarted = desk(cluster.node(NodeId::new(2)));
     assert_eq!(restarted.read_with_cursor(|it| it.booked).await.unwrap().0, seen + 4);
-    for (from, expected) in
-        [(Cursor::beginning(), &[1, 3, 4][..]), (cursor, &[3, 4]), (after_first, &[3, 4])]
-    {
+    let mut resumed = restarted.commands(after_first).await.unwrap();
+    assert_eq!(resumed.next().await.unwrap().command, Command::Book(4));
+    for (from, expected) in [(Cursor::beginning(), &[1, 3, 4][..]), (cursor, &[3, 4])] {
         let mut all = restarted.all_commands(from).await.unwrap();
         for count in expected {
             let next = all.next().await.unwrap();

@@ -1,0 +1,79 @@
+//! Collects the effects of one command, deadline or migration.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::catalog::MARKED_FROM_PROTOCOL;
+use super::request::Request;
+use crate::limits::{EMITTED_BYTES_MAX, EMITTED_EFFECTS_MAX};
+
+/// Why an effect was not emitted. It is the same on all nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum EmitError {
+    /// The command, deadline or migration would emit more than 1,000 effects, or more than 1 MiB.
+    #[error("the effects of one command are too many, or too large")]
+    TooLarge,
+    /// The effect would not decode to what it is.
+    #[error("the effect cannot be stored")]
+    NotStorable,
+    /// The context belongs to another type.
+    #[error("a type can emit only its own effects")]
+    OtherType,
+    /// The group uses a protocol version below 5, because not all nodes are upgraded.
+    #[error("effects need protocol version 5")]
+    OldProtocol,
+}
+
+/// The encoded effects of one step. Clones share them.
+#[derive(Debug)]
+pub(super) struct Emitted {
+    /// The running type and the group's protocol version, unless a test has made the context.
+    pub(super) within: Option<(&'static str, u8)>,
+    /// Most steps emit nothing, and allocate nothing.
+    effects: OnceLock<Arc<Mutex<Vec<Vec<u8>>>>>,
+}
+
+impl Emitted {
+    pub(super) const fn new() -> Self {
+        Self { within: None, effects: OnceLock::new() }
+    }
+
+    /// Adds an effect of the type `of`.
+    pub(super) fn add<E: Serialize + DeserializeOwned + 'static>(
+        &self,
+        of: &str,
+        effect: &E,
+    ) -> Result<(), EmitError> {
+        match self.within {
+            Some((name, _)) if name != of => return Err(EmitError::OtherType),
+            Some((_, ..MARKED_FROM_PROTOCOL)) => return Err(EmitError::OldProtocol),
+            _ => {}
+        }
+        let effect = Request::of(effect).map_err(|_| EmitError::NotStorable)?;
+        let mut effects = self.lock();
+        let bytes = effects.iter().map(Vec::len).sum::<usize>() + effect.bytes().len();
+        if effects.len() == EMITTED_EFFECTS_MAX || bytes > EMITTED_BYTES_MAX {
+            return Err(EmitError::TooLarge);
+        }
+        effects.push(effect.bytes().into());
+        Ok(())
+    }
+
+    pub(super) fn take(&self) -> Vec<Vec<u8>> {
+        self.effects.get().map(|_| std::mem::take(&mut *self.lock())).unwrap_or_default()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
+        self.effects.get_or_init(Arc::default).lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Clone for Emitted {
+    fn clone(&self) -> Self {
+        let effects = Arc::clone(self.effects.get_or_init(Arc::default)).into();
+        Self { within: self.within, effects }
+    }
+}
