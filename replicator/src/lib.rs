@@ -32,6 +32,7 @@ pub mod application;
 pub mod denial_prefix;
 #[doc(hidden)]
 pub mod host_port;
+#[cfg_attr(not(public_api), doc(hidden))]
 pub mod key_file;
 pub mod limits;
 #[doc(hidden)]

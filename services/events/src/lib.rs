@@ -77,6 +77,7 @@
 //! ```
 
 pub mod limits;
+#[cfg_attr(not(public_api), doc(hidden))]
 pub mod protocol;
 
 // The state machine.

@@ -76,6 +76,7 @@
 //! ```
 
 pub mod limits;
+#[cfg_attr(not(public_api), doc(hidden))]
 pub mod protocol;
 
 mod claim;
