@@ -1,0 +1,24 @@
+# For GitHub Actions; copy it to .github/workflows. It has passed actionlint, but has never run.
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  long:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup default 1.95 && rustup component add clippy rustfmt
+      - run: sudo apt-get update && sudo apt-get install -y strace valgrind prometheus
+      - run: .ci/run
+        env:
+          QUORATE_TEST_BUDGET: long
+          # Each night simulates other seeds.
+          QUORATE_SIM_FROM: ${{ github.run_number }}00000
