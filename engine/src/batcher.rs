@@ -25,7 +25,7 @@ use crate::preview::Preview;
 use crate::reads::Markers;
 use crate::state::GroupState;
 use crate::upgrade::Upgrade;
-pub use gathering::Gathering;
+use gathering::Gathering;
 
 /// How long frames may stay unplaced before the core notifies the engine.
 const WAITING_AFTER: Duration = Duration::from_millis(100);
@@ -73,8 +73,6 @@ pub(crate) struct Batcher {
     gathering: Gathering,
     /// Until when the last offer held frames back, if it did.
     held_until: Option<Now>,
-    /// Whether small batches wait for those of the node's other groups.
-    pub(crate) is_held_by_shell: bool,
 }
 
 impl Batcher {
@@ -88,7 +86,6 @@ impl Batcher {
             previous_write: None,
             gathering: Gathering::new(),
             held_until: None,
-            is_held_by_shell: false,
         }
     }
 
@@ -124,9 +121,6 @@ impl Batcher {
             .min(batches as usize)
         {
             if !needs_batch {
-                if self.is_held_by_shell && !pool.has_idle_at_least(usize::MAX, LARGE_BATCH_BYTES) {
-                    break;
-                }
                 self.held_until = self.hold(now, pool);
                 if self.held_until.is_some() {
                     break;

@@ -328,11 +328,7 @@ impl<C: Responders> HostCore<C> {
     }
 
     fn forward(&mut self, now: Now, effects: &mut Effects<C>) {
-        if !Forwarder::has_work(&self.pool)
-            || self.status.is_stopped()
-            || self.state.is_lent()
-            || self.batcher.is_held_by_shell
-        {
+        if !Forwarder::has_work(&self.pool) || self.status.is_stopped() || self.state.is_lent() {
             return;
         }
         let (demand, completed) = (self.engine.get().demand(), &mut self.responders.completed);
@@ -539,9 +535,7 @@ impl<C: Responders> HostCore<C> {
         // Frames and checkpoints wait for the end of a job, which causes a turn.
         if !self.state.is_lent() {
             let Self { forwarder, batcher, pool, state, clock, .. } = self;
-            if !batcher.is_held_by_shell {
-                at = sooner(at, forwarder.wake_at(now, &demand, pool));
-            }
+            at = sooner(at, forwarder.wake_at(now, &demand, pool));
             at = sooner(at, batcher.wake_at(now, &demand, pool, state, clock));
         }
         if self.can_advance() {

@@ -84,8 +84,6 @@ mod wire;
 
 pub use backlog::Backlog;
 pub use backup::{BackupReader, Cut, MomentFilter, chunk_entries, chunk_pairs, entry_log_time};
-#[doc(hidden)]
-pub use batcher::Gathering;
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
 pub use content::PayloadHash;
 pub use core::HostCore;

@@ -62,7 +62,6 @@ mod sync;
 mod verify;
 mod waiters;
 mod watchdog;
-mod waves;
 mod workers;
 
 pub use config::HostConfig;

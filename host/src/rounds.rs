@@ -12,7 +12,7 @@ mod shutdown;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::{Answer, Backlog, catch_panic};
+use quorate_engine::{Backlog, catch_panic};
 use quorate_replicator::{Clock, NodeId};
 
 use crate::appliers::Appliers;
@@ -32,7 +32,6 @@ use crate::schedule::Schedule;
 use crate::shared::Shared;
 use crate::spreads::{Groups, Spreads};
 use crate::watchdog::Watchdog;
-use crate::waves::Waves;
 use crate::workers::{CheckpointWork, CloseDeadline, FetchJob, Worker};
 
 /// How often to check whether a full disk has free space again.
@@ -64,8 +63,6 @@ pub(crate) struct Rounds {
     pub(crate) has_new_members: bool,
     /// `None` unless the leaders are kept together.
     pub(crate) leaders: Option<Leaders>,
-    /// `None` unless there are several groups whose batches are worth filling.
-    pub(crate) waves: Option<Waves>,
     pub(crate) schedule: Schedule,
     /// Writes that the log has not accepted yet.
     pub(crate) backlog: Backlog,
@@ -111,25 +108,16 @@ impl Rounds {
         self.check_disk_space();
         self.check_peers(now);
         self.schedule.wake_expired(now);
-        self.release_wave(now);
         let mut answers = 0;
         // A group that needs another turn gets it in the next round, after new commands.
         for _ in 0..self.schedule.due() {
             let group = self.schedule.pop().expect("only this loop takes groups");
             answers += self.turn(now, group);
         }
-        self.release_wave(now);
         self.update_members(now);
         match self.ended {
             Some(_) => Round::Last,
             None => Round::Done { answers, next_within: self.next_within(now) },
-        }
-    }
-
-    fn release_wave(&mut self, now: Duration) {
-        for group in self.waves.iter_mut().flat_map(|waves| waves.release(now)) {
-            self.groups[group].core.hold_frames(false);
-            self.schedule.wake(group);
         }
     }
 
@@ -146,13 +134,11 @@ impl Rounds {
             LogSide::Stepped(log) => log.schedule(now),
             _ => None,
         };
-        let (reports, wave) =
-            (self.peer_reports.wake_at(), self.waves.as_ref().and_then(Waves::wake_at));
-        let wake =
-            [self.schedule.wake_at(), network, flush, self.spreads.deadline(), reports, wave]
-                .into_iter()
-                .flatten()
-                .min();
+        let reports = self.peer_reports.wake_at();
+        let wake = [self.schedule.wake_at(), network, flush, self.spreads.deadline(), reports]
+            .into_iter()
+            .flatten()
+            .min();
         let wake = match &self.runtime_time {
             Some(time) => {
                 time.wake_at(wake, self.full);
@@ -188,10 +174,6 @@ impl Rounds {
             slot.core.fail(format!("{id}.note cannot be written: {error}"), &mut slot.effects);
         }
         let answers = slot.effects.answers.len();
-        if let Some(waves) = &mut self.waves {
-            let is_proposal = |answer: &&_| matches!(answer, Answer::Propose(..));
-            waves.answered(slot.effects.answers.iter().filter(is_proposal).count());
-        }
         // Publish first, so that a caller never sees a status older than its answer.
         let mut status_cache = self.shared.status_cache();
         status_cache.publish(group, &slot.core);

@@ -35,7 +35,6 @@ use crate::shared::Shared;
 use crate::snapshots::{OnSnapshot, Snapshots, SnapshotsConfig};
 use crate::spreads::Spreads;
 use crate::watchdog::Watchdog;
-use crate::waves::Waves;
 use crate::workers::CloseDeadline;
 use crate::{HostConfig, lockstep, workers};
 
@@ -162,7 +161,6 @@ pub(crate) fn start(
         .clock
         .follows_runtime()
         .then(|| RuntimeTime::start(&runtime, &env, &inbox, slots.len()));
-    let fills_batches = slots.len() > 1 && slots[0].core.prefers_large_batches();
     let rounds = Rounds {
         node: env.node,
         backlog: Backlog::new(slots.len()),
@@ -183,7 +181,6 @@ pub(crate) fn start(
         peer_reports: PeerReports::default(),
         has_new_members: false,
         leaders: config.leaders_together.then(|| Leaders::new(env.node)),
-        waves: fills_batches.then(Waves::new),
         full: false,
         is_stalled: false,
         reclaimer: config.trim_on_low_space.then(Reclaimer::default),

@@ -248,7 +248,7 @@ pub(crate) enum Command {
     InitCluster(InitClusterArgs),
     /// Create the directory of a node that will join a cluster
     InitNode(InitNodeArgs),
-    /// Show or renew TLS certificates
+    /// Show, renew or revoke TLS certificates
     #[command(subcommand)]
     Certs(CertsCommand),
     /// Print the completion script for a shell

@@ -30,9 +30,8 @@ const BUSY_ROUNDS_MAX: u32 = 1024;
 const COMPLETE_WAITS_TO_RESET: u32 = 4;
 
 /// Decides whether the next batch waits for the callers of the last one.
-#[doc(hidden)]
 #[derive(Debug)]
-pub struct Gathering {
+pub(super) struct Gathering {
     phase: Phase,
     /// Consecutive rounds of at least [`ROUND_MIN`] that had several callers.
     busy_rounds: u32,
@@ -63,14 +62,8 @@ struct Wait {
     has_held: bool,
 }
 
-impl Default for Gathering {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl Gathering {
-    pub const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self {
             phase: Phase::Idle,
             busy_rounds: 0,
@@ -80,7 +73,7 @@ impl Gathering {
     }
 
     /// Notes a new batch with `calls` of this node's callers.
-    pub fn begin_round(&mut self, now: Now, calls: usize) {
+    pub(super) fn begin_round(&mut self, now: Now, calls: usize) {
         if let Phase::Wait(wait) =
             std::mem::replace(&mut self.phase, Phase::Round { began: now, calls })
             && wait.has_held
@@ -89,16 +82,16 @@ impl Gathering {
         }
     }
 
-    pub const fn is_in_round(&self) -> bool {
+    pub(super) const fn is_in_round(&self) -> bool {
         matches!(self.phase, Phase::Round { .. })
     }
 
-    pub(crate) const fn is_waiting(&self) -> bool {
+    pub(super) const fn is_waiting(&self) -> bool {
         matches!(self.phase, Phase::Wait(_))
     }
 
     /// Notes that all batches are decided, and that `calls_queued` calls have arrived meanwhile.
-    pub fn end_round(&mut self, now: Now, calls_queued: usize) {
+    pub(super) fn end_round(&mut self, now: Now, calls_queued: usize) {
         let Phase::Round { began, calls } = std::mem::replace(&mut self.phase, Phase::Idle) else {
             return;
         };
@@ -120,7 +113,7 @@ impl Gathering {
     }
 
     /// Returns until when the idle frames wait for more calls, if they do.
-    pub fn hold(&mut self, now: Now, calls_queued: usize) -> Option<Now> {
+    pub(super) fn hold(&mut self, now: Now, calls_queued: usize) -> Option<Now> {
         let Phase::Wait(wait) = &mut self.phase else { return None };
         if now >= wait.until || calls_queued >= wait.calls_expected {
             return None;

@@ -29,12 +29,6 @@ impl<C: Responders> HostCore<C> {
         self.pool.frames() == 0 && self.engine.wake_at().is_none()
     }
 
-    /// Returns whether the engine asks for larger batches, even at the cost of a short wait.
-    #[doc(hidden)]
-    pub fn prefers_large_batches(&self) -> bool {
-        !self.engine.get().batch_delay_max().is_zero()
-    }
-
     /// Returns the position that follows every frame of the last applied batch.
     pub fn position(&self) -> Position {
         self.state.position()

@@ -111,13 +111,6 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// Makes small batches and forwards wait, or ends that. The shell must end it within
-    /// milliseconds, and then run a turn. Returns whether they were held before.
-    #[doc(hidden)]
-    pub const fn hold_frames(&mut self, are_held: bool) -> bool {
-        std::mem::replace(&mut self.batcher.is_held_by_shell, are_held)
-    }
-
     /// Reports the result of a fetch.
     pub fn fetched(&mut self, reader: FetchFor, fetched: Fetched, effects: &mut Effects<C>) {
         if self.status.is_stopped() {

@@ -237,8 +237,8 @@ fn query_can_neither_outlast_its_time_nor_fill_the_disk() {
         assert!(refusal(format!("SELECT {call}")).contains("not authorized"), "{call}");
     }
     let sort = |text: &str| {
-        let digits = "t(x) AS (VALUES (0), (1), (2), (3), (4), (5), (6), (7), (8), (9))";
-        format!("WITH {digits} SELECT a.x || '{text}' FROM t a, t, t, t, t, t, t ORDER BY 1")
+        let digits = ", (VALUES (0), (1), (2), (3), (4), (5), (6), (7), (8), (9))".repeat(7);
+        format!("SELECT a.column1 || '{text}' FROM (VALUES (0), (1)) a{digits} ORDER BY 1")
     };
     assert!(refusal(sort(&"x".repeat(2000))).contains("too big"));
     assert!(refusal(sort("x")).contains("interrupted"));

@@ -18,13 +18,7 @@ impl Rounds {
         }
         match command {
             Command::Group(group, command) => {
-                let waves =
-                    self.waves.as_mut().filter(|_| matches!(command, ForGroup::Propose(..)));
-                match waves {
-                    // The group gets its turn when the call leaves.
-                    Some(waves) => waves.add(group, !self.groups[group].core.hold_frames(true)),
-                    None => self.schedule.wake(group),
-                }
+                self.schedule.wake(group);
                 match command {
                     ForGroup::JobFinished(_) => {
                         self.shared.status_cache().jobs.remove(&group);

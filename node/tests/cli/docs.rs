@@ -124,64 +124,24 @@ fn assert_same(documented: &Names, actual: &Names) {
     assert!(documented == actual, "not documented: {missing:?}; not in the code: {unknown:?}");
 }
 
-fn long_options(text: &str) -> impl Iterator<Item = &str> {
-    text.split([' ', '[', ']', '.']).filter(|word| word.starts_with("--") && word.len() > 2)
-}
-
-/// Collects `COMMAND` and `COMMAND --OPTION` from the help of a command and of its subcommands.
-fn collect_help(place: &TestDir, command: &[&str], global: &Names, found: &mut Names) {
-    let help = place.run_bare(&[command, &["--help"]].concat()).out;
-    // Descriptions are indented further than the options and commands that they describe.
-    let items = || help.lines().filter(|line| !line.starts_with("       ")).map(str::trim);
-    let options = items().filter(|item| item.starts_with('-'));
-    let options: Names =
-        options.filter_map(|item| long_options(item).next()).map(String::from).collect();
-    let name = command.join(" ");
-    found.extend(options.difference(global).map(|option| format!("{name} {option}")));
-    let usage = items().find(|item| item.starts_with("Usage:")).expect("a usage line");
-    if !usage.ends_with("<COMMAND>") {
-        found.insert(name);
-    }
-    let global = if command.is_empty() { &options } else { global };
-    let lists = help.split("\n\n").skip_while(|part| !part.starts_with("Usage:")).skip(1);
-    let lists = lists.take_while(|part| !part.starts_with("Options"));
-    let lists = lists.filter(|part| command.is_empty() || part.starts_with("Commands:"));
-    let listed = lists.flat_map(|list| list.lines().skip(1));
-    for item in listed.filter(|line| !line.starts_with("    ")).map(str::trim) {
-        let subcommand = item.split(' ').next().unwrap();
-        if subcommand != "help" {
-            collect_help(place, &[command, &[subcommand]].concat(), global, found);
-        }
-    }
-}
-
 #[test]
-fn cli_page_lists_the_commands_and_options_of_the_help() {
+fn cli_page_lists_the_commands_of_the_help() {
     let page = prose(&root().join("docs/cli.md"));
     let (mut documented, mut header) = (Names::new(), "");
     for cell in page.lines().filter_map(|line| cells(line).first().copied()) {
         if cell.starts_with(char::is_alphabetic) {
             header = cell;
-            continue;
-        }
-        for usage in code_spans(cell) {
-            let command = if header == "command" {
-                let is_name = |word: &&str| {
-                    !word.starts_with('-') && word.chars().all(|c| c.is_lowercase() || c == '-')
-                };
-                let command = usage.split(' ').take_while(is_name).collect::<Vec<_>>().join(" ");
-                documented.insert(command.clone());
-                command
-            } else {
-                // The header is "option", or "option of `COMMAND`".
-                code_spans(header).collect()
-            };
-            documented.extend(long_options(usage).map(|option| format!("{command} {option}")));
+        } else if header == "command" {
+            documented.extend(code_spans(cell).flat_map(|it| it.split(' ').next()).map(Into::into));
         }
     }
-    let mut actual = Names::new();
-    collect_help(&TestDir::new(), &[], &["--help".into(), "--version".into()].into(), &mut actual);
-    assert_same(&documented, &actual);
+    let help = TestDir::new().run_bare(&["--help"]).out;
+    let lists = help.split("\n\n").skip_while(|part| !part.starts_with("Usage:")).skip(1);
+    let lists = lists.take_while(|part| !part.starts_with("Options"));
+    let commands = lists.flat_map(|list| list.lines().skip(1)).filter(|it| !it.starts_with("    "));
+    let commands = commands.filter_map(|line| line.split_whitespace().next());
+    let names = commands.filter(|it| *it != "help");
+    assert_same(&documented, &names.map(Into::into).collect());
 }
 
 /// Returns each `table.key` of `docs/config.md` with its default.

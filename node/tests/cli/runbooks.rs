@@ -9,19 +9,28 @@ use std::process::{Child, Command, Stdio};
 use quorate::{Health, Status};
 use rustix::process::Signal;
 
-use self::Step::{Block, Dev, Members, Shell, Voters};
+use self::Step::{Block, Dev, Gateway, Members, Shell, Voters};
 use crate::common::process::{PATIENCE, Process, free_addresses, through};
 use crate::common::writer::Observer;
 use crate::common::{TestDir, UNICODE};
 
-const PAGES: [&str; 4] = [
+const PAGES: [&str; 7] = [
     include_str!("../../../README.md"),
     include_str!("../../../docs/operating.md"),
     include_str!("../../../docs/by-hand.md"),
     include_str!("../../../docs/backup.md"),
+    include_str!("../../../docs/http.md"),
+    include_str!("../../../docs/access.md"),
+    include_str!("../../../docs/etcd.md"),
 ];
 const STAND_INS: &str = include_str!("runbooks.sh");
 const HOSTS: usize = 5;
+/// The further ports of the manual, each with the file that has its stand-in.
+const PORTS: [(&str, &str); 3] = [
+    ("10.0.0.1:7480", "host1/http"),
+    ("10.0.0.1:2379", "host1/etcd"),
+    ("127.0.0.1:2379", "gateway"),
+];
 const CLIENT: &str = "cluster/client/client.toml";
 const DEV_CLIENT: &str = "quorate-dev/client/client.toml";
 
@@ -31,6 +40,8 @@ enum Step {
     Block(&'static str, usize),
     /// Starts a block with `quorate dev` in a second terminal, and waits for its cluster.
     Dev(&'static str, usize),
+    /// The same with `quorate etcd-gateway`.
+    Gateway(&'static str, usize),
     /// Runs a check, or a step that the manual describes in prose.
     Shell(&'static str),
     /// Lists these nodes in the client's file, and waits until they are the members, and ready.
@@ -59,6 +70,37 @@ scenarios! {
         Block("Quick start", 0),
         Dev("The server", 0),
         Block("The server", 1),
+    ],
+    http_of_a_development_cluster_answers: [
+        Dev("Try it", 0),
+        Shell("curl $(dev_port 'n1 serves http[^0-9]*')/v1/status"),
+    ],
+    etcd_api_of_a_development_cluster_answers: [
+        Dev("Try it", 1),
+        Block("Try it", 2),
+    ],
+    clients_get_rights_and_limits_over_https_and_the_etcd_api: [
+        Block("Set up a cluster", 0),
+        Block("Authentication", 0),
+        Block("Authentication", 1),
+        Block("Turn it on", 0),
+        Block("Limits", 0),
+        Block("Serve it", 0),
+        Block("Principals and tenants", 0),
+    ],
+    principals_sign_their_writes_and_use_a_gateway: [
+        Shell("quorate init-cluster --driver quorum --signed-frames --nodes n1=10.0.0.1:7410 --out cluster"),
+        Shell("scp -r cluster/n1 root@10.0.0.1:/var/lib/quorate/"),
+        Shell("ssh root@10.0.0.1 systemctl start quorate@n1"),
+        Shell("export QUORATE_CONNECT=cluster/client/client.toml"),
+        Shell("until quorate status; do sleep 1; done"),
+        Block("Driver `quorum`", 0),
+        Shell("quorate certs renew --authority cluster --client shop"),
+        Shell("quorate access key shop $(quorate access keygen cluster/shop/signing.key)"),
+        Shell(r#"sed -i 's/^.client.$/&\nsigning_key_file="signing.key"/' cluster/shop/client.toml"#),
+        Block("Principals and tenants", 0),
+        Gateway("Driver `quorum`", 1),
+        Shell("etcdctl --endpoints 127.0.0.1:2379 put colour green"),
     ],
     nodes_are_added_replaced_and_removed_by_hand: [
         Block("Set up nodes", 0),
@@ -142,7 +184,9 @@ scenarios! {
 #[test]
 fn every_block_belongs_to_a_scenario() {
     let covered = SCENARIOS.iter().copied().flatten().filter_map(|step| match *step {
-        Block(heading, index) | Dev(heading, index) => Some((heading, index)),
+        Block(heading, index) | Dev(heading, index) | Gateway(heading, index) => {
+            Some((heading, index))
+        }
         Shell(_) | Members(_) | Voters(_) => None,
     });
     assert_eq!(covered.collect::<BTreeSet<_>>(), blocks().into_keys().collect());
@@ -205,6 +249,9 @@ impl Workstation {
             }
             place.write(&format!("host{host}/address"), address);
         }
+        for ((_, file), address) in PORTS.iter().zip(free_addresses(PORTS.len())) {
+            place.write(file, address);
+        }
         // The ASCII range is enough; the tests of `import` use the whole file.
         let unicode = fs::read_to_string(UNICODE).unwrap();
         let ascii: String = unicode.split_inclusive('\n').take(128).collect();
@@ -225,6 +272,9 @@ impl Workstation {
             match *step {
                 Block(heading, index) => self.run(blocks[&(heading, index)]),
                 Dev(heading, index) => dev = Some(self.start_dev(blocks[&(heading, index)])),
+                Gateway(heading, index) => {
+                    dev = Some(self.start_gateway(blocks[&(heading, index)]))
+                }
                 Shell(script) => self.run(script),
                 Members(members) => self.await_members(members),
                 Voters(count) => Observer::new(&self.place.path(CLIENT)).voters(count),
@@ -243,9 +293,16 @@ impl Workstation {
 
     /// `quorate dev` chooses free ports itself. It replaces its shell in order to receive signals.
     fn start_dev(&self, script: &str) -> Process {
-        let dev = self.spawn(&script.replace("quorate dev", r#"exec "$BINARY" dev"#));
+        let script = script.replace(" --base-port 7410", "");
+        let dev = self.spawn(&script.replace("quorate dev", r#"exec 2>dev.log "$BINARY" dev"#));
         self.run(&format!("until quorate --connect {DEV_CLIENT} status; do sleep 1; done"));
         dev
+    }
+
+    fn start_gateway(&self, script: &str) -> Process {
+        let gateway = self.spawn(&script.replacen("quorate", r#"exec "$BINARY""#, 1));
+        self.run("curl 127.0.0.1:2379/version");
+        gateway
     }
 
     fn spawn(&self, script: &str) -> Process {
@@ -268,7 +325,16 @@ impl Workstation {
         for (host, address) in (1..).zip(&self.addresses) {
             script = script.replace(&format!("10.0.0.{host}:7410"), address);
         }
-        assert_eq!(foreign_word(&script), None, "unmapped address or path in:\n{script}");
+        for (port, file) in PORTS {
+            script = script.replace(port, &format!("$(cat {file})"));
+        }
+        // Any node of `quorate dev` will do.
+        for port in ["127.0.0.1:7510", "127.0.0.1:7512"] {
+            script = script.replace(port, "$(dev_port 'etcdctl --endpoints ')");
+        }
+        // A path that follows an address is not one of this machine.
+        let words = script.replace("//$(", "$(");
+        assert_eq!(foreign_word(&words), None, "unmapped address or path in:\n{script}");
         script
     }
 
@@ -308,6 +374,7 @@ impl Drop for Workstation {
         // Closes the reaper's input first.
         let _ = self.reaper.wait();
         // The test harness shows this output only after a failure.
+        println!("{}", fs::read_to_string(self.place.path("dev.log")).unwrap_or_default());
         for host in 1..=HOSTS {
             if let Ok(log) = fs::read_to_string(self.place.path(&format!("host{host}/journal"))) {
                 println!("log of host{host}:\n{log}");

@@ -17,6 +17,30 @@ cargo() {
     esac
 }
 
+# A port may open, and a reload may end, a little later. So each failure is retried for a while.
+curl() {
+    command curl --noproxy '*' --silent --show-error --fail --retry 30 --retry-delay 1 \
+        --retry-all-errors "$@"
+}
+
+# Building the real one needs Go; `services/etcd/check` runs it. This uses the same port and files.
+etcdctl() {
+    url=$2 tls=
+    shift 2
+    while case $1 in --cacert | --cert | --key) ;; *) false ;; esac; do
+        tls="$tls $1 $2"
+        shift 2
+    done
+    case "$*" in
+        "put colour green") curl -d '{"key":"Y29sb3Vy","value":"Z3JlZW4="}' "$url/v3/kv/put" ;;
+        "endpoint status --cluster") curl $tls -d '{}' "$url/v3/maintenance/status" ;;
+        *) return 2 ;;
+    esac
+}
+
+# Prints the address that follows a text in the log of `quorate dev`.
+dev_port() { sed -n "s|.*$1\([0-9.:]*\).*|\1|p" dev.log | tail -n 1; }
+
 ssh() (
     cd "./$1"
     shift
@@ -49,7 +73,8 @@ start_unit() {
         # All machines share the loopback interface, so each needs its own port.
         [ -e "state/$unit/secret.key" ] && export QUORATE_CLUSTER_LISTEN="$(cat address)"
         grep -q '^.etcd' "state/$unit/node.toml" &&
-            export QUORATE_HTTP_LISTEN=127.0.0.1:0 QUORATE_ETCD_LISTEN=127.0.0.1:0
+            export QUORATE_HTTP_LISTEN="$(cat http || echo 127.0.0.1:0)" \
+                QUORATE_ETCD_LISTEN="$(cat etcd || echo 127.0.0.1:0)"
         "$BINARY" serve --config "state/$unit/node.toml" &
         echo $! >"$unit.pid"
         echo >"$unit.started"

@@ -109,6 +109,7 @@ impl<'a> TypeOperation<'a> {
             }
             EFFECTS_DONE => self.effects_done(body, answer),
             RELEASE_EFFECTS => {
+                decode_body::<()>(body)?;
                 let was_held = std::mem::take(&mut self.core.types.group.catalog().holds_effects);
                 self.core.types.group.outboxes().values_mut().for_each(|it| *it = Instant::now());
                 write_body(answer, &was_held);

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
+use quorate_replicator::{ErrorKind, into_error};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -26,6 +27,18 @@ pub enum EmitError {
     #[error("effects need protocol version 5")]
     OldProtocol,
 }
+
+impl EmitError {
+    /// Returns what the error means for the caller.
+    pub const fn kind(&self) -> ErrorKind {
+        match self {
+            Self::TooLarge | Self::NotStorable | Self::OtherType => ErrorKind::Invalid,
+            Self::OldProtocol => ErrorKind::Unavailable,
+        }
+    }
+}
+
+into_error!(EmitError);
 
 /// The encoded effects of one step. Clones share them.
 #[derive(Debug)]

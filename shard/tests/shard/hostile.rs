@@ -106,7 +106,20 @@ fn check_answers(payloads: Vec<Bytes>) -> Result<(), TestCaseError> {
             // These kinds belong to rules, the state limit, access, keys, moves, removal and types.
             (
                 Err(Refusal::UnknownKind {
-                    kind: 100 | 101 | 110 | 111 | 113 | 115 | 116 | 130 | 131 | 140..=144 | 150,
+                    kind:
+                        100
+                        | 101
+                        | 110
+                        | 111
+                        | 113
+                        | 115
+                        | 116
+                        | 130
+                        | 131
+                        | 140..=144
+                        | 150
+                        | 152
+                        | 153,
                 }),
                 _,
             ) => {}

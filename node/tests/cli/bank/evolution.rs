@@ -44,9 +44,16 @@ fn upgrade_under_load(driver: &str, size: u64) {
     replace(1, &Cluster::serve);
     cluster.ok(&["backup", "old"]);
     (1..size).for_each(|node| replace(node, &serve_new));
-    let freeze_at =
-        |node| run_new_as(&cluster, &cluster.client_of(&[node]), "freeze ann --within 2s");
-    refused(&freeze_at(1), 4, &["not active yet"]);
+    let refused_at = |node, code, texts: &[&str]| {
+        let freeze = || run_new_as(&cluster, &cluster.client_of(&[node]), "freeze ann --within 2s");
+        // On a busy machine, the short wait can end before the refusal arrives.
+        wait_until(|| {
+            let ended = freeze();
+            assert_ne!(ended.code, 0, "{ended:?}");
+            ended.code == code && texts.iter().all(|text| ended.err.contains(text))
+        });
+    };
+    refused_at(1, 4, &["not active yet"]);
     let through_old =
         ["--connect".into(), cluster.client_of(&[size]), "type".into(), "list".into()];
     wait_until(|| {
@@ -54,7 +61,7 @@ fn upgrade_under_load(driver: &str, size: u64) {
         list.args(&through_old);
         Ended::of(list).out.contains("some members run another program")
     });
-    refused(&freeze_at(size), 2, &["Freeze", "another version of the program"]);
+    refused_at(size, 2, &["Freeze", "another version of the program"]);
     assert!(!balances(&cluster.client_toml()).contains_key("fees"));
 
     replace(size, &serve_new);
