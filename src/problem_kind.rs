@@ -172,8 +172,8 @@ impl ProblemKind {
                  it, revoke the right to write to it, or raise the limit."
             }
             Self::EffectsWaiting => {
-                "After a restore, run `quorate type release-effects`. Otherwise check that a \
-                 process runs the handler, and read its log. A full outbox refuses commands."
+                "If they are held, run `quorate type release-effects`. Otherwise check that a \
+                 process runs the handler, and that no call of it hangs."
             }
             Self::EffectFailing => {
                 "The node tries again, and later effects of the namespace wait. Mend what the \

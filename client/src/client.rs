@@ -218,7 +218,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// The nodes lack the type, or the lock service.
+    /// The nodes lack the type or the lock service, or the client lacks `admin` on all namespaces.
     ///
     /// # Cancel safety
     ///

@@ -166,8 +166,11 @@ impl Database for Shop {
         let mut sql = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, 2 * ANSWER_BYTES_MAX as i32)?;
         sql.set_limit(Limit::SQLITE_LIMIT_COLUMN, 32)?;
+        let pages = "SELECT rootpage FROM sqlite_schema WHERE tbl_name IN ('items', 'orders')";
+        let pages: Vec<i64> =
+            sql.prepare(pages)?.query_map([], |it| it.get(0))?.collect::<rusqlite::Result<_>>()?;
         sql.authorizer(Some(only_reads_of_the_shop))?;
-        let (began, mut steps, sorts) = (Instant::now(), 0, may_sort(&sql, &select)?);
+        let (began, mut steps, sorts) = (Instant::now(), 0, may_sort(&sql, &select, &pages)?);
         if sorts {
             sql.set_limit(Limit::SQLITE_LIMIT_LENGTH, SORTED_ROW_BYTES_MAX)?;
         }
@@ -205,12 +208,20 @@ fn only_reads_of_the_shop(request: AuthContext<'_>) -> Authorization {
     }
 }
 
-/// Returns whether a query keeps rows in a temporary file.
-fn may_sort(sql: &Connection, select: &str) -> Result<bool> {
-    let mut program = sql.prepare(&format!("EXPLAIN {select}"))?;
-    let steps: Vec<String> =
-        program.query_map([], |it| it.get(1))?.collect::<rusqlite::Result<_>>()?;
-    Ok(steps.iter().any(|it| matches!(&**it, "SorterOpen" | "OpenEphemeral" | "OpenAutoindex")))
+/// Returns whether a query keeps rows in a temporary file. Refuses one that opens a table outside
+/// of `pages`, because SQLite does not ask the authorizer about the columns of a `NATURAL JOIN`.
+fn may_sort(sql: &Connection, select: &str, pages: &[i64]) -> Result<bool> {
+    let (mut program, mut sorts) = (sql.prepare(&format!("EXPLAIN {select}"))?, false);
+    for step in program.query_map([], |it| Ok((it.get::<_, String>(1)?, it.get::<_, i64>(3)?)))? {
+        let (operation, page) = step?;
+        match &*operation {
+            "SorterOpen" | "OpenEphemeral" | "OpenAutoindex" => sorts = true,
+            "OpenRead" | "ReopenIdx" if pages.contains(&page) => {}
+            "OpenRead" | "ReopenIdx" | "VOpen" => return Err("not authorized".into()),
+            _ => {}
+        }
+    }
+    Ok(sorts)
 }
 
 fn text(value: Value) -> String {

@@ -220,7 +220,8 @@ fn commands_for_stored_data_keep_the_tables() {
         assert_eq!(rows, "[\"ann\"]\n[\"cy\"]\n");
         place.run(&format!("{node} verify")).unwrap();
     }
-    for sql in ["DELETE~FROM~orders", "SELECT~*~FROM~quorate", "ATTACH~'other'~AS~other"] {
+    let guess = "SELECT~1~FROM~(SELECT~1~key)~NATURAL~JOIN~quorate";
+    for sql in [guess, "DELETE~FROM~orders", "SELECT~*~FROM~quorate", "ATTACH~'other'~AS~other"] {
         let refusal = place.run(&format!("--driver raft sql {sql}")).unwrap_err();
         assert!(refusal.contains("authorized") || refusal.contains("prohibited"), "{refusal}");
     }

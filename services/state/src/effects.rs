@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_lock::{LockOptions, Locks};
-use quorate_replicator::{Backoff, Consistency, Error, ErrorKind, ShardKey};
+use quorate_replicator::{Backoff, Consistency, Error, ErrorKind, GroupId, Position, ShardKey};
 use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::{Emits, wire};
-use tokio::task::{Id, JoinSet};
+use tokio::task::{Id, JoinError, JoinSet};
 use tokio::time::{Instant, sleep};
 
 use crate::untyped::Untyped;
@@ -33,6 +33,9 @@ const NAMESPACES_AT_ONCE: usize = 64;
 
 /// How long effects that have run may stay in their outbox while others follow.
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How often a handler call that lasts is checked against the outbox, which an operator may empty.
+const DISCARD_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// An effect, as its handler gets it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,29 +116,40 @@ struct Failure {
 
 impl Runner<'_> {
     async fn run(self) -> Result<(), Error> {
-        let mut backoff = FAILED;
+        let (mut backoff, mut warned) = (FAILED, None);
         loop {
-            let options = LockOptions::default().ttl(TTL).wait(Duration::from_secs(60 * 60));
-            let error = match self.locks.acquire(&self.home, self.name, options).await {
-                Ok(guard) => tokio::select! {
-                    () = guard.lost() => None,
-                    error = self.run_outboxes() => Some(error),
-                },
-                Err(error) => Some(error.into()),
-            };
+            let ended = self.lead().await;
             (self.report)(None);
-            match error.map(|error| (error.kind(), error)) {
+            match ended.err().map(|error| (error.kind(), error)) {
                 Some((ErrorKind::Closed, _)) => return Ok(()),
                 Some((ErrorKind::Invalid, error)) if !self.may_become_valid().await => {
                     return Err(error);
                 }
+                // A validator goes on serving when access rules end its right to write.
+                Some((ErrorKind::Denied, error)) if self.kv.reads().applied().is_none() => {
+                    return Err(error);
+                }
                 // The lock was lost or stayed taken, or the cluster has no leader.
                 None | Some((ErrorKind::Conflict | ErrorKind::Unavailable, _)) => backoff.reset(),
-                Some((_, error)) => {
-                    tracing::warn!("the effects of `{}` cannot run here: {error}", self.name)
+                Some((kind, error)) if warned.replace(kind) != Some(kind) => {
+                    tracing::warn!("the effects of `{}` cannot run here: {error}", self.name);
                 }
+                Some(_) => {}
             }
             sleep(backoff.pause()).await;
+        }
+    }
+
+    /// Acquires the lock, and runs effects until it is lost.
+    async fn lead(&self) -> Result<(), Error> {
+        // A process that may not remove effects would run them again and again.
+        let none = wire::EffectId::new(Position::origin(GroupId::new(0)), 0);
+        Untyped::new(self.kv.clone(), &self.home, self.name).remove_effects(none).await?;
+        let options = LockOptions::default().ttl(TTL).wait(Duration::from_secs(60 * 60));
+        let guard = self.locks.acquire(&self.home, self.name, options).await?;
+        tokio::select! {
+            () = guard.lost() => Ok(()),
+            error = self.run_outboxes() => Err(error),
         }
     }
 
@@ -146,7 +160,7 @@ impl Runner<'_> {
         !matches!(supported, Ok(true))
     }
 
-    /// Runs effects until the outboxes cannot be listed for a reason that lasts.
+    /// Runs effects until a right is missing, or the outboxes cannot be listed for good.
     async fn run_outboxes(&self) -> Error {
         let (mut tasks, mut running) = (JoinSet::new(), HashMap::<Id, ShardKey>::new());
         let (mut failures, mut idle) = (BTreeMap::<ShardKey, Failure>::new(), IDLE);
@@ -185,7 +199,12 @@ impl Runner<'_> {
             };
             let others = std::iter::from_fn(|| tasks.try_join_next_with_id());
             for ended in first.into_iter().chain(others) {
-                let (task, result) = ended.unwrap_or_else(|it| (it.id(), Err(it.to_string())));
+                let panicked = |it: JoinError| (it.id(), Ok(Err(it.to_string())));
+                let (task, result) = ended.unwrap_or_else(panicked);
+                let result = match result {
+                    Err(error) if error.kind() == ErrorKind::Denied => return error,
+                    result => result.unwrap_or_else(|error| Err(error.to_string())),
+                };
                 let namespace = running.remove(&task).expect("each task has a namespace");
                 idle.reset();
                 self.note(&mut failures, namespace, result);
@@ -222,24 +241,42 @@ impl Runner<'_> {
     }
 }
 
-/// Runs the oldest effects of a value in order, up to the first that fails.
-async fn run_page(outbox: Untyped, name: &'static str, handle: Handle) -> Result<(), String> {
-    let page = outbox.effects().await.map_err(|it| it.to_string())?;
+/// Runs the oldest effects of a value in order, up to the first that fails. The outer error is that
+/// of a request, and the inner that of the handler.
+async fn run_page(
+    outbox: Untyped,
+    name: &'static str,
+    handle: Handle,
+) -> Result<Result<(), String>, Error> {
     let (mut done, mut removed_at, mut result) = (None, Instant::now(), Ok(()));
-    for (id, encoded) in page {
+    for (id, encoded) in outbox.effects().await? {
         let text = id.text(&outbox.namespace, name);
-        if let Err(cause) = handle(text.clone(), outbox.namespace.clone(), &encoded).await {
+        let handled = tokio::select! {
+            handled = handle(text.clone(), outbox.namespace.clone(), &encoded) => handled,
+            () = discarded(&outbox, id) => break,
+        };
+        if let Err(cause) = handled {
             result = Err(format!("{cause:.400} (id {text})"));
             break;
         }
         done = Some(id);
         if removed_at.elapsed() > REMOVAL_INTERVAL {
-            outbox.remove_effects(id).await.map_err(|it| it.to_string())?;
+            outbox.remove_effects(id).await?;
             (done, removed_at) = (None, Instant::now());
         }
     }
     if let Some(last) = done {
-        outbox.remove_effects(last).await.map_err(|it| it.to_string())?;
+        outbox.remove_effects(last).await?;
     }
-    result
+    Ok(result)
+}
+
+/// Waits until an effect is no longer in its outbox.
+async fn discarded(outbox: &Untyped, id: wire::EffectId) {
+    loop {
+        sleep(DISCARD_CHECK_INTERVAL).await;
+        if outbox.effects().await.is_ok_and(|page| page.first().is_none_or(|it| it.0 > id)) {
+            return;
+        }
+    }
 }

@@ -192,6 +192,44 @@ async fn failing_handler_shows_in_the_status_and_holds_up_only_its_namespace() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn discard_ends_a_handler_call_that_hangs() {
+    let cluster = start(Cluster::builder("raft", 1).register::<Desk>()).await;
+    let ([node], (sender, mut begun)) = (nodes(&cluster), mpsc::unbounded_channel());
+    let hang = move |effect: Effect<u64>| {
+        sender.send(effect.value).unwrap();
+        std::future::pending::<Result<(), String>>()
+    };
+    let discard = async {
+        for booked in [1, 2] {
+            desk(node).propose(Command::Book(1)).await.unwrap();
+            assert_eq!(timeout(MINUTE, begun.recv()).await.unwrap(), Some(booked));
+            let value = quorate::state::Untyped::new(node.kv().clone(), &shard(), Desk::NAME);
+            assert_eq!(value.discard_effects().await.unwrap(), 1);
+        }
+    };
+    tokio::select! {
+        ended = node.run_effects::<Desk>(hang) => panic!("{ended:?}"),
+        () = discard => {}
+    }
+}
+
+#[cfg(feature = "quic")]
+#[tokio::test]
+async fn client_that_may_not_remove_effects_runs_none() {
+    let node = single().await;
+    let rights = [Right::Read, Right::Write, Right::Watch];
+    node.access().grant("ann", Pattern::all(), &rights, MINUTE).await.unwrap();
+    desk(&node).propose(Command::Book(1)).await.unwrap();
+    let (kv, (sender, mut effects)) =
+        (node.authorizer("ann").kv().unwrap(), mpsc::unbounded_channel());
+    let handles = (kv.clone(), quorate::lock::Locks::new(kv).unwrap());
+    let handler = move |effect: Effect<u64>| std::future::ready(sender.send(effect));
+    let ended = timeout(MINUTE, quorate_state::run_effects::<Desk>(handles, handler, drop)).await;
+    assert_eq!(ended.unwrap().unwrap_err().kind(), ErrorKind::Denied);
+    assert_eq!(effects.recv().await, None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn stream_lacks_refused_and_repeated_commands_live_and_from_the_log() {
     let mut cluster = raft_with(Cluster::builder("raft", 3).register::<Desk>(), "").await;
     let [node, follower, _] = nodes(&cluster);

@@ -118,10 +118,8 @@ impl Cluster {
             }
             let leader = leader.context("no node leads")?;
             let Launcher::Quorate(deployment, Api::Native) = &*launcher else {
-                return Ok((
-                    leader,
-                    Arc::new(channels.swap_remove((leader + 1) % addresses.len())),
-                ));
+                let survivor = channels.swap_remove((leader + 1) % addresses.len());
+                return Ok((leader, Arc::new(survivor) as Arc<dyn Connection>));
             };
             let link = quorate::Link::new(Client::connect(deployment.client_config()?).await?, 1)?;
             write(&link).await?;
