@@ -97,7 +97,7 @@ scenarios! {
         Block("Driver `quorum`", 0),
         Shell("quorate certs renew --authority cluster --client shop"),
         Shell("quorate access key shop $(quorate access keygen cluster/shop/signing.key)"),
-        Shell(r#"sed -i 's/^.client.$/&\nsigning_key_file="signing.key"/' cluster/shop/client.toml"#),
+        Shell(r#"sed -i 's|^.client.$|&\nsigning_key_file="signing.key"|' cluster/shop/client.toml"#),
         Block("Principals and tenants", 0),
         Gateway("Driver `quorum`", 1),
         Shell("etcdctl --endpoints 127.0.0.1:2379 put colour green"),

@@ -9,12 +9,13 @@ use crate::common::median::range;
 const SIZE: (u32, u32) = (520, 340);
 
 /// Colours that readers with a colour vision deficiency can distinguish.
-const COLOURS: [RGBColor; 5] = [
+const COLOURS: [RGBColor; 6] = [
     RGBColor(0, 114, 178),
     RGBColor(213, 94, 0),
     RGBColor(0, 158, 115),
     RGBColor(204, 121, 167),
     RGBColor(230, 159, 0),
+    RGBColor(0, 0, 0),
 ];
 
 /// The labels of a plot.
