@@ -302,3 +302,103 @@ impl Peer {
 const fn notice(HistoryHash { index, history }: HistoryHash, asks: bool) -> Notice {
     Notice::History { index, hash: history, asks }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_driver_api::Engine as _;
+    use quorate_replicator::GroupId;
+
+    use super::*;
+    use crate::testing::{Recorder, node, state_at};
+
+    const APPLIED: Index = 5;
+    const RECEIVER: NodeId = NodeId::new(2);
+    const THIRD: NodeId = NodeId::new(3);
+
+    /// Node 1 of three running voters. It needs a confirmation for the export that node 2 awaits.
+    struct Leader {
+        confirmation: Confirmation,
+        state: GroupState,
+        status: Status,
+        now: Now,
+    }
+
+    impl Leader {
+        fn new() -> Self {
+            let (mut engine, _) = Recorder::new();
+            engine.status.members = vec![node(1), RECEIVER, THIRD];
+            engine.status.proposer = Some(node(1));
+            let mut status =
+                Status::new(GroupId::new(0), node(1), "test", engine.status(), Now::ZERO);
+            status.refresh(Now::ZERO, &engine, &mut Vec::new());
+            let mut confirmation = Confirmation::new();
+            status.others().for_each(|peer| confirmation.set_up(peer, true));
+            Self { confirmation, state: state_at(APPLIED), status, now: Now::ZERO }
+        }
+
+        fn confirmed(&mut self) -> Index {
+            self.confirmation.compare(&self.state, &self.status, &[RECEIVER], &mut Vec::new());
+            self.confirmation.confirmed().index
+        }
+
+        /// Asks so many times, and returns the confirmed index.
+        fn ask(&mut self, times: u8) -> Index {
+            for _ in 0..times {
+                self.now += ASK_INTERVAL;
+                self.confirmation.report(self.now, true, &self.state, &self.status).unwrap();
+                self.confirmed();
+            }
+            self.confirmed()
+        }
+
+        fn hear_agreement(&mut self, from: NodeId, index: Index) {
+            self.confirmation.receive(from, self.state.history_at(index).unwrap(), false);
+        }
+
+        fn hear_difference(&mut self, from: NodeId, index: Index) {
+            self.confirmation.receive(from, HistoryHash { index, history: [7; 32] }, false);
+        }
+    }
+
+    #[test]
+    fn receiver_counts_only_once_the_running_voter_agrees() {
+        let mut leader = Leader::new();
+        assert_eq!(leader.ask(UNANSWERED_MAX), 0);
+        leader.hear_agreement(THIRD, APPLIED);
+        assert_eq!(leader.confirmed(), APPLIED);
+    }
+
+    #[test]
+    fn receiver_counts_if_the_third_voter_is_down_or_never_answers() {
+        let mut leader = Leader::new();
+        leader.confirmation.set_up(THIRD, false);
+        assert_eq!(leader.confirmed(), APPLIED);
+        assert_eq!(Leader::new().ask(UNANSWERED_MAX + 1), APPLIED);
+    }
+
+    #[test]
+    fn voter_that_lags_but_reports_keeps_its_say() {
+        let mut leader = Leader::new();
+        for index in 1..APPLIED {
+            leader.hear_agreement(THIRD, index);
+            assert_eq!(leader.ask(UNANSWERED_MAX), index);
+        }
+    }
+
+    #[test]
+    fn voter_that_differs_is_not_outwaited() {
+        let mut leader = Leader::new();
+        leader.hear_agreement(THIRD, 2);
+        leader.hear_difference(THIRD, 3);
+        assert_eq!(leader.ask(u8::MAX), 2);
+        assert!(leader.confirmation.is_in_dispute());
+    }
+
+    #[test]
+    fn receiver_that_differs_does_not_count() {
+        let mut leader = Leader::new();
+        leader.confirmation.set_up(THIRD, false);
+        leader.hear_difference(RECEIVER, 3);
+        assert_eq!(leader.ask(u8::MAX), 0);
+    }
+}
