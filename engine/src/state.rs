@@ -2,6 +2,7 @@
 //! nodes.
 
 mod commit;
+mod in_timeline;
 mod loan;
 mod skipping;
 pub(crate) mod skips;
@@ -21,6 +22,7 @@ use quorate_replicator::{
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
+use self::in_timeline::InTimeline;
 use crate::compaction::{Extent, Piece};
 use crate::content::{Content, PayloadHash};
 use crate::frame_outcome::FrameOutcome;
@@ -225,7 +227,7 @@ impl GroupState {
         let own = LocalMetadata::decode(&own)?;
         let (protocol, metadata) = decode_metadata(&words)?;
         let skips = decode_skips(&own.state)?;
-        self.machine.restore(machine)?;
+        self.machine.restore(&mut InTimeline { pairs: machine, timeline: metadata.timeline.id })?;
         let mut sessions = Sessions::new(self.sessions.limits());
         while let Some((key, value)) = host.next()? {
             match key.split_first() {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::application::Application;
 use crate::own_disk::OwnDisk;
-use crate::{Frame, GroupId, LogTime, Pair, Position, RestoreError, Router, Timeline};
+use crate::{Frame, GroupId, LogTime, Pair, Position, RestoreError, Router, Timeline, TimelineId};
 
 /// The replicated state of one group on one node. The host owns it, and makes one call at a time.
 /// [`may_block`](Self::may_block) says on which threads.
@@ -259,6 +259,12 @@ pub trait CheckpointReader {
     ///
     /// The stored checkpoint cannot be read. The caller should propagate the error.
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError>;
+
+    /// Returns the timeline of the checkpoint.
+    #[doc(hidden)]
+    fn timeline(&self) -> TimelineId {
+        Timeline::FIRST.id
+    }
 
     /// Calls `visit` with the key and value of each remaining pair.
     ///

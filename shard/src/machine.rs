@@ -521,7 +521,7 @@ impl StateMachine for ShardMachine {
         let clock = &self.extensions.jump_clock;
         // Only the key spaces of the etcd API have slow work.
         clock.has_key_space.fetch_or(self.extensions.may_be_slow(), Relaxed);
-        self.core.types.group.hold_effects();
+        *self.core.types.group.timeline() = timeline.id;
         fork::begin_timeline(&self.world, &mut self.core.journal, timeline, clock);
     }
 

@@ -119,12 +119,23 @@ impl Shards {
         let wanted =
             (self.extensions.types.0.get(name).map_err(Refusal::malformed)?.name, after.as_ref());
         let mut found = Vec::new();
-        self.worlds()
-            .iter()
-            .for_each(|it| it.types.list_outboxes(wanted, PAGE_KEYS_MAX, &mut found));
+        for (world, _) in self.worlds_with_hold().filter(|(_, is_held)| !is_held) {
+            world.types.list_outboxes(wanted, PAGE_KEYS_MAX, &mut found);
+        }
         found.sort_unstable();
         found.truncate(PAGE_KEYS_MAX);
         Ok(found)
+    }
+
+    /// Returns each group, and whether its effects are held.
+    fn worlds_with_hold(&self) -> impl Iterator<Item = (Arc<World>, bool)> {
+        let worlds = self.worlds();
+        // A group that was added after a restore is in its first timeline, but group 0 is not.
+        let is_copy = worlds.first().is_some_and(|first| first.types.holds_effects());
+        worlds.into_iter().map(move |world| {
+            let is_held = is_copy || world.types.holds_effects();
+            (world, is_held)
+        })
     }
 
     /// Returns the namespaces that slow work has locked.
@@ -226,7 +237,8 @@ impl Shards {
     /// Describes an outbox whose effects are held or stuck.
     #[doc(hidden)]
     pub fn waiting_effects(&self) -> Option<String> {
-        self.worlds().iter().find_map(|world| troubles::waiting_effects(&world.types))
+        self.worlds_with_hold()
+            .find_map(|(world, is_held)| troubles::waiting_effects(&world.types, is_held))
     }
 
     /// Returns whether these are the [guards](crate::Guards) of a database.

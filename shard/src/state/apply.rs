@@ -4,7 +4,6 @@
 //! therefore tried before the command runs.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use quorate_replicator::limits::REPLY_KEPT_BYTES_MAX;
 use quorate_replicator::{LogTime, Outcomes, Position};
@@ -110,9 +109,7 @@ impl<'a> TypeOperation<'a> {
             EFFECTS_DONE => self.effects_done(body, answer),
             RELEASE_EFFECTS => {
                 decode_body::<()>(body)?;
-                let was_held = std::mem::take(&mut self.core.types.group.catalog().holds_effects);
-                self.core.types.group.outboxes().values_mut().for_each(|it| *it = Instant::now());
-                write_body(answer, &was_held);
+                write_body(answer, &self.core.types.group.release_effects());
                 Ok(())
             }
             _ => Err(Refusal::UnknownKind { kind }),

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_replicator::{NodeId, ShardKey};
+use quorate_replicator::{NodeId, ShardKey, TimelineId};
 use serde::{Deserialize, Serialize};
 
 use super::schema::Schema;
@@ -43,11 +43,15 @@ pub(super) struct Shape {
     pub(super) default: Option<Bytes>,
 }
 
+/// The part of a catalog that begins with protocol version 5.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shapes {
     active: BTreeMap<String, Shape>,
     /// The hash of the shape of each type of each member.
     pub(super) announced: BTreeMap<NodeId, BTreeMap<String, u64>>,
+    /// The timeline in which effects may run: the first, until an operator releases them in another.
+    #[serde(default)]
+    effects_run_in: TimelineId,
 }
 
 impl Shapes {
@@ -91,9 +95,6 @@ pub(super) struct Catalog {
     /// Absent before protocol version 5.
     #[serde(default, skip_serializing_if = "Shapes::is_empty")]
     pub(super) shapes: Shapes,
-    /// Whether the group is a restored or recovered copy, whose effects must not run yet.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) holds_effects: bool,
 }
 
 impl Catalog {
@@ -162,6 +163,8 @@ pub(super) struct Usage {
 #[derive(Debug, Default)]
 pub(crate) struct GroupTypes {
     catalog: Mutex<Catalog>,
+    /// The host stores the timeline, so the catalog does not.
+    timeline: Mutex<TimelineId>,
     usage: Mutex<BTreeMap<&'static str, Usage>>,
     unstorable: Mutex<BTreeMap<ValueId, String>>,
     outboxes: Mutex<Outboxes>,
@@ -201,22 +204,30 @@ impl GroupTypes {
         self.large.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Holds the effects in a new timeline. Only a catalog with shapes can have any.
-    pub(crate) fn hold_effects(&self) {
-        let mut catalog = self.catalog();
-        catalog.holds_effects = !catalog.shapes.is_empty();
+    pub(crate) fn timeline(&self) -> MutexGuard<'_, TimelineId> {
+        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds up to `max` namespaces after `after` whose effects of one type may run.
+    /// Returns whether the group is a restored or recovered copy whose effects must not run yet.
+    pub(crate) fn holds_effects(&self) -> bool {
+        let timeline = *self.timeline();
+        self.catalog().shapes.effects_run_in != timeline
+    }
+
+    /// Lets the effects run in this timeline. Returns whether they were held.
+    pub(super) fn release_effects(&self) -> bool {
+        self.outboxes().values_mut().for_each(|since| *since = Instant::now());
+        let timeline = *self.timeline();
+        std::mem::replace(&mut self.catalog().shapes.effects_run_in, timeline) != timeline
+    }
+
+    /// Adds up to `max` namespaces after `after` that have effects of one type.
     pub(crate) fn list_outboxes(
         &self,
         (name, after): (&'static str, Option<&ShardKey>),
         max: usize,
         found: &mut Vec<ShardKey>,
     ) {
-        if self.catalog().holds_effects {
-            return;
-        }
         let outboxes = self.outboxes();
         let from = after.map_or(Bound::Unbounded, |it| Bound::Excluded((name, it.clone())));
         let listed = outboxes.range((from, Bound::Unbounded)).map(|(outbox, _)| outbox);

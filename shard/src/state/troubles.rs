@@ -52,8 +52,7 @@ fn largest(values: &BTreeMap<ValueId, u64>, holds: &dyn Fn(&ShardKey) -> bool) -
 }
 
 /// Describes the outbox of a group that has waited longest, if that is held or stuck.
-pub(crate) fn waiting_effects(types: &GroupTypes) -> Option<String> {
-    let is_held = types.catalog().holds_effects;
+pub(crate) fn waiting_effects(types: &GroupTypes, is_held: bool) -> Option<String> {
     let outboxes = types.outboxes();
     let ((name, shard), since) = outboxes.iter().min_by_key(|(_, since)| **since)?;
     let why = match is_held {
@@ -62,4 +61,23 @@ pub(crate) fn waiting_effects(types: &GroupTypes) -> Option<String> {
         false => return None,
     };
     Some(format!("the effects of `{name}` in {shard} {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn outbox_is_stuck_after_a_minute_without_progress_but_not_right_after_its_release() {
+        let types = GroupTypes::default();
+        let outbox = |name| ("desk", ShardKey::new("acme", name).unwrap());
+        types.outboxes().insert(outbox("new"), Instant::now());
+        assert_eq!(waiting_effects(&types, false), None);
+        types.outboxes().insert(outbox("old"), Instant::now() - 2 * PATIENCE);
+        assert!(waiting_effects(&types, false).unwrap().contains("acme/old have waited"));
+        types.release_effects();
+        assert_eq!(waiting_effects(&types, false), None);
+    }
 }

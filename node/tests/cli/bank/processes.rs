@@ -3,9 +3,9 @@
 use std::fs;
 
 use super::tellers::{Tellers, balances};
-use crate::common::process::{Cluster, wait_until};
+use crate::common::process::{Cluster, Process, wait_until};
 use crate::common::writer::Observer;
-use crate::common::{Ended, TestDir, refused};
+use crate::common::{Ended, TestDir, example, refused};
 
 pub(super) fn cluster(nodes: usize, driver: &str) -> Cluster {
     Cluster::in_place(TestDir::of_example("bank"), nodes, driver, &[]).with_patient_client()
@@ -178,4 +178,28 @@ fn restored_copy_holds_its_effects_until_the_operator_releases_them() {
     assert_eq!(cluster.ok(&["type", "release-effects"]).out, "released the effects\n");
     node.wait_for("ann has received 7");
     assert_eq!(cluster.ok(&["type", "release-effects"]).out, "no effects were held\n");
+}
+
+#[test]
+fn copy_of_older_data_holds_the_effects_of_a_later_type_in_a_later_group() {
+    let cluster = Cluster::in_place(TestDir::of_example("bank_v2"), 1, "raft", &[]);
+    let (cluster, copy) = (cluster.with_patient_client(), "--config cluster/n1/node.toml");
+    let place = &cluster.place;
+    for line in ["kv put acme/accounts key value", "backup saved"] {
+        let mut older = place.bare_of(example("bank"));
+        older.args(line.split(' ').chain(copy.split(' '))).env("QUORATE_NODE_PROTOCOL_MAX", "4");
+        assert_eq!(Ended::of(older).code, 0, "{line}");
+    }
+    fs::remove_dir_all(place.path("cluster/n1/data")).unwrap();
+    place.ok(&format!("restore saved --keep-identity {copy}"));
+    let mut serve = cluster.serve_command(1);
+    serve.env("QUORATE_SHARD_ADDED_GROUPS", "1");
+    let mut node = Process::spawn(serve);
+    wait_until(|| cluster.run(&["type", "list"]).out.matches("\tversion 2\t").count() == 2);
+    cluster.ok(&["namespace", "move", "acme/accounts", "--to", "g1"]);
+    cluster.ok(&["transfer", "mint", "ann", "7"]);
+    let sign = |it: &String| (it.contains("are held") || it.contains("notice")).then(|| it.clone());
+    assert!(node.first("an effect", sign).contains("are held"));
+    assert_eq!(cluster.ok(&["type", "release-effects"]).out, "released the effects\n");
+    node.wait_for("ann has received 7");
 }
