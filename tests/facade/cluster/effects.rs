@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate::access::{Caller, Limit, Pattern, Right};
-use quorate::state::{Context, Effect, EmitError, Emits, Map, Replicated, State};
+use quorate::state::{Context, Effect, EmitError, Emits, Map, Queries, Query, Replicated, State};
 use quorate::testing::Cluster;
 use quorate::{
     Config, Cursor, ErrorKind, Kv, LogTime, Node, NodeBuilder, NodeId, Position, Session, ShardKey,
@@ -58,6 +58,22 @@ impl Replicated for Desk {
     fn on_deadline(&mut self, context: &Context) {
         self.due = None;
         self.book(context).unwrap();
+    }
+
+    fn queries(queries: &mut Queries<Self>) {
+        queries.add::<Booked>();
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Booked;
+
+impl Query<Desk> for Booked {
+    const NAME: &str = "booked";
+    type Answer = u64;
+
+    fn answer(self, desk: &Desk) -> u64 {
+        desk.booked
     }
 }
 
@@ -265,6 +281,34 @@ async fn stream_lacks_refused_and_repeated_commands_live_and_from_the_log() {
         }
         timeout(MINUTE, all.next()).await.unwrap_err();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_continues_a_query_with_the_first_command_that_its_answer_lacks() {
+    let node = single().await;
+    for count in 1..=3 {
+        let (booked, cursor) = desk(&node).query_with_cursor(Booked).await.unwrap();
+        assert_eq!(desk(&node).propose(Command::Book(count)).await.unwrap(), booked + count);
+        let next = desk(&node).commands(cursor).await.unwrap().next().await.unwrap();
+        assert_eq!(next.command, Command::Book(count));
+    }
+}
+
+/// Release 0.1.1 does not record which commands it has refused.
+#[tokio::test(start_paused = true)]
+async fn stream_cannot_begin_before_a_checkpoint_of_protocol_version_4() {
+    let builder = Cluster::builder("raft", 1).register::<Desk>();
+    let mut cluster = start(builder.configure(|config| config.node.protocol_max = 4)).await;
+    let [node] = nodes(&cluster);
+    desk(node).propose(Command::Book(0)).await.unwrap();
+    node.checkpoint(MINUTE).await.unwrap();
+    cluster.restart(NodeId::new(1)).await.unwrap();
+    let [node] = nodes(&cluster);
+    let error = desk(node).commands(Cursor::beginning()).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");
+    let mut later = desk(node).commands(Cursor::now()).await.unwrap();
+    desk(node).propose(Command::BookIn(60_000)).await.unwrap();
+    assert_eq!(later.next().await.unwrap().command, Command::BookIn(60_000));
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
-use quorate::access::{Access, Limit, Pattern, Right};
+use quorate::access::{Access, Limit, Pattern, ROOT, Right};
 use quorate::database::{Context, Database, Handle, Machine, Pair, Result, Snapshot};
 use quorate::{Client, ClientConfig, Config, Cursor, ErrorKind, Node};
 use quorate_conformance::database::{Redb, RedbCommand, RedbQuery};
@@ -128,6 +128,33 @@ async fn rights_cover_the_whole_database_and_name_the_principal() {
     for refusal in [put.to_string(), get.to_string()] {
         assert!(refusal.contains("has no keys"), "{refusal}");
     }
+    node.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn validator_applies_only_commands_that_a_principal_has_signed() {
+    let cluster = Cluster::with(1, "quorum", &["--signed-frames"]).with_patient_client();
+    let node = open_all(&cluster).await.remove(0);
+    node.serve_clients().unwrap();
+    let [own, root] =
+        ["own", "root"].map(|name| cluster.place.ok(&format!("access keygen {name}")));
+    let signing_with = async |key| {
+        let mut config = ClientConfig::from_file(cluster.client_toml()).unwrap();
+        config.signing_key_file = Some(cluster.place.path(key));
+        Client::connect(config).await.unwrap()
+    };
+    let client = signing_with("own").await;
+    for (name, key) in [(ROOT, root.trim()), ("client", own.trim())] {
+        client.access().change(|policy| policy.set_key(name, key), PATIENCE).await.unwrap();
+    }
+    client.access().grant("client", Pattern::all(), &[Right::Admin], PATIENCE).await.unwrap();
+
+    let of = |client: &Client| client.database::<Store>(&shard()).within(PATIENCE);
+    let (keyless, impostor) = (connect(&cluster).await, signing_with("root").await);
+    for denied in [of(&keyless), of(&impostor), store(&node)] {
+        assert_eq!(denied.propose(append()).await.unwrap_err().kind(), ErrorKind::Denied);
+    }
+    assert_eq!(of(&client).propose(append()).await.unwrap(), 1);
     node.close().await.unwrap();
 }
 
