@@ -52,10 +52,8 @@ impl GroupSlot {
                 for (id, _) in subscribers.extract_if(|_, recipient| recipient.events.is_closed()) {
                     core.unsubscribe(id);
                 }
-                match responder.recipient.omits_voids {
-                    true => core.subscribe_without_voids(scope, &from, responder, effects),
-                    false => core.subscribe(scope, &from, responder, effects),
-                }
+                let wanted = (scope, responder.recipient.omits_voids);
+                core.subscribe_to(wanted, &from, responder, effects);
             }
             ForGroup::Admin(admin, deadline, responder) => {
                 core.admin(admin, deadline, responder, effects);

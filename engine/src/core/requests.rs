@@ -205,23 +205,19 @@ impl<C: Responders> HostCore<C> {
         responder: C::Subscribe,
         effects: &mut Effects<C>,
     ) {
-        effects
-            .answers
-            .push(Answer::Subscribe(responder, self.add_subscription((scope, false), from)));
+        self.subscribe_to((scope, false), from, responder, effects);
     }
 
-    /// Begins a subscription that leaves out [void](quorate_replicator::Outcomes::void) frames.
+    /// Like `subscribe`. The flag leaves out [void](quorate_replicator::Outcomes::void) frames.
     #[doc(hidden)]
-    pub fn subscribe_without_voids(
+    pub fn subscribe_to(
         &mut self,
-        scope: Scope,
+        wanted: (Scope, bool),
         from: &Cursor,
         responder: C::Subscribe,
         effects: &mut Effects<C>,
     ) {
-        effects
-            .answers
-            .push(Answer::Subscribe(responder, self.add_subscription((scope, true), from)));
+        effects.answers.push(Answer::Subscribe(responder, self.add_subscription(wanted, from)));
     }
 
     /// Returns the replies to the frames of a chunk, or `None` if they were read from the log,
