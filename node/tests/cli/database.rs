@@ -25,15 +25,23 @@ use crate::common::process::{Cluster, PATIENCE};
 
 /// Names the method of a [`Store`] that fails.
 #[derive(Clone, Default)]
-struct Failing(Arc<Mutex<&'static str>>);
+struct Failing {
+    now: Arc<Mutex<&'static str>>,
+    from_next_command: Arc<Mutex<Option<&'static str>>>,
+}
 
 impl Failing {
     fn set(&self, method: &'static str) {
-        *self.0.lock().unwrap() = method;
+        *self.now.lock().unwrap() = method;
+    }
+
+    /// The node also commits and flushes by itself, which must not fail before the test's command.
+    fn set_from_next_command(&self, method: &'static str) {
+        *self.from_next_command.lock().unwrap() = Some(method);
     }
 
     fn check(&self, method: &str) -> Result<()> {
-        if *self.0.lock().unwrap() == method { Err("the disk is on fire".into()) } else { Ok(()) }
+        if *self.now.lock().unwrap() == method { Err("the disk is on fire".into()) } else { Ok(()) }
     }
 }
 
@@ -50,6 +58,9 @@ impl<const IS_CANONICAL: bool> Database for Store<IS_CANONICAL> {
 
     fn apply(&mut self, command: RedbCommand, context: &Context) -> Result<u64> {
         let reply = self.0.apply(command, context)?;
+        if let Some(method) = self.1.from_next_command.lock().unwrap().take() {
+            self.1.set(method);
+        }
         self.1.check("panic").unwrap();
         self.1.check("apply").map(|()| reply)
     }
@@ -236,19 +247,17 @@ async fn failed_call_stops_the_group_and_a_restart_applies_the_command_once() {
         let (place, failing) = (TestDir::new(), Failing::default());
         let node = Node::open_with(config_in(&place.data()), machine(&failing)).await.unwrap();
         store(&node).propose(append()).await.unwrap();
-        failing.set(method);
+        failing.set_from_next_command(method);
         let second = store(&node).propose(append()).await;
         if method != "flush" {
-            assert_eq!(second.as_ref().unwrap_err().kind(), ErrorKind::OutcomeUnknown);
+            assert_eq!(second.unwrap_err().kind(), ErrorKind::OutcomeUnknown);
         }
         let fault = fault_of(&node).await;
         assert!(fault.contains(&format!("`{method}` returned: the disk is on fire")), "{fault}");
         node.close().await.unwrap_err();
 
         let node = open(config_in(&place.data())).await;
-        let applied = count(store(&node)).await;
-        // A regular checkpoint may have failed before the second command.
-        assert!(applied == 2 || (applied, method, second.is_ok()) == (1, "flush", false));
+        assert_eq!(count(store(&node)).await, 2, "{method}");
         node.close().await.unwrap();
     }
 }
