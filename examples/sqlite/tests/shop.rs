@@ -4,6 +4,8 @@
 //! `QUORATE_TEST_NODE_WRAPPER` names a program that runs each node, for example with a memory
 //! limit.
 
+#[path = "shop/guards.rs"]
+mod guards;
 #[path = "../src/shop.rs"]
 mod shop;
 
@@ -100,9 +102,14 @@ impl Place {
 
     fn start(&mut self, node: u64) {
         let wrapper = env::var("QUORATE_TEST_NODE_WRAPPER").unwrap_or_else(|_| "env".into());
+        let mut program = Program::new(wrapper);
+        program.arg(SHOP);
+        self.start_with(node, program);
+    }
+
+    fn start_with(&mut self, node: u64, mut serve: Program) {
         let log = fs::File::options().create(true).append(true).open(self.path("log")).unwrap();
-        let mut serve = Program::new(wrapper);
-        serve.args([SHOP, "serve", "--config", &format!("cluster/n{node}/node.toml")]);
+        serve.args(["serve", "--config", &format!("cluster/n{node}/node.toml")]);
         serve.envs([("QUORATE_RETAIN_BYTES", "0"), ("QUORATE_CHECKPOINT_INTERVAL", "2s")]);
         serve.current_dir(&self.directory).stdout(Stdio::null()).stderr(log);
         self.nodes.insert(node, serve.spawn().unwrap());
@@ -245,56 +252,6 @@ fn query_can_neither_outlast_its_time_nor_fill_the_disk() {
     assert!(refusal(sort("x")).contains("interrupted"));
     let grouped = "SELECT item, sum(count) FROM orders GROUP BY item";
     assert_eq!(Shop::query(&path, grouped.into()).unwrap().len(), 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn reader_writer_and_revoked_client_keep_their_rights_through_a_lost_database_and_a_restore()
-{
-    let mut place = Place::cluster();
-    let by = |place: &Place, name: &str, line: &str| {
-        place.run(&format!("--connect cluster/{name}/client.toml --within 600s {line}"))
-    };
-    until(
-        "the cluster serves",
-        PATIENCE,
-        || by(&place, "client", "stock socks 9"),
-        |it| it.is_ok(),
-    )
-    .await
-    .unwrap();
-    by(&place, "client", "access grant client * admin").unwrap();
-    for (name, rights) in [("reader", "read"), ("writer", "write"), ("thief", "read,write")] {
-        place.run(&format!("certs renew --client {name} --authority cluster")).unwrap();
-        by(&place, "client", &format!("access grant {name} * {rights}")).unwrap();
-    }
-    let narrow = by(&place, "client", "access grant reader acme/* read").unwrap_err();
-    assert!(narrow.contains("whole database"), "{narrow}");
-    by(&place, "thief", "order eve socks 1").unwrap();
-    by(&place, "client", "certs revoke --client thief --authority cluster").unwrap();
-    let check = |place: &Place| {
-        by(place, "writer", "order ann socks 1").unwrap();
-        assert!(by(place, "writer", "sql SELECT~1").unwrap_err().contains("no read right"));
-        assert!(by(place, "reader", "sql SELECT~*~FROM~orders").unwrap().contains("ann"));
-        assert!(by(place, "reader", "stock socks 1").unwrap_err().contains("no write right"));
-        place.run("--connect cluster/thief/client.toml --within 2s sql SELECT~1").unwrap_err();
-    };
-    check(&place);
-
-    by(&place, "client", "backup saved").unwrap();
-    for node in 1..=3 {
-        place.kill(node);
-        fs::remove_dir_all(place.data(node, "database")).unwrap();
-        place.start(node);
-        until("the node is back", PATIENCE, || by(&place, "client", "status"), |it| it.is_ok())
-            .await
-            .unwrap();
-    }
-    check(&place);
-
-    let rules = by(&place, "client", "access list").unwrap();
-    assert!(rules.contains("reader") && rules.contains("thief"), "{rules}");
-    place.run("restore saved --data-dir restored").unwrap();
-    assert_eq!(place.run("--data-dir restored access list").unwrap(), rules);
 }
 
 #[tokio::test(flavor = "multi_thread")]
