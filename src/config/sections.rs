@@ -23,8 +23,8 @@ pub struct NodeConfig {
     pub cluster: String,
     /// The ids of the cluster's founding members. Empty means this node alone.
     ///
-    /// The list must be the same on every node and at every start. A node that is not listed waits
-    /// to be added to the cluster.
+    /// It counts only while the data directory is empty, and must be the same on every founder. A
+    /// node that is not listed waits to be added to the cluster.
     pub founders: Vec<u64>,
     /// Whether to forward frames when another node is the proposer. With `false`, the node refuses
     /// them and names the proposer.

@@ -66,8 +66,9 @@ pub(super) async fn follow(
             }
             Polled::Lost => {
                 return Err(problem(
-                    "events that were not printed yet have been trimmed, archived or deleted; \
-                     `quorate events read` prints what remains of a stream"
+                    "events that were not printed yet have been trimmed, archived or deleted, or a \
+                     restore has undone printed ones; `quorate events read` prints what remains of \
+                     a stream"
                         .into(),
                 ));
             }
