@@ -111,6 +111,7 @@ impl Session {
             frame: Frame { valid_until, ..Frame::new(id, shard, payload.into()) },
             ticket: Arc::new(ticket),
             health: None,
+            earlier_payloads: Vec::new(),
         }
     }
 
@@ -136,6 +137,12 @@ impl Session {
         loop {
             let error = match self.submit(&mut attempt, started_at.take(), deadline).await {
                 Ok(Decision::Accept(commit)) => return Ok(commit),
+                Ok(Decision::Reject(Rejection::IdReused))
+                    if let Some(earlier) = attempt.earlier_payloads.pop() =>
+                {
+                    attempt.frame.payload = earlier;
+                    continue;
+                }
                 Ok(Decision::Reject(rejection)) => match redirection(&attempt.frame, &rejection) {
                     Some(group) => {
                         attempt.ticket.redirect(attempt.frame.id, &attempt.frame.shard, group);
@@ -181,7 +188,7 @@ impl Session {
         now: Option<Instant>,
         deadline: Instant,
     ) -> Result<Decision, ProposeError> {
-        let Attempt { frame, ticket, .. } = attempt;
+        let Attempt { frame, ticket, earlier_payloads, .. } = attempt;
         let proposal = Proposal::begin(ticket);
         // A clone of the attempt may have renewed the id.
         frame.id = proposal.id;
@@ -207,6 +214,9 @@ impl Session {
         let outcome = self.replicator.propose(frame.clone(), left).await;
         match &outcome {
             Ok(Decision::Reject(why)) if redirection(frame, why).is_some() => proposal.end(false),
+            Ok(Decision::Reject(Rejection::IdReused)) if !earlier_payloads.is_empty() => {
+                proposal.end(true);
+            }
             Ok(Decision::Accept(_) | Decision::Reject(_)) => proposal.end_decided(),
             Ok(Decision::Timeout | Decision::Undecided) => proposal.end(true),
             Err(error) => proposal.end(error.may_commit()),

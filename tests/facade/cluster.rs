@@ -6,6 +6,7 @@ mod close;
 mod conformance;
 mod effects;
 mod election;
+mod encodings;
 mod idempotency;
 mod joining;
 mod leadership;

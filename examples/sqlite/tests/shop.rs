@@ -195,10 +195,13 @@ impl Load {
         load
     }
 
-    async fn wait_for_orders(&self, more: u32) {
+    async fn wait_for_orders(&mut self, more: u32) {
         let placed = || self.customers.load(Relaxed);
         let expected = placed() + more;
-        until("orders are placed", PATIENCE, placed, |placed| *placed >= expected).await;
+        tokio::select! {
+            _ = until("orders are placed", PATIENCE, placed, |placed| *placed >= expected) => {}
+            failed = self.callers.join_next() => panic!("a caller has ended: {failed:?}"),
+        }
     }
 
     async fn assert_each_order_once(self, shop: &Handle<Shop>) {
@@ -261,7 +264,7 @@ async fn each_order_is_placed_once_while_random_nodes_are_killed() {
     println!("QUORATE_TEST_SEED={seed}");
     let (mut random, mut place) = (fastrand::Rng::with_seed(seed), Place::cluster());
     let (client, shop) = place.connect().await;
-    let load = Load::start(&shop).await;
+    let mut load = Load::start(&shop).await;
     let is_long = env::var("QUORATE_TEST_BUDGET").is_ok_and(|budget| budget == "long");
     for kill in 0..if is_long { 100 } else { 6 } {
         load.wait_for_orders(random.u32(1..400)).await;

@@ -3,6 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
+use bytes::Bytes;
+
 use super::pool::{Pool, Start};
 use super::window::SerialState;
 use crate::{Frame, FrameId, GroupId, Health, ShardKey, Signer};
@@ -17,6 +19,8 @@ pub struct Attempt {
     pub(super) ticket: Arc<Ticket>,
     /// The node's health at the last timeout, unless it was ready.
     pub(super) health: Option<Health>,
+    /// The encodings in which it was proposed before, oldest first.
+    pub(super) earlier_payloads: Vec<Bytes>,
 }
 
 impl Attempt {
@@ -24,6 +28,16 @@ impl Attempt {
     pub fn frame(&self) -> &Frame {
         lock(&self.ticket.pool).keep_open();
         &self.frame
+    }
+
+    /// Returns the attempt with another encoding of the same request. It keeps its id, so a group
+    /// applies at most one of them, and resuming returns the decision of that one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reencoded(mut self, payload: Bytes) -> Self {
+        let earlier = std::mem::replace(&mut self.frame.payload, payload);
+        self.earlier_payloads.push(earlier);
+        self
     }
 }
 

@@ -11,6 +11,7 @@ mod effects;
 mod retries;
 mod state;
 mod types;
+mod unresolved;
 mod untyped;
 mod verifier;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_replicator::application::Reading;
 use quorate_replicator::{Consistency, Cursor, Error, ErrorKind, Scope, ShardKey};
 use quorate_shard::access::operation_of;
-use quorate_shard::state::{Query, Replicated, wire};
+use quorate_shard::state::{Codec, Query, Replicated, wire};
 use quorate_shard::{IdempotencyKey, Kv, Shards};
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
@@ -97,7 +97,8 @@ impl<T: Replicated> State<T> {
     ///
     /// Dropping the future leaves the outcome unknown.
     pub async fn resume(&self, error: Error) -> Result<T::Reply, Error> {
-        wire::decode(&self.untyped.resume(error).await?).map_err(wire::reply_lost)
+        let resumed = self.untyped.resume_with(error, Some(Codec::of::<T::Command>()));
+        wire::decode(&resumed.await?).map_err(wire::reply_lost)
     }
 
     /// Calls `read` with the value, and returns its result.

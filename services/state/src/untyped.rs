@@ -10,6 +10,7 @@ use quorate_replicator::{
 };
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions, WaitingQuery};
 use quorate_shard::limits::{EMITTED_EFFECTS_MAX, OUTBOX_EFFECTS_MAX};
+use quorate_shard::state::Codec;
 use quorate_shard::state::wire::{self, EffectId, Request};
 use quorate_shard::{Kv, Refusal, envelope};
 use serde::Serialize;
@@ -17,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
 use crate::retries::{DEFAULT_TIMEOUT, Retries, in_time, retry_read};
+use crate::unresolved::after_refusal;
 
 /// How long a node holds one request for a change.
 const WAIT: Duration = Duration::from_secs(30);
@@ -31,6 +33,8 @@ type Encode<'a> = &'a (dyn Fn(&[u8]) -> Bytes + Sync);
 enum Operation<'a> {
     /// A command, whose encoding an older node may ask to change.
     Command(&'a mut Request, Encode<'a>),
+    /// A command that has been proposed already.
+    Resumed(Option<Codec>),
     Other(Bytes),
 }
 
@@ -38,7 +42,16 @@ impl Operation<'_> {
     fn encoded(&self) -> Bytes {
         match self {
             Self::Command(command, encode) => encode(command.bytes()),
+            Self::Resumed(_) => unreachable!("a resumed command has an attempt"),
             Self::Other(operation) => operation.clone(),
+        }
+    }
+
+    const fn codec(&self) -> Option<Codec> {
+        match self {
+            Self::Command(command, _) => Some(command.codec()),
+            Self::Resumed(codec) => *codec,
+            Self::Other(_) => None,
         }
     }
 }
@@ -71,9 +84,11 @@ impl Untyped {
     }
 
     pub async fn propose(&self, command: Request) -> Result<Vec<u8>, Error> {
-        let encode =
-            |it: &[u8]| envelope::encode_op(wire::COMMAND, &(&*self.name, ByteString::new(it)));
-        self.propose_as(command, &encode).await
+        self.propose_as(command, &|it| self.operation(it)).await
+    }
+
+    fn operation(&self, command: &[u8]) -> Bytes {
+        envelope::encode_op(wire::COMMAND, &(&*self.name, ByteString::new(command)))
     }
 
     /// Like [`propose`](Self::propose), with the function that makes the operation.
@@ -98,9 +113,18 @@ impl Untyped {
     }
 
     pub async fn resume(&self, error: Error) -> Result<Vec<u8>, Error> {
+        self.resume_with(error, None).await
+    }
+
+    /// With the codec of the commands, it can change the encoding for an older node.
+    pub(crate) async fn resume_with(
+        &self,
+        error: Error,
+        codec: Option<Codec>,
+    ) -> Result<Vec<u8>, Error> {
         match error.downcast_ref().and_then(KvError::unresolved) {
             Some(attempt) if self.kv.idempotency_key().is_none() && self.key.is_none() => {
-                reply_of(self.write(&self.kv, Operation::Other(Bytes::new()), Some(attempt)).await)
+                reply_of(self.write(&self.kv, Operation::Resumed(codec), Some(attempt)).await)
             }
             _ => Err(error),
         }
@@ -228,8 +252,18 @@ impl Untyped {
             {
                 continue;
             }
-            attempt = error.unresolved().filter(|_| !is_keyed);
-            let may_pass = error.is_transient() || not_active(&error).is_some();
+            let adapted = match (&error, operation.codec()) {
+                (KvError::Session(error), Some(codec)) => after_refusal(
+                    error,
+                    codec,
+                    |operation| wire::command_in(operation, &self.name),
+                    |command| self.operation(command),
+                ),
+                _ => None,
+            };
+            let may_pass =
+                adapted.is_some() || error.is_transient() || not_active(&error).is_some();
+            attempt = adapted.or_else(|| error.unresolved()).filter(|_| !is_keyed);
             let can_go_on = may_pass && (has_body || attempt.is_some());
             match if can_go_on { retries.pause().await } else { None } {
                 Some(left) => within = left,

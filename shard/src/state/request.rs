@@ -54,6 +54,16 @@ impl Request {
         Err(Error::new(ErrorKind::Invalid, problem))
     }
 
+    /// Takes back the bytes of a request that was sent.
+    pub fn sent(codec: Codec, bytes: &[u8]) -> Self {
+        Self { codec, bytes: bytes.into() }
+    }
+
+    /// Returns the codec of its type.
+    pub const fn codec(&self) -> Codec {
+        self.codec
+    }
+
     /// Returns the bytes to send.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes

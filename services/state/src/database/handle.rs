@@ -12,6 +12,7 @@ use quorate_replicator::{
 };
 use quorate_shard::access::operation_of;
 use quorate_shard::kv::ReadOptions;
+use quorate_shard::state::Codec;
 use quorate_shard::state::wire::{Request, decode, is_not_active, reply_lost, reply_too_large};
 use quorate_shard::{Kv, envelope};
 use serde_bytes::ByteBuf;
@@ -22,6 +23,7 @@ use super::wire::{WITH_POSITION, body, payload};
 use crate::commands::{Commands, cursor_after};
 use crate::retries::{DEFAULT_TIMEOUT, Retries, retry_read};
 use crate::state::decode_answer;
+use crate::unresolved::after_refusal;
 use crate::untyped::{Untyped, not_active_error};
 
 /// How the handles of a node or a client reach the databases.
@@ -141,15 +143,19 @@ impl<D: Database> Handle<D> {
         }
     }
 
-    async fn submit(&self, attempt: Attempt, mut within: Duration) -> Result<D::Reply, Error> {
+    async fn submit(&self, mut attempt: Attempt, mut within: Duration) -> Result<D::Reply, Error> {
         let mut retries = Retries::new(within);
         let commit = loop {
-            match self.link()?.kv.session().resume(attempt.clone(), within).await {
-                Err(error) if error.is_transient() => {
-                    within = retries.pause().await.ok_or(error)?
-                }
-                answered => break answered?,
+            let error = match self.link()?.kv.session().resume(attempt.clone(), within).await {
+                Ok(commit) => break commit,
+                Err(error) => error,
+            };
+            match after_refusal(&error, Codec::of::<D::Command>(), body::<D>, payload::<D>) {
+                Some(adapted) => attempt = adapted,
+                None if error.is_transient() => {}
+                None => return Err(error.into()),
             }
+            within = retries.pause().await.ok_or(error)?;
         };
         match commit.reply.bytes() {
             Some(reply) if reply.is_empty() => Err(reply_too_large()),

@@ -1,0 +1,103 @@
+//! A command whose outcome is unknown meets a node that cannot read its encoding.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use quorate::state::{Context, Replicated, State};
+use quorate::{
+    Config, Decision, ErrorKind, Frame, FrameRole, Kv, Node, NodeBuilder, ProposeError, Replicator,
+    Session,
+};
+use quorate_conformance::fake::{FakeReplicator, Script};
+use serde::{Deserialize, Serialize};
+
+use super::{MINUTE, shard};
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Counter(u64);
+
+impl Replicated for Counter {
+    const NAME: &str = "counter";
+    type Command = u64;
+    type Reply = u64;
+
+    fn apply(&mut self, step: u64, _: &Context) -> u64 {
+        self.0 += step;
+        self.0
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Mishap {
+    RequestLost,
+    AnswerLost,
+    /// A node of release 0.1.1 gets the marked encoding.
+    OldNode,
+    /// A node that lags has not applied the activation of the type.
+    Lagging,
+}
+
+/// Each proposal of a command meets the next mishap.
+#[derive(Debug)]
+struct Route(Arc<dyn Replicator>, Mutex<VecDeque<Mishap>>);
+
+#[async_trait]
+impl Script for Route {
+    fn inner(&self) -> Option<&dyn Replicator> {
+        Some(&*self.0)
+    }
+
+    async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
+        let is_command = frame.role() == FrameRole::Mutation;
+        let refuse = |reason: &str| Err(ProposeError::Invalid { reason: reason.into() });
+        let mishap = is_command.then(|| self.1.lock().unwrap().pop_front()).flatten();
+        match mishap {
+            None => self.0.propose(frame, within).await,
+            Some(Mishap::RequestLost) => Ok(Decision::Timeout),
+            Some(Mishap::AnswerLost) => {
+                self.0.propose(frame, within).await.and(Ok(Decision::Timeout))
+            }
+            Some(Mishap::OldNode) => refuse("wrong msgpack marker Reserved"),
+            Some(Mishap::Lagging) => refuse("not active yet: not all members have announced it"),
+        }
+    }
+}
+
+/// Returns a node whose counter is 1, and a handle that meets the mishaps.
+async fn counter(protocol: u8, mishaps: &[Mishap]) -> (Node, State<Counter>) {
+    let mut config = Config::in_memory();
+    config.node.protocol_max = protocol;
+    let node = NodeBuilder::new(config).register::<Counter>().open().await.unwrap();
+    node.state::<Counter>(&shard()).within(MINUTE).propose(1).await.unwrap();
+    let route = Route(Arc::clone(node.replicator()), Mutex::new(mishaps.to_vec().into()));
+    let session = Session::new(FakeReplicator::new(route)).unwrap();
+    let counter = State::new(Kv::new(Arc::new(session), node.shards()), &shard()).within(MINUTE);
+    (node, counter)
+}
+
+#[tokio::test]
+async fn command_is_applied_once_in_whichever_encoding_arrives_first() {
+    use Mishap::{AnswerLost, Lagging, OldNode, RequestLost};
+
+    for (protocol, mishaps) in [
+        (4, &[RequestLost][..]),
+        (4, &[RequestLost, OldNode, AnswerLost]),
+        (5, &[AnswerLost, OldNode]),
+        (5, &[AnswerLost, OldNode, AnswerLost]),
+        (5, &[AnswerLost, Lagging]),
+    ] {
+        let (_node, counter) = counter(protocol, mishaps).await;
+        assert_eq!(counter.propose(10).await.unwrap(), 11, "{mishaps:?}");
+        assert_eq!(counter.propose(0).await.unwrap(), 11, "{mishaps:?}");
+    }
+}
+
+#[tokio::test]
+async fn resumed_command_changes_its_encoding_too() {
+    let (_node, counter) = counter(4, &[Mishap::RequestLost]).await;
+    let unknown = counter.within(Duration::ZERO).propose(10).await.unwrap_err();
+    assert_eq!(unknown.kind(), ErrorKind::OutcomeUnknown, "{unknown}");
+    assert_eq!(counter.resume(unknown).await.unwrap(), 11);
+}
