@@ -95,16 +95,17 @@ impl Database for Shop {
             Command::Stock { item, count, description } => {
                 let add = "INSERT INTO items VALUES (?1, ?2, ?3) ON CONFLICT DO UPDATE
                     SET stock = stock + ?2, description = ifnull(?3, description) RETURNING stock";
-                Ok(Ok(sql.query_one(add, (item, count, description), |row| row.get(0))?))
+                let mut add = sql.prepare_cached(add)?;
+                Ok(Ok(add.query_one((item, count, description), |row| row.get(0))?))
             }
             Command::Order { customer, item, count } => {
                 let take = "UPDATE items SET stock = stock - ?2 WHERE name = ?1 AND stock >= ?2";
-                if sql.execute(take, (&item, count))? == 0 {
+                if sql.prepare_cached(take)?.execute((&item, count))? == 0 {
                     return Ok(Err(Refusal::OutOfStock { item, count }));
                 }
                 let time = i64::try_from(context.log_time().as_ms())?;
                 let add = "INSERT INTO orders VALUES (NULL, ?1, ?2, ?3, ?4)";
-                sql.execute(add, (customer, item, count, time))?;
+                sql.prepare_cached(add)?.execute((customer, item, count, time))?;
                 Ok(Ok(sql.last_insert_rowid()))
             }
         }
@@ -112,10 +113,12 @@ impl Database for Shop {
 
     fn commit(&mut self, records: &[Pair]) -> Result<()> {
         let sql = self.transaction()?;
+        let mut put = sql.prepare_cached("REPLACE INTO quorate VALUES (?, ?)")?;
+        let mut delete = sql.prepare_cached("DELETE FROM quorate WHERE key = ?")?;
         for Pair { key, value } in records {
             match value.as_deref() {
-                Some(value) => sql.execute("REPLACE INTO quorate VALUES (?, ?)", [&key[..], value]),
-                None => sql.execute("DELETE FROM quorate WHERE key = ?", [&key[..]]),
+                Some(value) => put.execute([&key[..], value]),
+                None => delete.execute([&key[..]]),
             }?;
         }
         Ok(sql.execute_batch("COMMIT")?)
