@@ -83,6 +83,8 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
     let (began, mut backoff, mut reported) = (Instant::now(), BACKOFF, None);
     // The groups that have nothing to do until they can record shapes.
     let mut held_back = BTreeSet::new();
+    // The groups that have not raised their protocol version when this node wrote to find out.
+    let mut probed = BTreeSet::new();
     while !pending.is_empty() {
         let (status, mut problem, mut has_announced) = (replicator.status(), None, false);
         for shards in std::mem::take(&mut pending).chunks(GROUPS_AT_ONCE) {
@@ -92,7 +94,9 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
                     Some(group) if held_back.contains(shard) && !has_shapes(group) => {
                         Ok(Progress::HeldBack)
                     }
-                    Some(group) => settle(&types, status.node, group, shard).await,
+                    Some(group) => {
+                        settle(&types, status.node, (group, shard), probed.contains(shard)).await
+                    }
                     // The node reports that by itself.
                     None => Ok(Progress::Waiting),
                 };
@@ -103,6 +107,10 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
                     Ok(Progress::Done) => continue,
                     Ok(Progress::Announced) => (backoff, has_announced) = (BACKOFF, true),
                     Ok(Progress::HeldBack) => drop(held_back.insert(shard.clone())),
+                    Ok(Progress::NeedsProtocol(error)) => {
+                        probed.insert(shard.clone());
+                        problem = problem.or(Some(error));
+                    }
                     progress => problem = problem.or_else(|| progress.err()),
                 }
                 pending.push(shard);
@@ -121,7 +129,7 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
     }
 }
 
-/// How far a group has come whose operator has nothing to do.
+/// How far a group has come.
 enum Progress {
     Done,
     /// The next step can follow soon.
@@ -129,6 +137,8 @@ enum Progress {
     Waiting,
     /// The types are active, under a protocol version without shapes.
     HeldBack,
+    /// The change of a type waits for a protocol version with shapes.
+    NeedsProtocol(Error),
 }
 
 fn has_shapes(group: &GroupStatus) -> bool {
@@ -139,8 +149,8 @@ fn has_shapes(group: &GroupStatus) -> bool {
 async fn settle(
     types: &Types,
     node: NodeId,
-    group: &GroupStatus,
-    shard: &ShardKey,
+    (group, shard): (&GroupStatus, &ShardKey),
+    is_probed: bool,
 ) -> Result<Progress, Error> {
     let peers = group.peers.iter().map(|peer| peer.node);
     let members: BTreeSet<_> =
@@ -154,10 +164,10 @@ async fn settle(
             true => TypeStatus::is_shape_announced_by,
             false => TypeStatus::is_announced_by,
         };
+        let announcement = || wire::announcement(node, members.iter().copied().collect(), &own);
         let step = async {
             if !own.iter().all(|status| status.is_announced_by(node)) {
-                let body = wire::announcement(node, members.iter().copied().collect(), &own);
-                types.write(shard, wire::ANNOUNCE, &body).await?;
+                types.write(shard, wire::ANNOUNCE, &announcement()).await?;
                 // That write may have raised the protocol version.
                 return Ok(true);
             }
@@ -183,7 +193,22 @@ async fn settle(
         {
             let missing = members.iter().filter(|member| !is_announced(status, **member));
             let missing: Vec<_> = missing.map(ToString::to_string).collect();
-            if missing.is_empty() {
+            if missing.is_empty() && !has_shapes(group) && status.active_version.is_some() {
+                // The change would end the rollback that `node.protocol_max` keeps possible, and
+                // its rules could not emit effects.
+                let raised = async {
+                    let is_supported = !is_probed && types.supports_shapes(shard).await?;
+                    if is_supported {
+                        types.write(shard, wire::ANNOUNCE, &announcement()).await?;
+                    }
+                    Ok(is_supported)
+                };
+                match raised.await {
+                    Ok(true) => return Ok(Progress::Announced),
+                    Ok(false) => waiting = Some(Ok(needs_protocol(status))),
+                    Err(error) => return unless_denied(error),
+                }
+            } else if missing.is_empty() {
                 let written = match has_shapes(group) {
                     true => types.write(shard, wire::DEFINE, &wire::definition_of(status)).await,
                     false => types.write(shard, wire::ACTIVATE, &wire::activation_of(status)).await,
@@ -208,6 +233,15 @@ async fn settle(
         }
     }
     Ok(if has_shapes(group) { Progress::Done } else { Progress::HeldBack })
+}
+
+fn needs_protocol(status: &TypeStatus) -> Progress {
+    let problem = format!(
+        "version {} of type `{}` and its new commands wait for protocol version 5; when you need no \
+         rollback, unset node.protocol_max on all nodes",
+        status.program_version, status.name
+    );
+    Progress::NeedsProtocol(Error::new(ErrorKind::Unavailable, problem))
 }
 
 const fn is_current(status: &TypeStatus) -> bool {

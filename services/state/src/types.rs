@@ -71,7 +71,7 @@ impl Types {
             if status.is_defined() {
                 continue;
             }
-            if self.kv.supports_protocol(&shard, wire::MARKED_FROM_PROTOCOL, self.within).await? {
+            if self.supports_shapes(&shard).await? {
                 self.write(&shard, wire::DEFINE, &wire::definition_of(status)).await?;
             } else if !status.is_current {
                 self.write(&shard, wire::ACTIVATE, &wire::activation_of(status)).await?;
@@ -99,6 +99,10 @@ impl Types {
                 self.kv.call::<bool>(&shard, wire::RELEASE_EFFECTS, &(), self.within).await?.answer;
         }
         Ok(were_held)
+    }
+
+    pub(crate) async fn supports_shapes(&self, shard: &ShardKey) -> Result<bool, Error> {
+        Ok(self.kv.supports_protocol(shard, wire::MARKED_FROM_PROTOCOL, self.within).await?)
     }
 
     pub(crate) fn read_options(&self) -> ReadOptions {

@@ -49,7 +49,7 @@ pub(super) struct Shapes {
     active: BTreeMap<String, Shape>,
     /// The hash of the shape of each type of each member.
     pub(super) announced: BTreeMap<NodeId, BTreeMap<String, u64>>,
-    /// The timeline in which effects may run: the first, until an operator releases them in another.
+    /// The timeline in which effects may run: the first, or that of the operator's last release.
     #[serde(default)]
     effects_run_in: TimelineId,
 }

@@ -112,7 +112,7 @@ impl Request {
 /// Refuses what only members with the marked encoding know, if the group may have others.
 pub(crate) fn check_protocol(protocol: u8) -> Result<(), String> {
     if protocol < MARKED_FROM_PROTOCOL {
-        Err(format!("{NOT_ACTIVE}{NEEDS_PROTOCOL}"))
+        Err(format!("{NOT_ACTIVE}{NEEDS_PROTOCOL}, and unset node.protocol_max"))
     } else {
         Ok(())
     }
