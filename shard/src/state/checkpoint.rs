@@ -78,8 +78,10 @@ impl TypesState {
             let image = catching(|| state.values.image(id.1).transpose()).flatten();
             (id, image)
         };
-        let mut changes: Vec<Change> =
-            std::mem::take(&mut self.changed).into_iter().map(image).collect();
+        let (mut changed, mut changes) = (std::mem::take(&mut self.changed), Vec::<Change>::new());
+        if !changed.is_empty() {
+            on_deep_stack(|| changes.extend(std::mem::take(&mut changed).into_iter().map(image)));
+        }
         // A value that is removed from now on still lacks in this checkpoint.
         let mut unstorable = self.group.unstorable().clone();
         changes.iter().for_each(|(id, _)| drop(unstorable.remove(id)));

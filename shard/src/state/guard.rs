@@ -14,8 +14,8 @@ pub(crate) fn catching<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     })
 }
 
-/// Runs `work` on a stack that the deepest stored value fits into. Reading back and restoring both
-/// use it, so that one cannot succeed where the other overflows.
+/// Runs `work` on a stack that the deepest stored value fits into. Encoding, reading back and
+/// restoring all use it, so that one cannot succeed where another overflows.
 pub(super) fn on_deep_stack<T: Send>(mut work: impl FnMut() -> T + Send) -> T {
     let thread = std::thread::Builder::new().name("quorate-values".into()).stack_size(STACK_BYTES);
     match std::thread::scope(|scope| thread.spawn_scoped(scope, &mut work).map(|it| it.join())) {
