@@ -283,7 +283,7 @@ async fn stream_lacks_refused_and_repeated_commands_live_and_from_the_log() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn stream_continues_a_query_with_the_first_command_that_its_answer_lacks() {
     let node = single().await;
     for count in 1..=3 {
