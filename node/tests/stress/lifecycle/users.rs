@@ -270,7 +270,13 @@ impl Applications {
     }
 
     async fn write_as_tenant(&mut self) {
-        let put = self.clients.tenant.kv().put(&shard(TENANT), b"key", b"", put_options()).await;
+        let (kv, shard) = (self.clients.tenant.kv(), shard(TENANT));
+        let mut put = kv.put(&shard, b"key", b"", put_options()).await;
+        // After an attempt at a killed node, the outcome is unknown despite a denial.
+        if put.as_ref().is_err_and(|it| it.may_commit()) && self.state.rules == Rules::TenantDenied
+        {
+            put = kv.put(&shard, b"key", b"", put_options()).await;
+        }
         match (put, self.state.rules) {
             (Err(error), Rules::TenantDenied) if error.denial().is_some() => {}
             (Ok(put), Rules::None | Rules::TenantAllowed) => {
