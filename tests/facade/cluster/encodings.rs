@@ -5,12 +5,16 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use quorate::database::{Handle, Link, Machine, Queries};
+use quorate::kv::ReadOptions;
 use quorate::state::{Context, Replicated, State};
 use quorate::{
-    Config, Decision, ErrorKind, Frame, FrameRole, Kv, Node, NodeBuilder, ProposeError, Replicator,
-    Session,
+    Bytes, Config, Decision, ErrorKind, Frame, FrameRole, Kv, Node, NodeBuilder, ProposeError,
+    ReadError, Replicator, Session, ShardKey,
 };
+use quorate_conformance::database::{Redb, RedbCommand};
 use quorate_conformance::fake::{FakeReplicator, Script};
+use quorate_replicator::own_disk::Answer;
 use serde::{Deserialize, Serialize};
 
 use super::{MINUTE, shard};
@@ -65,32 +69,68 @@ impl Script for Route {
     }
 }
 
-/// Returns a node whose counter is 1, and a handle that meets the mishaps.
-async fn counter(protocol: u8, mishaps: &[Mishap]) -> (Node, State<Counter>) {
+/// The protocol version of a node, and what a command meets on its way there.
+const CASES: [(u8, &[Mishap]); 5] = [
+    (4, &[Mishap::RequestLost]),
+    (4, &[Mishap::RequestLost, Mishap::OldNode, Mishap::AnswerLost]),
+    (5, &[Mishap::AnswerLost, Mishap::OldNode]),
+    (5, &[Mishap::AnswerLost, Mishap::OldNode, Mishap::AnswerLost]),
+    (5, &[Mishap::AnswerLost, Mishap::Lagging]),
+];
+
+fn config(protocol: u8) -> Config {
     let mut config = Config::in_memory();
     config.node.protocol_max = protocol;
-    let node = NodeBuilder::new(config).register::<Counter>().open().await.unwrap();
-    node.state::<Counter>(&shard()).within(MINUTE).propose(1).await.unwrap();
-    let route = Route(Arc::clone(node.replicator()), Mutex::new(mishaps.to_vec().into()));
+    config
+}
+
+/// Returns a client like `kv` whose commands meet the mishaps.
+fn routed(kv: &Kv, mishaps: &[Mishap]) -> Kv {
+    let route = Route(Arc::clone(kv.session().replicator()), Mutex::new(mishaps.to_vec().into()));
     let session = Session::new(FakeReplicator::new(route)).unwrap();
-    let counter = State::new(Kv::new(Arc::new(session), node.shards()), &shard()).within(MINUTE);
+    Kv::with_reads(Arc::new(session), Arc::clone(kv.reads()))
+}
+
+/// Returns a node whose counter is 1, and a handle that meets the mishaps.
+async fn counter(protocol: u8, mishaps: &[Mishap]) -> (Node, State<Counter>) {
+    let node = NodeBuilder::new(config(protocol)).register::<Counter>().open().await.unwrap();
+    node.state::<Counter>(&shard()).within(MINUTE).propose(1).await.unwrap();
+    let counter = State::new(routed(node.kv(), mishaps), &shard()).within(MINUTE);
     (node, counter)
 }
 
 #[tokio::test]
 async fn command_is_applied_once_in_whichever_encoding_arrives_first() {
-    use Mishap::{AnswerLost, Lagging, OldNode, RequestLost};
-
-    for (protocol, mishaps) in [
-        (4, &[RequestLost][..]),
-        (4, &[RequestLost, OldNode, AnswerLost]),
-        (5, &[AnswerLost, OldNode]),
-        (5, &[AnswerLost, OldNode, AnswerLost]),
-        (5, &[AnswerLost, Lagging]),
-    ] {
+    for (protocol, mishaps) in CASES {
         let (_node, counter) = counter(protocol, mishaps).await;
         assert_eq!(counter.propose(10).await.unwrap(), 11, "{mishaps:?}");
         assert_eq!(counter.propose(0).await.unwrap(), 11, "{mishaps:?}");
+    }
+}
+
+#[derive(Debug)]
+struct NoQueries;
+
+#[async_trait]
+impl Queries for NoQueries {
+    async fn ask(&self, _: &ShardKey, _: Bytes, _: ReadOptions) -> Result<Answer, ReadError> {
+        Err(ReadError::Closed)
+    }
+}
+
+#[tokio::test]
+async fn command_of_a_database_is_applied_once_too() {
+    // The reply counts the commands that have been applied.
+    let append = || RedbCommand::Append("key".into(), "x".into());
+    for (protocol, mishaps) in CASES {
+        let node = Node::open_with(config(protocol), Machine::new(Redb::open)).await.unwrap();
+        let direct = node.database::<Redb>(&shard()).within(MINUTE);
+        direct.propose(append()).await.unwrap();
+        let link =
+            Link { kv: routed(node.guards().unwrap(), mishaps), queries: Arc::new(NoQueries) };
+        let handle = Handle::<Redb>::new(Some(Arc::new(link)), &shard()).within(MINUTE);
+        assert_eq!(handle.propose(append()).await.unwrap(), 2, "{mishaps:?}");
+        assert_eq!(direct.propose(append()).await.unwrap(), 3, "{mishaps:?}");
     }
 }
 
