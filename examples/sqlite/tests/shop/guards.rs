@@ -68,8 +68,8 @@ impl Cluster {
         assert!(self.by("writer", "sql SELECT~1").unwrap_err().contains("no read right"));
         assert!(self.by("reader", "sql SELECT~name~FROM~items").unwrap().contains("hats"));
         assert!(self.by("reader", "stock hats 1").unwrap_err().contains("no write right"));
-        let refusal = || self.place.run("--connect cluster/thief/client.toml sql SELECT~1");
-        assert!(refusal().unwrap_err().contains("is revoked"));
+        let revoked = self.place.run("--connect cluster/thief/client.toml sql SELECT~1");
+        assert!(revoked.unwrap_err().contains("is revoked"));
     }
 }
 
@@ -94,6 +94,7 @@ async fn clients_keep_their_rights_after_an_upgrade_through_lost_disks_and_a_res
     }
     let narrow = cluster.by("client", "access grant reader acme/* read").unwrap_err();
     assert!(narrow.contains("whole database"), "{narrow}");
+    cluster.by("thief", "stock hats 1").unwrap();
     cluster.by("thief", "sql SELECT~1").unwrap();
     cluster.by("client", "certs revoke --client thief --authority cluster").unwrap();
     cluster.assert_rights();
@@ -109,9 +110,24 @@ async fn clients_keep_their_rights_after_an_upgrade_through_lost_disks_and_a_res
     load.assert_each_order_once(&shop).await;
     cluster.place.assert_equal_tables(&shop).await;
 
+    for node in NODES {
+        cluster.place.kill(node);
+        fs::remove_dir_all(cluster.place.data(node, "database")).unwrap();
+        cluster.start(node, Program::new(SHOP));
+        cluster.await_three_voters().await;
+    }
+    cluster.assert_rights();
+    cluster.by("writer", "order ann socks 1").unwrap();
+    let of_ann = "sql SELECT~*~FROM~orders~WHERE~customer='ann'";
+    assert!(cluster.by("reader", of_ann).unwrap().contains("ann"));
+
     let orders = "sql SELECT~count(*),sum(id*customer)~FROM~orders";
     let before = cluster.by("reader", orders).unwrap();
     cluster.by("client", "backup saved").unwrap();
+    let rules = cluster.by("client", "access list").unwrap();
+    assert!(rules.contains("reader") && rules.contains("thief"), "{rules}");
+    cluster.place.run("restore saved --data-dir restored").unwrap();
+    assert_eq!(cluster.place.run("--data-dir restored access list").unwrap(), rules);
     for node in NODES {
         cluster.place.kill(node);
         fs::remove_dir_all(cluster.place.data(node, "")).unwrap();

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use quorate::access::Right;
 use quorate::events::{Append, Appended, Place};
-use quorate::kv::{DeleteOptions, PutOptions, ReadOptions, Scan};
+use quorate::kv::{DeleteOptions, KvError, PutOptions, ReadOptions, Scan};
 use quorate::lock::{LockOptions, Locks};
 use quorate::{Client, GroupId, ReplicatorExt as _};
 use tokio::runtime::Runtime;
@@ -273,8 +273,10 @@ impl Applications {
         let (kv, shard) = (self.clients.tenant.kv(), shard(TENANT));
         let mut put = kv.put(&shard, b"key", b"", put_options()).await;
         // After an attempt at a killed node, the outcome is unknown despite a denial.
-        if put.as_ref().is_err_and(|it| it.may_commit()) && self.state.rules == Rules::TenantDenied
+        if self.state.rules == Rules::TenantDenied
+            && let Some(attempt) = put.as_ref().err().and_then(KvError::unresolved)
         {
+            kv.resume(attempt, PATIENCE).await.expect_err("the tenant's put was applied");
             put = kv.put(&shard, b"key", b"", put_options()).await;
         }
         match (put, self.state.rules) {
