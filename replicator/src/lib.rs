@@ -40,6 +40,7 @@ pub mod msgpack;
 #[doc(hidden)]
 pub mod own_disk;
 
+mod accepted_stream;
 mod backoff;
 mod backup;
 mod calendar_time;
@@ -73,12 +74,14 @@ mod session;
 mod shard_key;
 mod signing;
 mod status;
+mod subscription;
 mod timeline;
 mod transport;
 mod voting;
 
 pub use bytes::Bytes;
 
+pub use accepted_stream::AcceptedStream;
 #[doc(hidden)]
 pub use backoff::Backoff;
 pub use backup::{
@@ -98,7 +101,7 @@ pub use error::{
 pub use error_kind::{Error, ErrorKind};
 pub use event::{Event, EventStream};
 pub use frame::{Frame, FrameId, FrameRole, SessionId};
-pub use handler::{Accepted, Handler, Subscription, SubscriptionControl, SubscriptionEnd};
+pub use handler::{Accepted, Handler};
 pub use histogram::Histogram;
 pub use id::{ClusterId, GroupId, IdError, NodeId};
 #[doc(hidden)]
@@ -114,7 +117,7 @@ pub use pinned::Pinned;
 pub use position::{Cursor, Position, Scope};
 pub use problem::Problem;
 pub use proof::Proof;
-pub use replicator::{AcceptedStream, Replicator, ReplicatorExt};
+pub use replicator::{Replicator, ReplicatorExt};
 pub use router::{Route, Router, routed_barrier};
 pub use session::{Attempt, Session, SessionCloseError, SessionError};
 pub use shard_key::{NameError, ShardKey};
@@ -122,6 +125,7 @@ pub use signing::Signer;
 #[doc(hidden)]
 pub use status::Membership;
 pub use status::{Durability, GroupStatus, Health, PeerStatus, Role, Status};
+pub use subscription::{Subscription, SubscriptionControl, SubscriptionEnd};
 pub use timeline::{Timeline, TimelineId};
 pub use transport::{
     BulkError, BulkId, BulkOffer, BulkSink, BulkSource, Channel, Inbound, PeerState, SendError,

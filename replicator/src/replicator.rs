@@ -1,21 +1,19 @@
 //! The trait that every driver implements, and its convenience methods.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
-use std::pin::Pin;
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, Waker};
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use futures_core::Stream;
 
 use crate::limits::{GROUPS_MAX, SYSTEM_ORG};
 use crate::{
-    Accepted, AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency,
-    Cursor, DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, GroupStatus, Handler,
-    HandlerError, Health, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError,
+    AcceptedStream, AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError,
+    Consistency, Cursor, DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, GroupStatus,
+    Handler, Health, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError,
     Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 
@@ -507,112 +505,8 @@ pub trait ReplicatorExt: Replicator {
         scope: Scope,
         from: Cursor,
     ) -> impl Future<Output = Result<AcceptedStream, SubscribeError>> + Send {
-        async move {
-            let handover = Arc::new(Handover::default());
-            let handler = Arc::new(StreamHandler(Arc::clone(&handover)));
-            let subscription = self.subscribe(scope, from, handler).await?;
-            Ok(AcceptedStream { handover, subscription })
-        }
+        AcceptedStream::start(|handler| self.subscribe(scope, from, handler))
     }
 }
 
 impl<R: Replicator + ?Sized> ReplicatorExt for R {}
-
-/// Accepted frames in order; made by [`ReplicatorExt::accepted`].
-#[derive(Debug)]
-pub struct AcceptedStream {
-    handover: Arc<Handover>,
-    subscription: Subscription,
-}
-
-impl AcceptedStream {
-    /// Returns the underlying subscription, which reports the cursor and why the stream ended.
-    ///
-    /// A frame counts as handled once the stream has yielded the last frame of its batch.
-    pub fn subscription(&self) -> &Subscription {
-        &self.subscription
-    }
-}
-
-impl Stream for AcceptedStream {
-    type Item = Accepted;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Accepted>> {
-        let mut state = self.handover.lock();
-        if let Some(accepted) = state.batch.pop_front() {
-            if state.batch.is_empty() {
-                state.wake_handler();
-            }
-            return Poll::Ready(Some(accepted));
-        }
-        if state.ended {
-            return Poll::Ready(None);
-        }
-        state.reader = Some(context.waker().clone());
-        Poll::Pending
-    }
-}
-
-/// One batch on its way from the subscription to the stream.
-#[derive(Debug, Default)]
-struct Handover(Mutex<HandoverState>);
-
-#[derive(Debug, Default)]
-struct HandoverState {
-    batch: VecDeque<Accepted>,
-    ended: bool,
-    reader: Option<Waker>,
-    handler: Option<Waker>,
-}
-
-impl Handover {
-    fn lock(&self) -> std::sync::MutexGuard<'_, HandoverState> {
-        // Nothing panics while the lock is held, so the state is consistent even if poisoned.
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-}
-
-impl HandoverState {
-    fn wake_handler(&mut self) {
-        if let Some(waker) = self.handler.take() {
-            waker.wake();
-        }
-    }
-}
-
-/// The handler that feeds a stream. Dropping it, as the subscription does, ends the stream.
-#[derive(Debug)]
-struct StreamHandler(Arc<Handover>);
-
-impl Drop for StreamHandler {
-    fn drop(&mut self) {
-        let mut state = self.0.lock();
-        state.ended = true;
-        if let Some(waker) = state.reader.take() {
-            waker.wake();
-        }
-    }
-}
-
-#[async_trait]
-impl Handler for StreamHandler {
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
-        {
-            let mut state = self.0.lock();
-            state.batch.extend(batch.iter().cloned());
-            if let Some(waker) = state.reader.take() {
-                waker.wake();
-            }
-        }
-        std::future::poll_fn(|context| {
-            let mut state = self.0.lock();
-            if state.batch.is_empty() {
-                return Poll::Ready(());
-            }
-            state.handler = Some(context.waker().clone());
-            Poll::Pending
-        })
-        .await;
-        Ok(())
-    }
-}
