@@ -57,7 +57,7 @@
 //! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`], [`etcd`], [`access`], [`moves`], [`ndjson`] |
 //! | propose | [`Replicator`], [`ReplicatorExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`], [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |
 //! | handle a decision | [`Decision`], [`Commit`], [`Reply`], [`Rejection`], [`Moved`], [`Position`], [`LogTime`] |
-//! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`], [`AcceptedStream`], [`Subscription`], [`SubscriptionEnd`], [`Scope`], [`Cursor`] |
+//! | read and subscribe | [`Consistency`], [`Pinned`], [`Handler`], [`Accepted`], [`AcceptedStream`], [`Subscription`], [`SubscriptionEnd`], [`Scope`], [`Cursor`], [`HistoryId`] |
 //! | configure | [`Config`], [`ConfigBuilder`], [`Origin`], [`Explained`], [`Durability`], [`LocalConfig`], [`RaftConfig`], [`QuorumConfig`], [`NetworkConfig`] |
 //! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ClusterConfig`], [`ClusterRole`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`], [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`], [`HttpTls`], [`EtcdConfig`] |
 //! | manage members | [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`], [`MemberChange`], [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |

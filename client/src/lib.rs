@@ -41,6 +41,7 @@ mod feed;
 #[doc(hidden)]
 pub mod fuzzing;
 mod heights;
+mod history_id;
 mod known_nodes;
 mod life_cycle;
 mod link;

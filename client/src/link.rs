@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::{Event, NodeId, Status, Timeline};
+use quorate_replicator::{Event, HistoryId, NodeId, Status, Timeline};
 use quorate_transport_network::{ClientLink, Lane, LaneError};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{OnceCell, broadcast, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -33,6 +33,8 @@ pub(crate) struct Link {
     /// Whether the node is recent enough to report timelines.
     pub(crate) knows_timelines: bool,
     pub(crate) has_custom_machine: bool,
+    /// The id of the node's history, once it has reported it.
+    pub(crate) history_id: OnceCell<HistoryId>,
     connection: ClientLink,
     status: watch::Receiver<Status>,
     members: watch::Receiver<BTreeMap<NodeId, String>>,
@@ -125,6 +127,7 @@ impl Link {
             pages,
             knows_timelines,
             has_custom_machine,
+            history_id: OnceCell::new(),
             connection: link,
             status,
             lost,

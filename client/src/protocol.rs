@@ -196,6 +196,10 @@ pub(crate) enum Request {
         scope: Scope,
         from: Cursor,
     },
+    /// Only a node with protocol version 6 knows this request.
+    HistoryId {
+        within: Duration,
+    },
 }
 
 /// The header and certificate of a decided batch.

@@ -13,8 +13,8 @@ use futures_util::stream;
 use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
     DecidedBatch, Decision, ErrorKind, Event, EventStream, Frame, FrameId, FrameRole, GroupId,
-    Handler, Health, MemberChange, NodeId, Pinned, Position, ProposeError, ReadError, Replicator,
-    Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Handler, Health, HistoryId, MemberChange, NodeId, Pinned, Position, ProposeError, ReadError,
+    Replicator, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 use quorate_shard::kv::KvReadError;
 use serde::Deserialize;
@@ -602,6 +602,10 @@ impl Replicator for Remote {
         handler: Arc<dyn Handler>,
     ) -> Result<Subscription, SubscribeError> {
         subscribe::subscribe(Arc::clone(&self.links), scope, from, handler).await
+    }
+
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        crate::history_id::of_cluster(&self.links, within).await
     }
 
     async fn read_barrier(

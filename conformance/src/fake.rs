@@ -36,8 +36,8 @@ use futures_core::Stream;
 use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
     DecidedBatch, Decision, Durability, Event, EventStream, Frame, FrameId, GroupId, Handler,
-    Health, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Replicator,
-    Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError,
+    Replicator, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 
 /// A [`Replicator`] that responds as its [`Script`] specifies.
@@ -243,6 +243,10 @@ impl<S: Script> Replicator for FakeReplicator<S> {
         handler: Arc<dyn Handler>,
     ) -> Result<Subscription, SubscribeError> {
         self.0.subscribe(scope, from, handler).await
+    }
+
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        self.0.inner().ok_or(ReadError::NoHistoryId)?.history_id(within).await
     }
 
     async fn read_barrier(

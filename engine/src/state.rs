@@ -17,7 +17,8 @@ use quorate_replicator::own_disk::MACHINE_KEY;
 use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, Commit, Decision, Frame, FrameId, FrameRole, GroupId,
-    LogTime, Moved, Outcomes, Position, ProposeError, Reply, RestoreError, StateMachine, Timeline,
+    HistoryId, LogTime, Moved, Outcomes, Position, ProposeError, Reply, RestoreError, StateMachine,
+    Timeline,
 };
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
@@ -57,6 +58,8 @@ pub(crate) struct GroupState {
     /// The start of the current epoch, or `None` in the first epoch.
     began: Option<EpochTransition>,
     timeline: Timeline,
+    /// Taken from the history hash after the timeline's first frames under protocol version 6.
+    history_id: Option<HistoryId>,
     machine: Box<dyn StateMachine>,
     sessions: Sessions,
     log_time: LogTime,
@@ -107,13 +110,13 @@ pub(crate) struct StateMetadata {
     accepted: (Index, u32),
     began: Option<EpochTransition>,
     bytes: u64,
-    /// Absent in the first timeline, as in all checkpoints before protocol version 4.
-    #[serde(default, skip_serializing_if = "is_first")]
-    timeline: Timeline,
-}
-
-fn is_first(timeline: &Timeline) -> bool {
-    *timeline == Timeline::FIRST
+    /// Absent in the first timeline, as in all checkpoints before protocol version 4, unless the
+    /// next field is present: the encoding has no field names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    timeline: Option<Timeline>,
+    /// Absent in all checkpoints before protocol version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history_id: Option<HistoryId>,
 }
 
 /// The transition from the previous epoch to the current one.
@@ -204,6 +207,7 @@ impl GroupState {
             epoch,
             began: None,
             timeline: Timeline::FIRST,
+            history_id: None,
             machine,
             sessions: Sessions::new(limits),
             log_time: LogTime::ZERO,
@@ -227,7 +231,8 @@ impl GroupState {
         let own = LocalMetadata::decode(&own)?;
         let (protocol, metadata) = decode_metadata(&words)?;
         let skips = decode_skips(&own.state)?;
-        self.machine.restore(&mut InTimeline { pairs: machine, timeline: metadata.timeline.id })?;
+        let timeline = metadata.timeline.unwrap_or(Timeline::FIRST);
+        self.machine.restore(&mut InTimeline { pairs: machine, timeline: timeline.id })?;
         let mut sessions = Sessions::new(self.sessions.limits());
         while let Some((key, value)) = host.next()? {
             match key.split_first() {
@@ -237,7 +242,7 @@ impl GroupState {
             }
         }
         (self.protocol, self.epoch, self.began) = (protocol, metadata.epoch, metadata.began);
-        self.timeline = metadata.timeline;
+        (self.timeline, self.history_id) = (timeline, metadata.history_id);
         self.log_time = LogTime::from_ms(metadata.log_time);
         planted!(LogTimeNotRestored, self.log_time = LogTime::ZERO);
         (self.accepted, self.bytes) = (metadata.accepted, metadata.bytes);
@@ -313,6 +318,13 @@ impl GroupState {
             self.frame_outcomes.iter().map(|(id, _, frame_outcome)| (*id, frame_outcome));
         let Self { protocol, epoch, log_time, .. } = *self;
         self.history.extend(protocol, epoch, index, log_time, frame_outcomes, &self.outcomes);
+        // Only the random session ids of frames make the hash differ between clusters.
+        if self.history_id.is_none()
+            && protocol >= ProtocolVersion::V6
+            && !self.frame_outcomes.is_empty()
+        {
+            self.history_id = self.history.hash().first_chunk().copied().map(HistoryId::new);
+        }
         AppliedBatch { accepted: fresh, skipped, rejected }
     }
 
@@ -402,10 +414,14 @@ impl GroupState {
         self.timeline
     }
 
+    pub(crate) const fn history_id(&self) -> Option<HistoryId> {
+        self.history_id
+    }
+
     /// Continues in a forked timeline. [`begin_epoch`](Self::begin_epoch) must follow.
     pub(crate) fn begin_timeline(&mut self, timeline: Timeline) -> Result<(), String> {
         self.machine.check_timeline(&timeline)?;
-        self.timeline = timeline;
+        (self.timeline, self.history_id) = (timeline, None);
         self.raise_protocol(ProtocolVersion::V4);
         // Nodes of two timelines then never agree on a hash, even before their next frames.
         let forked = [&self.history.hash()[..], &msgpack::encode(&timeline)].concat();
@@ -495,7 +511,9 @@ impl GroupState {
             accepted: self.accepted,
             began: self.began.clone(),
             bytes: self.bytes,
-            timeline: self.timeline,
+            timeline: Some(self.timeline)
+                .filter(|it| *it != Timeline::FIRST || self.history_id.is_some()),
+            history_id: self.history_id,
         };
         msgpack::encode(&metadata)
     }

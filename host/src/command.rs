@@ -9,7 +9,7 @@ use quorate_engine::{
     SubscriptionId,
 };
 use quorate_replicator::{
-    AdminError, BackupSourceError, Consistency, Cursor, DecidedBatch, FrameId, NodeId,
+    AdminError, BackupSourceError, Consistency, Cursor, DecidedBatch, FrameId, HistoryId, NodeId,
     ProposeError, ReadError, Router, Scope, ShardKey,
 };
 use quorate_storage::{Group, Index, LogReader, Seal, Seq};
@@ -82,6 +82,7 @@ pub(crate) enum ForGroup {
     Export(oneshot::Sender<AdminAnswer>),
     Decided(Index, oneshot::Sender<Result<ProvedBatch, ReadError>>),
     MemberBatches(Index, oneshot::Sender<Result<Vec<DecidedBatch>, ReadError>>),
+    HistoryId(oneshot::Sender<Result<Option<HistoryId>, ReadError>>),
     Handled(SubscriptionId),
     Unsubscribe(SubscriptionId),
     Durable(Seq),

@@ -67,6 +67,7 @@ impl GroupSlot {
             ForGroup::MemberBatches(after, responder) => {
                 drop(responder.send(Ok(core.member_batches(after))));
             }
+            ForGroup::HistoryId(responder) => drop(responder.send(Ok(core.history_id()))),
             ForGroup::Handled(id) => core.handled(id),
             ForGroup::Unsubscribe(id) => {
                 subscribers.remove(&id);

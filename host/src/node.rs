@@ -1,5 +1,7 @@
 //! A node: the [`Replicator`] in front of its inbox.
 
+mod history_id;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -13,9 +15,9 @@ use quorate_engine::{HashedFrame, ProvedBatch, checkpoint_position};
 use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, Clock, CloseError, Consistency,
     Cursor, DecidedBatch, Decision, Durability, EventStream, Frame, FrameId, FrameRole, GroupId,
-    GroupStatus, Handler, Health, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError,
-    ReadError, Replicator, ReplicatorExt as _, Resource, Route, Scope, ShardKey, Signer, Status,
-    SubscribeError, Subscription, Transport, join_unordered, routed_barrier,
+    GroupStatus, Handler, Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position,
+    ProposeError, ReadError, Replicator, ReplicatorExt as _, Resource, Route, Scope, ShardKey,
+    Signer, Status, SubscribeError, Subscription, Transport, join_unordered, routed_barrier,
 };
 use quorate_storage::{CheckpointStore, Disk, LogReader};
 use tokio::runtime::Handle;
@@ -405,6 +407,10 @@ impl Replicator for HostNode {
         );
         self.runtime.spawn(task);
         Ok(Subscription::new(control))
+    }
+
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        self.identify_history(within).await
     }
 
     async fn read_barrier(

@@ -238,6 +238,12 @@ pub enum ReadError {
         /// The namespace, and the group that this node waits for.
         problem: String,
     },
+    /// The cluster uses a protocol version below 6, or its driver does not identify its history.
+    #[error(
+        "the history has no id; with a built-in driver, that needs protocol version 6, so upgrade \
+         and start all nodes, and remove node.protocol_max"
+    )]
+    NoHistoryId,
 }
 
 impl ReadError {
@@ -250,7 +256,7 @@ impl ReadError {
             | Self::NotJoined { .. }
             | Self::Moving { .. } => ErrorKind::Unavailable,
             Self::Unreachable { problem } => ErrorKind::Unavailable.unless_denial(problem),
-            Self::NoCheckpoint | Self::NoProof { .. } => ErrorKind::Conflict,
+            Self::NoCheckpoint | Self::NoProof { .. } | Self::NoHistoryId => ErrorKind::Conflict,
             // The forgotten decision may have been a rejection.
             Self::Forgotten => ErrorKind::OutcomeUnknown,
             Self::Closed => ErrorKind::Closed,

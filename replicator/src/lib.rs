@@ -55,6 +55,7 @@ mod event;
 mod frame;
 mod handler;
 mod histogram;
+mod history_id;
 mod id;
 mod in_flight;
 mod join;
@@ -103,6 +104,7 @@ pub use event::{Event, EventStream};
 pub use frame::{Frame, FrameId, FrameRole, SessionId};
 pub use handler::{Accepted, Handler};
 pub use histogram::Histogram;
+pub use history_id::HistoryId;
 pub use id::{ClusterId, GroupId, IdError, NodeId};
 #[doc(hidden)]
 pub use in_flight::InFlight;

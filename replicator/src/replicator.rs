@@ -13,8 +13,8 @@ use crate::limits::{GROUPS_MAX, SYSTEM_ORG};
 use crate::{
     AcceptedStream, AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError,
     Consistency, Cursor, DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, GroupStatus,
-    Handler, Health, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError,
-    Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Handler, Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError,
+    ReadError, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 
 /// A handle to one node, which decides frames, applies them, and notifies subscribers.
@@ -112,6 +112,24 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
         from: Cursor,
         handler: Arc<dyn Handler>,
     ) -> Result<Subscription, SubscribeError>;
+
+    /// Returns the id of the cluster's history, to store beside a cursor.
+    ///
+    /// The id follows from the first decided frames. If there are none yet, the node opens and
+    /// closes a session, which needs a quorum.
+    ///
+    /// # Errors
+    ///
+    /// - [`ReadError::Timeout`] if the node does not learn the id in time.
+    /// - [`ReadError::NoHistoryId`] below protocol version 6, and by default.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: at most, a session stays open until its idle timeout.
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        let _ = within;
+        Err(ReadError::NoHistoryId)
+    }
 
     /// Waits until this node's state for the group of `shard` is as fresh as `level` requires.
     ///

@@ -12,15 +12,15 @@ use futures_util::future::Either;
 use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
-    DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, Handler, Health, MemberChange,
-    Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Replicator, ReplicatorExt as _,
-    Resource, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, Handler, Health, HistoryId,
+    MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Replicator,
+    ReplicatorExt as _, Resource, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 use quorate_shard::access::{Caller, Right};
 use quorate_shard::kv::{KvReadError, ReadOptions};
 use tokio::time::{Instant, timeout};
 
-use super::rights::{Need, Rights, read_error};
+use super::rights::{Need, Rights, STATUS, read_error};
 use super::{status, subscription};
 use crate::account::{PROPOSAL_BYTES_MAX, Share};
 
@@ -210,6 +210,10 @@ impl Replicator for AuthorizedReplicator {
         handler: Arc<dyn Handler>,
     ) -> Result<Subscription, SubscribeError> {
         subscription::subscribe(&self.caller, Arc::clone(&self.rights), scope, from, handler).await
+    }
+
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        self.read(Need::Position(&STATUS), within, self.caller.history_id(within)).await
     }
 
     /// A barrier concerns the whole group, and `shard` only selects that.

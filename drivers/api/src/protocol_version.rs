@@ -20,11 +20,13 @@ pub enum ProtocolVersion {
     /// Types have the marked encoding, shapes and migrations. Under Raft, a majority confirms the
     /// history hash of a batch. An operator can skip a step that panics.
     V5 = 5,
+    /// The state records the [id of its history](quorate_replicator::HistoryId).
+    V6 = 6,
 }
 
 impl ProtocolVersion {
     /// The newest version that this program supports.
-    pub const NEWEST: Self = Self::V5;
+    pub const NEWEST: Self = Self::V6;
 
     /// Returns the version with this number, or `None` if this program does not know it.
     pub const fn from_number(number: u8) -> Option<Self> {
@@ -34,6 +36,7 @@ impl ProtocolVersion {
             3 => Some(Self::V3),
             4 => Some(Self::V4),
             5 => Some(Self::V5),
+            6 => Some(Self::V6),
             _ => None,
         }
     }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use quorate_driver_api::Inspector;
-use quorate_replicator::{DecidedBatch, GroupMetrics, GroupStatus, PeerStatus, Position, Role};
+use quorate_replicator::{
+    DecidedBatch, GroupMetrics, GroupStatus, HistoryId, PeerStatus, Position, Role,
+};
 use quorate_storage::Index;
 
 use super::{HostCore, STATE_LOST};
@@ -32,6 +34,11 @@ impl<C: Responders> HostCore<C> {
     /// Returns the position that follows every frame of the last applied batch.
     pub fn position(&self) -> Position {
         self.state.position()
+    }
+
+    /// Returns the id of the group's history, once it has applied a frame under protocol version 6.
+    pub const fn history_id(&self) -> Option<HistoryId> {
+        self.state.history_id()
     }
 
     /// Returns the engine's inspector, which checks messages before they reach the core.

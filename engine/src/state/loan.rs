@@ -53,6 +53,7 @@ impl GroupState {
             protocol: self.protocol,
             began: self.began.clone(),
             timeline: self.timeline,
+            history_id: self.history_id,
             log_time: self.log_time,
             bytes: self.bytes,
             witnessed: self.witnessed,

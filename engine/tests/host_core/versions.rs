@@ -95,7 +95,7 @@ fn version_survives_replay_checkpoint_and_driver_switch_on_a_held_node() {
     store_all(&mut harness);
     assert_eq!(harness.stored.as_ref().unwrap().index, 3, "nothing is left to replay");
     let harness = harness.restart(held());
-    assert_eq!(protocol(&harness), 5);
+    assert_eq!(protocol(&harness), 6);
     assert_eq!(protocol(&harness.inherit(held())), 5);
 }
 

@@ -150,8 +150,8 @@ fn protocol_max_holds_the_version_back_but_never_lowers_it() {
         run(&place, &format!("quorate {option}kv put o/n k v"), 0);
         assert_mentions(&run(&place, "quorate status", 0).out, &format!("protocol     {version}"));
     }
-    place.write("unknown.toml", "node.protocol_max = 6");
-    assert_mentions(&run(&place, "quorate --config unknown.toml status", 2).err, "from 1 to 5");
+    place.write("unknown.toml", "node.protocol_max = 7");
+    assert_mentions(&run(&place, "quorate --config unknown.toml status", 2).err, "from 1 to 6");
 }
 
 #[test]

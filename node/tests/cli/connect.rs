@@ -143,7 +143,7 @@ fn status_shows_that_a_cluster_reaches_the_newest_protocol_version() {
         // The version rises only with writes.
         cluster.ok(&["kv", "put", "acme/cfg", "colour", "green"]);
         let status = status.json();
-        status["nodes"].as_array().unwrap().iter().all(|node| node["groups"][0]["protocol"] == 5)
+        status["nodes"].as_array().unwrap().iter().all(|node| node["groups"][0]["protocol"] == 6)
     });
 }
 

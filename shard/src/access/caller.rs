@@ -13,7 +13,7 @@ use async_trait::async_trait;
 use quorate_replicator::{
     AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
     DecidedBatch, Decision, EventStream, Frame, FrameId, FrameRole, GroupId, Handler, Health,
-    MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Rejection,
+    HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError, ReadError, Rejection,
     Replicator, Reply, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 
@@ -329,6 +329,10 @@ impl Replicator for Caller {
         let (shards, principal) = (self.shards.clone(), Arc::clone(&self.principal));
         let subscriber = Arc::new(Subscriber { handler, shards, principal });
         self.replicator.subscribe(scope, from, subscriber).await
+    }
+
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        self.replicator.history_id(within).await
     }
 
     async fn read_barrier(
