@@ -66,7 +66,7 @@
 //! | verify decisions | [`Proof`], [`DecidedBatch`], [`audit`], [`certificate`] |
 //! | test | [`testing`], [`Clock`], [`MonotonicClock`] |
 //! | handle any error | [`Error`], [`ErrorKind`] |
-//! | handle one error | [`NodeError`], [`ConfigError`], [`OpenError`], [`CloseError`], [`ClientError`], [`ProposeError`], [`SessionError`], [`SessionCloseError`], [`ReadError`], [`SubscribeError`], [`HandlerError`], [`AdminError`], [`NameError`], [`IdError`], [`Resource`] |
+//! | handle one error | [`NodeError`], [`ConfigError`], [`OpenError`], [`CloseError`], [`ClientError`], [`ProposeError`], [`SessionError`], [`SessionCloseError`], [`ReadError`], [`SubscribeError`], [`HandlerError`], [`WaitError`], [`AdminError`], [`NameError`], [`IdError`], [`Resource`] |
 //!
 //! # Names for driver authors
 //!

@@ -62,6 +62,8 @@ pub enum ProblemKind {
     EffectsWaiting,
     /// The handler of an effect fails on this node.
     EffectFailing,
+    /// A subscription of this program has failed or lost frames, and is not yet dropped.
+    SubscriptionFailed,
 }
 
 impl ProblemKind {
@@ -95,6 +97,7 @@ impl ProblemKind {
         Self::ValueOverLimit,
         Self::EffectsWaiting,
         Self::EffectFailing,
+        Self::SubscriptionFailed,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -128,6 +131,7 @@ impl ProblemKind {
             Self::ValueOverLimit => "value_over_limit",
             Self::EffectsWaiting => "effects_waiting",
             Self::EffectFailing => "effect_failing",
+            Self::SubscriptionFailed => "subscription_failed",
         }
     }
 
@@ -178,6 +182,10 @@ impl ProblemKind {
             Self::EffectFailing => {
                 "The node tries again, and later effects of the namespace wait. Mend what the \
                  handler needs, or see `quorate type discard-effects --help`."
+            }
+            Self::SubscriptionFailed => {
+                "Its handler gets no more frames, and the log names the cause. The program must \
+                 drop the subscription, and start another."
             }
             Self::BackupOverdue => "The status and the logs of the nodes name the reason.",
             Self::BackupFailing => {

@@ -95,7 +95,7 @@ pub(crate) struct Problems {
 impl Problems {
     /// Returns at most one problem of each kind, those that block writes first.
     pub(crate) fn find(&self, status: &Status) -> Vec<Problem> {
-        let shards = self.shards.as_ref();
+        let (shards, metrics) = (self.shards.as_ref(), self.replicator.metrics());
         let observed = [
             shards.and_then(moves),
             shards.and_then(|shards| state(&shards.state_limits())),
@@ -110,7 +110,8 @@ impl Problems {
                 ))
             }),
             sessions(status),
-            disk(&self.replicator.metrics()),
+            disk(&metrics),
+            subscriptions(&metrics),
             added_groups(status),
             self.reports.overdue_backup(),
             #[cfg(feature = "quic")]
@@ -199,6 +200,15 @@ fn percent(used: u64, limit: u64) -> Option<u128> {
 fn disk(metrics: &Metrics) -> Found {
     let free = metrics.disk_free_bytes.filter(|free| *free < DISK_FREE_BYTES_MIN)?;
     Some((ProblemKind::DiskSpaceLow, format!("only {} MiB are free on the disk", free >> 20)))
+}
+
+fn subscriptions(metrics: &Metrics) -> Found {
+    let message = match metrics.failed_subscriptions {
+        0 => return None,
+        1 => "a subscription has failed".into(),
+        count => format!("{count} subscriptions have failed"),
+    };
+    Some((ProblemKind::SubscriptionFailed, message))
 }
 
 fn added_groups(status: &Status) -> Found {

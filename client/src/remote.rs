@@ -601,7 +601,12 @@ impl Replicator for Remote {
         from: Cursor,
         handler: Arc<dyn Handler>,
     ) -> Result<Subscription, SubscribeError> {
-        subscribe::subscribe(Arc::clone(&self.links), scope, from, handler).await
+        let group = match &scope {
+            Scope::Shard(shard) => Some(self.group(shard)),
+            Scope::Group(group) => Some(*group),
+            _ => None,
+        };
+        subscribe::subscribe(Arc::clone(&self.links), scope, group, from, handler).await
     }
 
     async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {

@@ -19,7 +19,7 @@ use quorate_transport_network::protocol::Protocol;
 use quorate_transport_network::{
     ClientName, Clients, Lane, LaneError, LaneReceiver, LaneSender, NetworkTransport,
 };
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
 use crate::authorizer::{Authorizer, redact};
@@ -404,6 +404,7 @@ async fn subscribe(
             end = subscription.ended() => {
                 return frames.send(&SubscriptionMessage::End(end)).await.map_err(ended);
             }
+            () = frames.broken.notified() => return Ok(()),
             message = receiver.next() => match message.map_err(ended)? {
                 None => return Ok(()),
                 Some(message) => match protocol::read_request(message).map_err(ended)? {
@@ -433,6 +434,8 @@ struct FrameSender {
     number: u64,
     sender: Mutex<LaneSender>,
     ahead: Semaphore,
+    /// Reports that a batch could not be sent.
+    broken: Notify,
     wanted: Wanted,
 }
 
@@ -446,14 +449,19 @@ enum Wanted {
 impl FrameSender {
     fn new(number: u64, sender: LaneSender, wanted: Wanted) -> Arc<Self> {
         let (sender, ahead) = (Mutex::new(sender), Semaphore::new(BATCHES_AHEAD));
-        Arc::new(Self { number, sender, ahead, wanted })
+        Arc::new(Self { number, sender, ahead, broken: Notify::new(), wanted })
     }
 
     /// Sends a batch when the subscriber has room for it.
     async fn send_batch(&self, batch: SubscriptionMessage) -> Result<(), HandlerError> {
         let capacity = self.ahead.acquire().await.expect("the semaphore is never closed");
         capacity.forget();
-        self.send(&batch).await.map_err(HandlerError::new)
+        if self.send(&batch).await.is_err() {
+            // A client that has left is no failure to log. The lane's task cancels this call.
+            self.broken.notify_one();
+            return std::future::pending().await;
+        }
+        Ok(())
     }
 
     async fn send(&self, what: &impl serde::Serialize) -> Result<(), LaneError> {

@@ -1,14 +1,17 @@
 //! Client subscriptions, which resume at their cursor after a failover.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::StreamExt as _;
+use bytes::Bytes;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
 use quorate_replicator::{
-    Accepted, Cursor, Handler, Resource, Scope, SubscribeError, Subscription, SubscriptionControl,
-    SubscriptionEnd,
+    Accepted, Cursor, GroupId, Handler, HistoryId, Position, ReadError, Resource, Scope,
+    SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
 };
 use quorate_shard::access::Denial;
 use quorate_transport_network::LaneError;
@@ -16,6 +19,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::feed::Feed;
+use crate::history_id;
 use crate::link::{Link, RESERVED_LANES};
 use crate::links::{Links, NoLink};
 use crate::protocol::{Request, SubscriptionMessage};
@@ -30,6 +34,9 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between the rounds of that search.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a node may take to report the id of its history.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Delay before a failed attempt to subscribe is retried.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -40,24 +47,26 @@ struct Wanted {
     omits_voids: bool,
 }
 
-/// Starts a subscription, which then runs in its own task.
+/// Starts a subscription, which then runs in its own task. `group` is the only group of `scope`,
+/// unless that spans all.
 pub(crate) async fn subscribe(
     links: Arc<Links>,
     scope: Scope,
+    group: Option<GroupId>,
     from: Cursor,
     handler: Arc<dyn Handler>,
 ) -> Result<Subscription, SubscribeError> {
     let wanted =
         Wanted { scope, replies: handler.wants_replies(), omits_voids: handler.omits_voids() };
     let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;
-    let first = loop {
+    let (first, history) = loop {
         let link = links.current(deadline).await.map_err(|no_link| match no_link {
             NoLink::Closed => SubscribeError::Closed,
             NoLink::Unreachable(problem) => SubscribeError::Unreachable { problem },
         })?;
         match begin(&links, &link, &wanted, &from, deadline).await {
-            Ok(Ok(begun)) => break begun,
-            // A node that lags has yet to reach the cursor.
+            Ok(Ok(begun)) => break (begun, history_of(&link).await.ok()),
+            // Up to release 0.1.2, a node also answers this if it only lags.
             Ok(Err(SubscribeError::Ahead { .. })) if Instant::now() < deadline => {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -75,8 +84,8 @@ pub(crate) async fn subscribe(
             }
         }
     };
-    let control = Arc::new(Control::new(first.cursor.clone()));
-    let runner = Runner { links, wanted, handler, control: Arc::clone(&control) };
+    let control = Arc::new(Control::new(group, first.cursor.clone()));
+    let runner = Runner { links, wanted, history, handler, control: Arc::clone(&control) };
     tokio::spawn(runner.run(first));
     Ok(Subscription::new(control))
 }
@@ -133,46 +142,49 @@ async fn begin_on_others(
 
 /// Returns whether the error is specific to the node, so that another node may succeed.
 fn is_node_specific(error: &SubscribeError) -> bool {
-    matches!(error, SubscribeError::Closed | SubscribeError::Faulted { .. })
+    match error {
+        SubscribeError::Closed | SubscribeError::Faulted { .. } => true,
+        SubscribeError::Unreachable { problem } => Denial::from_reason(problem).is_none(),
+        _ => false,
+    }
+}
+
+async fn history_of(link: &Link) -> Result<HistoryId, ReadError> {
+    history_id::of_node(link, Instant::now() + HISTORY_TIMEOUT).await
 }
 
 #[derive(Debug)]
 struct Control {
-    cursor: Mutex<Cursor>,
+    /// The only group that the subscription follows, or `None` if it follows all.
+    group: Option<GroupId>,
+    cursor: watch::Sender<Cursor>,
     cancelled: watch::Sender<bool>,
     ended: watch::Sender<Option<SubscriptionEnd>>,
 }
 
 impl Control {
-    fn new(from: Cursor) -> Self {
+    fn new(group: Option<GroupId>, from: Cursor) -> Self {
         Self {
-            cursor: Mutex::new(from),
+            group,
+            cursor: watch::Sender::new(from),
             cancelled: watch::Sender::new(false),
             ended: watch::Sender::new(None),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Cursor> {
-        // Every update is a single step, so poisoning is harmless.
-        self.cursor.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Advances the cursor past a handled batch.
-    fn handled(&self, batch: &[Accepted]) {
-        let mut cursor = self.lock();
-        batch.iter().for_each(|accepted| cursor.advance(accepted.position));
-    }
-
-    /// Merges the node's progress report, which may be older than a batch that arrived before it.
-    fn reached(&self, cursor: &Cursor) {
-        self.lock().merge(cursor);
+    /// Returns the cursor with the node's progress, if that advances it. The report may be older
+    /// than a batch that arrived before it.
+    fn advanced_by(&self, reported: &Cursor) -> Option<Cursor> {
+        let mut cursor = self.cursor();
+        cursor.merge(reported);
+        (cursor != *self.cursor.borrow()).then_some(cursor)
     }
 }
 
 #[async_trait]
 impl SubscriptionControl for Control {
     fn cursor(&self) -> Cursor {
-        self.lock().clone()
+        self.cursor.borrow().clone()
     }
 
     fn cancel(&self) {
@@ -185,6 +197,20 @@ impl SubscriptionControl for Control {
         match ended.wait_for(Option::is_some).await.ok().and_then(|end| end.clone()) {
             Some(end) => end,
             None => SubscriptionEnd::Cancelled { cursor: self.cursor() },
+        }
+    }
+
+    async fn wait_handled(&self, position: Position) -> Result<(), WaitError> {
+        if self.group.is_some_and(|group| group != position.group) {
+            return Err(WaitError::OtherGroup(position.group));
+        }
+        let mut cursor = self.cursor.subscribe();
+        tokio::select! {
+            _ = cursor.wait_for(|cursor| cursor.covers(position)) => Ok(()),
+            end = self.ended() => match self.cursor.borrow().covers(position) {
+                true => Ok(()),
+                false => Err(WaitError::Ended(end)),
+            },
         }
     }
 }
@@ -235,6 +261,8 @@ impl FrameReceiver {
 struct Runner {
     links: Arc<Links>,
     wanted: Wanted,
+    /// The history of the cursor, if the first node has reported it.
+    history: Option<HistoryId>,
     handler: Arc<dyn Handler>,
     control: Arc<Control>,
 }
@@ -243,7 +271,10 @@ impl Runner {
     async fn run(self, first: FrameReceiver) {
         let mut cancelled = self.control.cancelled.subscribe();
         let end = tokio::select! {
-            end = self.follow(first) => end,
+            end = AssertUnwindSafe(self.follow(first)).catch_unwind() => {
+                let Err(end) = end.unwrap_or_else(|_| Err(self.failed("the handler panicked")));
+                end
+            }
             () = self.links.closed() => {
                 SubscriptionEnd::Cancelled { cursor: self.control.cursor() }
             }
@@ -252,54 +283,82 @@ impl Runner {
                 SubscriptionEnd::Cancelled { cursor: self.control.cursor() }
             }
         };
+        if !matches!(end, SubscriptionEnd::Cancelled { .. }) {
+            tracing::warn!(scope = ?self.wanted.scope, cause = ?end.to_string(), "a subscription has ended");
+        }
         self.control.ended.send_replace(Some(end));
     }
 
     /// Handles frames, across failovers, until the subscription ends.
-    async fn follow(&self, first: FrameReceiver) -> SubscriptionEnd {
-        let mut stream = first;
+    async fn follow(&self, mut stream: FrameReceiver) -> Result<Infallible, SubscriptionEnd> {
+        self.call(&[], None, self.control.cursor()).await?;
         loop {
-            match self.take(&mut stream).await {
-                // Resume on another node.
-                Ok(
-                    SubscriptionEnd::Cancelled { .. }
-                    | SubscriptionEnd::Faulted { .. }
-                    | SubscriptionEnd::Compacted { .. },
-                )
-                | Err(_) => {}
-                Ok(end) => return end,
-            }
-            stream = match self.again().await {
-                Ok(stream) => stream,
-                Err(end) => return end,
-            };
+            self.take(stream).await?;
+            stream = self.again().await?;
         }
     }
 
-    async fn take(&self, stream: &mut FrameReceiver) -> Result<SubscriptionEnd, String> {
-        loop {
-            let (batch, handled) = match stream.feed.next().await? {
-                SubscriptionMessage::Batch(batch) => {
-                    let handled = self.handler.handle(&batch).await;
-                    (batch, handled)
-                }
+    /// Handles the messages of one node. Returns `Ok` if the subscription should resume elsewhere.
+    async fn take(&self, mut stream: FrameReceiver) -> Result<(), SubscriptionEnd> {
+        self.progress(&stream.cursor).await?;
+        while let Ok(message) = stream.feed.next().await {
+            let (batch, replies) = match message {
+                SubscriptionMessage::Batch(batch) => (batch, None),
                 SubscriptionMessage::Replied(replied) => {
                     let (batch, replies): (Vec<_>, Vec<_>) = replied.into_iter().unzip();
-                    let handled = self.handler.handle_with_replies(&batch, &replies).await;
-                    (batch, handled)
+                    (batch, Some(replies))
                 }
                 SubscriptionMessage::Progress(cursor) => {
-                    self.control.reached(&cursor);
+                    self.progress(&cursor).await?;
                     continue;
                 }
-                SubscriptionMessage::End(end) => return Ok(end),
+                SubscriptionMessage::End(end @ SubscriptionEnd::Failed { .. }) => return Err(end),
+                SubscriptionMessage::End(end) => return self.progress(end.cursor()).await,
             };
-            if let Err(error) = handled {
-                let (cursor, error) = (self.control.cursor(), error.to_string());
-                return Ok(SubscriptionEnd::Failed { cursor, error });
+            let mut cursor = self.control.cursor();
+            batch.iter().for_each(|accepted| cursor.advance(accepted.position));
+            self.call(&batch, replies.as_deref(), cursor).await?;
+            if stream.feed.send(&Request::Taken).await.is_err() {
+                break;
             }
-            self.control.handled(&batch);
-            stream.feed.send(&Request::Taken).await?;
+        }
+        Ok(())
+    }
+
+    /// Passes the node's progress to the handler.
+    async fn progress(&self, reported: &Cursor) -> Result<(), SubscriptionEnd> {
+        let Some(cursor) = self.control.advanced_by(reported) else { return Ok(()) };
+        self.call(&[], None, cursor).await
+    }
+
+    async fn call(
+        &self,
+        batch: &[Accepted],
+        replies: Option<&[Bytes]>,
+        cursor: Cursor,
+    ) -> Result<(), SubscriptionEnd> {
+        let handled = self.handler.handle_with_cursor(batch, replies, &cursor).await;
+        handled.map_err(|error| self.failed(error))?;
+        self.control.cursor.send_replace(cursor);
+        Ok(())
+    }
+
+    fn failed(&self, error: impl ToString) -> SubscriptionEnd {
+        SubscriptionEnd::Failed { cursor: self.control.cursor(), error: error.to_string() }
+    }
+
+    /// Ends the subscription if the node has another history than the cursor. Returns `false` if
+    /// the node does not say.
+    async fn confirm_history(&self, link: &Link) -> Result<bool, SubscriptionEnd> {
+        let Some(known) = self.history else { return Ok(true) };
+        match history_of(link).await {
+            Ok(found) if found == known => Ok(true),
+            Ok(_) | Err(ReadError::NoHistoryId) => Err(self.failed(format!(
+                "the cursor is from history {known}, but {} has another: the cluster was restored, \
+                 or has started again without its data; rebuild the subscriber's state",
+                link.node
+            ))),
+            Err(_) => Ok(false),
         }
     }
 
@@ -316,7 +375,12 @@ impl Runner {
             };
             let until = Instant::now() + SEARCH_TIMEOUT;
             match begin(&self.links, &link, &self.wanted, &cursor, until).await {
-                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Ok(stream)) => {
+                    if self.confirm_history(&link).await? {
+                        return Ok(stream);
+                    }
+                    tokio::time::sleep(PAUSE).await;
+                }
                 Ok(Err(SubscribeError::Compacted { oldest, snapshot })) => {
                     return Err(SubscriptionEnd::Compacted { cursor, oldest, snapshot });
                 }
@@ -325,9 +389,12 @@ impl Runner {
                 {
                     return Err(SubscriptionEnd::Failed { cursor, error: problem });
                 }
-                // Retry a lagging or overloaded node, and abandon a closed or faulted one.
+                // Retry an overloaded node, and abandon one that cannot serve the cursor.
                 Ok(Err(error)) => {
-                    if is_node_specific(&error) {
+                    self.confirm_history(&link).await?;
+                    if is_node_specific(&error)
+                        || matches!(error, SubscribeError::NoSuchGroup { .. })
+                    {
                         self.links.leave(&link).await;
                     }
                     tokio::time::sleep(PAUSE).await;
@@ -343,20 +410,13 @@ impl Runner {
 
 #[cfg(test)]
 mod tests {
-    use quorate_replicator::{Frame, FrameId, GroupId, Position, SessionId, ShardKey};
-
     use super::*;
 
     #[test]
     fn stale_progress_does_not_rewind_the_cursor() {
         let at = |index| Position { index, ..Position::origin(GroupId::new(0)) };
-        let control = Control::new(Cursor::beginning());
-        let id = FrameId { session: SessionId::new([1; 16]), serial: 1 };
-        let frame = Frame::new(id, ShardKey::new("acme", "orders").unwrap(), "x");
-        control.handled(&[Accepted { position: at(2), frame }]);
-        for (said, reached) in [(1, 2), (3, 3)] {
-            control.reached(&Cursor::after([at(said)]));
-            assert_eq!(control.cursor(), Cursor::after([at(reached)]));
-        }
+        let control = Control::new(None, Cursor::after([at(2)]));
+        assert_eq!(control.advanced_by(&Cursor::after([at(1)])), None);
+        assert_eq!(control.advanced_by(&Cursor::after([at(3)])), Some(Cursor::after([at(3)])));
     }
 }

@@ -146,6 +146,14 @@ groups:
           summary: "The etcd API of {{ $labels.job }} cannot announce a URL, or compact."
           description: "`quorate status` names the nodes, and what to do."
 
+      - alert: QuorateSubscriptionFailed
+        expr: max by (job) (quorate_problem{kind="subscription_failed"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A handler in {{ $labels.job }} gets no more frames."
+          description: "`quorate status` names the nodes, and their logs the cause."
+
       - alert: QuorateJoinFailing
         expr: max by (job) (quorate_problem{kind="join_failing"}) == 1
         for: 5m

@@ -276,6 +276,8 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="etcd_task_failing"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="subscription_failed"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="join_failing"}'
         values: 1x120
     promql_expr_test:
@@ -287,6 +289,7 @@ tests:
           - { labels: '{alertname="QuorateSeedsOutdated"}', value: 1 }
           - { labels: '{alertname="QuorateStageNotStored"}', value: 1 }
           - { labels: '{alertname="QuorateEtcdTaskFailing"}', value: 1 }
+          - { labels: '{alertname="QuorateSubscriptionFailed"}', value: 1 }
           - { labels: '{alertname="QuorateJoinFailing"}', value: 1 }
 
   - name: a full disk

@@ -469,6 +469,15 @@ impl GroupState {
         is_known.then_some((*index, u32::MAX))
     }
 
+    /// Advances an index and slot over the batches that are known to have no accepted frames.
+    pub(crate) fn skip_frameless(&self, cursor: (Index, u32)) -> (Index, u32) {
+        match &self.began {
+            _ if cursor >= self.accepted => (self.applied(), u32::MAX),
+            Some(began) if cursor >= began.accepted => cursor.max((began.index, u32::MAX)),
+            _ => cursor,
+        }
+    }
+
     /// Returns whether the frame's session has room for it.
     pub(crate) fn session_has_capacity(&self, frame: &Frame) -> bool {
         self.sessions.has_capacity(frame)

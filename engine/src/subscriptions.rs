@@ -44,6 +44,8 @@ struct Subscriber {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
+    /// The subscription began later than its cursor, and must report that in an empty chunk.
+    Advanced,
     /// The subscriber has handled all delivered chunks.
     Ready,
     /// A chunk is being handled.
@@ -106,7 +108,12 @@ impl Subscriptions {
         let cursor = retained.start(from, omits_voids)?;
         let id = SubscriptionId(self.next);
         self.next += 1;
-        self.subscribers.insert(id, Subscriber { scope, omits_voids, cursor, state: State::Ready });
+        let is_advanced = match from.position(self.group) {
+            Some(asked) => cursor > (asked.index, asked.slot),
+            None => cursor.0 > 0 && !from.is_from_now(),
+        };
+        let state = if is_advanced { State::Advanced } else { State::Ready };
+        self.subscribers.insert(id, Subscriber { scope, omits_voids, cursor, state });
         Ok(id)
     }
 
@@ -208,6 +215,12 @@ impl Subscriptions {
         let first_recent = self.recent.front().map(|batch| batch.index);
         let (group, recent) = (self.group, &self.recent);
         for (id, subscriber) in &mut self.subscribers {
+            if subscriber.state == State::Advanced {
+                subscriber.state = State::Ready;
+                let (index, slot) = subscriber.cursor;
+                let reached = Position { group, epoch, index, slot };
+                chunks.push(Chunk { subscription: *id, frames: Vec::new(), reached });
+            }
             if subscriber.state != State::Ready || subscriber.cursor >= (applied, u32::MAX) {
                 continue;
             }

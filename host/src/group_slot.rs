@@ -1,6 +1,6 @@
 //! One group of a node: its core, and the callers and subscribers that wait for it.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_engine::engine::Input;
@@ -17,7 +17,9 @@ pub(crate) struct GroupSlot {
     pub(crate) core: HostCore<Waiters>,
     pub(crate) effects: Effects<Waiters>,
     pub(crate) members: MemberList,
-    subscribers: HashMap<SubscriptionId, Recipient>,
+    subscribers: BTreeMap<SubscriptionId, Recipient>,
+    /// When to give the handlers their cursors, if one has advanced without frames.
+    progress_at: Option<Duration>,
 }
 
 impl GroupSlot {
@@ -26,7 +28,8 @@ impl GroupSlot {
             core,
             effects: Effects::default(),
             members: MemberList::default(),
-            subscribers: HashMap::new(),
+            subscribers: BTreeMap::new(),
+            progress_at: None,
         }
     }
 
@@ -49,7 +52,9 @@ impl GroupSlot {
             ForGroup::Subscribe(scope, from, responder) => {
                 // A dropped subscriber is otherwise noticed only at its next event, which may never
                 // come.
-                for (id, _) in subscribers.extract_if(|_, recipient| recipient.events.is_closed()) {
+                for (id, _) in
+                    subscribers.extract_if(.., |_, recipient| recipient.events.is_closed())
+                {
                     core.unsubscribe(id);
                 }
                 let wanted = (scope, responder.recipient.omits_voids);
@@ -123,12 +128,16 @@ impl GroupSlot {
     }
 
     /// Sends the answers and subscription events of the last turn.
-    pub(crate) fn answer(&mut self) {
-        let Self { core, effects, subscribers, .. } = self;
+    pub(crate) fn answer(&mut self, now: Duration) {
+        let Self { core, effects, subscribers, progress_at, .. } = self;
         for answer in effects.answers.drain(..) {
             send_answer(core, subscribers, answer);
         }
         for chunk in effects.chunks.drain(..) {
+            if chunk.frames.is_empty() {
+                // All groups choose the next full second, so that one call of a handler serves all.
+                progress_at.get_or_insert_with(|| Duration::from_secs(now.as_secs() + 1));
+            }
             let id = chunk.subscription;
             let wanting = subscribers.get(&id).filter(|recipient| recipient.wants_replies);
             let replies = wanting.and_then(|_| core.replies(&chunk.frames));
@@ -138,19 +147,27 @@ impl GroupSlot {
             notify(core, subscribers, id, SubscriptionEvent::Over(over));
             subscribers.remove(&id);
         }
+        if progress_at.take_if(|at| *at <= now).is_some() {
+            subscribers.values().for_each(|recipient| recipient.control.progress_due.notify_one());
+        }
+    }
+
+    /// Returns when the group needs its next turn if no command arrives.
+    pub(crate) fn wake_at(&self, now: Duration) -> Option<Duration> {
+        let core = self.core.wake_at(now);
+        self.progress_at.map_or(core, |at| Some(core.map_or(at, |core| core.min(at))))
     }
 
     /// Releases the buffers of an idle group.
     pub(crate) fn shrink(&mut self) {
         self.core.rest();
         self.effects = Effects::default();
-        self.subscribers.shrink_to_fit();
     }
 }
 
 fn send_answer(
     core: &mut HostCore<Waiters>,
-    subscribers: &mut HashMap<SubscriptionId, Recipient>,
+    subscribers: &mut BTreeMap<SubscriptionId, Recipient>,
     answer: Answer<Waiters>,
 ) {
     // A send fails only if the caller has stopped waiting. The frame's decision still stands.
@@ -176,7 +193,7 @@ fn send_answer(
 
 fn notify(
     core: &mut HostCore<Waiters>,
-    subscribers: &mut HashMap<SubscriptionId, Recipient>,
+    subscribers: &mut BTreeMap<SubscriptionId, Recipient>,
     id: SubscriptionId,
     event: SubscriptionEvent,
 ) {

@@ -1,10 +1,11 @@
 //! A node: the [`Replicator`] in front of its inbox.
 
 mod history_id;
+mod subscribe;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -21,7 +22,7 @@ use quorate_replicator::{
 };
 use quorate_storage::{CheckpointStore, Disk, LogReader};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::coop;
 use tracing::{field, trace_span};
 
@@ -32,10 +33,9 @@ use crate::pinned::HostPinned;
 use crate::routing::Routing;
 use crate::shared::{BLOCKED_AFTER, Shared};
 use crate::snapshots::Snapshots;
-use crate::subscription_control::Control;
-use crate::waiters::{AdminAnswer, ProposeManyAnswer, Recipient, Subscriber, Timed};
+use crate::waiters::{AdminAnswer, ProposeManyAnswer, Timed};
 use crate::watchdog::Watchdog;
-use crate::{peer_notes, proved, subscriber};
+use crate::{peer_notes, proved};
 
 /// How many groups change their members at the same time.
 const CHANGES_AT_ONCE: usize = 1024;
@@ -77,6 +77,8 @@ pub(crate) struct HostNode {
     /// Where subscribers' tasks run.
     pub(crate) runtime: Handle,
     pub(crate) watchdog: Arc<Watchdog>,
+    /// See [`Metrics::failed_subscriptions`].
+    pub(crate) failed_subscriptions: Arc<AtomicU64>,
 }
 
 impl HostNode {
@@ -208,35 +210,6 @@ impl HostNode {
         Ok(answer)
     }
 
-    /// Resolves a "from now" cursor to a position in each group. A subscription that ends before
-    /// its first frame can then resume from where it started.
-    async fn resolve_cursor(
-        &self,
-        from: Cursor,
-        groups: Range<usize>,
-    ) -> Result<Cursor, SubscribeError> {
-        if !from.is_from_now() {
-            return Ok(from);
-        }
-        let mut positions = Vec::new();
-        for group in groups {
-            let id = GroupId::new(u32::try_from(group).expect("a group index fits in u32"));
-            if let Some(position) = from.position(id) {
-                positions.push(position);
-                continue;
-            }
-            let (began, deadline) = self.begin_call(Duration::ZERO);
-            let reached = self.request(
-                group,
-                |sender| ForGroup::Read(Consistency::Local, deadline, Timed { sender, began }),
-                |refused| self.read_refused(refused),
-                ReadError::Closed,
-            );
-            positions.push(reached.await?);
-        }
-        Ok(Cursor::after(positions))
-    }
-
     /// Checks frames with the group's inspector. Runs on the caller's thread to spread the work.
     fn admits(&self, group: usize, frames: &[Frame]) -> Result<(), ProposeError> {
         let inspector = self.inspectors.get(group).and_then(Option::as_ref);
@@ -354,59 +327,7 @@ impl Replicator for HostNode {
         from: Cursor,
         handler: Arc<dyn Handler>,
     ) -> Result<Subscription, SubscribeError> {
-        let groups = match &scope {
-            Scope::Shard(shard) => self.readable(self.group(shard)).map(|it| it..it + 1)?,
-            Scope::Group(group) if group.number() < self.groups => {
-                group.number() as usize..group.number() as usize + 1
-            }
-            _ => 0..self.groups as usize,
-        };
-        let from = self.resolve_cursor(from, groups.clone()).await?;
-        let (events, receiver) = mpsc::unbounded_channel();
-        let control = Arc::new(Control::new(from.clone()));
-        let (wants_replies, omits_voids) = (handler.wants_replies(), handler.omits_voids());
-        let recipient =
-            Recipient { events, control: Arc::clone(&control), wants_replies, omits_voids };
-        let mut ids = Vec::new();
-        // An error drops the receiver, which cancels the subscriptions in earlier groups.
-        for group in groups {
-            let (scope, from, recipient) = (scope.clone(), from.clone(), recipient.clone());
-            let id = self
-                .request(
-                    group,
-                    |begun| ForGroup::Subscribe(scope, from, Subscriber { begun, recipient }),
-                    |refused| match refused {
-                        Refused::Full => SubscribeError::Overloaded {
-                            resource: Resource::Subscriptions,
-                            limit: self.requests_max as u64,
-                        },
-                        Refused::Closed => SubscribeError::Closed,
-                    },
-                    SubscribeError::Closed,
-                )
-                .await?;
-            ids.push((group, id));
-        }
-        let inbox = Arc::clone(&self.shared.inbox);
-        let closing = self.shared.closing.subscribe();
-        let departure = match &scope {
-            Scope::Shard(shard) => {
-                let after = from.position(self.group(shard)).map_or(0, |position| position.index);
-                self.routing.departure(shard, after)
-            }
-            _ => None,
-        };
-        let task = subscriber::run(
-            ids,
-            Arc::clone(&control),
-            handler,
-            receiver,
-            inbox,
-            closing,
-            departure,
-        );
-        self.runtime.spawn(task);
-        Ok(Subscription::new(control))
+        self.start_subscription(scope, from, handler).await
     }
 
     async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
@@ -535,6 +456,7 @@ impl Replicator for HostNode {
     fn metrics(&self) -> Metrics {
         let mut metrics = self.shared.status_cache().metrics.clone();
         metrics.inbox_commands = self.shared.inbox.waiting() as u64;
+        metrics.failed_subscriptions = self.failed_subscriptions.load(Ordering::Relaxed);
         metrics.log_bytes = self.reader.segments() as u64 * self.segment_bytes;
         metrics.disk_free_bytes = self.disk.free_bytes();
         metrics

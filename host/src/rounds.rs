@@ -185,7 +185,7 @@ impl Rounds {
             self.schedule.wake(group);
         }
         if !self.schedule.is_due(group) {
-            let wake = self.groups[group].core.wake_at(now);
+            let wake = self.groups[group].wake_at(now);
             self.schedule.set_timer(group, wake);
             // A node with only one group keeps its buffers, because it will reuse them.
             if wake.is_none() && self.groups.len() > 1 {

@@ -229,6 +229,7 @@ pub(crate) fn start(
         inspectors,
         runtime,
         watchdog,
+        failed_subscriptions: Arc::default(),
     }))
 }
 

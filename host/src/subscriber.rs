@@ -1,9 +1,11 @@
 //! The task of one subscription: it calls the handler and keeps the cursor.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_engine::{SubscriptionEndReason, SubscriptionId};
-use quorate_replicator::{Handler, SubscriptionControl as _, SubscriptionEnd};
+use quorate_replicator::{Accepted, Cursor, Handler, SubscriptionControl as _, SubscriptionEnd};
 use tokio::sync::{mpsc, watch};
 
 use crate::command::{Command, ForGroup};
@@ -35,7 +37,7 @@ impl Drop for EndGuard {
             };
             SubscriptionEnd::Failed { cursor: self.control.cursor(), error: error.into() }
         });
-        self.control.end.send_replace(Some(end));
+        self.control.finish(end);
     }
 }
 
@@ -56,61 +58,106 @@ pub(crate) fn run(
 
 async fn handle_chunks(
     mut guard: EndGuard,
-    mut events: mpsc::UnboundedReceiver<SubscriptionEvent>,
-    mut closing: watch::Receiver<bool>,
+    events: mpsc::UnboundedReceiver<SubscriptionEvent>,
+    closing: watch::Receiver<bool>,
     departure: Option<Departure>,
 ) {
     let EndGuard { control, handler, inbox, .. } = &guard;
-    let handler = handler.as_ref().expect("only the drop of the guard takes the handler");
-    let mut cancelled = control.cancelled.subscribe();
-    let mut handled_index = departure.as_ref().map_or(0, |departure| departure.after);
-    let end = loop {
-        if let Some(error) = departure.as_ref().and_then(|it| it.error(handled_index)) {
-            break SubscriptionEnd::Failed { cursor: control.cursor(), error };
-        }
-        let next = tokio::select! {
-            biased;
-            _ = cancelled.wait_for(|cancelled| *cancelled) => None,
-            next = events.recv() => next,
-        };
-        let cursor = || control.cursor();
-        match next {
-            // Cancelled, or the node closed.
-            None => break SubscriptionEnd::Cancelled { cursor: cursor() },
-            Some(SubscriptionEvent::Chunk(chunk, replies)) => {
-                let handling = async {
-                    match &replies {
-                        Some(replies) => handler.handle_with_replies(&chunk.frames, replies).await,
-                        None => handler.handle(&chunk.frames).await,
-                    }
-                };
-                let handled = tokio::select! {
-                    biased;
-                    _ = cancelled.wait_for(|cancelled| *cancelled) => None,
-                    _ = closing.wait_for(|closing| *closing) => None,
-                    handled = handling => Some(handled),
-                };
-                let Some(handled) = handled else {
-                    break SubscriptionEnd::Cancelled { cursor: cursor() };
-                };
-                if let Err(error) = handled {
-                    break SubscriptionEnd::Failed { cursor: cursor(), error: error.to_string() };
-                }
-                control.reached(chunk.reached);
-                handled_index = chunk.reached.index;
-                let group = chunk.reached.group.number() as usize;
-                inbox.report(Command::Group(group, ForGroup::Handled(chunk.subscription)));
-            }
-            Some(SubscriptionEvent::Over(SubscriptionEndReason::Compacted {
-                oldest,
-                snapshot,
-            })) => {
-                break SubscriptionEnd::Compacted { cursor: cursor(), oldest, snapshot };
-            }
-            Some(SubscriptionEvent::Over(SubscriptionEndReason::Faulted { cause })) => {
-                break SubscriptionEnd::Faulted { cursor: cursor(), cause };
-            }
-        }
-    };
+    let handler = handler.as_deref().expect("only the drop of the guard takes the handler");
+    let (cancelled, given) = (control.cancelled.subscribe(), control.cursor());
+    let mut task = Task { control, handler, inbox, events, cancelled, closing, given };
+    let Err(end) = task.run(departure).await;
     guard.end = Some(end);
+}
+
+struct Task<'a> {
+    control: &'a Control,
+    handler: &'a dyn Handler,
+    inbox: &'a Inbox<Command>,
+    events: mpsc::UnboundedReceiver<SubscriptionEvent>,
+    cancelled: watch::Receiver<bool>,
+    closing: watch::Receiver<bool>,
+    /// The cursor of the handler's last call. Only a call without frames updates all its groups,
+    /// so that the cost of a chunk does not grow with their number.
+    given: Cursor,
+}
+
+impl Task<'_> {
+    async fn run(&mut self, departure: Option<Departure>) -> Result<Infallible, SubscriptionEnd> {
+        let control = self.control;
+        let mut handled_index = departure.as_ref().map_or(0, |departure| departure.after);
+        self.call(&[], None).await?;
+        loop {
+            if let Some(error) = departure.as_ref().and_then(|it| it.error(handled_index)) {
+                return Err(SubscriptionEnd::Failed { cursor: control.cursor(), error });
+            }
+            match self.next_event().await? {
+                SubscriptionEvent::Chunk(chunk, replies) => {
+                    self.given.advance(chunk.reached);
+                    self.call(&chunk.frames, replies.as_deref()).await?;
+                    control.reached(chunk.reached);
+                    handled_index = chunk.reached.index;
+                    let group = chunk.reached.group.number() as usize;
+                    self.inbox.report(Command::Group(group, ForGroup::Handled(chunk.subscription)));
+                }
+                SubscriptionEvent::Over(SubscriptionEndReason::Compacted { oldest, snapshot }) => {
+                    return Err(SubscriptionEnd::Compacted {
+                        cursor: control.cursor(),
+                        oldest,
+                        snapshot,
+                    });
+                }
+                SubscriptionEvent::Over(SubscriptionEndReason::Faulted { cause }) => {
+                    return Err(SubscriptionEnd::Faulted { cursor: control.cursor(), cause });
+                }
+            }
+        }
+    }
+
+    /// Waits for the next event, and passes the cursor to the handler whenever that is due.
+    async fn next_event(&mut self) -> Result<SubscriptionEvent, SubscriptionEnd> {
+        loop {
+            let is_last = tokio::select! {
+                biased;
+                _ = self.cancelled.wait_for(|cancelled| *cancelled) => true,
+                () = self.control.progress_due.notified() => false,
+                next = self.events.recv() => match next {
+                    Some(event) => return Ok(event),
+                    None => true,
+                },
+                _ = self.closing.wait_for(|closing| *closing) => true,
+            };
+            // A driver switch may follow a close, and then needs the newest cursor.
+            let cursor = self.control.cursor();
+            if cursor != self.given {
+                self.given = cursor;
+                self.call(&[], None).await?;
+            }
+            if is_last {
+                return Err(SubscriptionEnd::Cancelled { cursor: self.control.cursor() });
+            }
+            // After a slow call the cursor is due again, but frames must get their turn.
+            if let Ok(event) = self.events.try_recv() {
+                return Ok(event);
+            }
+        }
+    }
+
+    /// Calls the handler, unless the subscription is cancelled.
+    async fn call(
+        &mut self,
+        frames: &[Accepted],
+        replies: Option<&[Bytes]>,
+    ) -> Result<(), SubscriptionEnd> {
+        let handled = tokio::select! {
+            biased;
+            _ = self.cancelled.wait_for(|cancelled| *cancelled) => None,
+            _ = self.closing.wait_for(|closing| *closing), if !frames.is_empty() => None,
+            handled = self.handler.handle_with_cursor(frames, replies, &self.given) => Some(handled),
+        };
+        let cursor = || self.control.cursor();
+        let handled = handled.ok_or_else(|| SubscriptionEnd::Cancelled { cursor: cursor() })?;
+        handled
+            .map_err(|error| SubscriptionEnd::Failed { cursor: cursor(), error: error.to_string() })
+    }
 }

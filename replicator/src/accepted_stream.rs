@@ -1,6 +1,7 @@
 //! A subscription as a stream of frames.
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
@@ -8,13 +9,18 @@ use std::task::{Context, Poll, Waker};
 use async_trait::async_trait;
 use futures_core::Stream;
 
-use crate::{Accepted, Handler, HandlerError, SubscribeError, Subscription};
+use crate::{
+    Accepted, Cursor, Handler, HandlerError, SubscribeError, Subscription, SubscriptionEnd,
+};
 
 /// Accepted frames in order; made by [`accepted`](crate::ReplicatorExt::accepted).
-#[derive(Debug)]
 pub struct AcceptedStream {
     handover: Arc<Handover>,
     subscription: Subscription,
+    /// The last frame that the stream has yielded in each group.
+    yielded: Cursor,
+    /// `None` once the subscription has ended. The mutex only makes the stream `Sync`.
+    end: Option<Mutex<Pin<Box<dyn Future<Output = SubscriptionEnd> + Send>>>>,
 }
 
 impl AcceptedStream {
@@ -24,10 +30,20 @@ impl AcceptedStream {
     ) -> Result<Self, SubscribeError> {
         let handover = Arc::new(Handover::default());
         let subscription = subscribe(Arc::new(StreamHandler(Arc::clone(&handover)))).await?;
-        Ok(Self { handover, subscription })
+        let end = Some(Mutex::new(Box::pin(subscription.ended_owned()) as _));
+        Ok(Self { handover, subscription, yielded: Cursor::beginning(), end })
     }
 
-    /// Returns the underlying subscription, which reports the cursor and why the stream ended.
+    /// Returns the complete cursor after the last frame that the stream has yielded.
+    ///
+    /// Store it with your work on that frame. It also advances while the scope is quiet.
+    pub fn cursor(&self) -> Cursor {
+        let mut cursor = self.subscription.cursor();
+        cursor.merge(&self.yielded);
+        cursor
+    }
+
+    /// Returns the underlying subscription, which reports why the stream ended.
     ///
     /// A frame counts as handled once the stream has yielded the last frame of its batch.
     pub fn subscription(&self) -> &Subscription {
@@ -39,18 +55,25 @@ impl Stream for AcceptedStream {
     type Item = Accepted;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Accepted>> {
-        let mut state = self.handover.lock();
+        let Self { handover, yielded, end, .. } = self.get_mut();
+        // The end is checked first, so that no batch can arrive unseen before it.
+        end.take_if(|end| end.get_mut().is_ok_and(|end| end.as_mut().poll(context).is_ready()));
+        let mut state = handover.lock();
         if let Some(accepted) = state.batch.pop_front() {
             if state.batch.is_empty() {
                 state.wake_handler();
             }
+            yielded.advance(accepted.position);
             return Poll::Ready(Some(accepted));
         }
-        if state.ended {
-            return Poll::Ready(None);
-        }
         state.reader = Some(context.waker().clone());
-        Poll::Pending
+        if end.is_some() { Poll::Pending } else { Poll::Ready(None) }
+    }
+}
+
+impl fmt::Debug for AcceptedStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("AcceptedStream").field(&self.subscription).finish()
     }
 }
 
@@ -61,7 +84,6 @@ struct Handover(Mutex<HandoverState>);
 #[derive(Debug, Default)]
 struct HandoverState {
     batch: VecDeque<Accepted>,
-    ended: bool,
     reader: Option<Waker>,
     handler: Option<Waker>,
 }
@@ -81,19 +103,9 @@ impl HandoverState {
     }
 }
 
-/// The handler that feeds a stream. Dropping it, as the subscription does, ends the stream.
+/// The handler that feeds a stream.
 #[derive(Debug)]
 struct StreamHandler(Arc<Handover>);
-
-impl Drop for StreamHandler {
-    fn drop(&mut self) {
-        let mut state = self.0.lock();
-        state.ended = true;
-        if let Some(waker) = state.reader.take() {
-            waker.wake();
-        }
-    }
-}
 
 #[async_trait]
 impl Handler for StreamHandler {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ErrorKind, NameError, NodeId, Position, into_error};
+use crate::{ErrorKind, GroupId, NameError, NodeId, Position, into_error};
 
 /// A limited resource that can be exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error, Serialize, Deserialize)]
@@ -363,7 +363,7 @@ pub enum SubscribeError {
         /// The limit that was reached.
         limit: u64,
     },
-    /// A remote client could not reach any node.
+    /// A remote client could not reach any node, or a node that lags could not catch up.
     #[error("no node could be reached: {problem}")]
     Unreachable {
         /// The result of each attempt, and what to do.
@@ -378,6 +378,14 @@ pub enum SubscribeError {
         /// The cause, and how to recover.
         cause: String,
     },
+    /// The scope or the cursor names a group that the node lacks.
+    #[error("the node has no group {group}; its groups are numbered below {groups}")]
+    NoSuchGroup {
+        /// The group that was named.
+        group: GroupId,
+        /// The number of the node's groups.
+        groups: u32,
+    },
 }
 
 impl SubscribeError {
@@ -385,7 +393,7 @@ impl SubscribeError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Compacted { .. } => ErrorKind::Conflict,
-            Self::Ahead { .. } => ErrorKind::Invalid,
+            Self::Ahead { .. } | Self::NoSuchGroup { .. } => ErrorKind::Invalid,
             Self::Overloaded { .. } => ErrorKind::Unavailable,
             Self::Unreachable { problem } => ErrorKind::Unavailable.unless_denial(problem),
             Self::Closed => ErrorKind::Closed,

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Frame, HandlerError, Position};
+use crate::{Cursor, Frame, HandlerError, Position};
 
 /// An accepted frame with its position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,10 +19,14 @@ pub struct Accepted {
 
 /// Receives every accepted frame in a scope exactly once, in the order of its group.
 ///
+/// Implement [`handle`](Self::handle), or [`handle_with_cursor`](Self::handle_with_cursor) to
+/// resume after a restart. [`subscribe_fn`](crate::ReplicatorExt::subscribe_fn) takes a closure.
+///
 /// # Contract
 ///
 /// - Calls for one subscription never overlap.
-/// - `batch` is never empty, is ordered by position, and holds frames of one group.
+/// - `batch` is ordered by position, and holds frames of one group. Only `handle_with_cursor` gets
+///   empty ones.
 /// - Each frame is delivered at the position where it was first accepted. Rejected and duplicate
 ///   frames are not delivered.
 /// - An error ends the subscription, and [`SubscriptionEnd::Failed`] says where to resume.
@@ -38,13 +42,50 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     ///
-    /// Ends the subscription; the frames of this call count as not handled.
+    /// Ends the subscription; the frames of this call count as not handled. The default always
+    /// fails, so a handler without this method needs a replicator that passes cursors.
     ///
     /// # Cancel safety
     ///
     /// The future is dropped when the subscription is cancelled or the node closes; the frames of
     /// the call then count as not handled.
-    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError>;
+    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+        let _ = batch;
+        Err(HandlerError::new("the handler does not implement `Handler::handle`"))
+    }
+
+    /// Handles accepted frames, with the cursor to store atomically with their results.
+    ///
+    /// `cursor` follows `batch`, and is complete: a subscription from it continues each group where
+    /// this one is. `replies` is as for [`handle_with_replies`](Self::handle_with_replies).
+    ///
+    /// `batch` is empty if only the cursor is new. Store that cursor too, or the log may be trimmed
+    /// past the stored one. Such a call comes first, then about once a second while the cursor
+    /// passes frames outside the scope, and when the node closes.
+    ///
+    /// A replicator calls only this method, and a wrapper must forward it. The default passes the
+    /// frames, if there are any, to `handle_with_replies` or [`handle`](Self::handle).
+    ///
+    /// # Errors
+    ///
+    /// As for `handle`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As for `handle`, except that a closing node lets a call without frames finish.
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        replies: Option<&[Bytes]>,
+        cursor: &Cursor,
+    ) -> Result<(), HandlerError> {
+        let _ = cursor;
+        match replies {
+            _ if batch.is_empty() => Ok(()),
+            Some(replies) => self.handle_with_replies(batch, replies).await,
+            None => self.handle(batch).await,
+        }
+    }
 
     /// Returns whether the handler wants [`handle_with_replies`](Self::handle_with_replies) to be
     /// called where possible. The replicator calls this when it subscribes.

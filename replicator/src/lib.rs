@@ -46,6 +46,7 @@ mod backup;
 mod calendar_time;
 mod call_signature;
 mod clock;
+mod closure_handler;
 mod consistency;
 mod decision;
 mod driver;
@@ -127,7 +128,7 @@ pub use signing::Signer;
 #[doc(hidden)]
 pub use status::Membership;
 pub use status::{Durability, GroupStatus, Health, PeerStatus, Role, Status};
-pub use subscription::{Subscription, SubscriptionControl, SubscriptionEnd};
+pub use subscription::{Subscription, SubscriptionControl, SubscriptionEnd, WaitError};
 pub use timeline::{Timeline, TimelineId};
 pub use transport::{
     BulkError, BulkId, BulkOffer, BulkSink, BulkSource, Channel, Inbound, PeerState, SendError,

@@ -22,6 +22,8 @@ pub struct Metrics {
     pub checkpoints: Histogram,
     /// Proposals that ended with an error, such as an overload or a full disk.
     pub proposals_failed: u64,
+    /// Subscriptions that have failed or lost frames to compaction, and are not yet dropped.
+    pub failed_subscriptions: u64,
     /// Requests and messages that wait for the next round.
     pub inbox_commands: u64,
     /// The bytes of records that were flushed to the log.

@@ -63,6 +63,10 @@ impl fmt::Debug for Position {
 /// A group without a position is read from its beginning. Store the cursor atomically with the
 /// handler's results, so that a restart neither repeats nor misses a frame.
 ///
+/// Store the cursor that the [handler receives](crate::Handler::handle_with_cursor). One that you
+/// build from the positions of frames lacks the groups that were quiet. A cursor is valid only in
+/// the [history](crate::HistoryId) that it is from.
+///
 /// ```
 /// # use quorate_replicator::{Cursor, GroupId, Position};
 /// let seen = Position { group: GroupId::new(0), epoch: 0, index: 7, slot: 2 };
@@ -83,6 +87,9 @@ impl Cursor {
     }
 
     /// Starts at the first frame that the serving node applies after the subscription begins.
+    ///
+    /// Never store this value, even after [`advance`](Self::advance): at the next start, each group
+    /// without a position would begin at the present again, and skip the frames in between.
     pub fn now() -> Self {
         Self { from_now: true, seen: BTreeMap::new() }
     }
@@ -104,6 +111,16 @@ impl Cursor {
         self.seen.get(&group).copied()
     }
 
+    /// Returns the last handled position of each group that has one.
+    pub fn positions(&self) -> impl Iterator<Item = Position> + '_ {
+        self.seen.values().copied()
+    }
+
+    /// Returns whether all frames up to `position` in its group count as handled.
+    pub fn covers(&self, position: Position) -> bool {
+        position.index == 0 || self.position(position.group) >= Some(position)
+    }
+
     /// Marks the frames up to `position` in its group as handled. Never moves backwards.
     pub fn advance(&mut self, position: Position) {
         let seen = self.seen.entry(position.group).or_insert(position);
@@ -112,7 +129,7 @@ impl Cursor {
 
     /// Advances to each position of `other`. Never moves backwards.
     pub fn merge(&mut self, other: &Self) {
-        other.seen.values().for_each(|position| self.advance(*position));
+        other.positions().for_each(|position| self.advance(position));
     }
 }
 

@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 
+use crate::closure_handler::ClosureHandler;
 use crate::limits::{GROUPS_MAX, SYSTEM_ORG};
 use crate::{
-    AcceptedStream, AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError,
-    Consistency, Cursor, DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId, GroupStatus,
-    Handler, Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position, ProposeError,
-    ReadError, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    Accepted, AcceptedStream, AdminError, BackupRequest, BackupSource, BackupSourceError,
+    CloseError, Consistency, Cursor, DecidedBatch, Decision, EventStream, Frame, FrameId, GroupId,
+    GroupStatus, Handler, Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position,
+    ProposeError, ReadError, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
 };
 
 /// A handle to one node, which decides frames, applies them, and notifies subscribers.
@@ -99,9 +100,14 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
 
     /// Delivers every accepted frame in `scope` after `from` to `handler`, including future ones.
     ///
+    /// A node that lags behind `from` catches up first, for a few seconds.
+    ///
     /// # Errors
     ///
-    /// [`SubscribeError::Compacted`] if frames after `from` are gone from the log.
+    /// - [`SubscribeError::Compacted`] if frames after `from` are gone from the log.
+    /// - [`SubscribeError::Ahead`] if the whole group has not reached `from`.
+    /// - [`SubscribeError::Unreachable`] if this node did not catch up in time. Try again.
+    /// - [`SubscribeError::NoSuchGroup`] if `scope` needs a group that this node lacks.
     ///
     /// # Cancel safety
     ///
@@ -506,10 +512,37 @@ pub trait ReplicatorExt: Replicator {
         }
     }
 
+    /// Calls [`subscribe`](Replicator::subscribe) with a closure as the handler.
+    ///
+    /// The closure gets frames and the cursor after them, as [`Handler::handle_with_cursor`] does,
+    /// so the frames may be none. It runs in a task of the runtime, and should not block for long.
+    ///
+    /// # Errors
+    ///
+    /// As [`Replicator::subscribe`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`Replicator::subscribe`].
+    fn subscribe_fn(
+        &self,
+        scope: Scope,
+        from: Cursor,
+        handler: impl FnMut(
+            &[Accepted],
+            &Cursor,
+        ) -> Result<(), Box<dyn std::error::Error + Send + Sync>>
+        + Send
+        + 'static,
+    ) -> impl Future<Output = Result<Subscription, SubscribeError>> + Send {
+        let handler = Arc::new(ClosureHandler::new(handler, &from));
+        self.subscribe(scope, from, handler)
+    }
+
     /// Returns a stream of the accepted frames in `scope` after `from`.
     ///
-    /// The stream ends with its subscription. It buffers at most one batch, even if the reader
-    /// stalls.
+    /// The stream ends with its [subscription](AcceptedStream::subscription), which says why. It
+    /// buffers at most one batch, even if the reader stalls.
     ///
     /// # Errors
     ///

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
-use crate::{Cursor, Position};
+use crate::{Cursor, ErrorKind, GroupId, Position, SubscribeError, into_error};
 
 /// A running subscription. Dropping it cancels it.
 #[derive(Debug)]
@@ -24,6 +24,10 @@ pub trait SubscriptionControl: fmt::Debug + Send + Sync + 'static {
     fn cancel(&self);
     /// Waits for the subscription to end. Repeated calls return the same result.
     async fn ended(&self) -> SubscriptionEnd;
+    /// Implements [`Subscription::wait_handled`]. The default cannot wait, and fails instead.
+    async fn wait_handled(&self, position: Position) -> Result<(), WaitError> {
+        if self.cursor().covers(position) { Ok(()) } else { Err(WaitError::Unsupported) }
+    }
 }
 
 impl Subscription {
@@ -35,6 +39,22 @@ impl Subscription {
     /// Returns the cursor after the last handled frame.
     pub fn cursor(&self) -> Cursor {
         self.control.cursor()
+    }
+
+    /// Waits until the handler has handled all frames of its scope up to `position`.
+    ///
+    /// [`Decision::Accept`](crate::Decision::Accept) does not wait for handlers. Pass its position
+    /// here to read your own write from the handler's store. The call has no timeout of its own.
+    ///
+    /// # Errors
+    ///
+    /// The subscription has ended before `position`, or does not follow that group.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: the subscription continues.
+    pub async fn wait_handled(&self, position: Position) -> Result<(), WaitError> {
+        self.control.wait_handled(position).await
     }
 
     /// Cancels the subscription: no new handler call starts, and a running one is dropped. Await
@@ -50,6 +70,12 @@ impl Subscription {
     /// Cancel safe: the subscription continues, and the end can be awaited again.
     pub async fn ended(&self) -> SubscriptionEnd {
         self.control.ended().await
+    }
+
+    /// Like [`ended`](Self::ended), without borrowing the subscription.
+    pub(crate) fn ended_owned(&self) -> impl Future<Output = SubscriptionEnd> + use<> {
+        let control = Arc::clone(&self.control);
+        async move { control.ended().await }
     }
 }
 
@@ -68,11 +94,12 @@ pub enum SubscriptionEnd {
         /// The cursor after the last handled frame.
         cursor: Cursor,
     },
-    /// The handler returned an error.
+    /// The handler returned an error or panicked, its right was revoked, its namespace has moved,
+    /// or its client has found another [history](crate::HistoryId).
     Failed {
         /// The cursor before the failed call.
         cursor: Cursor,
-        /// The handler's error message.
+        /// The cause, such as the handler's error message.
         error: String,
     },
     /// The handler fell behind, and compaction removed frames that it needed.
@@ -105,3 +132,48 @@ impl SubscriptionEnd {
         }
     }
 }
+
+impl fmt::Display for SubscriptionEnd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cancelled { .. } => f.write_str("it was cancelled, or its node was closed"),
+            Self::Failed { error, .. } => f.write_str(error),
+            &Self::Compacted { oldest, snapshot, .. } => {
+                SubscribeError::Compacted { oldest, snapshot }.fmt(f)
+            }
+            Self::Faulted { cause, .. } => SubscribeError::Faulted { cause: cause.clone() }.fmt(f),
+        }
+    }
+}
+
+/// Why [`Subscription::wait_handled`] failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WaitError {
+    /// The subscription has ended before the position.
+    #[error("the subscription has ended: {0}")]
+    Ended(SubscriptionEnd),
+    /// The position is in a group that the subscription does not follow.
+    #[error("the subscription does not follow {0}; use a scope that includes it")]
+    OtherGroup(GroupId),
+    /// The replicator does not implement [`SubscriptionControl::wait_handled`].
+    #[error("this replicator cannot wait for a handler; poll the subscription's cursor")]
+    Unsupported,
+}
+
+impl WaitError {
+    /// Returns what the error means for the caller.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Ended(SubscriptionEnd::Cancelled { .. }) => ErrorKind::Closed,
+            Self::Ended(SubscriptionEnd::Compacted { .. }) => ErrorKind::Conflict,
+            Self::Ended(SubscriptionEnd::Failed { error, .. }) => {
+                ErrorKind::Fault.unless_denial(error)
+            }
+            Self::Ended(SubscriptionEnd::Faulted { .. }) => ErrorKind::Fault,
+            Self::OtherGroup(_) | Self::Unsupported => ErrorKind::Invalid,
+        }
+    }
+}
+
+into_error!(WaitError);

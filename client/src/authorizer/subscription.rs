@@ -6,8 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use quorate_replicator::{
-    Accepted, Cursor, Handler, HandlerError, Replicator, Scope, SubscribeError, Subscription,
-    SubscriptionControl, SubscriptionEnd,
+    Accepted, Cursor, Handler, HandlerError, Position, Replicator, Scope, SubscribeError,
+    Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
 };
 use quorate_shard::access::{Caller, Denial, Right};
 use quorate_shard::kv::KvReadError;
@@ -79,12 +79,19 @@ impl AuthorizedHandler {
         self.denial.get().cloned().map_or(Ok(()), Err)
     }
 
+    /// `cursor` is `None` if the replicator passes none.
     async fn deliver(
         &self,
         batch: &[Accepted],
         replies: Option<&[Bytes]>,
+        cursor: Option<&Cursor>,
     ) -> Result<(), HandlerError> {
-        let Some(last) = batch.last() else { return Ok(()) };
+        let Some(last) = batch.last() else {
+            let Some(cursor) = cursor else { return Ok(()) };
+            // Without the right, this cursor may have passed frames that were withheld.
+            self.reach(cursor).map_err(HandlerError::new)?;
+            return self.inner.handle_with_cursor(&[], None, cursor).await;
+        };
         // All frames of a batch belong to one group, whose rules must be recent.
         let need = Need::Namespace(Right::Watch, &last.frame.shard);
         loop {
@@ -99,9 +106,12 @@ impl AuthorizedHandler {
         let may_read = |it: &Accepted| {
             self.rights.check(Need::Namespace(Right::Read, &it.frame.shard)).is_ok()
         };
-        match replies.filter(|_| batch.iter().all(may_read)) {
-            Some(replies) => self.inner.handle_with_replies(batch, replies).await?,
-            None => self.inner.handle(batch).await?,
+        match (replies.filter(|_| batch.iter().all(may_read)), cursor) {
+            (replies, Some(cursor)) => {
+                self.inner.handle_with_cursor(batch, replies, cursor).await?
+            }
+            (Some(replies), None) => self.inner.handle_with_replies(batch, replies).await?,
+            (None, None) => self.inner.handle(batch).await?,
         }
         self.handled().advance(last.position);
         Ok(())
@@ -122,7 +132,16 @@ impl AuthorizedHandler {
 #[deny(clippy::missing_trait_methods)]
 impl Handler for AuthorizedHandler {
     async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
-        self.deliver(batch, None).await
+        self.deliver(batch, None, None).await
+    }
+
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        replies: Option<&[Bytes]>,
+        cursor: &Cursor,
+    ) -> Result<(), HandlerError> {
+        self.deliver(batch, replies, Some(cursor)).await
     }
 
     fn wants_replies(&self) -> bool {
@@ -138,7 +157,7 @@ impl Handler for AuthorizedHandler {
         batch: &[Accepted],
         replies: &[Bytes],
     ) -> Result<(), HandlerError> {
-        self.deliver(batch, Some(replies)).await
+        self.deliver(batch, Some(replies), None).await
     }
 }
 
@@ -165,6 +184,7 @@ impl Control {
 }
 
 #[async_trait]
+#[deny(clippy::missing_trait_methods)]
 impl SubscriptionControl for Control {
     fn cursor(&self) -> Cursor {
         let cursor = self.inner.cursor();
@@ -180,5 +200,13 @@ impl SubscriptionControl for Control {
 
     async fn ended(&self) -> SubscriptionEnd {
         self.end.get_or_init(|| self.wait_for_end()).await.clone()
+    }
+
+    async fn wait_handled(&self, position: Position) -> Result<(), WaitError> {
+        match self.inner.wait_handled(position).await {
+            Ok(()) if self.cursor().covers(position) => Ok(()),
+            Ok(()) | Err(WaitError::Ended(_)) => Err(WaitError::Ended(self.ended().await)),
+            Err(error) => Err(error),
+        }
     }
 }

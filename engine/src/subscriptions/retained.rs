@@ -28,7 +28,7 @@ impl Retained<'_> {
         let reached = self.state.position();
         let cursor = match from.position(reached.group) {
             None if from.is_from_now() => (reached.index, u32::MAX),
-            None => (0, u32::MAX),
+            None | Some(Position { epoch: 0, index: 0, .. }) => (0, u32::MAX),
             Some(asked) if (asked.epoch, asked.index) > (reached.epoch, reached.index) => {
                 return Err(SubscribeError::Ahead { asked, reached });
             }
@@ -38,13 +38,14 @@ impl Retained<'_> {
             Some(asked) => (asked.index, asked.slot),
         };
         planted!(GivenAgain, cursor = (cursor.0.saturating_sub(1), cursor.1));
-        let first_wanted = if cursor.1 == u32::MAX { cursor.0 + 1 } else { cursor.0 };
-        if first_wanted < self.log.first() && first_wanted <= reached.index
-            || omits_voids && !self.state.knows_voids_from(first_wanted)
-        {
-            return Err(self.compacted());
-        }
-        Ok(cursor)
+        let is_readable = |(index, slot): &(Index, u32)| {
+            let first_wanted = if *slot == u32::MAX { index + 1 } else { *index };
+            (first_wanted >= self.log.first() || first_wanted > reached.index)
+                && (!omits_voids || self.state.knows_voids_from(first_wanted))
+        };
+        // A subscriber does not need the batches that had no accepted frames.
+        let starts = [cursor, self.state.skip_frameless(cursor)];
+        starts.into_iter().find(is_readable).ok_or_else(|| self.compacted())
     }
 
     fn compacted(&self) -> SubscribeError {

@@ -97,7 +97,7 @@ impl Rounds {
         if let (Some(index), Some(worker)) = (slot.effects.seal.take(), &mut self.checkpoints) {
             worker.submit(CheckpointWork::Seal(group, index));
         }
-        slot.answer();
+        slot.answer(now);
         written
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use quorate_engine::{Chunk, SubscriptionEndReason, SubscriptionId};
 use quorate_replicator::{
-    Accepted, Cursor, Frame, FrameId, GroupId, Handler, HandlerError, Position, SessionId,
+    Accepted, Cursor, Frame, FrameId, GroupId, Handler, HandlerError, Position, Scope, SessionId,
     ShardKey, SubscriptionControl as _, SubscriptionEnd,
 };
 use tokio::sync::{mpsc, watch};
@@ -78,7 +78,7 @@ fn subscription(cancels: bool, closes: bool) {
     explore_guests(move |guests| {
         let inbox = guests.inbox(2);
         let (events, receiver) = mpsc::unbounded_channel();
-        let control = Arc::new(Control::new(Cursor::default()));
+        let control = Arc::new(Control::new(Scope::All, 0..1, Cursor::default(), Arc::default()));
         let seen = Arc::new(Seen::default());
         let (closing, closes_at) = watch::channel(false);
         let id = SubscriptionId(7);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_replicator::{Accepted, Handler, HandlerError, SessionId};
+use quorate_replicator::{Accepted, Cursor, Handler, HandlerError, SessionId};
 
 use super::policy::Policy;
 use super::right::Right;
@@ -39,42 +39,43 @@ impl Subscriber {
         Some(Accepted { position: accepted.position, frame })
     }
 
+    /// `cursor` is `None` if the replicator passes none.
     async fn deliver(
         &self,
         batch: &[Accepted],
         replies: Option<&[Bytes]>,
+        cursor: Option<&Cursor>,
     ) -> Result<(), HandlerError> {
         // A frame can have a signed principal or an idempotency key even if there is no policy.
         let is_plain =
             |it: &Accepted| operation_of(&it.frame.payload).len() == it.frame.payload.len();
-        if !self.shards.has_policy() && batch.iter().all(is_plain) {
-            return self.forward(batch, replies).await;
+        if batch.is_empty() || !self.shards.has_policy() && batch.iter().all(is_plain) {
+            return self.forward(batch, replies, cursor).await;
         }
-        let Some(first) = batch.first() else { return Ok(()) };
         // The frames of a batch belong to one group.
-        let policy = self.shards.policy(&first.frame.shard);
+        let policy = self.shards.policy(&batch[0].frame.shard);
         let visible = |(at, accepted)| Some((at, self.visible(accepted, &policy)?));
         let (indexes, frames): (Vec<usize>, Vec<_>) =
             batch.iter().enumerate().filter_map(visible).unzip();
-        if frames.is_empty() {
-            return Ok(());
-        }
         // A reply can contain values that its frame did not write.
         let may_read = |it: &Accepted| policy.allows(&self.principal, Right::Read, &it.frame.shard);
         let replies: Option<Vec<_>> = replies
             .filter(|_| frames.iter().all(may_read))
             .map(|replies| indexes.iter().map(|at| for_subscriber(&replies[*at])).collect());
-        self.forward(&frames, replies.as_deref()).await
+        self.forward(&frames, replies.as_deref(), cursor).await
     }
 
     async fn forward(
         &self,
         batch: &[Accepted],
         replies: Option<&[Bytes]>,
+        cursor: Option<&Cursor>,
     ) -> Result<(), HandlerError> {
-        match replies {
-            Some(replies) => self.handler.handle_with_replies(batch, replies).await,
-            None => self.handler.handle(batch).await,
+        match (replies, cursor) {
+            (_, Some(cursor)) => self.handler.handle_with_cursor(batch, replies, cursor).await,
+            _ if batch.is_empty() => Ok(()),
+            (Some(replies), None) => self.handler.handle_with_replies(batch, replies).await,
+            (None, None) => self.handler.handle(batch).await,
         }
     }
 }
@@ -83,7 +84,16 @@ impl Subscriber {
 #[deny(clippy::missing_trait_methods)]
 impl Handler for Subscriber {
     async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
-        self.deliver(batch, None).await
+        self.deliver(batch, None, None).await
+    }
+
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        replies: Option<&[Bytes]>,
+        cursor: &Cursor,
+    ) -> Result<(), HandlerError> {
+        self.deliver(batch, replies, Some(cursor)).await
     }
 
     fn wants_replies(&self) -> bool {
@@ -100,6 +110,6 @@ impl Handler for Subscriber {
         batch: &[Accepted],
         replies: &[Bytes],
     ) -> Result<(), HandlerError> {
-        self.deliver(batch, Some(replies)).await
+        self.deliver(batch, Some(replies), None).await
     }
 }

@@ -1,0 +1,56 @@
+//! A closure as a handler.
+
+use std::error::Error;
+use std::fmt;
+use std::sync::{Mutex, MutexGuard};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use crate::{Accepted, Cursor, Handler, HandlerError};
+
+pub(crate) struct ClosureHandler<F>(Mutex<State<F>>);
+
+struct State<F> {
+    closure: F,
+    /// Stands in for the cursor of a replicator that passes none.
+    cursor: Cursor,
+}
+
+impl<F> ClosureHandler<F> {
+    pub(crate) fn new(closure: F, from: &Cursor) -> Self {
+        // Without "now", a group that stays quiet is later read from its beginning, not skipped.
+        Self(Mutex::new(State { closure, cursor: Cursor::after(from.positions()) }))
+    }
+
+    fn lock(&self) -> Result<MutexGuard<'_, State<F>>, HandlerError> {
+        self.0.lock().map_err(|_| HandlerError::new("the closure has panicked before"))
+    }
+}
+
+#[async_trait]
+impl<F> Handler for ClosureHandler<F>
+where
+    F: FnMut(&[Accepted], &Cursor) -> Result<(), Box<dyn Error + Send + Sync>> + Send + 'static,
+{
+    async fn handle(&self, batch: &[Accepted]) -> Result<(), HandlerError> {
+        let State { closure, cursor } = &mut *self.lock()?;
+        batch.iter().for_each(|accepted| cursor.advance(accepted.position));
+        closure(batch, cursor).map_err(HandlerError::new)
+    }
+
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        cursor: &Cursor,
+    ) -> Result<(), HandlerError> {
+        (self.lock()?.closure)(batch, cursor).map_err(HandlerError::new)
+    }
+}
+
+impl<F> fmt::Debug for ClosureHandler<F> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClosureHandler").finish_non_exhaustive()
+    }
+}
