@@ -14,6 +14,7 @@
 //!
 //! Open a [`Node`], and use it at the level that fits:
 //!
+//! - [`Node::propose`] and [`Node::subscribe`] replicate frames, with [`Stateless`] of any bytes.
 //! - [`Node::kv`], [`Node::locks`] and [`Node::event_store`] are complete services.
 //! - [`state`] replicates a Rust type of your own, and [`database`] a database of your own.
 //! - [`Node::replicator`] is the trait [`Replicator`], on which all of these are built.
@@ -52,7 +53,7 @@
 //!
 //! | to | use |
 //! |---|---|
-//! | run a node | [`Node`], [`NodeBuilder`], [`Namespaces`], [`CloseReport`], [`builtin`] |
+//! | run a node | [`Node`], [`NodeBuilder`], [`Namespaces`], [`Stateless`], [`CloseReport`], [`builtin`] |
 //! | connect to a cluster | [`Client`], [`ClientConfig`], [`ClientTransport`], [`read_signing_key`], [`tls`] |
 //! | use the services | [`state`], [`database`], [`Kv`], [`kv`], [`watch`], [`lock`], [`events`], [`etcd`], [`access`], [`moves`], [`ndjson`] |
 //! | propose | [`Replicator`], [`ReplicatorExt`], [`Session`], [`Attempt`], [`Frame`], [`FrameId`], [`SessionId`], [`ShardKey`], [`Bytes`], [`limits`] |

@@ -1,5 +1,7 @@
 //! An embedded node.
 
+mod frames;
+
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +58,8 @@ pub struct Node<S: ?Sized = Namespaces> {
     replicator: Arc<dyn Replicator>,
     transport: Option<Arc<dyn Transport>>,
     clock: Arc<dyn Clock>,
+    /// Numbers the frames of [`frame`](Self::frame).
+    session: Session,
     /// The locks to close with the node; `None` with a custom state machine.
     locks: Option<Locks>,
     cooler: Option<Cooler>,
@@ -123,6 +127,7 @@ impl Node<()> {
             reports,
         });
         Ok(Self {
+            session: Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?,
             replicator,
             transport,
             clock,
@@ -176,6 +181,7 @@ impl Node<Namespaces> {
         problems.reports.measurements.set("accounts", Arc::new(measure_accounts(shards.clone())));
         let state = Namespaces { kv, locks: locks.clone(), event_store, shards };
         Ok(Self {
+            session: Session::new(Arc::clone(&replicator)).map_err(NodeError::Random)?,
             replicator,
             transport,
             clock,

@@ -75,6 +75,7 @@ mod router;
 mod session;
 mod shard_key;
 mod signing;
+mod stateless;
 mod status;
 mod subscription;
 mod timeline;
@@ -125,6 +126,7 @@ pub use router::{Route, Router, routed_barrier};
 pub use session::{Attempt, Session, SessionCloseError, SessionError};
 pub use shard_key::{NameError, ShardKey};
 pub use signing::Signer;
+pub use stateless::Stateless;
 #[doc(hidden)]
 pub use status::Membership;
 pub use status::{Durability, GroupStatus, Health, PeerStatus, Role, Status};

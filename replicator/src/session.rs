@@ -180,6 +180,31 @@ impl Session {
         }
     }
 
+    /// Like [`resume`](Self::resume), but returns a rejection and a timeout as a [`Decision`].
+    ///
+    /// After [`Decision::Timeout`], call this again with the same attempt.
+    ///
+    /// # Errors
+    ///
+    /// The frame could not be proposed. [`SessionError::may_commit`] says whether it may have been
+    /// applied nevertheless.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future leaves the outcome unknown, as a timeout does.
+    pub async fn decide(
+        &self,
+        attempt: &Attempt,
+        within: Duration,
+    ) -> Result<Decision, SessionError> {
+        match self.resume(attempt.clone(), within).await {
+            Ok(commit) => Ok(Decision::Accept(commit)),
+            Err(SessionError::Rejected(rejection)) => Ok(Decision::Reject(rejection)),
+            Err(SessionError::Unknown { error: None, .. }) => Ok(Decision::Timeout),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Proposes the frame once, after opening its session if necessary. `now` is the current time,
     /// if the caller has just read it.
     async fn submit(

@@ -423,8 +423,14 @@ impl StateMachine for ShardMachine {
                 return self.extensions.types.check_known(kind, body);
             }
             Err(_) if is_step(&frame.payload) || is_removal(&frame.payload) => return Ok(()),
-            Err(unknown @ (Refusal::UnknownKind { .. } | Refusal::UnknownVersion { .. })) => {
-                return Err(unknown.to_string());
+            Err(unknown @ Refusal::UnknownKind { .. }) => return Err(unknown.to_string()),
+            // Unlike the refusal of a decided frame, this text is not hashed.
+            Err(Refusal::UnknownVersion { version }) => {
+                return Err(format!(
+                    "the payload begins with byte {version}, so it is no operation that the \
+                     built-in store knows; encode it with `kv::Op`, or replicate any bytes with \
+                     `Node::open_with(config, Stateless)`"
+                ));
             }
             // A malformed payload is malformed in every version, and is refused when applied.
             Ok(_) | Err(_) => {}
