@@ -12,17 +12,16 @@ use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use quorate::kv::Op;
 use quorate::{
-    Accepted, Config, Consistency, Cursor, Decision, Frame, FrameId, Handler, HandlerError, Node,
-    NodeBuilder, NodeId, Replicator, Scope, SessionId, ndjson,
+    Config, Consistency, Cursor, Decision, Frame, FrameId, Node, NodeBuilder, NodeId, Replicator,
+    Scope, SessionId, ndjson,
 };
 use quorate_certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
 use quorate_transport_memory::MemoryHub;
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -82,7 +81,7 @@ async fn replicate(driver: &str, size: u64, frames: &[Frame]) -> Result<()> {
         nodes.push(open(id).await?);
     }
     for node in &nodes {
-        timeout(STEP_TIMEOUT, compare(node.replicator(), frames)).await??;
+        timeout(STEP_TIMEOUT, compare(node, frames)).await??;
     }
     for node in nodes {
         node.close().await?;
@@ -117,31 +116,18 @@ async fn propose(replicator: &Arc<dyn Replicator>, frames: &[Frame]) -> Result<(
 /// Checks that a replica has applied exactly these frames: each once, and in this order.
 ///
 /// The nodes themselves compare hashes of the results, and a node that differs stops.
-async fn compare(replicator: &Arc<dyn Replicator>, frames: &[Frame]) -> Result<()> {
-    replicator.read_barrier(&frames[0].shard, Consistency::Linearizable, STEP_TIMEOUT).await?;
-    let (sender, mut receiver) = mpsc::channel(1);
-    let handler = Arc::new(Forward(sender));
-    let _subscription = replicator.subscribe(Scope::All, Cursor::beginning(), handler).await?;
-    let mut applied = Vec::new();
-    while applied.len() < frames.len() {
-        let batch = receiver.recv().await.ok_or("the subscription has ended")?;
-        applied.extend(batch.into_iter().map(|accepted| accepted.frame));
-    }
-    if applied != frames {
-        return Err(format!("the replica on {} differs", replicator.status().node).into());
+async fn compare(node: &Node, frames: &[Frame]) -> Result<()> {
+    let (sender, applied) = mpsc::channel();
+    let subscribed = node.subscribe(Scope::All, Cursor::beginning(), move |batch, _cursor| {
+        batch.iter().try_for_each(|accepted| Ok(sender.send(accepted.frame.clone())?))
+    });
+    let level = Consistency::Linearizable;
+    let newest = node.replicator().read_barrier(&frames[0].shard, level, STEP_TIMEOUT).await?;
+    subscribed.await?.wait_handled(newest).await?;
+    if Vec::from_iter(applied.try_iter()) != frames {
+        return Err(format!("the replica on {} differs", node.status().node).into());
     }
     Ok(())
-}
-
-/// Passes the accepted frames of a subscription to a channel.
-#[derive(Debug)]
-struct Forward(mpsc::Sender<Vec<Accepted>>);
-
-#[async_trait::async_trait]
-impl Handler for Forward {
-    async fn handle(&self, batch: &[Accepted]) -> std::result::Result<(), HandlerError> {
-        self.0.send(batch.to_vec()).await.map_err(HandlerError::new)
-    }
 }
 
 /// Cuts the leader off before it stops, so that it cannot hand over: the others see a crash.
@@ -186,6 +172,9 @@ fn write_validator_keys(dir: &Path, size: u64) -> Result<()> {
 }
 
 /// Turns each record into a frame for the key-value store. A session and a serial identify it.
+///
+/// `Node::frame` would number the frames, but only `propose_many` keeps a thousand of them in order
+/// with one flush.
 fn read_frames(path: &str) -> Result<Vec<Frame>> {
     let text = fs::read_to_string(path).map_err(|error| format!("cannot read {path}: {error}"))?;
     let (session, mut frames) = (SessionId::random()?, Vec::new());
