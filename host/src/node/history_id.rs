@@ -14,6 +14,9 @@ use crate::command::ForGroup;
 
 const FIRST_GROUP: GroupId = GroupId::new(0);
 
+/// The members may agree on the protocol version only after the first batches.
+const FRAMES_MAX: usize = 3;
+
 impl HostNode {
     pub(super) async fn identify_history(&self, within: Duration) -> Result<HistoryId, ReadError> {
         let (began, deadline) = self.begin_call(within);
@@ -22,10 +25,12 @@ impl HostNode {
             return Ok(id);
         }
         self.barrier(FIRST_GROUP, Consistency::Linearizable, (began, deadline)).await?;
-        if let Some(id) = known().await? {
-            return Ok(id);
+        for _ in 0..FRAMES_MAX {
+            if let Some(id) = known().await? {
+                return Ok(id);
+            }
+            self.decide_any_frame(deadline).await?;
         }
-        self.decide_any_frame(deadline).await?;
         known().await?.ok_or(ReadError::NoHistoryId)
     }
 
