@@ -8,6 +8,7 @@
 //! [`StateMachine`]: quorate_replicator::StateMachine
 
 mod collector;
+mod cursors;
 mod factory;
 mod fixture;
 mod journal;
@@ -17,6 +18,11 @@ mod reads;
 mod sessions;
 mod subscriptions;
 
+pub use cursors::{
+    cursor_is_valid_at_every_node, history_id_tells_clusters_apart, quiet_handler_gets_the_cursor,
+    stored_cursor_resumes_without_a_gap, unknown_group_is_refused,
+    wait_ends_when_the_frame_is_handled,
+};
 pub use factory::{Cluster, MachineMaker, ReplicatorFactory};
 pub use lifecycle::{
     a_restart_keeps_everything, close_fails_pending_proposals, closed_node_fails_every_call,
@@ -87,5 +93,11 @@ crate::cases::cases! {
         closed_node_fails_every_call was a_closed_node_is_closed,
         a_restart_keeps_everything,
         subscribers_resume_over_a_restart,
+        stored_cursor_resumes_without_a_gap,
+        quiet_handler_gets_the_cursor,
+        wait_ends_when_the_frame_is_handled,
+        cursor_is_valid_at_every_node,
+        unknown_group_is_refused,
+        history_id_tells_clusters_apart,
     }
 }

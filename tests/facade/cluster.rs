@@ -17,6 +17,7 @@ mod paused_time;
 #[cfg(feature = "local")]
 mod scripted;
 mod stopped;
+mod subscribers;
 mod time;
 mod types;
 #[cfg(feature = "watch")]

@@ -13,6 +13,8 @@ mod driver_switch;
 mod error_kinds;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod forming;
+#[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
+mod frames;
 mod moves;
 mod open;
 mod problems;
@@ -26,5 +28,7 @@ mod sessions;
 #[cfg(all(feature = "audit", feature = "local", feature = "quic", feature = "quorum"))]
 mod signed_access;
 mod slow_machine;
+#[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
+mod stored_cursors;
 mod tidy;
 mod upgrade;

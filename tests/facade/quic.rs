@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use quorate::kv::{KvReadError, PutOptions, ReadOptions};
 use quorate::{
-    Client, ClientConfig, ClusterId, Config, Node, NodeId, ReadError, ShardKey, builtin,
+    Client, ClientConfig, ClusterId, Config, Cursor, Node, NodeId, ReadError, ReplicatorExt as _,
+    Scope, ShardKey, SubscriptionEnd, builtin,
 };
 use quorate_conformance::until_async;
 use quorate_transport_quic::{Authority, Subject, Validity};
@@ -77,6 +78,44 @@ async fn client_learns_that_its_node_waits_to_be_added() {
     assert!(error.to_string().contains("waits to be added"), "{error}");
     client.close().await;
     node.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn remote_subscription_ends_at_a_panic_and_in_another_history() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, mut client) = outsider_and_client(dir.path(), &UdpSocket::bind("127.0.0.1:0").unwrap());
+    let (shard, within) = (ShardKey::new("acme", "colours").unwrap(), Duration::from_secs(60));
+    // Two clusters with the same cluster id, of which the second is further ahead.
+    let mut nodes = Vec::new();
+    for id in 1..=2 {
+        let mut config =
+            Config::from_toml(&config(dir.path(), id, "listen = '127.0.0.1:0'")).unwrap();
+        config.node.founders = vec![id];
+        let node = Node::open(config).await.unwrap();
+        for _ in 0..5 * id {
+            node.kv().put(&shard, b"sky", b"", PutOptions::default().within(within)).await.unwrap();
+        }
+        client.nodes.insert(NodeId::new(id), node.network_status().unwrap().listens_on.to_string());
+        nodes.push(node);
+    }
+    nodes[0].serve_clients().unwrap();
+    let client = Client::connect(client).await.unwrap();
+    let remote = client.replicator();
+    let id = nodes[0].replicator().history_id(within).await.unwrap();
+    assert_eq!(remote.history_id(within).await, Ok(id));
+    let panics = remote.subscribe_fn(Scope::All, Cursor::now(), |_, _| panic!("on purpose")).await;
+    let runs = remote.subscribe_fn(Scope::All, Cursor::now(), |_, _| Ok(())).await;
+    nodes[0].close().await.unwrap();
+    nodes[1].serve_clients().unwrap();
+    for (subscription, cause) in [(panics, "panicked".into()), (runs, id.to_string())] {
+        let end = tokio::time::timeout(within, subscription.unwrap().ended()).await.unwrap();
+        assert!(
+            matches!(&end, SubscriptionEnd::Failed { error, .. } if error.contains(&cause)),
+            "{end}"
+        );
+    }
+    client.close().await;
+    nodes[1].close().await.unwrap();
 }
 
 #[tokio::test]

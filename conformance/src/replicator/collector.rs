@@ -3,7 +3,9 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
-use quorate_replicator::{Accepted, FrameId, FrameRole, Handler, HandlerError, Position};
+use quorate_replicator::{
+    Accepted, Bytes, Cursor, FrameId, FrameRole, Handler, HandlerError, Position,
+};
 use tokio::sync::watch;
 
 use crate::eventually::eventually;
@@ -21,6 +23,8 @@ pub(super) struct Collector {
 #[derive(Debug, Default)]
 struct State {
     got: Vec<Accepted>,
+    /// The cursor of the last call that has succeeded.
+    cursor: Option<Cursor>,
     /// The call that reaches this many mutations fails.
     fail_at: Option<usize>,
     calls: u64,
@@ -42,6 +46,10 @@ impl Collector {
 
     pub(super) fn count(&self) -> usize {
         self.state().got.len()
+    }
+
+    pub(super) fn cursor(&self) -> Option<Cursor> {
+        self.state().cursor.clone()
     }
 
     pub(super) fn calls(&self) -> u64 {
@@ -109,6 +117,22 @@ impl Handler for Collector {
             return Err(HandlerError::new("the collector failed on purpose"));
         }
         state.got.extend(mutations);
+        Ok(())
+    }
+
+    async fn handle_with_cursor(
+        &self,
+        batch: &[Accepted],
+        _: Option<&[Bytes]>,
+        cursor: &Cursor,
+    ) -> Result<(), HandlerError> {
+        if batch.iter().any(|accepted| !cursor.covers(accepted.position)) {
+            self.state().broken = Some("a handler's cursor follows its batch");
+        }
+        if !batch.is_empty() {
+            self.handle(batch).await?;
+        }
+        self.state().cursor = Some(cursor.clone());
         Ok(())
     }
 }

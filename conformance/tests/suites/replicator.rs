@@ -45,6 +45,11 @@ const PLANTED: &[(Fault, &str)] = &[
     (Fault::ReusesPositionsAfterRestart, "position"),
     (Fault::LosesSessionsAtRestart, "a_restart_keeps_everything"),
     (Fault::HistoriesDiffer, "have the same history"),
+    (Fault::PassesTheCursorBeforeTheBatch, "a handler's cursor follows its batch"),
+    (Fault::PassesNowAsTheCursor, "is never `now`"),
+    (Fault::KeepsProgressFromHandlers, "gets the advancing cursor"),
+    (Fault::SubscribesToAnyGroup, "refused as NoSuchGroup"),
+    (Fault::SharesItsHistoryId, "each cluster has its own id"),
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -17,9 +17,9 @@ use quorate_replicator::limits::{
 use quorate_replicator::{
     Accepted, Batch, BatchFrame, Bytes, CloseError, Commit, Consistency, Cursor, Decision,
     Durability, Event, EventStream, Frame, FrameId, FrameRole, GroupId, GroupStatus, Handler,
-    Health, LogTime, NodeId, Outcomes, Pinned, Position, ProposeError, ReadError, Rejection,
-    Replicator, Reply, Resource, Role, Scope, SessionId, ShardKey, StateMachine, Status,
-    SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd,
+    Health, HistoryId, LogTime, NodeId, Outcomes, Pinned, Position, ProposeError, ReadError,
+    Rejection, Replicator, Reply, Resource, Role, Scope, SessionId, ShardKey, StateMachine, Status,
+    SubscribeError, Subscription, SubscriptionControl, SubscriptionEnd, WaitError,
 };
 use tokio::sync::watch;
 
@@ -55,6 +55,11 @@ pub(crate) enum Fault {
     ReusesPositionsAfterRestart,
     LosesSessionsAtRestart,
     HistoriesDiffer,
+    PassesTheCursorBeforeTheBatch,
+    PassesNowAsTheCursor,
+    KeepsProgressFromHandlers,
+    SubscribesToAnyGroup,
+    SharesItsHistoryId,
 }
 
 #[derive(Debug)]
@@ -65,6 +70,10 @@ impl ReplicatorFactory for Factory {
     async fn open(&self, nodes: usize, machine: MachineMaker) -> Box<dyn Cluster> {
         let shared = Arc::new(Shared {
             fault: self.0,
+            history_id: HistoryId::new(match self.0 {
+                Fault::SharesItsHistoryId => [0; 16],
+                _ => fastrand::u128(..).to_be_bytes(),
+            }),
             start: Instant::now(),
             core: Mutex::new(Core::new(nodes, &machine)),
             machine: Maker(machine),
@@ -124,6 +133,7 @@ impl Cluster for ReferenceCluster {
 /// The state shared by all nodes.
 #[derive(Debug)]
 struct Shared {
+    history_id: HistoryId,
     fault: Fault,
     start: Instant,
     core: Mutex<Core>,
@@ -431,6 +441,10 @@ impl Replicator for Node {
         Ok(kept.decided.get(&id.serial).map_or(Decision::Undecided, |(_, known)| known.clone()))
     }
 
+    async fn history_id(&self, _: Duration) -> Result<HistoryId, ReadError> {
+        Ok(self.shared.history_id)
+    }
+
     async fn subscribe(
         &self,
         scope: Scope,
@@ -441,6 +455,11 @@ impl Replicator for Node {
             return Err(SubscribeError::Closed);
         }
         let fault = self.shared.fault;
+        let in_scope = if let Scope::Group(group) = scope { group } else { GROUP };
+        let unknown = from.positions().map(|it| it.group).chain([in_scope]).find(|it| *it != GROUP);
+        if let Some(group) = unknown.filter(|_| fault != Fault::SubscribesToAnyGroup) {
+            return Err(SubscribeError::NoSuchGroup { group, groups: 1 });
+        }
         let (next, mut cursor) = {
             let core = self.shared.core();
             let asked = from.position(GROUP);
@@ -467,7 +486,7 @@ impl Replicator for Node {
                 Cursor::after(next.checked_sub(1).map(|i| self.shared.core().log[i].0.position));
         }
         let control = Arc::new(Control {
-            cursor: Mutex::new(cursor),
+            cursor: watch::Sender::new(cursor),
             cancelled: watch::Sender::new(false),
             end: watch::Sender::new(None),
         });
@@ -485,9 +504,9 @@ impl Replicator for Node {
             };
             let end = tokio::select! {
                 biased;
-                () = stop => SubscriptionEnd::Cancelled { cursor: lock(&task.cursor).clone() },
+                () = stop => SubscriptionEnd::Cancelled { cursor: task.cursor.borrow().clone() },
                 error = serving => {
-                    SubscriptionEnd::Failed { cursor: lock(&task.cursor).clone(), error }
+                    SubscriptionEnd::Failed { cursor: task.cursor.borrow().clone(), error }
                 }
             };
             drop(handler);
@@ -562,11 +581,18 @@ async fn serve(
     scope: &Scope,
     mut next: usize,
     handler: &dyn Handler,
-    cursor: &Mutex<Cursor>,
+    cursor: &watch::Sender<Cursor>,
 ) -> String {
     /// The maximum number of frames per handler call.
     const BATCH: usize = 8;
     let mut length = shared.log_length.subscribe();
+    let first = match shared.fault {
+        Fault::PassesNowAsTheCursor => Cursor::now(),
+        _ => cursor.borrow().clone(),
+    };
+    if let Err(error) = handler.handle_with_cursor(&[], None, &first).await {
+        return error.to_string();
+    }
     loop {
         // The sender lives in `shared`, so waiting cannot fail.
         let _ = length.wait_for(|length| *length > next).await;
@@ -583,20 +609,24 @@ async fn serve(
             batch.reverse();
         }
         if shared.fault == Fault::CountsTheFailedBatchAsHandled {
-            lock(cursor).advance(last);
+            cursor.send_modify(|cursor| cursor.advance(last));
         }
-        if !batch.is_empty()
-            && let Err(error) = handler.handle(&batch).await
+        let given = match shared.fault {
+            Fault::PassesTheCursorBeforeTheBatch => cursor.borrow().clone(),
+            _ => Cursor::after([last]),
+        };
+        if (!batch.is_empty() || shared.fault != Fault::KeepsProgressFromHandlers)
+            && let Err(error) = handler.handle_with_cursor(&batch, None, &given).await
         {
             return error.to_string();
         }
-        lock(cursor).advance(last);
+        cursor.send_modify(|cursor| cursor.advance(last));
     }
 }
 
 #[derive(Debug)]
 struct Control {
-    cursor: Mutex<Cursor>,
+    cursor: watch::Sender<Cursor>,
     cancelled: watch::Sender<bool>,
     end: watch::Sender<Option<SubscriptionEnd>>,
 }
@@ -604,7 +634,7 @@ struct Control {
 #[async_trait]
 impl SubscriptionControl for Control {
     fn cursor(&self) -> Cursor {
-        lock(&self.cursor).clone()
+        self.cursor.borrow().clone()
     }
 
     fn cancel(&self) {
@@ -615,6 +645,14 @@ impl SubscriptionControl for Control {
         let mut end = self.end.subscribe();
         let end = end.wait_for(Option::is_some).await.expect("the sender lives in this value");
         end.clone().expect("it was waited for")
+    }
+
+    async fn wait_handled(&self, position: Position) -> Result<(), WaitError> {
+        let mut cursor = self.cursor.subscribe();
+        tokio::select! {
+            _ = cursor.wait_for(|cursor| cursor.covers(position)) => Ok(()),
+            end = self.ended() => end.cursor().covers(position).then_some(()).ok_or(WaitError::Ended(end)),
+        }
     }
 }
 
