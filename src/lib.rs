@@ -253,6 +253,8 @@ mod manual {
     mod moves {}
     #[doc = include_str!("../docs/state.md")]
     mod state {}
+    #[doc = include_str!("../docs/subscriptions.md")]
+    mod subscriptions {}
     #[doc = include_str!("../docs/upgrade.md")]
     mod upgrade {}
     #[doc = include_str!("../docs/watch.md")]
