@@ -59,6 +59,22 @@ impl Founder {
             FounderStore::NextToKey(key) => founds(key, directory),
         }
     }
+
+    /// Explains a refusal of [`founds_with`](Self::founds_with), unless another directory has
+    /// founded the cluster.
+    pub(crate) fn missing_permission(&self) -> Option<String> {
+        let FounderStore::NextToKey(key) = &self.0 else { return None };
+        if key.with_extension("founded").exists() {
+            return None;
+        }
+        let permission = key.with_extension("founding");
+        let state = if permission.exists() { "has expired" } else { "is missing" };
+        Some(format!(
+            "the permission to found a cluster, {:?} beside key_file, {state}; `quorate \
+             init-cluster` or `builtin::permit_founding` writes it for a key that was never used",
+            permission.file_name()?
+        ))
+    }
 }
 
 /// Permits the first data directory opened with this key to found a cluster alone, within a day.

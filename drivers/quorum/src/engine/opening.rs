@@ -88,6 +88,9 @@ pub(crate) fn open(
     if founds {
         engine.voting_status.vote_from(1, &engine.view, &mut engine.gate, out);
     } else {
+        if is_new && is_alone {
+            engine.voting_status.missing_permission = founder.missing_permission();
+        }
         engine.run_handshake(out);
     }
     engine.report_members(out);

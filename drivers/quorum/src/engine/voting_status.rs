@@ -66,11 +66,20 @@ pub(super) struct VotingStatus {
     answers: BTreeMap<NodeId, Answer>,
     /// Since when more disks appear lost than the fault model tolerates.
     lost_since: Option<Now>,
+    /// Why the only validator of the genesis may not found the cluster.
+    pub(super) missing_permission: Option<String>,
 }
 
 impl VotingStatus {
     pub(super) fn new(incarnation: Incarnation, record: StateRecord, view: &View) -> Self {
-        Self { incarnation, record, terms: terms(view), answers: BTreeMap::new(), lost_since: None }
+        Self {
+            incarnation,
+            record,
+            terms: terms(view),
+            answers: BTreeMap::new(),
+            lost_since: None,
+            missing_permission: None,
+        }
     }
 
     /// Returns whether this node votes at the next height.
@@ -218,12 +227,16 @@ impl VotingStatus {
                  have already voted at earlier heights"
             ),
             None if view.others().is_empty() => format!(
-                "{} began this cluster alone, but its data directory is new. Other nodes may have \
-                 joined and decided more heights, so it cannot decide alone. Start it with its \
-                 previous directory. If that is lost, list the other nodes in \
+                "{}{} began this cluster alone, but its data directory is new. Other nodes may \
+                 have joined and decided more heights, so it cannot decide alone. Start it with \
+                 its previous directory. If that is lost, list the other nodes in \
                  `[transport.quic.peers]` so that it can catch up. If no node has the data, or \
                  nothing was ever decided, create a new cluster: `quorate init-cluster --driver \
                  quorum`",
+                self.missing_permission
+                    .as_ref()
+                    .map(|it| format!("{it}. Otherwise, "))
+                    .unwrap_or_default(),
                 view.node
             ),
             None => {
