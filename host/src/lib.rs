@@ -25,6 +25,7 @@ mod deprecated;
 mod driver;
 mod evidence;
 mod files;
+mod generated_key;
 mod group_slot;
 mod hosted;
 mod inbox;

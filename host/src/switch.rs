@@ -33,6 +33,7 @@ use quorate_storage::{
 use thiserror::Error;
 
 use crate::databases::open_copy;
+use crate::generated_key;
 use crate::notes::Notes;
 use crate::offline::{Offline, unreplayable};
 use crate::waiters::NoResponders;
@@ -330,8 +331,10 @@ impl Offline<'_> {
             backup: backup.path.display().to_string(),
             backup_bytes: bytes,
         };
-        let built = directory
-            .copy_to(&RealDisk::new(&backup.path))
+        let built = generated_key::copy(&self.env.data_dir, directory.store(), &backup.path)
+            .and_then(|()| {
+                directory.copy_to(&RealDisk::new(&backup.path)).map_err(io::Error::other)
+            })
             .map_err(|error| space.failed("copy the data directory", &error))
             .and_then(|_| self.build(&directory, groups, &space))
             .and_then(|built| agrees().map(|()| built));
@@ -340,6 +343,7 @@ impl Offline<'_> {
             Err(error) => {
                 // Leftovers only waste space, and the next start tries again to remove them.
                 let _ = directory.remove_others();
+                generated_key::remove_others(&self.env.data_dir, directory.store());
                 backup.remove();
                 return Err(error);
             }
@@ -349,6 +353,7 @@ impl Offline<'_> {
             directory: name,
             backup: space.backup,
         })?;
+        generated_key::remove_others(&self.env.data_dir, directory.store());
         let (node, backup) = (self.env.node, backup.path);
         Ok(SwitchReport { from, to: self.driver.name(), node, backup, groups })
     }
