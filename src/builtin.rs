@@ -1,8 +1,6 @@
 //! The drivers and transports of this build, and tools for configurations and data directories.
 
 #[cfg(feature = "quorum")]
-use quorate_driver_quorum::QuorumDriver;
-#[cfg(feature = "quorum")]
 pub use quorate_driver_quorum::permit_founding;
 #[cfg(feature = "hosted")]
 #[doc(hidden)]
@@ -31,6 +29,8 @@ use crate::drivers::check_driver_names;
 #[cfg(feature = "quic")]
 use crate::network;
 pub use crate::services::{offline_shards, shards};
+#[cfg(feature = "quorum")]
+use crate::validator::ValidatorDriver;
 use crate::{Config, ConfigError, Drivers, NodeError, Transports};
 
 /// Returns the drivers of this build, with hints on how to enable the others.
@@ -41,9 +41,7 @@ pub fn drivers() -> Drivers {
     #[cfg(feature = "raft")]
     let drivers = drivers.with(quorate_driver_raft::RaftDriver);
     #[cfg(feature = "quorum")]
-    let drivers = drivers.with_factory(|config| {
-        config.directory().map_or_else(QuorumDriver::default, QuorumDriver::in_directory)
-    });
+    let drivers = drivers.with_factory(ValidatorDriver::new);
     // A hint is shown only if its driver is missing.
     let features = ["local", "raft", "quorum"];
     features.into_iter().fold(drivers, |drivers, name| drivers.without(name, missing(name)))
@@ -270,7 +268,9 @@ pub fn switch_with(
 ///
 /// # Errors
 ///
-/// Fails if a file is unreadable or invalid, or if other users can read the key.
+/// Fails if a file is unreadable or invalid, or if other users can read the key. The error is
+/// [`OpenError::Directory`](crate::OpenError::Directory) only for a single node that will generate
+/// its key and genesis, and has stored none yet.
 #[cfg(all(feature = "quorum", feature = "audit"))]
 pub fn genesis(config: &Config) -> Result<quorate_certificate::Genesis, NodeError> {
     validator(config).map(|(setup, _)| setup.genesis)
@@ -286,10 +286,7 @@ pub fn validator(
     config: &Config,
 ) -> Result<(quorate_driver_quorum::Setup, std::path::PathBuf), NodeError> {
     let table = config.parse_table("driver", "quorum")?;
-    let directory = config.directory().unwrap_or_else(|| std::path::Path::new(""));
-    let setup = quorate_driver_quorum::Setup::read(directory, &table);
-    let setup = setup.map_err(|problem| quorate_replicator::OpenError::Config { problem })?;
-    Ok((setup, directory.join(&table.next_key_file)))
+    Ok(ValidatorDriver::new(config, None).read(&table)?)
 }
 
 /// Returns the table that the network transport reads, with its paths resolved, or the defaults if

@@ -100,16 +100,18 @@ impl Drivers {
     /// Panics if the list already has a driver with the same name.
     #[must_use]
     pub fn with(self, driver: impl EngineDriver + Clone) -> Self {
-        self.with_factory(move |_| driver.clone())
+        self.with_factory(move |_, _| driver.clone())
     }
 
     /// Like [`with`](Self::with), for a driver that depends on the configuration.
+    ///
+    /// `factory` gets the environment only when a node starts.
     pub(crate) fn with_factory<D: EngineDriver>(
         mut self,
-        factory: impl Fn(&Config) -> D + Send + Sync + 'static,
+        factory: impl Fn(&Config, Option<&quorate_replicator::Env>) -> D + Send + Sync + 'static,
     ) -> Self {
         assert!(self.find(D::NAME).is_none(), "two drivers are named {:?}", D::NAME);
-        self.entries.push((D::NAME, Arc::new(Factory(Box::new(factory)))));
+        self.entries.push((D::NAME, Arc::new(Factory(Arc::new(factory)))));
         self
     }
 

@@ -147,6 +147,8 @@ mod problems;
 mod revocations;
 mod services;
 mod transports;
+#[cfg(feature = "quorum")]
+mod validator;
 
 /// TLS certificates for nodes and clients, and the authority that issues them.
 #[cfg(feature = "quic")]

@@ -2,12 +2,15 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use quorate_engine::engine::EngineDriver;
 use quorate_host::{
     Hosted, MakeMachine, PendingSwitch, RestoreInput, RestoreReport, SwitchError, SwitchOptions,
     SwitchReport, VerifyReport,
 };
-use quorate_replicator::{Env, MonotonicClock, NodeId, Registry};
+use quorate_replicator::{
+    Driver, Env, MonotonicClock, NodeId, OpenError, Registry, Replicator, StateMachine,
+};
 
 use super::host_config::host_config;
 use crate::{Config, ConfigError, NodeError};
@@ -53,12 +56,14 @@ pub(super) trait Entry: Send + Sync {
     ) -> Result<RestoreReport, NodeError>;
 }
 
+type MakeDriver<D> = Arc<dyn Fn(&Config, Option<&Env>) -> D + Send + Sync>;
+
 /// Creates a driver for a configuration.
-pub(super) struct Factory<D>(pub(super) Box<dyn Fn(&Config) -> D + Send + Sync>);
+pub(super) struct Factory<D>(pub(super) MakeDriver<D>);
 
 impl<D: EngineDriver> Factory<D> {
     fn hosted(&self, config: &Config) -> Hosted<D> {
-        Hosted::new((self.0)(config), host_config(config))
+        Hosted::new((self.0)(config, None), host_config(config))
     }
 
     fn table(config: &Config) -> Result<D::Config, ConfigError> {
@@ -68,7 +73,7 @@ impl<D: EngineDriver> Factory<D> {
 
 impl<D: EngineDriver> Entry for Factory<D> {
     fn register(&self, config: &Config, registry: Registry) -> Registry {
-        registry.with(self.hosted(config))
+        registry.with(Registered { make: Arc::clone(&self.0), config: config.clone() })
     }
 
     fn check(&self, config: &Config) -> Result<(), ConfigError> {
@@ -113,6 +118,28 @@ impl<D: EngineDriver> Entry for Factory<D> {
         input: RestoreInput<'_>,
     ) -> Result<RestoreReport, NodeError> {
         Ok(self.hosted(config).restore(&Self::table(config)?, &env(config), machine, input)?)
+    }
+}
+
+/// Creates its driver when the node starts, because a program can pass a transport until then.
+struct Registered<D> {
+    make: MakeDriver<D>,
+    config: Config,
+}
+
+#[async_trait]
+impl<D: EngineDriver> Driver for Registered<D> {
+    const NAME: &'static str = D::NAME;
+    type Config = D::Config;
+
+    async fn open(
+        &self,
+        table: D::Config,
+        env: Env,
+        machine: Box<dyn StateMachine>,
+    ) -> Result<Arc<dyn Replicator>, OpenError> {
+        let driver = (self.make)(&self.config, Some(&env));
+        Hosted::new(driver, host_config(&self.config)).open(table, env, machine).await
     }
 }
 

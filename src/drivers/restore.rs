@@ -1,6 +1,7 @@
 //! Creates a data directory from the chunks of a backup.
 
 use quorate_host::{MakeMachine, RestoreInput, RestoreReport};
+use quorate_replicator::{ClusterId, SessionId};
 
 use super::Drivers;
 use crate::{Config, NodeError};
@@ -23,6 +24,12 @@ impl Drivers {
         machine: MakeMachine<'_>,
     ) -> Result<RestoreReport, NodeError> {
         self.checked_registry(config)?;
-        self.entry(&config.driver.kind).restore(config, machine, input)
+        let mut config = config.clone();
+        if config.node.cluster.is_empty() {
+            // A generated genesis names the cluster before the MANIFEST does.
+            let random = SessionId::random().map_err(NodeError::Random)?;
+            config.node.cluster = ClusterId::new(random.bytes()).to_string();
+        }
+        self.entry(&config.driver.kind).restore(&config, machine, input)
     }
 }

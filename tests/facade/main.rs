@@ -27,6 +27,8 @@ mod services;
 mod sessions;
 #[cfg(all(feature = "audit", feature = "local", feature = "quic", feature = "quorum"))]
 mod signed_access;
+#[cfg(all(feature = "audit", feature = "local", feature = "quorum"))]
+mod single_validator;
 mod slow_machine;
 #[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
 mod stored_cursors;
