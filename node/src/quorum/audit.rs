@@ -160,7 +160,9 @@ fn stored_in(
         None => {
             return Err(Failure::usage(format!(
                 "{} must be verified against a genesis: name its file with --genesis, or the \
-                 node's configuration with --config; `quorate init-cluster` creates {GENESIS_FILE}",
+                 node's configuration with --config; `quorate init-cluster` creates \
+                 {GENESIS_FILE}. For a node that generated its genesis, pass --driver {QUORUM} \
+                 and --data-dir",
                 data_dir.display()
             )));
         }

@@ -1,6 +1,6 @@
 //! `quorate config`: checks or explains the configuration without starting a node.
 
-use quorate::{Config, Explained, builtin};
+use quorate::{Config, Explained, NodeError, OpenError, builtin};
 use quorate_backup::Schedule;
 use serde_json::json;
 
@@ -23,9 +23,15 @@ pub(crate) fn run(
             http::check(config).map_err(Failure::usage)?;
             Schedule::check(&config.backup).map_err(Failure::usage)?;
             if config.driver.kind == QUORUM {
-                let genesis = builtin::genesis(config).map_err(open::failure)?;
-                let voters = genesis.validators().validators().len();
-                tolerance::warn_if_none(voters, genesis.fault_model());
+                match builtin::genesis(config) {
+                    Ok(genesis) => {
+                        let voters = genesis.validators().validators().len();
+                        tolerance::warn_if_none(voters, genesis.fault_model());
+                    }
+                    // The node generates its genesis when it starts.
+                    Err(NodeError::Open(OpenError::Directory { .. })) => {}
+                    Err(error) => return Err(open::failure(error)),
+                }
             }
             let (driver, durability) = (&config.driver.kind, config.node.durability);
             print_as(

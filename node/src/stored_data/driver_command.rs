@@ -229,7 +229,7 @@ fn next(config: &Config, to: &str) -> String {
     if config.driver.kind != to {
         steps.push(format!("set `kind = \"{to}\"` in [driver]"));
     }
-    if to == "local" {
+    if to == "local" || to == QUORUM && config.transport.kind == "none" {
         if config.node.founders.iter().any(|founder| *founder != config.node.id) {
             steps.push("remove the other nodes from `node.founders`".into());
         }

@@ -38,6 +38,7 @@ mod runbooks;
 #[cfg(feature = "s3")]
 mod s3;
 mod serve;
+mod single_validator;
 mod status;
 #[cfg(target_os = "linux")]
 mod terminal;
