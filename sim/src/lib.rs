@@ -71,6 +71,7 @@ mod moves;
 mod node;
 mod oracle;
 mod registers;
+#[cfg(feature = "cli")]
 mod replacements;
 mod scenario;
 mod services;
@@ -80,6 +81,7 @@ mod state_dump;
 mod sweep;
 mod switching;
 mod violation;
+#[cfg(feature = "cli")]
 mod whole_nodes;
 mod workload;
 
