@@ -3,5 +3,6 @@
 mod database;
 mod engine;
 mod engines;
+mod example;
 mod reference;
 mod replicator;
