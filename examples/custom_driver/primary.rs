@@ -82,7 +82,6 @@ impl EngineDriver for Primary {
             followers: followers.iter().map(|node| (*node, Follower::UNKNOWN)).collect(),
             members,
             heard_at: BTreeMap::new(),
-            last_at_open: decided + undelivered.len() as u64,
             undelivered,
             durable: 0,
             reset: 0,
@@ -125,7 +124,6 @@ struct Replica {
     durable: Seq,
     /// The write that accepted the last snapshot.
     reset: Seq,
-    last_at_open: Index,
     decided: Index,
     delivered: Index,
     applied: Index,
@@ -174,8 +172,9 @@ impl Engine for Replica {
                 self.must_report |= self.is_primary();
                 out.timers.push((TICK, Some(TICK_INTERVAL)));
             }
+            // A crash can lose the record of a decision, so a read waits for the whole log.
             Input::Read(id) if self.is_primary() => {
-                out.reads.push((id, ReadAnswer::At(self.read_index())));
+                out.reads.push((id, ReadAnswer::At(self.last())));
             }
             // The host retries under a new id, and ignores late answers. So a read needs no state.
             Input::Read(id) => self.send(self.primary(), Head::Read(id), Vec::new(), out),
@@ -296,11 +295,6 @@ impl Replica {
         self.delivered + self.undelivered.partition_point(|(seq, _)| *seq <= self.durable) as u64
     }
 
-    /// A crash can lose the record of a decision, so any entry found at the start may be decided.
-    fn read_index(&self) -> Index {
-        self.decided.max(self.last_at_open)
-    }
-
     fn append(&mut self, body: Body, out: &mut Output) {
         // An index has only one candidate, so it needs no tag.
         let entry = Entry { index: self.last() + 1, tag: Tag::ZERO, head: Bytes::new(), body };
@@ -347,7 +341,8 @@ impl Replica {
                 (follower.stored, follower.is_state_lost) = (stored, is_state_lost);
             }
             (Head::Read(id), Some(_)) => {
-                self.send(from, Head::ReadAt(id, self.read_index()), Vec::new(), out);
+                // After a crash of the primary, the follower could wait in vain for a later index.
+                self.send(from, Head::ReadAt(id, self.stored()), Vec::new(), out);
             }
             _ => return,
         }
