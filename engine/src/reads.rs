@@ -59,6 +59,13 @@ struct InFlightRead {
 }
 
 impl Reads {
+    /// Creates an empty table. `seed` keeps its ids distinct from those used before a restart,
+    /// whose answers may still arrive.
+    pub(crate) fn new(seed: u64) -> Self {
+        // Fibonacci hashing moves consecutive seeds far apart. The shift leaves room to count.
+        Self { last_id: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 2, ..Self::default() }
+    }
+
     /// Returns the number of pending reads.
     pub(crate) const fn count(&self) -> usize {
         self.count
@@ -238,6 +245,17 @@ mod tests {
         let mut completed = Vec::new();
         reads.serve(&state_at(applied), &mut completed);
         completed.iter().map(|completion| completion.responder().0).collect()
+    }
+
+    #[test]
+    fn answer_from_before_a_restart_serves_no_read() {
+        let (mut before, mut after) = (Reads::new(1), Reads::new(2));
+        add_and_request(&mut after, 0, Now::ZERO);
+        for number in 0..100 {
+            let id = add_and_request(&mut before, number, REQUEST_TIMEOUT * number);
+            after.answered(Now::ZERO, id, ReadAnswer::At(1));
+        }
+        assert_eq!(served(&mut after, 1), [0; 0]);
     }
 
     #[test]

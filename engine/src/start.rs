@@ -36,7 +36,8 @@ pub struct Start<'a> {
     pub members: Vec<NodeId>,
     /// A random id chosen when the data directory was created.
     pub incarnation: [u8; 16],
-    /// The seed for the engine's random choices.
+    /// The seed for the engine's random choices. Each start of a node needs another one, because it
+    /// keeps the ids of reads and requests distinct from those used before a restart.
     pub seed: u64,
     /// The state machine, in its initial state.
     pub machine: Box<dyn StateMachine>,

@@ -1,5 +1,6 @@
 //! Starts a node: its stores, its cores and its threads.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
 
@@ -63,6 +64,12 @@ pub(crate) fn start(
     let stamp = Stamp::new(&opened.directory, reader.durable_lsn());
     let may_inline = config.inline_rounds && !machines.iter().any(|machine| machine.may_block());
     let lockstep_seed = lockstep::seed(config, &env, &runtime).filter(|_| may_inline);
+    // A program may pass the same seed at each start. Peers could then answer a new request with
+    // their reply to one from before the restart.
+    let seed = lockstep_seed.unwrap_or_else(|| match env.transport {
+        Some(_) => RandomState::new().hash_one(env.seed),
+        None => env.seed,
+    });
     // A paused runtime must see the node as busy or idle, which only the engine thread tracks.
     let inline = may_inline && !env.clock.follows_runtime();
     let inbox = Arc::new(match lockstep_seed {
@@ -91,7 +98,7 @@ pub(crate) fn start(
         let start = Start {
             members: env.members.clone(),
             incarnation: opened.directory.store(),
-            seed: lockstep_seed.unwrap_or(env.seed).wrapping_add(number),
+            seed: seed.wrapping_add(number),
             machine,
             checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
             log: stored.recovered,

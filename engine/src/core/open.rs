@@ -117,7 +117,7 @@ impl<C: Responders> HostCore<C> {
             agreement,
             halts,
             clock,
-            reads: Reads::default(),
+            reads: Reads::new(seed),
             subscriptions: Subscriptions::new(group),
             checkpoints: Checkpoints::new(schedule, mark),
             admin: Administration::new(node, seed),

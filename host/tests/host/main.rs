@@ -22,6 +22,7 @@ mod volume;
 mod checkpoints;
 mod conformance;
 mod evidence;
+mod example_driver;
 mod faults;
 mod groups;
 mod inline_rounds;
