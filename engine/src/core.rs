@@ -513,6 +513,13 @@ impl<C: Responders> HostCore<C> {
         {
             self.engine.queue(step_down);
         }
+        if let Some(oversized) = &mut self.engine.oversized {
+            if !std::mem::replace(&mut oversized.is_logged, true) {
+                let Status { group, node, driver, .. } = &self.status;
+                tracing::error!("{group} on {node}: {}", oversized.describe(driver));
+            }
+            self.engine.oversized.take_if(|oversized| oversized.until <= now);
+        }
         if !self.engine.has_deliveries() && !self.log.is_installing() && !self.awaits_snapshot {
             self.status.check_ready(self.state.applied(), &mut effects.events);
         }
@@ -532,6 +539,9 @@ impl<C: Responders> HostCore<C> {
         at = sooner(at, self.checkpoints.deadline());
         at = sooner(at, self.agreement.deadline());
         at = sooner(at, self.halts.current.as_ref().map(|halt| halt.repeat_at));
+        if let Some(oversized) = &self.engine.oversized {
+            at = sooner(at, Some(oversized.until));
+        }
         // Frames and checkpoints wait for the end of a job, which causes a turn.
         if !self.state.is_lent() {
             let Self { forwarder, batcher, pool, state, clock, .. } = self;

@@ -7,10 +7,12 @@ use quorate_driver_api::{
     Deliver, Delivery, Engine, Input, Message, Now, Outgoing, Output, Placed, Verdict,
 };
 use quorate_replicator::NodeId;
+use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::planted;
 use quorate_storage::{Body, Entry, Index, Seq};
 
 use crate::effects::Sent;
+use crate::oversized::Oversized;
 use crate::timers::Timers;
 use crate::wire::Packet;
 
@@ -31,12 +33,15 @@ pub(crate) struct EngineLoop {
     checks: Vec<(u64, Entry)>,
     /// Nodes whose replica of this group has stopped, although their process is still running.
     stopped_peers: BTreeSet<NodeId>,
+    pub(crate) oversized: Option<Box<Oversized>>,
+    pub(crate) may_members_lie: bool,
 }
 
 impl EngineLoop {
     /// Takes over an engine, with the output that it produced when it was opened.
-    pub(crate) const fn new(engine: Box<dyn Engine>, out: Output) -> Self {
+    pub(crate) fn new(engine: Box<dyn Engine>, out: Output) -> Self {
         Self {
+            may_members_lie: engine.doubts_log_time(),
             engine,
             out,
             inputs: VecDeque::new(),
@@ -46,6 +51,7 @@ impl EngineLoop {
             deliveries: VecDeque::new(),
             checks: Vec::new(),
             stopped_peers: BTreeSet::new(),
+            oversized: None,
         }
     }
 
@@ -148,7 +154,7 @@ impl EngineLoop {
         self.engine.settle(now, &mut self.out);
         // A turn settles several times, mostly with nothing to move.
         if !self.out.sends.is_empty() || !self.sends.is_empty() {
-            self.release_sends(durable, sends);
+            self.release_sends(now, durable, sends);
         }
         if !self.out.deliveries.is_empty() {
             self.deliveries.extend(self.out.deliveries.drain(..));
@@ -167,12 +173,16 @@ impl EngineLoop {
         &mut self.out
     }
 
-    fn release_sends(&mut self, durable: Seq, sends: &mut Vec<Sent>) {
+    fn release_sends(&mut self, now: Now, durable: Seq, sends: &mut Vec<Sent>) {
         self.sends.append(&mut self.out.sends);
         planted!(HeldSendsGoEarly, durable = self.out.last_seq());
         for send in self.sends.extract_if(.., |send| send.after <= durable) {
             let Outgoing { to, urgent, message, .. } = send;
-            sends.push(Sent { to, urgent, packet: Packet::Engine(message) });
+            let packet = Packet::Engine(message);
+            match packet.size_hint() {
+                ..=MESSAGE_BYTES_MAX => sends.push(Sent { to, urgent, packet }),
+                bytes => Oversized::record(&mut self.oversized, now, to, bytes),
+            }
         }
     }
 

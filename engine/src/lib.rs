@@ -57,6 +57,7 @@ mod log_progress;
 mod meter;
 mod note;
 mod notice;
+mod oversized;
 mod panics;
 mod peer_set;
 mod pool;

@@ -122,7 +122,7 @@ impl Packet {
 
     /// Encodes the packet for `group`.
     pub fn encode(&self, group: GroupId) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(HEAD_BYTES + self.size_hint());
+        let mut bytes = BytesMut::with_capacity(self.size_hint());
         bytes.put_u8(VERSION);
         bytes.put_u8(self.kind());
         bytes.put_u32_le(group.number());
@@ -220,14 +220,16 @@ impl Packet {
         }
     }
 
-    fn size_hint(&self) -> usize {
-        match self {
-            Self::Engine(Message { head, bodies }) => {
-                head.len() + bodies.iter().map(|body| body.len() + 4).sum::<usize>() + 4
+    /// Estimates the encoded size. It is exact for a message between engines.
+    pub(crate) fn size_hint(&self) -> usize {
+        HEAD_BYTES
+            + match self {
+                Self::Engine(Message { head, bodies }) => {
+                    head.len() + bodies.iter().map(|body| body.len() + 4).sum::<usize>() + 4
+                }
+                Self::Forward(forward) => forward.batch.len() + 20,
+                _ => 64,
             }
-            Self::Forward(forward) => forward.batch.len() + 20,
-            _ => 64,
-        }
     }
 }
 

@@ -70,6 +70,9 @@ impl<C: Responders> HostCore<C> {
                 exports.note_on(peer.node).into_iter().for_each(|note| peer.note = note);
             }
         }
+        if let Some(oversized) = &self.engine.oversized {
+            oversized.show(self.status.driver, self.engine.may_members_lie, status);
+        }
         status.halt = self.halts.describe().or_else(|| self.agreement.tie.clone());
         status.difference = self.difference();
         if let Some(reason) = &status.halt {

@@ -4,6 +4,7 @@ mod epochs;
 mod exactly_once;
 mod harness;
 mod order;
+mod oversized;
 mod reads;
 mod reclaim;
 mod remote;

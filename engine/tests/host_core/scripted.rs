@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_engine::engine::{
     Admin, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Input, Now, Opening,
-    Output, Placed, ReadAnswer, ReadId, TimerId, Verdict,
+    Outgoing, Output, Placed, ReadAnswer, ReadId, TimerId, Verdict,
 };
 use quorate_engine::{CoreConfig, Fetched};
 use quorate_replicator::*;
@@ -50,6 +50,8 @@ pub(crate) struct Script {
     /// Deliver these at the next settle, with this proof.
     deliver: Vec<Entry>,
     proof: Bytes,
+    /// Send these at the next settle.
+    pub(crate) sends: Vec<Outgoing>,
     /// Release these at the next settle.
     release: Vec<Placed>,
     read_answer: Option<ReadAnswer>,
@@ -158,6 +160,7 @@ impl Engine for ScriptedEngine {
             out.write(true, Record::State(Bytes::new()));
             out.fault = Some("the script says so".into());
         }
+        out.sends.append(&mut script.sends);
         out.released.append(&mut script.release);
         out.reads.append(&mut script.late_answers);
         out.admin.append(&mut script.admin_replies);
