@@ -36,6 +36,9 @@
 //! - A node that lost its disk does not vote.
 //! - Batches are proposed only on demand, and the engine fabricates none.
 //! - A read sees every batch delivered before the read started.
+//! - Every message fits in the transport's limit.
+//! - A snapshot leaves every delivered entry on a majority.
+//! - A node that has lost its state gets a snapshot, if its engine accepts the request.
 //! - No input makes an engine panic or fault.
 //! - The same inputs produce the same outputs.
 //! - A driver that takes over from another driver continues after the last decided index.
@@ -50,6 +53,7 @@ mod proposals;
 mod reads;
 mod repeat;
 mod restarts;
+mod snapshots;
 mod world;
 
 pub use durability::{a_crash_loses_nothing_that_was_delivered, deliveries_wait_for_their_write};
@@ -60,7 +64,10 @@ pub use membership::{
     a_lost_disk_never_votes_again, members_are_added_promoted_and_removed,
     members_change_under_faults,
 };
-pub use network::{group_survives_one_way_partitions, lagging_node_catches_up_after_log_trim};
+pub use network::{
+    group_survives_one_way_partitions, lagging_node_catches_up_after_log_trim,
+    large_catch_up_fits_in_messages,
+};
 pub use proposals::{
     a_group_that_idles_decides_again, an_offered_batch_is_decided,
     proposals_are_delivered_released_or_overtaken,
@@ -71,6 +78,9 @@ pub use restarts::{
     all_rules_hold_under_mixed_faults, an_empty_log_opens_empty,
     opening_begins_after_the_checkpoint, restart_redelivers_decided_batches,
     trims_stay_below_what_a_checkpoint_allows,
+};
+pub use snapshots::{
+    late_snapshot_keeps_acknowledged_entries, lost_state_is_replaced_by_a_snapshot,
 };
 
 crate::cases::cases! {
@@ -100,5 +110,8 @@ crate::cases::cases! {
         a_lost_disk_never_votes_again,
         inherited_state_continues_on_a_single_node was what_is_inherited_goes_on_with_one_node,
         the_same_seed_gives_the_same_outputs,
+        large_catch_up_fits_in_messages,
+        late_snapshot_keeps_acknowledged_entries,
+        lost_state_is_replaced_by_a_snapshot,
     }
 }

@@ -4,6 +4,10 @@
 //! panic message starts with the name of the case and states the violated clause. Each case is also
 //! a public function, which you can call on its own to debug a failure.
 //!
+//! A case that needs a feature which the implementation lacks is skipped. It prints a line with
+//! `SKIP`, its name and the reason to standard error, also under `cargo test`. The list that a
+//! suite returns includes the skipped cases.
+//!
 //! | suite | tests | factory |
 //! | --- | --- | --- |
 //! | [`transport()`](transport::transport) | [`Transport`] | [`TransportFactory`] |

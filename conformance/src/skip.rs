@@ -7,3 +7,8 @@ pub fn skip(reason: &str) {
     let thread = std::thread::current();
     let _ = writeln!(io::stderr(), "SKIP {}: {reason}", thread.name().unwrap_or_default());
 }
+
+/// Reports a case of a suite that does not apply to the implementation under test.
+pub(crate) fn skip_case(case: &str, reason: &str) {
+    skip(&format!("{case}: {reason}"));
+}

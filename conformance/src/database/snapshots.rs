@@ -79,7 +79,8 @@ pub fn failed_install_changes_nothing<F: DatabaseFactory>(factory: &F) {
 /// If the database claims canonical snapshots, they do not depend on its past or on its records.
 pub fn canonical_snapshots_are_equal<F: DatabaseFactory>(factory: &F) {
     if !F::Database::HAS_CANONICAL_SNAPSHOTS {
-        return;
+        let reason = "the database does not claim canonical snapshots";
+        return crate::skip::skip_case("canonical_snapshots_are_equal", reason);
     }
     case("canonical_snapshots_are_equal", || {
         let places = [Place::new(), Place::new()];

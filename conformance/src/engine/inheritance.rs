@@ -6,6 +6,7 @@ use quorate_storage::{Index, Recovered};
 
 use super::factory::EngineFactory;
 use crate::harness::Group;
+use crate::skip::skip_case;
 
 /// The last index that the previous driver decided.
 const LAST: Index = 7;
@@ -36,7 +37,7 @@ pub fn inherited_state_continues_on_a_single_node<F: EngineFactory>(factory: &F)
             Ok(founding) => founding,
             Err(text) => {
                 assert!(!text.is_empty(), "{context} a refusal must give a reason");
-                return;
+                return skip_case(case, &text);
             }
         };
         let mut group = Group::stopped((case, seed), driver, (), 1, 1);

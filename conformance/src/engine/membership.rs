@@ -7,11 +7,14 @@ use quorate_replicator::{MemberChange, MemberRole};
 
 use super::factory::EngineFactory;
 use super::world::{World, each_seed};
+use crate::skip::skip_case;
+
+const FIXED_MEMBERS: &str = "the engine does not change its members";
 
 /// A node is added, catches up and becomes a voter. Another node replaces it and is then removed.
 pub fn members_are_added_promoted_and_removed<F: EngineFactory>(factory: &F) {
     if !factory.changes_members() {
-        return;
+        return skip_case("members_are_added_promoted_and_removed", FIXED_MEMBERS);
     }
     each_seed("members_are_added_promoted_and_removed", factory, |world| {
         let founders = world.nodes();
@@ -63,7 +66,7 @@ pub fn members_are_added_promoted_and_removed<F: EngineFactory>(factory: &F) {
 /// Under load, faults and random admin requests, decisions never change and the group stays live.
 pub fn members_change_under_faults<F: EngineFactory>(factory: &F) {
     if !factory.changes_members() {
-        return;
+        return skip_case("members_change_under_faults", FIXED_MEMBERS);
     }
     each_seed("members_change_under_faults", factory, |world| {
         world.lossy(0.03, 0.02);
@@ -115,7 +118,10 @@ pub fn members_change_under_faults<F: EngineFactory>(factory: &F) {
 /// after it has been removed.
 pub fn a_lost_disk_never_votes_again<F: EngineFactory>(factory: &F) {
     if !factory.changes_members() || factory.nodes() < 3 {
-        return;
+        return skip_case(
+            "a_lost_disk_never_votes_again",
+            "it needs three nodes and membership changes",
+        );
     }
     each_seed("a_lost_disk_never_votes_again", factory, |world| {
         (0..world.nodes()).for_each(|node| world.offer(node));

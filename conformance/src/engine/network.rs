@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::factory::EngineFactory;
 use super::world::each_seed;
+use crate::skip::skip_case;
 
 /// The group survives short and long one-way link failures.
 pub fn group_survives_one_way_partitions<F: EngineFactory>(factory: &F) {
@@ -48,5 +49,21 @@ pub fn lagging_node_catches_up_after_log_trim<F: EngineFactory>(factory: &F) {
             world.offer(away);
             world.finish();
         }
+    });
+}
+
+/// A node catches up on more bytes than fit in one message, so the engine must split them.
+pub fn large_catch_up_fits_in_messages<F: EngineFactory>(factory: &F) {
+    let case = "large_catch_up_fits_in_messages";
+    if factory.nodes() < 2 {
+        return skip_case(case, "it needs two nodes");
+    }
+    each_seed(case, factory, |world| {
+        world.offer(0);
+        world.finish();
+        let proposer = world.proposing_node();
+        world.isolate((proposer + 1) % world.nodes(), true);
+        (0..4).for_each(|_| world.offer_large(proposer));
+        world.pass(Duration::from_millis(200));
     });
 }

@@ -11,6 +11,7 @@ mod node;
 mod reads;
 mod shell;
 mod shutdown;
+mod snapshots;
 mod time;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_engine::engine::{Input, Now};
+use quorate_replicator::limits::FRAME_BYTES_MAX;
 use quorate_replicator::{Member, NodeId};
 use quorate_storage::{Body, Index, Tag};
 use quorate_transport_memory::{Link, LinkFaults};
@@ -72,6 +74,8 @@ pub(super) struct World<'f, F: EngineFactory> {
     admin_requests: BTreeMap<u64, AdminRequest>,
     reads: Vec<Read>,
     read_requests: u64,
+    /// The snapshots that a case delays.
+    held_snapshots: Option<Vec<Event>>,
     /// A text trace of all inputs and outputs, kept when two runs are compared.
     trace: Option<Vec<String>>,
 }
@@ -121,6 +125,7 @@ impl<'f, F: EngineFactory> World<'f, F> {
             admin_requests: BTreeMap::new(),
             reads: Vec::new(),
             read_requests: 0,
+            held_snapshots: None,
             trace,
         };
         world.schedule(TICK, Event::Tick);
@@ -138,11 +143,24 @@ impl<'f, F: EngineFactory> World<'f, F> {
         self.random.usize(..self.nodes.len())
     }
 
+    /// Returns the proposer that the first node knows, or else the first node.
+    pub(super) fn proposing_node(&mut self) -> usize {
+        let proposer = self.proposer(0);
+        self.nodes.iter().position(|node| Some(node.id) == proposer).unwrap_or(0)
+    }
+
     /// Keeps offering a new batch at `node` until that node delivers it.
     pub(super) fn offer(&mut self, node: usize) {
         let number = self.payloads.len();
         let text = format!("{}, seed {}, batch {number}", self.case, self.seed);
         self.offer_body(node, Body::Frames(batch(text)));
+    }
+
+    /// Like `offer`, with a frame of the maximum size.
+    pub(super) fn offer_large(&mut self, node: usize) {
+        let mut payload = vec![b'.'; FRAME_BYTES_MAX];
+        payload[..8].copy_from_slice(&(self.payloads.len() as u64).to_le_bytes());
+        self.offer_body(node, Body::Frames(batch(payload)));
     }
 
     fn offer_body(&mut self, home: usize, body: Body) -> Payload {
@@ -208,6 +226,11 @@ impl<'f, F: EngineFactory> World<'f, F> {
         if self.nodes[node].running.is_some() {
             return;
         }
+        self.open_engine(node);
+        self.turn(node);
+    }
+
+    fn open_engine(&mut self, node: usize) {
         let (seed, config) = (self.random.u64(..), self.factory.config());
         let last = self.nodes[node].start(self.now, (&self.driver, &config), &self.members, seed);
         if self.nodes.len() == 1 {
@@ -219,7 +242,6 @@ impl<'f, F: EngineFactory> World<'f, F> {
         // The new engine has not received any liveness notifications.
         self.reported_down.retain(|(reported, _)| *reported != node);
         self.missed(node);
-        self.turn(node);
     }
 
     /// Cuts a node's power. The durable writes and a random prefix of the others survive.

@@ -58,6 +58,8 @@ pub struct Running {
     sends: Vec<Outgoing>,
     checks: Vec<(u64, Entry)>,
     has_faulted: bool,
+    /// Whether batches are discarded until the engine emits an install.
+    awaits_snapshot: bool,
 }
 
 impl Node {
@@ -130,8 +132,19 @@ impl Node {
             sends: Vec::new(),
             checks: Vec::new(),
             has_faulted: false,
+            awaits_snapshot: false,
         });
         last
+    }
+
+    /// Reports to an engine that was just opened that the state is lost.
+    pub(crate) fn request_snapshot(&mut self, now: Now) -> Result<(), String> {
+        self.call(now, |engine, _| engine.request_snapshot()).expect("the node is running")?;
+        let running = self.running_mut();
+        running.awaits_snapshot = true;
+        // The snapshot may have the index of the checkpoint.
+        running.last_emitted = running.last_emitted.saturating_sub(1);
+        Ok(())
     }
 
     /// Cuts the power. The durable writes and the first `kept` of the others survive.

@@ -139,7 +139,7 @@ impl Fixture {
 
     /// Reports that the case was skipped because the factory lacks `hook`, and closes the cluster.
     pub(super) async fn skip(self, hook: &str) {
-        println!("{}: skipped, the factory has no {hook}", self.case);
+        crate::skip::skip_case(self.case, &format!("the factory has no {hook}"));
         self.close().await;
     }
 

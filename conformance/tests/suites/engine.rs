@@ -1,9 +1,13 @@
 //! The engine suite passes correct engines and detects each planted fault.
 
-use std::panic::catch_unwind;
+use std::fmt::Debug;
+use std::panic::{UnwindSafe, catch_unwind};
+use std::process::Command;
 
-use quorate_conformance::EngineFactory;
-use quorate_conformance::engine::{CASES, engine};
+use quorate_conformance::engine::{
+    CASES, engine, large_catch_up_fits_in_messages, late_snapshot_keeps_acknowledged_entries,
+    lost_state_is_replaced_by_a_snapshot, reads_survive_faults,
+};
 
 use crate::engines::alone::{self, Fault};
 use crate::engines::{asking, primary};
@@ -16,6 +20,17 @@ fn correct_single_node_engine_passes() {
 #[test]
 fn engine_that_queries_its_host_passes() {
     assert_eq!(engine(asking::Factory), CASES);
+}
+
+#[test]
+fn skipped_cases_are_reported_although_the_output_is_captured() {
+    let mut test = Command::new(std::env::current_exe().unwrap());
+    let output = test.arg("correct_single_node_engine_passes").output().unwrap();
+    let text = String::from_utf8(output.stderr).unwrap();
+    let is_skipped = |case| text.lines().any(|it| it.starts_with("SKIP") && it.contains(case));
+    assert!(is_skipped("members_change_under_faults"), "{text}");
+    assert!(is_skipped("lost_state_is_replaced_by_a_snapshot"), "{text}");
+    assert!(!is_skipped("an_offered_batch_is_decided"), "{text}");
 }
 
 /// Each single-node fault, with a fragment of the panic message that must report it.
@@ -59,7 +74,7 @@ const PLANTED_ALONE: &[(Fault, &str)] = &[
 #[test]
 fn each_single_node_fault_is_reported_with_its_clause() {
     for (fault, fragment) in PLANTED_ALONE {
-        caught(alone::Factory(*fault), fault, fragment);
+        caught(|| engine(alone::Factory(*fault)), fault, fragment);
     }
 }
 
@@ -87,17 +102,25 @@ const PLANTED_AMONG_THREE: &[(primary::Fault, &str)] = &[
 #[test]
 fn each_multi_node_fault_is_reported_with_its_clause() {
     for (fault, fragment) in PLANTED_AMONG_THREE {
-        caught(primary::Factory(*fault, 3), fault, fragment);
+        caught(|| engine(primary::Factory(*fault, 3)), fault, fragment);
     }
 }
 
-fn caught<F: EngineFactory + std::panic::UnwindSafe>(
-    factory: F,
-    fault: &dyn std::fmt::Debug,
-    fragment: &str,
-) {
-    let suite = catch_unwind(|| engine(factory));
-    let panic = suite.expect_err(&format!("{fault:?} passed the suite"));
+/// Runs only the case that finds each fault, because the cases before it take long.
+#[test]
+fn faults_of_sizes_and_snapshots_are_reported_by_their_cases() {
+    use primary::Fault::*;
+    let check = |fault, case: fn(&primary::Factory), fragment| {
+        caught(move || case(&primary::Factory(fault, 3)), &fault, fragment);
+    };
+    check(SendsTooMuch, large_catch_up_fits_in_messages, "a message has at most");
+    check(InstallsLateSnapshot, late_snapshot_keeps_acknowledged_entries, "drops no acknowledged");
+    check(ForgetsSnapshotRequest, lost_state_is_replaced_by_a_snapshot, "a requested snapshot");
+    check(TruncatesReadIds, reads_survive_faults, "a read answer must match a request");
+}
+
+fn caught<T: Debug>(run: impl FnOnce() -> T + UnwindSafe, fault: &dyn Debug, fragment: &str) {
+    let panic = catch_unwind(run).expect_err(&format!("{fault:?} passed the suite"));
     let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
     assert!(
         message.contains(fragment),

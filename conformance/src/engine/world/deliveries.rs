@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_engine::engine::{Deliver, Input, Verdict};
-use quorate_storage::{Body, Entry, Index};
+use quorate_storage::{Body, Entry, Index, Tag};
 
 use super::World;
 use super::node::{Event, Reading};
@@ -29,6 +29,7 @@ impl<F: EngineFactory> World<'_, F> {
                 self.batch_done(node, &entry);
             }
             Deliver::Install { index, .. } => {
+                self.shells[node].is_state_lost = false;
                 self.shells[node].settle_up_to(index).for_each(|it| self.offer_again(it));
                 self.holds_up_to(node, index);
             }
@@ -68,13 +69,7 @@ impl<F: EngineFactory> World<'_, F> {
                 ),
             );
         }
-        let founders = &self.nodes[..self.members.len()];
-        let holders = founders.iter().filter(|other| other.log.holds(*index, *tag)).count();
-        let all = founders.len();
-        // Skip the check after a membership change, when only the engines know the majority, and
-        // after a disk loss, which destroys replicas.
-        let known = self.agreed_members.len() < 2 && !self.disks_lost;
-        if holders <= all / 2 && known {
+        if let Some((holders, all)) = self.minority_holding(*index, *tag) {
             self.violation(
                 node,
                 format_args!(
@@ -83,6 +78,17 @@ impl<F: EngineFactory> World<'_, F> {
                 ),
             );
         }
+    }
+
+    /// Returns how many nodes have stored an entry, and of how many, unless they are a majority.
+    pub(super) fn minority_holding(&self, index: Index, tag: Tag) -> Option<(usize, usize)> {
+        let founders = &self.nodes[..self.members.len()];
+        let holders = founders.iter().filter(|other| other.log.holds(index, tag)).count();
+        let all = founders.len();
+        // Skip the check after a membership change, when only the engines know the majority, and
+        // after a disk loss, which destroys replicas.
+        let known = self.agreed_members.len() < 2 && !self.disks_lost;
+        (holders <= all / 2 && known).then_some((holders, all))
     }
 
     /// Settles the proposals whose outcome this delivery determines.

@@ -4,11 +4,16 @@ use std::time::Duration;
 
 use quorate_engine::engine::{Input, Message, Outgoing};
 use quorate_replicator::Channel;
+use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_transport_memory::{Fate, Link};
 
 use super::World;
 use super::node::Event;
 use crate::engine::factory::EngineFactory;
+
+/// The bytes that the host adds to a message, and to each of its bodies.
+const MESSAGE_OVERHEAD_BYTES: usize = 10;
+const BODY_OVERHEAD_BYTES: usize = 4;
 
 impl<F: EngineFactory> World<'_, F> {
     /// Lets the other nodes notice, after a delay, that a node has stopped or started.
@@ -42,10 +47,24 @@ impl<F: EngineFactory> World<'_, F> {
 
     pub(super) fn send_held(&mut self, node: usize) {
         for Outgoing { to, urgent, message, .. } in self.nodes[node].take_sends() {
+            self.check_size(node, &message);
             for to in to {
                 let Some(to) = self.nodes.iter().position(|other| other.id == to) else { continue };
                 self.carry(node, to, urgent, message.clone());
             }
+        }
+    }
+
+    fn check_size(&self, node: usize, Message { head, bodies }: &Message) {
+        let bodies = bodies.iter().map(|body| BODY_OVERHEAD_BYTES + body.len());
+        let bytes = MESSAGE_OVERHEAD_BYTES + head.len() + bodies.sum::<usize>();
+        if bytes > MESSAGE_BYTES_MAX {
+            self.violation(
+                node,
+                format_args!(
+                    "a message has at most {MESSAGE_BYTES_MAX} bytes, but one has {bytes}"
+                ),
+            );
         }
     }
 

@@ -16,6 +16,8 @@ pub(super) struct Shell {
     pub(super) disk_stalled: bool,
     pub(super) syncing: bool,
     pub(super) applying: bool,
+    /// Whether the node waits for a snapshot, because it has no state.
+    pub(super) is_state_lost: bool,
     /// Proposals that are placed but not settled.
     pub(super) placed: BTreeMap<(Index, Tag), Payload>,
     /// All proposals placed since the node started.

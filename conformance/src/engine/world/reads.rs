@@ -8,6 +8,9 @@ use super::node::{Offered, Read, Reading};
 use crate::engine::factory::EngineFactory;
 use crate::harness::batch;
 
+/// The ids of a host do not fit in 32 bits, so those of the suite do not either.
+const READ_ID_BASE: u64 = 1 << 61;
+
 impl<F: EngineFactory> World<'_, F> {
     pub(super) fn request_read(&mut self, read: usize) {
         let Read { node, generation, .. } = self.reads[read];
@@ -16,13 +19,13 @@ impl<F: EngineFactory> World<'_, F> {
             return;
         }
         self.read_requests += 1;
-        let id = ReadId(self.read_requests);
+        let id = ReadId(READ_ID_BASE + self.read_requests);
         self.reads[read].asked = Some((id, self.now));
         self.inject(node, Input::Read(id));
     }
 
     pub(super) fn answered(&mut self, node: usize, id: ReadId, answer: ReadAnswer) {
-        if id.0 == 0 || id.0 > self.read_requests {
+        if id.0 <= READ_ID_BASE || id.0 > READ_ID_BASE + self.read_requests {
             self.violation(
                 node,
                 format_args!("a read answer must match a request, but {id:?} was never requested"),

@@ -99,6 +99,9 @@ impl<F: EngineFactory> World<'_, F> {
     }
 
     pub(super) fn propose(&mut self, node: usize, payload: Payload) -> bool {
+        if self.shells[node].is_state_lost {
+            return false;
+        }
         let (now, body) = (self.now, self.payloads[payload].body.clone());
         let offered = body.clone();
         let Some(answer) = self.call(node, |engine, out| engine.propose(now, offered, out)) else {

@@ -27,7 +27,9 @@ impl<F: EngineFactory> World<'_, F> {
         let last_delivered = self.last_delivered();
         let settled = |node: usize| {
             let applied = self.nodes[node].running.as_ref().map(|running| running.applied.index);
-            applied == Some(last_delivered) && self.shells[node].placed.is_empty()
+            applied == Some(last_delivered)
+                && self.shells[node].placed.is_empty()
+                && !self.shells[node].is_state_lost
         };
         self.payloads.iter().all(|offered| offered.done || !self.serves(offered.home))
             && self.reads.iter().all(|read| read.stage == Reading::Over || !self.serves(read.node))
@@ -41,6 +43,14 @@ impl<F: EngineFactory> World<'_, F> {
             let Some(running) = node.running.as_ref().filter(|_| self.serves(number)) else {
                 continue;
             };
+            if self.shells[number].is_state_lost {
+                self.violation(
+                    number,
+                    format_args!(
+                        "a requested snapshot is installed, but none is after {patience:?}"
+                    ),
+                );
+            }
             if let Some((index, tag)) = self.shells[number].placed.keys().next() {
                 self.violation(
                     number,

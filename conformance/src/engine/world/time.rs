@@ -53,9 +53,13 @@ impl<F: EngineFactory> World<'_, F> {
             }
             Event::Synced { node, generation, seq } if self.is_current(node, generation) => {
                 self.shells[node].syncing = false;
+                let reset = self.nodes[node].log.durable.reset;
                 if !self.shells[node].disk_stalled
                     && let Some(durable) = self.nodes[node].flush(seq)
                 {
+                    if self.nodes[node].log.durable.reset != reset {
+                        self.check_reset(node);
+                    }
                     self.step(node, durable);
                     touched.insert(node);
                 }
@@ -82,6 +86,9 @@ impl<F: EngineFactory> World<'_, F> {
             {
                 self.step(node, Input::Fetched { ticket, entries });
                 touched.insert(node);
+            }
+            Event::Snapshot { .. } if self.held_snapshots.is_some() => {
+                self.held_snapshots.get_or_insert_default().push(event);
             }
             Event::Snapshot { from, generation, to, checkpoint, head } => {
                 let arrived = !self.is_cut(from, to) && self.nodes[to].running.is_some();

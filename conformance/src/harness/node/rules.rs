@@ -83,6 +83,10 @@ impl Node {
 
     pub(super) fn queue_delivery(&mut self, delivery: Delivery) {
         self.check_awaited_write("a delivery", delivery.after);
+        match delivery.what {
+            Deliver::Batch { .. } if self.running().awaits_snapshot => return,
+            _ => self.running_mut().awaits_snapshot = false,
+        }
         let last = self.running().last_emitted;
         self.running_mut().last_emitted = match &delivery.what {
             Deliver::Batch { entry, .. } if entry.index == last + 1 => entry.index,

@@ -12,6 +12,7 @@ use quorate_engine::engine::{
     Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus, Input, Message, Now, Opening,
     Outgoing, Output, Placed, ReadAnswer, ReadId, TimerId,
 };
+use quorate_replicator::limits::BATCH_BYTES_MAX;
 use quorate_replicator::{AdminError, NodeId, Role};
 use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
 
@@ -39,6 +40,14 @@ pub(crate) enum Fault {
     SendsAfterNoWrite,
     /// Notes are written again at open.
     RewritesNotes,
+    /// The primary limits the entries of a message, but not its bytes.
+    SendsTooMuch,
+    /// A backup installs a snapshot although its log continues beyond it.
+    InstallsLateSnapshot,
+    /// A backup accepts the request for a snapshot, but does not ask the primary.
+    ForgetsSnapshotRequest,
+    /// A backup sends only 32 bits of the id of a read.
+    TruncatesReadIds,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -195,7 +204,13 @@ impl Primary {
             return;
         }
         let entries = self.entries.range(next..).take(ENTRIES_PER_MESSAGE);
-        let bodies = entries.map(|(_, entry)| encode(entry)).collect();
+        let mut bytes = 0;
+        let fits = |body: &Bytes| {
+            let is_first = bytes == 0;
+            bytes += body.len();
+            is_first || bytes <= BATCH_BYTES_MAX || self.fault == Fault::SendsTooMuch
+        };
+        let bodies = entries.map(|(_, entry)| encode(entry)).take_while(fits).collect();
         // Wait for write 1, which persists the epoch, so that a restart never reuses the epoch.
         let fields = MessageHead(APPEND, [self.epoch, next - 1, self.decided]);
         self.send(to, 1, fields, bodies, out);
@@ -304,6 +319,7 @@ impl Engine for Primary {
                 out.reads.push((id, ReadAnswer::At(self.delivered)));
             }
             Input::Read(ReadId(id)) => {
+                let id = if self.fault == Fault::TruncatesReadIds { id & 0xffff_ffff } else { id };
                 self.send(self.members[0], 0, MessageHead(READ, [id, 0, 0]), Vec::new(), out);
             }
             Input::Checkpointed { index, trim_below, .. } => {
@@ -324,6 +340,13 @@ impl Engine for Primary {
                     let (fields, after) =
                         (MessageHead(ACK, [epoch, self.matched, 0]), out.last_seq());
                     return self.send(from, after, fields, Vec::new(), out);
+                }
+                let is_in_log = self.entries.get(&index).is_some_and(|own| own.tag.0 == mark[..]);
+                if is_in_log && self.fault != Fault::InstallsLateSnapshot {
+                    // A reset would drop the later entries, which may be acknowledged.
+                    (self.matched, self.decided) =
+                        (self.matched.max(index), self.decided.max(index));
+                    return self.appended(from, [epoch, index, index], &[], out);
                 }
                 self.entries.clear();
                 self.puts.clear();
@@ -363,7 +386,7 @@ impl Engine for Primary {
         while self.delivered < self.decided {
             let Some(entry) = self.entries.get(&(self.delivered + 1)).cloned() else { break };
             self.delivered += 1;
-            let mark = Bytes::copy_from_slice(&self.delivered.to_le_bytes());
+            let mark = Bytes::copy_from_slice(&entry.tag.0);
             out.deliveries.push(Delivery {
                 after: 0,
                 what: Deliver::Batch { entry, mark, proof: Bytes::new() },
@@ -378,6 +401,13 @@ impl Engine for Primary {
         match WINDOW.saturating_sub(self.last - self.decided) {
             0 => Demand::Nowhere,
             free => Demand::here(u32::try_from(free).unwrap()),
+        }
+    }
+
+    fn request_snapshot(&mut self) -> Result<(), String> {
+        match self.fault {
+            Fault::ForgetsSnapshotRequest => Ok(()),
+            _ => Err("backups cannot ask for a snapshot".into()),
         }
     }
 
