@@ -4,21 +4,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::{
-    Clock, Env, Health, MonotonicClock, NodeId, OpenError, ReadError, Registry, RegistryError,
-    Replicator, SessionId, StateMachine, Transport,
+    Clock, Durability, Env, Health, MonotonicClock, NodeId, OpenError, ReadError, Registry,
+    RegistryError, Replicator, SessionId, StateMachine, Transport,
 };
 use quorate_shard::state::Replicated;
 use quorate_shard::{Shards, ShardsBuilder};
 
 use crate::cold::{self, Cooler};
 use crate::drivers::check_driver_names;
+#[cfg(feature = "quic")]
+use crate::life::Life;
 use crate::node::{Opened, wait_for_replay};
 use crate::problems::Reports;
+use crate::revocations::Revocations;
 use crate::services::with_verifier;
+use crate::tasks::Tasks;
 use crate::transports::{OpenParams, Transports};
 use crate::{Config, Drivers, Namespaces, Node, NodeError, builtin};
-#[cfg(feature = "quic")]
-use crate::{LifeCycle, life::Life, revocations};
 
 /// Builds a node with custom drivers, transports, shard services or a custom clock.
 #[derive(Debug)]
@@ -202,12 +204,12 @@ impl NodeBuilder {
         transports.check_names(&config)?;
 
         #[cfg(all(feature = "raft", feature = "quic"))]
-        let (forming, transport, mut renewer) = match (config.cluster.has_secret(), transport) {
-            (false, transport) => (None, transport, None),
+        let (forming, transport) = match (config.cluster.has_secret(), transport) {
+            (false, transport) => (None, transport),
             (true, None) => {
                 let forming = crate::forming::Forming::open(&mut config).await?;
                 let transport = Arc::clone(&forming.transport);
-                (Some(forming), Some(transport), None)
+                (Some(forming), Some(transport))
             }
             (true, Some(_)) => {
                 let problem = "cannot be used with `NodeBuilder::transport`";
@@ -221,18 +223,12 @@ impl NodeBuilder {
             None => open_transport(&config, &transports, node, members.clone()).await?,
         };
         #[cfg(feature = "quic")]
-        let (network, mut life) =
-            (transport.as_ref().and_then(crate::network::transport), LifeCycle::default());
-        #[cfg(feature = "quic")]
         let had_data = config.node.data_dir.join("MANIFEST").exists();
         let opened = async {
             if let Some(transport) = &transport {
                 reconcile_cluster(&mut config, transport)?;
             }
-            #[cfg(feature = "quic")]
-            if let Some((network, shards)) = network.as_ref().zip(shards) {
-                revocations::enforce(&config, network, shards);
-            }
+            let revocations = Revocations::load(&config, transport.as_ref(), shards);
             // The registry copies `node.cluster`, which the previous step may have set.
             let registry = registry.unwrap_or_else(|| drivers.registry(&config));
             let seed = SessionId::random().map_err(NodeError::Random)?.bytes();
@@ -251,40 +247,53 @@ impl NodeBuilder {
                 }
                 (error, _) => config.problem_with("driver.kind", error.to_string()).into(),
             })?;
-            #[cfg(feature = "quic")]
-            if let Some(network) = &network {
-                revocations::keep_stored(&config, network, Arc::clone(&reports));
-                let started =
-                    Life::start(&config, had_data, &replicator, network, shards, &reports);
-                life = started.cycle.clone();
-                #[cfg(feature = "raft")]
-                if let Some(forming) = forming {
-                    renewer = Some(forming.start(&config, &replicator, started, &reports));
-                }
+            if !config.node.data_dir.is_dir() {
+                // The driver keeps its data elsewhere, as on a simulated disk.
+                config.node.durability = Durability::Memory;
             }
+            let tasks = Tasks::default();
+            // A node without a transport serves no client before it has replayed its log.
+            if transport.is_some() {
+                tasks.spawn(revocations.keep_stored(&config, Arc::clone(&reports)));
+            }
+            #[cfg(feature = "quic")]
+            if let Some(network) = transport.as_ref().and_then(crate::network::transport) {
+                tasks.spawn(Arc::clone(&revocations).follow(network.identities()));
+            }
+            #[cfg(feature = "quic")]
+            let life = Life::start(
+                &config,
+                had_data,
+                &replicator,
+                transport.as_ref(),
+                shards,
+                &reports,
+                &tasks,
+            );
+            #[cfg(all(feature = "raft", feature = "quic"))]
+            let renewer =
+                forming.map(|it| it.start(&config, &replicator, Arc::clone(&life), &reports));
             let replicator = ready_or_close(replicator, &*clock, config.node.open_within).await?;
             #[cfg(feature = "quic")]
-            crate::life::settle(&life, config.node.open_within).await;
-            Ok(replicator)
-        };
-        match opened.await {
-            Ok(replicator) => Ok(Opened {
+            life.settle(config.node.open_within).await;
+            Ok(Opened {
                 replicator,
-                transport,
+                transport: transport.clone(),
                 clock,
                 reports,
+                revocations,
+                tasks,
                 #[cfg(feature = "quic")]
                 life,
                 #[cfg(all(feature = "raft", feature = "quic"))]
                 renewer,
-            }),
-            Err(error) => {
-                if let Some(transport) = transport {
-                    transport.close().await;
-                }
-                Err(error)
-            }
+            })
+        };
+        let opened = opened.await;
+        if let Some(transport) = transport.filter(|_| opened.is_err()) {
+            transport.close().await;
         }
+        opened
     }
 }
 

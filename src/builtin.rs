@@ -18,7 +18,6 @@ pub use quorate_host::{Held, held};
 #[doc(hidden)]
 pub use quorate_host::{Notes, repair, shell_word, undo_repair};
 
-#[cfg(feature = "quic")]
 #[doc(hidden)]
 pub use crate::revocations::store_revocations;
 use quorate_replicator::{NodeId, Registry};

@@ -139,13 +139,12 @@ mod measurement;
 #[cfg(feature = "quic")]
 mod network;
 mod node;
-#[cfg(feature = "quic")]
 mod note_file;
 mod problem_kind;
 mod problems;
-#[cfg(feature = "quic")]
 mod revocations;
 mod services;
+mod tasks;
 mod transports;
 #[cfg(feature = "quorum")]
 mod validator;

@@ -1,12 +1,12 @@
-//! Moves a node with a network transport through its [stages](Stage), and remembers them.
+//! Moves a node through its [stages](Stage), and remembers them.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use quorate_client::{LifeCycle, Stage};
 use quorate_replicator::{
-    Consistency, GroupStatus, Health, NodeId, ReadError, Replicator, ReplicatorExt as _, Session,
-    Status, join_unordered,
+    Consistency, GroupStatus, Health, NodeId, Position, ReadError, Replicator, ReplicatorExt as _,
+    Session, Status, Transport, join_unordered,
 };
 use quorate_shard::Shards;
 use quorate_shard::access::{Access, Caller, Policy, Right};
@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::network::Network;
 use crate::note_file::DataNote;
 use crate::problems::Reports;
+use crate::tasks::Tasks;
 use crate::{ClusterRole, Config, Error, ProblemKind};
 
 /// How often a node looks at its status until it is ready, and afterwards.
@@ -38,7 +39,10 @@ pub(crate) struct Life {
     pub(crate) end: OnceLock<Stage>,
     /// Weak, so that a dropped node stops.
     replicator: Weak<dyn Replicator>,
-    network: Weak<Network>,
+    /// Knows the addresses of the members, if the transport is `quic` or `tcp`.
+    network: Option<Weak<Network>>,
+    /// Without a transport, the node has no peers, and its runtime may have no timers.
+    has_transport: bool,
     shards: Option<Shards>,
     reports: Arc<Reports>,
     /// The role that a node with a secret asks for, unless it is a founder.
@@ -50,14 +54,15 @@ pub(crate) struct Life {
 }
 
 impl Life {
-    /// Starts the task, which ends with the transport. `had_data` is about the time before opening.
+    /// Starts the task. `had_data` is about the time before opening.
     pub(crate) fn start(
         config: &Config,
         had_data: bool,
         replicator: &Arc<dyn Replicator>,
-        network: &Arc<Network>,
+        transport: Option<&Arc<dyn Transport>>,
         shards: Option<&Shards>,
         reports: &Arc<Reports>,
+        tasks: &Tasks,
     ) -> Arc<Self> {
         let (note, status) = (DataNote::new(config, "STAGE"), replicator.status());
         let known_policy = match note.read() {
@@ -75,7 +80,8 @@ impl Life {
                 _ => OnceLock::new(),
             },
             replicator: Arc::downgrade(replicator),
-            network: Arc::downgrade(network),
+            network: transport.and_then(crate::network::transport).as_ref().map(Arc::downgrade),
+            has_transport: transport.is_some(),
             shards: shards.cloned(),
             reports: Arc::clone(reports),
             role: is_joiner.then_some(config.cluster.role),
@@ -83,15 +89,50 @@ impl Life {
             home_groups: status.home_groups().len(),
             known_policy,
         });
-        life.enter(life.early_stage(&status));
         let own = Arc::clone(&life);
-        network.spawn(async move {
+        if !life.has_transport {
+            tasks.spawn(async move { own.catch_up_alone(Duration::MAX).await });
+            return life;
+        }
+        life.enter(life.early_stage(&status));
+        tasks.spawn(async move {
             tokio::select! {
+                biased;
                 _ = own.live() => {}
                 () = own.keep_stored(note) => {}
             }
         });
         life
+    }
+
+    /// Gives a node that has caught up some time to become ready, too.
+    pub(crate) async fn settle(&self, within: Duration) {
+        // With its own transport, the program that waits here may be the one to promote the node.
+        let needs_vote = self.network.is_some();
+        let is_settled = move |stage: &Stage| match stage {
+            Stage::Serving { awaits_vote } => !(*awaits_vote && needs_vote),
+            stage => stage.has_ended(),
+        };
+        match self.has_transport {
+            _ if within.is_zero() || is_settled(&self.cycle.stage()) => {}
+            true => drop(timeout(within, self.cycle.until(is_settled)).await),
+            // The runtime of the task may be idle.
+            false => self.catch_up_alone(within).await,
+        }
+    }
+
+    /// Serves once the log is replayed, which has all rules and revocations. It needs no timer.
+    async fn catch_up_alone(&self, within: Duration) {
+        let Some(replicator) = self.replicator.upgrade() else { return };
+        for shard in replicator.shard_of_each_active_group() {
+            let passed = replicator.read_barrier(&shard, Consistency::Linearizable, within).await;
+            if !has_answered(&passed) {
+                return;
+            }
+        }
+        if self.ensure_first_rule(replicator).await {
+            self.enter(Stage::Serving { awaits_vote: false });
+        }
     }
 
     /// Runs until the replicator is gone.
@@ -106,8 +147,8 @@ impl Life {
         }
         loop {
             // The health is cheaper than the status of all groups. A validator can be added again.
-            let is_member =
-                self.replicator.upgrade()?.health() == Health::Ready || is_listed(&self.status()?);
+            let is_member = self.replicator.upgrade()?.health() == Health::Ready
+                || !is_outsider(&self.status()?);
             self.enter(if is_member {
                 Stage::Serving { awaits_vote: false }
             } else {
@@ -159,14 +200,10 @@ impl Life {
                 .map(|it| replicator.read_barrier(it, Consistency::Linearizable, ATTEMPT_TIMEOUT));
             let passed = join_unordered(barriers.collect()).await;
             // Each group has all revocations, so one without a quorum need not hold up a member.
-            let has_rules = self.cycle.stage().admits(false)
-                || passed.iter().all(|it| matches!(it, Ok(_) | Err(ReadError::Faulted { .. })));
+            let has_rules = self.cycle.stage().admits(false) || passed.iter().all(has_answered);
             if has_rules && passed.iter().any(Result::is_ok) {
-                match self.grant_admin(replicator).await {
-                    Ok(()) => return Some(()),
-                    Err(error) => {
-                        tracing::warn!("cannot make the rule for cluster.admin yet: {error}")
-                    }
+                if self.ensure_first_rule(replicator).await {
+                    return Some(());
                 }
                 sleep(INTERVALS[1]).await;
             }
@@ -181,7 +218,14 @@ impl Life {
         !self.admin.is_empty() && policies.take(self.home_groups).any(|it| !it.is_enforced())
     }
 
-    /// Makes the first rule, before any client is served.
+    /// Makes the first rule if it is due, before any client is served. Returns whether that worked.
+    async fn ensure_first_rule(&self, replicator: Arc<dyn Replicator>) -> bool {
+        let failure = self.grant_admin(replicator).await.err();
+        failure
+            .inspect(|it| tracing::warn!("cannot make the rule for cluster.admin yet: {it}"))
+            .is_none()
+    }
+
     async fn grant_admin(&self, replicator: Arc<dyn Replicator>) -> Result<(), Error> {
         let Some(shards) = self.shards.as_ref().filter(|_| self.lacks_first_rule()) else {
             return Ok(());
@@ -197,14 +241,15 @@ impl Life {
     }
 
     fn awaits_vote(&self, status: &Status) -> bool {
-        let addresses = self.network.upgrade().map(|it| it.addresses()).unwrap_or_default();
+        let network = self.network.as_ref().and_then(Weak::upgrade);
+        let addresses = network.map(|it| it.addresses()).unwrap_or_default();
         let has_own_address = |it: &NodeId| addresses.get(it) == addresses.get(&status.node);
         let is_to_vote = |group: &GroupStatus| match self.role {
             Some(ClusterRole::Voter) => true,
             Some(ClusterRole::Spare) => group.members.iter().any(has_own_address),
             _ => false,
         };
-        !is_listed(status)
+        is_outsider(status)
             || status.active_groups().any(|it| {
                 it.membership.is_pending || is_to_vote(it) && !it.members.contains(&status.node)
             })
@@ -229,12 +274,14 @@ impl Life {
     }
 }
 
-/// Gives a node that has caught up some time to become ready, too.
-pub(crate) async fn settle(cycle: &LifeCycle, within: Duration) {
-    let is_settled = |stage: &Stage| stage.reason().is_none() || stage.has_ended();
-    if !within.is_zero() && !is_settled(&cycle.stage()) {
-        let _ = timeout(within, cycle.until(is_settled)).await;
-    }
+/// Returns whether a group has caught up, or has stopped and so serves nothing.
+fn has_answered(barrier: &Result<Position, ReadError>) -> bool {
+    matches!(barrier, Ok(_) | Err(ReadError::Faulted { .. }))
+}
+
+/// Returns whether the node knows the members, and is none of them. A driver need not report any.
+fn is_outsider(status: &Status) -> bool {
+    status.groups.first().is_some_and(|it| !it.members.is_empty()) && !is_listed(status)
 }
 
 /// Returns whether the node counts itself among the members.

@@ -2,6 +2,7 @@
 
 mod frames;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,8 @@ use quorate_watch::{Watch, WatchError, WatchOptions};
 use crate::cold::Cooler;
 use crate::problem_kind::ProblemKind;
 use crate::problems::{Problems, Reports};
+use crate::revocations::Revocations;
+use crate::tasks::Tasks;
 use crate::{CloseReport, LeadershipWatch, Measurement, NodeError, close};
 
 /// A node embedded in this program. It replicates, stores and applies frames, and serves reads.
@@ -68,8 +71,10 @@ pub struct Node<S: ?Sized = Namespaces> {
     /// `None` unless the state machine has a database.
     database: Option<Arc<database::Link>>,
     problems: Arc<Problems>,
+    revocations: Arc<Revocations>,
+    tasks: Tasks,
     #[cfg(feature = "quic")]
-    life: crate::LifeCycle,
+    life: Arc<crate::life::Life>,
     /// `None` unless the node has a cluster's secret.
     #[cfg(all(feature = "raft", feature = "quic"))]
     renewer: Option<Arc<crate::forming::Renewer>>,
@@ -93,8 +98,10 @@ pub(crate) struct Opened {
     pub(crate) transport: Option<Arc<dyn Transport>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) reports: Arc<Reports>,
+    pub(crate) revocations: Arc<Revocations>,
+    pub(crate) tasks: Tasks,
     #[cfg(feature = "quic")]
-    pub(crate) life: crate::LifeCycle,
+    pub(crate) life: Arc<crate::life::Life>,
     #[cfg(all(feature = "raft", feature = "quic"))]
     pub(crate) renewer: Option<Arc<crate::forming::Renewer>>,
 }
@@ -136,6 +143,8 @@ impl Node<()> {
             cooler: None,
             activator,
             problems,
+            revocations: opened.revocations,
+            tasks: opened.tasks,
             #[cfg(feature = "quic")]
             life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]
@@ -190,6 +199,8 @@ impl Node<Namespaces> {
             activator,
             database: None,
             problems,
+            revocations: opened.revocations,
+            tasks: opened.tasks,
             #[cfg(feature = "quic")]
             life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]
@@ -342,7 +353,7 @@ impl<S: ?Sized> Node<S> {
             .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries)))
             .problems(Arc::clone(&self.problems) as _)
             .addresses(&network)
-            .life_cycle(self.life.clone());
+            .life_cycle(self.life.cycle.clone());
         network.serve_clients(Arc::new(service));
         Ok(())
     }
@@ -384,7 +395,7 @@ impl<S: ?Sized> Node<S> {
         let deadline = self.clock.now().saturating_add(within);
         wait_for_replay(&self.replicator, &*self.clock, within).await?;
         #[cfg(feature = "quic")]
-        crate::life::settle(&self.life, deadline.saturating_sub(self.clock.now())).await;
+        self.life.settle(deadline.saturating_sub(self.clock.now())).await;
         Ok(())
     }
 
@@ -392,7 +403,7 @@ impl<S: ?Sized> Node<S> {
     #[cfg(feature = "quic")]
     #[doc(hidden)]
     pub fn life_cycle(&self) -> &crate::LifeCycle {
-        &self.life
+        &self.life.cycle
     }
 
     /// Waits until durable checkpoints cover everything that this node has applied so far.
@@ -429,7 +440,7 @@ impl<S: ?Sized> Node<S> {
         status.problems = self.problems.find(&status);
         #[cfg(feature = "quic")]
         {
-            status.health = self.life.health(status.health);
+            status.health = self.life.cycle.health(status.health);
         }
         status
     }
@@ -516,6 +527,14 @@ impl<S: ?Sized> Node<S> {
         Ok(self.network()?.status())
     }
 
+    /// Returns the TLS keys and clients that the node refuses, and each later set.
+    ///
+    /// A server of the program that accepts the cluster's certificates must check them with
+    /// `tls::CertificateInfo::is_revoked`. Borrow the set only briefly: the node waits for it.
+    pub fn revocations(&self) -> tokio::sync::watch::Receiver<BTreeSet<String>> {
+        self.revocations.watch()
+    }
+
     /// Returns the TLS identity of the node and each later one, if it has a network transport.
     #[cfg(feature = "quic")]
     #[doc(hidden)]
@@ -571,6 +590,7 @@ impl<S: ?Sized> Node<S> {
         activator.iter().for_each(Activator::stop);
         let report =
             close::close(&**replicator, transport.as_deref(), locks.as_ref(), &**clock).await;
+        self.tasks.stop();
         if let Some(cooler) = cooler {
             cooler.stop();
         }

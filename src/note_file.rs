@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use quorate_replicator::Durability;
-use quorate_storage::{DataDir, RealDisk, replace_file};
+use quorate_storage::{RealDisk, replace_file};
 
 use crate::Config;
 
@@ -46,6 +46,7 @@ impl NoteFile {
 }
 
 /// A note that holds only for the present data. A restore or a recovery gives that a new id.
+#[cfg(feature = "quic")]
 #[derive(Debug)]
 pub(crate) struct DataNote {
     file: NoteFile,
@@ -53,9 +54,11 @@ pub(crate) struct DataNote {
     prefix: String,
 }
 
+#[cfg(feature = "quic")]
 impl DataNote {
     pub(crate) fn new(config: &Config, name: &'static str) -> Self {
-        let store = DataDir::peek_store(&RealDisk::new(&config.node.data_dir)).unwrap_or_default();
+        let store = quorate_storage::DataDir::peek_store(&RealDisk::new(&config.node.data_dir))
+            .unwrap_or_default();
         Self {
             file: NoteFile::new(config, name),
             prefix: format!("{:032x} ", u128::from_be_bytes(store)),

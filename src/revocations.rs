@@ -1,15 +1,17 @@
-//! Makes the transport refuse the TLS keys that the access policy revokes.
+//! The TLS keys and clients that a node refuses. Its transport and its ports observe them.
 //!
 //! The node also keeps them in a file, because it accepts connections before it has replayed its
 //! log.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use quorate_replicator::Transport;
 use quorate_shard::Shards;
 use quorate_shard::access::{Policy, PolicyObserver};
+use tokio::sync::watch;
 
-use crate::network::Network;
 use crate::note_file::NoteFile;
 use crate::problems::Reports;
 use crate::{Config, ProblemKind};
@@ -19,49 +21,89 @@ const FILE: &str = "REVOKED";
 /// How soon the node tries again to write the file.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Weak, because the transport owns the services that own the shards.
+/// All revocations that a node knows. The set only grows.
 #[derive(Debug)]
-struct Refuser(Weak<Network>);
+pub(crate) struct Revocations {
+    known: watch::Sender<BTreeSet<String>>,
+    /// Weak, because the transport owns the services that own the shards.
+    transport: Option<Weak<dyn Transport>>,
+}
 
-impl PolicyObserver for Refuser {
-    fn observe(&self, policy: &Policy) {
-        let Some(network) = self.0.upgrade() else { return };
-        let identity = Arc::clone(&network.identities().borrow());
-        let new = policy.revocations().filter(|it| !identity.revoked().contains(*it));
-        let new: Vec<_> = new.map(String::from).collect();
-        if !new.is_empty() {
-            tracing::info!(node = %network.node(), "refuses {} more revoked keys", new.len());
-            network.revoke(new);
+impl Revocations {
+    /// Begins with the stored revocations, and adds those of each policy as it is applied.
+    pub(crate) fn load(
+        config: &Config,
+        transport: Option<&Arc<dyn Transport>>,
+        shards: Option<&Shards>,
+    ) -> Arc<Self> {
+        let (known, transport) = (watch::Sender::default(), transport.map(Arc::downgrade));
+        let revocations = Arc::new(Self { known, transport });
+        revocations.add(NoteFile::new(config, FILE).read().lines());
+        if let Some(shards) = shards {
+            shards.observe_policies(Arc::clone(&revocations) as _);
+        }
+        revocations
+    }
+
+    /// Returns the revocations, and each later set.
+    pub(crate) fn watch(&self) -> watch::Receiver<BTreeSet<String>> {
+        self.known.subscribe()
+    }
+
+    /// Returns how many of `revocations` were new.
+    fn add<'a>(&self, revocations: impl Iterator<Item = &'a str>) -> usize {
+        let (mut new, transport) = (Vec::new(), self.transport.as_ref().and_then(Weak::upgrade));
+        // The lock keeps another group from applying a write before the transport knows them.
+        self.known.send_if_modified(|known| {
+            new.extend(revocations.filter(|it| !known.contains(*it)).map(String::from));
+            known.extend(new.iter().cloned());
+            transport.iter().filter(|_| !new.is_empty()).for_each(|it| it.revoked(&new));
+            !new.is_empty()
+        });
+        new.len()
+    }
+
+    /// Adds the keys that a network transport refuses by itself, such as those of a secret.
+    #[cfg(feature = "quic")]
+    pub(crate) async fn follow(
+        self: Arc<Self>,
+        mut identities: watch::Receiver<Arc<crate::tls::Identity>>,
+    ) {
+        identities.mark_changed();
+        while identities.changed().await.is_ok() {
+            let identity = Arc::clone(&identities.borrow_and_update());
+            self.add(identity.revoked().iter().map(String::as_str));
+        }
+    }
+
+    /// Returns the task that stores the revocations. The node must have its directory open.
+    pub(crate) fn keep_stored(
+        &self,
+        config: &Config,
+        reports: Arc<Reports>,
+    ) -> impl Future<Output = ()> + use<> {
+        let (mut file, mut known) = (NoteFile::new(config, FILE), self.watch());
+        async move {
+            loop {
+                let text = known.borrow_and_update().iter().flat_map(|it| [it, "\n"]).collect();
+                let failure = file.write(text).await.err();
+                reports.set(ProblemKind::RevocationNotStored, failure.clone());
+                if failure.is_some() {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                } else if known.changed().await.is_err() {
+                    return;
+                }
+            }
         }
     }
 }
 
-/// Makes the transport refuse the stored keys, and those of each policy as it is applied.
-pub(crate) fn enforce(config: &Config, network: &Arc<Network>, shards: &Shards) {
-    network.revoke(NoteFile::new(config, FILE).read().lines().map(String::from));
-    shards.observe_policies(Arc::new(Refuser(Arc::downgrade(network))));
-}
-
-/// Starts the task that stores the keys. The node must have its directory open.
-pub(crate) fn keep_stored(config: &Config, network: &Network, reports: Arc<Reports>) {
-    let (mut file, mut identities) = (NoteFile::new(config, FILE), network.identities());
-    network.spawn(async move {
-        loop {
-            let text = identities
-                .borrow_and_update()
-                .revoked()
-                .iter()
-                .map(|it| format!("{it}\n"))
-                .collect();
-            let failure = file.write(text).await.err();
-            reports.set(ProblemKind::RevocationNotStored, failure.clone());
-            if failure.is_some() {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            } else if identities.changed().await.is_err() {
-                return;
-            }
+impl PolicyObserver for Revocations {
+    fn observe(&self, policy: &Policy) {
+        if let new @ 1.. = self.add(policy.revocations()) {
+            tracing::info!("the node refuses {new} more revoked keys");
         }
-    });
+    }
 }
 
 /// Makes the restored directory of `config` refuse what `policy` revokes.

@@ -1,11 +1,12 @@
 //! The server's TLS certificates and tokens, which can be reloaded.
 
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use futures_util::future::OptionFuture;
 use quorate::tls::{CertificateInfo, ForeignAuthorities, Identity, Subject};
 use quorate::{
     Config, EtcdConfig, HttpConfig, HttpTls, NetworkConfig, NodeError, ProblemKind, builtin,
@@ -31,7 +32,9 @@ pub(crate) struct Credentials {
     /// The further TLS settings, if this is the port of the etcd API.
     etcd: EtcdConfig,
     foreign: watch::Sender<Option<Arc<ForeignAuthorities>>>,
-    /// The identity of the node, with the keys that it refuses. It is set when the server starts.
+    /// The keys and clients to refuse. They are set when the server starts.
+    revocations: OnceLock<watch::Receiver<BTreeSet<String>>>,
+    /// The identity of the node. It is set when the server starts.
     node: OnceLock<watch::Receiver<Arc<Identity>>>,
     /// The TLS side of the server, and the identity that lists the trusted authorities.
     tls: watch::Sender<Option<(TlsAcceptor, Identity)>>,
@@ -111,12 +114,12 @@ impl Credentials {
             (true, Some(node)) => (*node).clone(),
             // `follow` comes before the first connection.
             (true, None) => return Ok(()),
-            (false, node) => {
+            (false, _) => {
                 let NetworkConfig { authority_file, certificate_file, key_file, .. } = network;
-                let revoked = node.map(|node| node.revoked().clone()).unwrap_or_default();
-                Identity::load(authority_file, certificate_file, key_file)?.refusing(revoked)
+                Identity::load(authority_file, certificate_file, key_file)?
             }
         };
+        let node = self.with_revocations(&node).into_owned();
         let own = if_set(&self.etcd.certificate_file).zip(if_set(&self.etcd.key_file));
         let files = own.or_else(|| if_set(&http.certificate_file).zip(if_set(&http.key_file)));
         let mut tls = node.https_config_with(files, foreign.clone(), self.etcd.tls_1_2)?;
@@ -127,6 +130,16 @@ impl Credentials {
         Ok(())
     }
 
+    /// Returns `identity`, refusing all that is revoked by now.
+    fn with_revocations<'a>(&self, identity: &'a Identity) -> Cow<'a, Identity> {
+        match self.revocations.get().map(watch::Receiver::borrow) {
+            Some(all) if !all.is_subset(identity.revoked()) => {
+                Cow::Owned(identity.clone().refusing(all.clone()))
+            }
+            _ => Cow::Borrowed(identity),
+        }
+    }
+
     fn of_node(&self) -> Option<Arc<Identity>> {
         self.node.get().map(|identities| Arc::clone(&identities.borrow()))
     }
@@ -135,10 +148,12 @@ impl Credentials {
     /// the task that takes the later ones.
     pub(crate) fn follow(
         self: &Arc<Self>,
+        revocations: Option<watch::Receiver<BTreeSet<String>>>,
         identities: Option<watch::Receiver<Arc<Identity>>>,
         node: Option<&Arc<AnyNode>>,
     ) -> Result<impl Future<Output = ()> + use<>, ServerError> {
-        let identities = identities.map(|it| self.node.get_or_init(|| it).clone());
+        let mut revocations = revocations.map(|it| self.revocations.get_or_init(|| it).clone());
+        let mut identities = identities.map(|it| self.node.get_or_init(|| it).clone());
         if self.has_secret && identities.is_none() && node.is_some() {
             let problem = "the node was opened without the cluster's secret".into();
             return Err(NodeError::Transport { kind: "none".into(), problem }.into());
@@ -146,8 +161,12 @@ impl Credentials {
         self.take_identity()?;
         let (credentials, node) = (Arc::clone(self), node.map(Arc::downgrade));
         Ok(async move {
-            let Some(mut identities) = identities else { return };
-            while identities.changed().await.is_ok() {
+            loop {
+                tokio::select! {
+                    true = changed(&mut revocations) => {}
+                    true = changed(&mut identities) => {}
+                    else => return,
+                }
                 if let (Err(error), Some(node)) =
                     (credentials.take_identity(), node.as_ref().and_then(Weak::upgrade))
                 {
@@ -159,18 +178,9 @@ impl Credentials {
     }
 
     fn take_identity(&self) -> Result<(), ServerError> {
-        let (Some((http, network)), Some(node)) = (&self.sources, self.of_node()) else {
-            return Ok(());
-        };
-        // This ends the connections of a revoked key, even if a file cannot be read below.
-        let has_revoked = self.tls.send_if_modified(|tls| {
-            let Some((_, own)) = tls.as_mut().filter(|(_, it)| it.revoked() != node.revoked())
-            else {
-                return false;
-            };
-            *own = own.clone().refusing(node.revoked().clone());
-            true
-        });
+        let Some((http, network)) = &self.sources else { return Ok(()) };
+        let is_outdated = |own: &Identity| matches!(self.with_revocations(own), Cow::Owned(_));
+        let has_revoked = self.tls.borrow().as_ref().is_some_and(|(_, own)| is_outdated(own));
         if has_revoked || self.has_secret { self.reload_tls(http, network) } else { Ok(()) }
     }
 
@@ -186,13 +196,14 @@ impl Credentials {
     ) -> Result<(Option<Subject>, Duration), String> {
         let tls = self.tls.borrow();
         let (_, own) = tls.as_ref().expect("only a server with TLS gets certificates");
-        let (node, info) = (self.of_node(), CertificateInfo::from_der(&chain[0]));
-        let (node, info) = (node.as_deref().unwrap_or(own), info.map_err(|it| it.to_string())?);
+        // The handshake may have missed a revocation, for example if a file could not be read.
+        let own = self.with_revocations(own);
+        let info = CertificateInfo::from_der(&chain[0]).map_err(|it| it.to_string())?;
         match own.trusts_for(&chain[0]) {
-            _ if info.is_revoked(node.revoked()) => Err("the certificate is revoked".into()),
+            _ if info.is_revoked(own.revoked()) => Err("the certificate is revoked".into()),
             Ok(left) => Ok((info.subject, left)),
             Err(reason) => {
-                self.foreign.borrow().as_ref().and_then(|it| it.check(chain, node)).ok_or(reason)
+                self.foreign.borrow().as_ref().and_then(|it| it.check(chain, &own)).ok_or(reason)
             }
         }
     }
@@ -203,7 +214,7 @@ impl Credentials {
         chain: &[CertificateDer<'_>],
         subject: Option<&Subject>,
     ) -> String {
-        let (mut tls, mut node) = (self.tls.subscribe(), self.node.get().cloned());
+        let (mut tls, mut revocations) = (self.tls.subscribe(), self.revocations.get().cloned());
         loop {
             let left = match self.trust(chain) {
                 Ok((now, left)) if now.as_ref() == subject => left,
@@ -213,7 +224,7 @@ impl Credentials {
             // The node knows of a revocation before it applies any later write.
             tokio::select! {
                 _ = timeout(left, tls.changed()) => {}
-                Some(Ok(())) = OptionFuture::from(node.as_mut().map(watch::Receiver::changed)) => {}
+                true = changed(&mut revocations) => {}
             }
         }
     }
@@ -264,6 +275,12 @@ impl fmt::Debug for Credentials {
             .field("required", &self.are_required())
             .finish_non_exhaustive()
     }
+}
+
+/// Waits for the next value. Returns `false` if there can be none.
+async fn changed<T>(values: &mut Option<watch::Receiver<T>>) -> bool {
+    let Some(values) = values else { return false };
+    values.changed().await.is_ok()
 }
 
 fn if_set(path: &Path) -> Option<&Path> {

@@ -1,5 +1,6 @@
 //! What a port follows while it serves: whom to refuse, and when to serve at all.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate::LifeCycle;
@@ -8,18 +9,24 @@ use tokio::sync::watch;
 
 use crate::served::AnyNode;
 
-/// The stage of a node, and its identity with the keys that it refuses.
+/// The stage of a node, its revocations, and its identity.
 #[derive(Debug, Default)]
 #[allow(clippy::exhaustive_structs, reason = "only this workspace uses it")]
 pub struct Guard {
     /// The stage.
     pub life: LifeCycle,
-    /// The identity, if there is TLS.
+    /// The keys and clients to refuse.
+    pub revocations: Option<watch::Receiver<BTreeSet<String>>>,
+    /// The identity, which a port presents if the node issues its own certificate.
     pub identities: Option<watch::Receiver<Arc<Identity>>>,
 }
 
 impl Guard {
     pub(crate) fn of(node: &AnyNode) -> Self {
-        Self { life: node.life_cycle().clone(), identities: node.identities() }
+        Self {
+            life: node.life_cycle().clone(),
+            revocations: Some(node.revocations()),
+            identities: node.identities(),
+        }
     }
 }

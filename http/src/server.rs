@@ -121,7 +121,7 @@ impl Listener {
         self,
         name: &'static str,
         node: Option<&Arc<AnyNode>>,
-        Guard { life, identities }: Guard,
+        Guard { life, revocations, identities }: Guard,
         front: impl FnOnce(&Acceptor, AllowedHosts) -> Front,
     ) -> Result<Server, ServerError> {
         let Self { socket, address, config, hosts, credentials } = self;
@@ -133,7 +133,7 @@ impl Listener {
         let scheme = if config.tls == HttpTls::On { "https" } else { "http" };
         let (closing, is_closing) = watch::channel(false);
         let credentials = Arc::new(credentials);
-        tokio::spawn(credentials.follow(identities, node)?);
+        tokio::spawn(credentials.follow(revocations, identities, node)?);
         let acceptor = Arc::new(Acceptor {
             credentials: Arc::clone(&credentials),
             slots: Slots::new(name, config.connections_max as usize),

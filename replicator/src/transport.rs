@@ -45,6 +45,18 @@ pub trait Transport: Any + fmt::Debug + Send + Sync + 'static {
         let _ = members;
     }
 
+    /// Refuses these credentials from now on, and ends their connections. Must not block.
+    ///
+    /// The node passes each revocation of its access policy once: those that it has stored before
+    /// [`receive`](Self::receive), and later ones before it applies the next write. A revocation of
+    /// a key is the SHA-256 hash of its `SubjectPublicKeyInfo`, in hexadecimal.
+    /// `quorate::tls::CertificateInfo::is_revoked` checks a certificate against all forms.
+    ///
+    /// The default does nothing, which suits a transport without the cluster's TLS certificates.
+    fn revoked(&self, revocations: &[String]) {
+        let _ = revocations;
+    }
+
     /// Returns a seed for the node, if the transport is a simulation that repeats from a seed.
     ///
     /// Each node and each of its restarts must get another one. The default is `None`.

@@ -31,7 +31,6 @@ impl Subject {
 
 impl CertificateInfo {
     /// Returns whether one of `revocations` covers this certificate.
-    #[doc(hidden)]
     pub fn is_revoked(&self, revocations: &BTreeSet<String>) -> bool {
         let until = self.subject.as_ref().and_then(|subject| subject.revoked_until(revocations));
         revocations.contains(&self.key_id) || Some(self.not_before) <= until

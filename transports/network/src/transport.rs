@@ -349,6 +349,10 @@ impl<P: Protocol> Transport for NetworkTransport<P> {
         self.node.id
     }
 
+    fn revoked(&self, revocations: &[String]) {
+        self.revoke(revocations.iter().cloned());
+    }
+
     fn peers(&self) -> Vec<(NodeId, PeerState)> {
         let closed = self.node.is_closed();
         let state = |state| match closed {

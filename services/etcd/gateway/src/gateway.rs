@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use quorate::tls::{CertificateInfo, Identity, Subject};
+use quorate::tls::{CertificateInfo, Subject};
 use quorate::{Client, ClientConfig, ClusterId, Config, ErrorKind, HttpTls, Kv, Node, builtin};
 use quorate_http::{Port, Server, ServerError};
 
@@ -134,13 +134,7 @@ impl Gateway {
         };
         let mut port = Port::bind_etcd(config, address, Some(settings))?;
         if config.etcd.tls == HttpTls::On {
-            let own = Identity::load(
-                &settings.authority_file,
-                &settings.certificate_file,
-                &settings.key_file,
-            )
-            .map_err(ServerError::from)?;
-            port = port.guarded(crate::revocations::follow(client.kv().clone(), own));
+            port = port.guarded(crate::revocations::follow(client.kv().clone(), name.to_string()));
         }
         Self { port, config: config.clone() }.start(
             client.kv().clone(),

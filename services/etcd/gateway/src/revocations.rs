@@ -1,11 +1,10 @@
 //! Lets a gateway beside a client refuse the certificates that the cluster has revoked.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate::shard::access::READ_REVOCATIONS;
 use quorate::shard::kv::{Kv, KvReadError, ReadOptions};
-use quorate::tls::Identity;
 use quorate::{LifeCycle, ShardKey, Stage};
 use quorate_http::Guard;
 use tokio::sync::watch;
@@ -14,14 +13,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Starts the task, which ends with the guard. The port serves only while the list is recent.
-pub(crate) fn follow(kv: Kv, own: Identity) -> Guard {
-    let (name, life) = (own.subject().short_name(), LifeCycle::new(Stage::CatchingUp));
-    let identity = watch::Sender::new(Arc::new(own));
-    let guard = Guard { life: life.clone(), identities: Some(identity.subscribe()) };
+pub(crate) fn follow(kv: Kv, name: String) -> Guard {
+    let (life, all) = (LifeCycle::new(Stage::CatchingUp), watch::Sender::new(BTreeSet::new()));
+    let guard = Guard { life: life.clone(), revocations: Some(all.subscribe()), identities: None };
     let (shard, mut known) = (ShardKey::new("quorate", "ready").expect("both names are valid"), 0);
     let mut has_warned = false;
     tokio::spawn(async move {
-        while !identity.is_closed() {
+        while !all.is_closed() {
             let (asked, options) = ((&name, known), ReadOptions::default().within(POLL_TIMEOUT));
             let answer =
                 kv.ask::<(u64, Vec<String>)>(&shard, READ_REVOCATIONS, &asked, options).await;
@@ -30,8 +28,7 @@ pub(crate) fn follow(kv: Kv, own: Identity) -> Guard {
             match answer {
                 Ok((version, _)) if version == known => has_warned = false,
                 Ok((version, revoked)) => {
-                    identity
-                        .send_modify(|it| *it = Arc::new(Identity::clone(it).refusing(revoked)));
+                    all.send_modify(|all| all.extend(revoked));
                     known = version;
                 }
                 Err(error) if !std::mem::replace(&mut has_warned, true) => {
