@@ -5,6 +5,8 @@ mod entry;
 #[cfg(feature = "hosted")]
 mod host_config;
 #[cfg(feature = "hosted")]
+mod repair;
+#[cfg(feature = "hosted")]
 mod restore;
 #[cfg(feature = "hosted")]
 mod switch;
@@ -19,6 +21,8 @@ use std::sync::Arc;
 #[cfg(feature = "hosted")]
 use quorate_engine::engine::EngineDriver;
 use quorate_replicator::Registry;
+#[cfg(feature = "hosted")]
+use quorate_replicator::{Capabilities, Capability, OpenError};
 
 #[cfg(feature = "hosted")]
 use self::entry::{Entry, Factory};
@@ -113,6 +117,20 @@ impl Drivers {
         assert!(self.find(D::NAME).is_none(), "two drivers are named {:?}", D::NAME);
         self.entries.push((D::NAME, Arc::new(Factory(Arc::new(factory)))));
         self
+    }
+
+    /// Returns the statement of a driver, or `None` if it states nothing or is not in the list.
+    pub fn capabilities(&self, name: &str) -> Option<Capabilities> {
+        self.find(name)?.capabilities()
+    }
+
+    /// Refuses a driver that has stated that it cannot start from existing data.
+    fn check_take_over(&self, name: &str) -> Result<(), OpenError> {
+        if self.capabilities(name).is_none_or(|it| it.offers(Capability::TakeOver)) {
+            return Ok(());
+        }
+        let problem = format!("driver {name} does not take over existing data; choose another");
+        Err(OpenError::Config { problem })
     }
 
     fn find(&self, name: &str) -> Option<&dyn Entry> {

@@ -77,7 +77,7 @@
 //!
 //! | to write | use |
 //! |---|---|
-//! | a driver with an engine | [`Drivers`], [`DriverSettings`] |
+//! | a driver with an engine | [`Drivers`], [`Capabilities`], [`Capability`], [`Tolerance`], [`Membership`], [`DriverSettings`] |
 //! | a driver with its own storage | [`Driver`], [`Env`], [`Registry`], [`RegistryError`], [`Unregistered`], [`SubscriptionControl`], [`FrameRole`] |
 //! | a transport | [`Transport`], [`TransportExt`], [`Transports`], [`TransportKind`], [`TransportSettings`], [`Channel`], [`Inbound`], [`PeerState`], [`SendError`] |
 //! | its snapshot transfers | [`BulkOffer`], [`BulkId`], [`BulkSource`], [`BulkSink`], [`BulkError`] |

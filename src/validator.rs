@@ -12,7 +12,7 @@ use std::sync::OnceLock;
 
 use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
-use quorate_replicator::{Durability, Env, NodeId};
+use quorate_replicator::{Capabilities, Durability, Env, NodeId};
 use quorate_storage::Recovered;
 
 use self::error::KeyError;
@@ -138,6 +138,7 @@ impl ValidatorDriver {
 
 impl EngineDriver for ValidatorDriver {
     const NAME: &'static str = QuorumDriver::NAME;
+    const CAPABILITIES: Option<Capabilities> = QuorumDriver::CAPABILITIES;
     type Config = QuorumConfig;
 
     fn check(&self, table: &QuorumConfig) -> Result<(), String> {

@@ -33,9 +33,6 @@ use crate::timelines::Timelines;
 use crate::transport::Network;
 use crate::trust::Trust;
 
-/// The driver whose decisions have certificates. Compared with a node's status; must not change.
-const PROVING_DRIVER: &str = "quorum";
-
 /// How long `close` waits for the end of locks or of a session, which expire otherwise.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -134,11 +131,11 @@ impl Client {
                 return Err(ClientError::Unreachable { within: config.connect_within, problem });
             }
         };
-        let Status { driver, .. } = link.status();
-        if genesis.is_some() && driver != PROVING_DRIVER {
+        let status = link.status();
+        if genesis.is_some() && !status.members_may_lie() {
             links.close();
             network.close().await;
-            return Err(ClientError::ProvesNothing { node: link.node, driver });
+            return Err(ClientError::ProvesNothing { node: link.node, driver: status.driver });
         }
         let groups = links.groups().expect("a node is connected");
         let trust = genesis.map(|genesis| Trust::new(genesis, config.known_changes.clone()));

@@ -455,10 +455,8 @@ impl Dispatcher {
                     &replicator.compare_state(group, within.mul_f32(0.9)).await,
                 )
             }
-            Request::HistoryId { within } => protocol::answer(
-                number,
-                &replicator.history_id(within.min(protocol::TIMEOUT_MAX)).await,
-            ),
+            Request::HistoryId => protocol::answer(number, &replicator.history_id(within).await),
+            Request::Capabilities => protocol::answer(number, &replicator.status().capabilities),
             Request::Campaign { group } => {
                 protocol::answer(number, &replicator.campaign(group, within).await)
             }

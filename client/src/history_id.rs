@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_replicator::{HistoryId, ReadError};
 use tokio::time::{Instant, timeout_at};
 
-use crate::feed::Feed;
+use crate::decoder::decode_all;
 use crate::link::Link;
 use crate::links::{Links, NoLink};
 use crate::protocol::{Request, TIMEOUT_MAX};
@@ -29,19 +29,17 @@ pub(crate) async fn of_cluster(links: &Links, within: Duration) -> Result<Histor
     }
 }
 
-/// Asks on a separate lane, because a node that does not know the request ends its lane.
+/// Asks one node, once for each link.
 pub(crate) async fn of_node(link: &Link, deadline: Instant) -> Result<HistoryId, ReadError> {
-    let failed = |problem: String| ReadError::Unreachable {
-        problem: format!(
-            "{} did not report the id of its history, which needs protocol version 6: {problem}",
-            link.node
-        ),
-    };
+    if !link.knows_protocol_6 {
+        return Err(ReadError::NoHistoryId);
+    }
     let ask = || async {
-        let within = deadline.saturating_duration_since(Instant::now());
-        let lane = link.lane().await.map_err(|error| failed(error.to_string()))?;
-        let mut feed = Feed::open(lane, &Request::HistoryId { within }).await.map_err(failed)?;
-        feed.next::<Result<HistoryId, ReadError>>().await.map_err(failed)?
+        let answer = link.calls.ask(&Request::HistoryId, deadline).await.ok();
+        answer.and_then(|answer| decode_all(&answer).ok()).unwrap_or_else(|| {
+            let problem = format!("{} did not report the id of its history", link.node);
+            Err(ReadError::Unreachable { problem })
+        })
     };
     let answer = timeout_at(deadline, link.history_id.get_or_try_init(ask)).await;
     answer.map_err(|_| ReadError::Timeout)?.copied()

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_replicator::{Event, HistoryId, NodeId, Status, Timeline};
+use quorate_replicator::{Capabilities, Event, HistoryId, NodeId, Status, Timeline};
 use quorate_transport_network::{ClientLink, Lane, LaneError};
 use tokio::sync::{OnceCell, broadcast, watch};
 use tokio::task::JoinSet;
@@ -16,6 +16,9 @@ use crate::decoder::decode_all;
 use crate::feed::Feed;
 use crate::protocol::{Notice, Request, TIMEOUT_MAX};
 use crate::transport::Network;
+
+/// The nodes of these releases end a lane at the requests of protocol version 6.
+const RELEASES_BEFORE_PROTOCOL_6: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
 
 /// Lanes reserved for calls, pages and notices. The rest are available for subscriptions.
 pub(crate) const RESERVED_LANES: usize = 3;
@@ -32,6 +35,8 @@ pub(crate) struct Link {
     pub(crate) pages: Calls,
     /// Whether the node is recent enough to report timelines.
     pub(crate) knows_timelines: bool,
+    /// Whether the node knows the requests that came with that version.
+    pub(crate) knows_protocol_6: bool,
     pub(crate) has_custom_machine: bool,
     /// The id of the node's history, once it has reported it.
     pub(crate) history_id: OnceCell<HistoryId>,
@@ -76,7 +81,7 @@ impl Link {
         let pages = Calls::start(lane().await?, &mut tasks);
         let mut notices = Feed::open(lane().await?, &Request::Watch).await?;
         let (mut timeline, mut has_custom_machine) = (None, false);
-        let status = loop {
+        let mut status = loop {
             match notices.next().await? {
                 Notice::Status(status) => break in_timeline(*status, timeline),
                 Notice::Timeline(reported) => timeline = Some(reported),
@@ -86,11 +91,15 @@ impl Link {
             }
         };
         let knows_timelines = timeline.is_some();
+        let knows_protocol_6 = !RELEASES_BEFORE_PROTOCOL_6.contains(&&*status.version);
+        let capabilities = if knows_protocol_6 { capabilities(&calls, node).await? } else { None };
+        status.capabilities = capabilities;
         let (updates, status) = watch::channel(status);
         tasks.spawn(async move {
             loop {
                 match notices.next().await {
-                    Ok(Notice::Status(status)) => {
+                    Ok(Notice::Status(mut status)) => {
+                        status.capabilities = capabilities;
                         updates.send_replace(in_timeline(*status, timeline));
                     }
                     Ok(Notice::Timeline(reported)) => timeline = Some(reported),
@@ -126,6 +135,7 @@ impl Link {
             calls,
             pages,
             knows_timelines,
+            knows_protocol_6,
             has_custom_machine,
             history_id: OnceCell::new(),
             connection: link,
@@ -199,6 +209,13 @@ impl Link {
     pub(crate) async fn lane(&self) -> Result<Lane, LaneError> {
         self.connection.open_lane().await
     }
+}
+
+/// Asks for the statement of the node's driver. The caller of `open` limits the wait.
+async fn capabilities(calls: &Calls, node: NodeId) -> Result<Option<Capabilities>, String> {
+    let answer = calls.ask(&Request::Capabilities, Instant::now() + TIMEOUT_MAX).await;
+    let stated = answer.ok().and_then(|answer| decode_all(&answer).ok());
+    stated.ok_or_else(|| format!("{node} did not report what its driver tolerates"))
 }
 
 /// Adds the timeline to a status. A node that reports none cannot have left the first one.

@@ -197,9 +197,9 @@ pub(crate) enum Request {
         from: Cursor,
     },
     /// Only a node with protocol version 6 knows this request.
-    HistoryId {
-        within: Duration,
-    },
+    HistoryId,
+    /// Requests the statement of the driver. Only a node with protocol version 6 knows this.
+    Capabilities,
 }
 
 /// The header and certificate of a decided batch.

@@ -11,10 +11,11 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream;
 use quorate_replicator::{
-    AdminError, BackupRequest, BackupSource, BackupSourceError, CloseError, Consistency, Cursor,
-    DecidedBatch, Decision, ErrorKind, Event, EventStream, Frame, FrameId, FrameRole, GroupId,
-    Handler, Health, HistoryId, MemberChange, NodeId, Pinned, Position, ProposeError, ReadError,
-    Replicator, Scope, ShardKey, Signer, Status, SubscribeError, Subscription,
+    AdminError, BackupRequest, BackupSource, BackupSourceError, Capabilities, CloseError,
+    Consistency, Cursor, DecidedBatch, Decision, ErrorKind, Event, EventStream, Frame, FrameId,
+    FrameRole, GroupId, Handler, Health, HistoryId, MemberChange, NodeId, Pinned, Position,
+    ProposeError, ReadError, Replicator, Scope, ShardKey, Signer, Status, SubscribeError,
+    Subscription, Tolerance,
 };
 use quorate_shard::kv::KvReadError;
 use serde::Deserialize;
@@ -657,6 +658,10 @@ impl Replicator for Remote {
         let mut status = last.expect("a client receives a status when it connects");
         let state = self.runtime_problem().map_or(state, ConnectionState::Connecting);
         status.health = state.health(status.health);
+        if self.trust.is_some() && !status.members_may_lie() {
+            // The genesis says that this node may lie, also about its driver.
+            status.capabilities = Some(Capabilities::new(Tolerance::Lies, &[]));
+        }
         status
     }
 

@@ -133,6 +133,10 @@ impl Service {
     ) -> Result<Option<Call>, LaneEnd> {
         while let Some(call) = next(receiver).await? {
             let answer = match call.request {
+                // A client needs this to connect, so it waits for neither a stage nor capacity.
+                Request::Capabilities => {
+                    protocol::answer(call.number, &self.replicator.status().capabilities)
+                }
                 _ if self.life.stage().admits(false) => return Ok(Some(call)),
                 Request::Watch => return Ok(Some(call)),
                 Request::ProtocolVersions | Request::MemberData | Request::Problems => {

@@ -13,7 +13,7 @@ use crate::effects::CheckpointJob;
 
 #[derive(Debug)]
 pub(crate) struct Agreement {
-    /// See [`Engine::trusts_majority`](quorate_driver_api::Engine::trusts_majority).
+    /// See [`Tolerance::Crashes`](quorate_replicator::Tolerance::Crashes).
     pub(crate) trusts_peers: bool,
     pub(crate) confirmation: Confirmation,
     pub(crate) comparison: Comparison,

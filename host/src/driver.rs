@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::EngineDriver;
+use quorate_engine::engine::{Engine, EngineDriver, Opening, Output};
 use quorate_engine::{CheckpointJob, CoreConfig, HandOver, HostCore, Start};
-use quorate_replicator::{NodeId, OpenError};
+use quorate_replicator::{Capabilities, NodeId, OpenError};
 use quorate_storage::{Record, Recovered};
 
 use crate::waiters::{NoResponders, Waiters};
@@ -13,6 +13,12 @@ use crate::waiters::{NoResponders, Waiters};
 pub(crate) trait ConfiguredDriver {
     /// See [`EngineDriver::NAME`].
     fn name(&self) -> &'static str;
+
+    /// See [`EngineDriver::CAPABILITIES`].
+    fn capabilities(&self) -> Option<Capabilities>;
+
+    /// Opens an engine only to ask it something. Its output is discarded.
+    fn probe(&self, opening: Opening) -> Result<Box<dyn Engine>, String>;
 
     /// Opens a core that serves requests.
     fn open(
@@ -49,6 +55,14 @@ pub(crate) struct Configured<'a, D: EngineDriver> {
 impl<D: EngineDriver> ConfiguredDriver for Configured<'_, D> {
     fn name(&self) -> &'static str {
         D::NAME
+    }
+
+    fn capabilities(&self) -> Option<Capabilities> {
+        D::CAPABILITIES
+    }
+
+    fn probe(&self, opening: Opening) -> Result<Box<dyn Engine>, String> {
+        self.driver.open(self.config, opening, &mut Output::default())
     }
 
     fn open(

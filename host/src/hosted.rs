@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use quorate_engine::engine::EngineDriver;
-use quorate_replicator::{Driver, Env, OpenError, Replicator, StateMachine};
+use quorate_replicator::{Driver, Env, GroupId, OpenError, Replicator, StateMachine};
 
 use crate::driver::Configured;
 use crate::offline::Offline;
@@ -52,6 +52,24 @@ impl<D: EngineDriver> Hosted<D> {
     ) -> Result<Vec<VerifyReport>, OpenError> {
         let driver = &Configured { driver: &self.driver, config };
         Offline { driver, config: &self.config, env, machine }.verify()
+    }
+
+    /// Checks that a stopped node would get a snapshot if its state were set aside.
+    ///
+    /// It asks the engine of `group`, by default the first, and writes nothing.
+    ///
+    /// # Errors
+    ///
+    /// The driver offers no repair, or none for this node.
+    pub fn check_repair(
+        &self,
+        config: &D::Config,
+        env: &Env,
+        machine: MakeMachine<'_>,
+        group: Option<GroupId>,
+    ) -> Result<(), OpenError> {
+        let driver = &Configured { driver: &self.driver, config };
+        Offline { driver, config: &self.config, env, machine }.check_repair(group)
     }
 
     /// Prepares the data of a stopped node for another driver to [take over](Self::take_over).

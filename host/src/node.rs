@@ -14,11 +14,12 @@ use async_trait::async_trait;
 use quorate_engine::engine::{Admin, Inspector};
 use quorate_engine::{HashedFrame, ProvedBatch, checkpoint_position};
 use quorate_replicator::{
-    AdminError, BackupRequest, BackupSource, BackupSourceError, Clock, CloseError, Consistency,
-    Cursor, DecidedBatch, Decision, Durability, EventStream, Frame, FrameId, FrameRole, GroupId,
-    GroupStatus, Handler, Health, HistoryId, MemberChange, Metrics, NodeId, Pinned, Position,
-    ProposeError, ReadError, Replicator, ReplicatorExt as _, Resource, Route, Scope, ShardKey,
-    Signer, Status, SubscribeError, Subscription, Transport, join_unordered, routed_barrier,
+    AdminError, BackupRequest, BackupSource, BackupSourceError, Capabilities, Capability, Clock,
+    CloseError, Consistency, Cursor, DecidedBatch, Decision, Durability, EventStream, Frame,
+    FrameId, FrameRole, GroupId, GroupStatus, Handler, Health, HistoryId, MemberChange, Metrics,
+    NodeId, Pinned, Position, ProposeError, ReadError, Replicator, ReplicatorExt as _, Resource,
+    Route, Scope, ShardKey, Signer, Status, SubscribeError, Subscription, Transport,
+    join_unordered, routed_barrier,
 };
 use quorate_storage::{CheckpointStore, Disk, LogReader};
 use tokio::runtime::Handle;
@@ -55,6 +56,7 @@ const END_SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) struct HostNode {
     pub(crate) node: NodeId,
     pub(crate) driver: &'static str,
+    pub(crate) capabilities: Option<Capabilities>,
     pub(crate) durability: Durability,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) requests_max: usize,
@@ -432,6 +434,7 @@ impl Replicator for HostNode {
         }
         let mut status = Status::new(self.node, self.driver, self.durability, health);
         status.groups = groups;
+        status.capabilities = self.capabilities;
         status.added_groups = self.groups - self.routing.home_groups;
         status
     }
@@ -494,6 +497,13 @@ impl Replicator for HostNode {
         change: MemberChange,
         within: Duration,
     ) -> Result<(), AdminError> {
+        if self
+            .capabilities
+            .is_some_and(|it| it.lacking().any(|it| it == Capability::MemberChanges))
+        {
+            let reason = format!("driver {} does not offer changes of members", self.driver);
+            return Err(AdminError::Refused { reason });
+        }
         let deadline = self.deadline(within);
         let change = |group| self.admin(group, Admin::Change(change.clone()), deadline);
         // The first group decides whether the change is possible, and a retry completes the rest.

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use quorate_engine::Note;
-use quorate_replicator::{GroupId, OpenError};
+use quorate_engine::engine::{Checkpointed, Opening};
+use quorate_replicator::{Capability, GroupId, OpenError};
 use quorate_storage::{DataDir, DataDirError, DataMode, Disk as _, Group, RealDisk};
 
 use crate::notes::Notes;
+use crate::offline::Offline;
 
 /// Repairs `group`, or else all groups that the node has found to differ. Their logs and votes
 /// stay. Returns the groups, and the directory with their old states.
@@ -37,6 +39,47 @@ pub fn repair(
     }
     let aside = node.set_aside(&groups).map_err(|error| refused(data_dir, error))?;
     Ok((groups, aside))
+}
+
+impl Offline<'_> {
+    /// See [`Hosted::check_repair`](crate::Hosted::check_repair).
+    pub(crate) fn check_repair(&self, only: Option<GroupId>) -> Result<(), OpenError> {
+        let why = match self.driver.capabilities().map(|it| it.offers(Capability::Repair)) {
+            Some(false) => Some("it has no peers that send snapshots on request".into()),
+            // Unreadable data may be the reason for the repair, and the statement then suffices.
+            Some(true) => self.snapshot_refusal(only).unwrap_or_default(),
+            None => self.snapshot_refusal(only)?,
+        };
+        let Some(why) = why else { return Ok(()) };
+        let name = self.driver.name();
+        let problem = format!(
+            "driver {name} cannot repair this node: {why}; nothing was changed, so restore a backup"
+        );
+        Err(refused(&self.env.data_dir, problem))
+    }
+
+    /// Returns why the engine of a group, by default the first, would get no snapshot.
+    fn snapshot_refusal(&self, group: Option<GroupId>) -> Result<Option<String>, OpenError> {
+        let (stores, group) = (self.open(DataMode::ReadOnly)?, group.unwrap_or_default());
+        let Some(stored) = stores.groups.into_iter().nth(group.number() as usize) else {
+            return Ok(None);
+        };
+        let checkpoint = stored.checkpoints.latest();
+        let engine = self.driver.probe(Opening {
+            group,
+            node: self.env.node,
+            members: self.env.members.clone(),
+            incarnation: stores.directory.store(),
+            seed: self.env.seed,
+            checkpoint: checkpoint.map(|it| Checkpointed {
+                index: it.index,
+                mark: it.mark,
+                state: it.state,
+            }),
+            log: stored.recovered,
+        });
+        Ok(engine.map_err(|why| refused(&self.env.data_dir, why))?.request_snapshot().err())
+    }
 }
 
 /// Brings back the states that [`repair`] has set aside, and that no snapshot has replaced yet.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use quorate_engine::{Backlog, RecoveredCheckpoint, Stamp, Start};
 use quorate_replicator::{
-    Durability, Env, GroupId, GroupStatus, OpenError, Replicator, StateMachine, Timeline, Transport,
+    Capabilities, Durability, Env, GroupId, GroupStatus, OpenError, Replicator, StateMachine,
+    Timeline, Transport,
 };
 use quorate_storage::DataMode;
 use tokio::runtime::Handle;
@@ -48,6 +49,7 @@ pub(crate) fn start(
 ) -> Result<Arc<dyn Replicator>, OpenError> {
     let runtime = Handle::try_current().map_err(|_| OpenError::NoRuntime)?;
     check_transport(&env)?;
+    check_added_groups(driver, config)?;
     // A node in memory also needs checkpoints if it may have to send a snapshot.
     let keeps_checkpoints = env.durability == Durability::Disk || env.transport.is_some();
     let routing = Routing::new(machine.router(), config)?;
@@ -211,6 +213,7 @@ pub(crate) fn start(
     Ok(Arc::new(HostNode {
         node: env.node,
         driver: driver.name(),
+        capabilities: driver.capabilities(),
         durability: env.durability,
         clock: Arc::clone(&env.clock),
         requests_max: config.requests_max,
@@ -252,6 +255,17 @@ fn check_transport(env: &Env) -> Result<(), OpenError> {
             env.members.len()
         ),
     })
+}
+
+fn check_added_groups(driver: &dyn ConfiguredDriver, config: &HostConfig) -> Result<(), OpenError> {
+    let name = driver.name();
+    if config.added_groups == 0 || !Capabilities::members_may_lie(driver.capabilities(), name) {
+        return Ok(());
+    }
+    let problem = format!(
+        "added_groups must be 0 with driver {name}: a new group would trust the founders again"
+    );
+    Err(OpenError::Config { problem })
 }
 
 /// Keeps a restored or recovered node from dialling the peers in its old settings. It may be a

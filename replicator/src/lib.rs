@@ -45,6 +45,7 @@ mod backoff;
 mod backup;
 mod calendar_time;
 mod call_signature;
+mod capabilities;
 mod clock;
 mod closure_handler;
 mod consistency;
@@ -93,6 +94,7 @@ pub use backup::{
 };
 pub use calendar_time::CalendarTime;
 pub use call_signature::CallSignature;
+pub use capabilities::{Capabilities, Capability, Tolerance};
 pub use clock::{Clock, LogTime, MonotonicClock};
 pub use consistency::Consistency;
 pub use decision::{Commit, DecidedBatch, Decision, Rejection, Reply};

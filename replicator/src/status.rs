@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{GroupId, LogTime, NodeId, Problem, Timeline, Voting};
+use crate::{Capabilities, GroupId, LogTime, NodeId, Problem, Timeline, Voting};
 
 /// Whether accepted frames survive a power loss. Reported with all measurements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
@@ -92,6 +92,10 @@ pub struct Status {
     /// them, and that which a client gets when it requests the status of all nodes.
     #[serde(skip)]
     pub problems: Vec<Problem>,
+    /// What the driver tolerates and offers, or `None` if it states nothing.
+    // Released clients refuse a status with more fields, so clients ask for this one separately.
+    #[serde(skip)]
+    pub capabilities: Option<Capabilities>,
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -116,7 +120,22 @@ impl Status {
         let version = env!("CARGO_PKG_VERSION").into();
         let (driver, groups) = (driver.into(), Vec::new());
         let problems = Vec::new();
-        Self { node, driver, durability, health, groups, version, added_groups: 0, problems }
+        Self {
+            node,
+            driver,
+            durability,
+            health,
+            groups,
+            version,
+            added_groups: 0,
+            problems,
+            capabilities: None,
+        }
+    }
+
+    /// Returns whether the driver assumes that [members may lie](Capabilities::members_may_lie).
+    pub fn members_may_lie(&self) -> bool {
+        Capabilities::members_may_lie(self.capabilities, &self.driver)
     }
 
     /// Returns the [home groups](GroupId::of), which are all but the added ones.

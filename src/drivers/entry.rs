@@ -9,7 +9,8 @@ use quorate_host::{
     SwitchReport, VerifyReport,
 };
 use quorate_replicator::{
-    Driver, Env, MonotonicClock, NodeId, OpenError, Registry, Replicator, StateMachine,
+    Capabilities, Driver, Env, GroupId, MonotonicClock, NodeId, OpenError, Registry, Replicator,
+    StateMachine,
 };
 
 use super::host_config::host_config;
@@ -17,6 +18,9 @@ use crate::{Config, ConfigError, NodeError};
 
 /// The operations of a driver. Each reads the driver's table and the common settings from `config`.
 pub(super) trait Entry: Send + Sync {
+    /// See [`EngineDriver::CAPABILITIES`].
+    fn capabilities(&self) -> Option<Capabilities>;
+
     /// Adds the driver to the registry that opens a node.
     fn register(&self, config: &Config, registry: Registry) -> Registry;
 
@@ -29,6 +33,14 @@ pub(super) trait Entry: Send + Sync {
         config: &Config,
         machine: MakeMachine<'_>,
     ) -> Result<Vec<VerifyReport>, NodeError>;
+
+    /// See [`Hosted::check_repair`].
+    fn check_repair(
+        &self,
+        config: &Config,
+        machine: MakeMachine<'_>,
+        group: Option<GroupId>,
+    ) -> Result<(), NodeError>;
 
     /// See [`Hosted::leave`].
     fn leave(
@@ -72,6 +84,10 @@ impl<D: EngineDriver> Factory<D> {
 }
 
 impl<D: EngineDriver> Entry for Factory<D> {
+    fn capabilities(&self) -> Option<Capabilities> {
+        D::CAPABILITIES
+    }
+
     fn register(&self, config: &Config, registry: Registry) -> Registry {
         registry.with(Registered { make: Arc::clone(&self.0), config: config.clone() })
     }
@@ -89,6 +105,17 @@ impl<D: EngineDriver> Entry for Factory<D> {
         let mut env = env(config);
         env.members = config.node.members();
         Ok(self.hosted(config).verify(&Self::table(config)?, &env, machine)?)
+    }
+
+    fn check_repair(
+        &self,
+        config: &Config,
+        machine: MakeMachine<'_>,
+        group: Option<GroupId>,
+    ) -> Result<(), NodeError> {
+        let mut env = env(config);
+        env.members = config.node.members();
+        Ok(self.hosted(config).check_repair(&Self::table(config)?, &env, machine, group)?)
     }
 
     fn leave(

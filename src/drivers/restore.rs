@@ -24,6 +24,7 @@ impl Drivers {
         machine: MakeMachine<'_>,
     ) -> Result<RestoreReport, NodeError> {
         self.checked_registry(config)?;
+        self.check_take_over(&config.driver.kind)?;
         let mut config = config.clone();
         if config.node.cluster.is_empty() {
             // A generated genesis names the cluster before the MANIFEST does.

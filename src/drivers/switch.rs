@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use quorate_host::{GroupSwitched, MakeMachine, SwitchError, SwitchOptions, data_dir_info};
-use quorate_replicator::{GroupId, NodeId, OpenError, ReadError, StateMachine};
+use quorate_replicator::{Capabilities, GroupId, NodeId, OpenError, ReadError, StateMachine};
 use quorate_shard::kv::Namespace;
 use quorate_shard::{Shards, ShardsBuilder};
 
@@ -50,7 +50,11 @@ impl Drivers {
     }
 
     /// Like [`switch`](Self::switch), with the standard services and what `extend` adds to them.
-    pub(crate) fn switch_extended(
+    ///
+    /// # Errors
+    ///
+    /// See [`switch`](Self::switch).
+    pub fn switch_extended(
         &self,
         config: &Config,
         to: &str,
@@ -79,6 +83,10 @@ impl Drivers {
         self.run(config, to, options, machine, &TrackedMachines::default())
     }
 
+    fn members_may_lie(&self, driver: &str) -> bool {
+        Capabilities::members_may_lie(self.capabilities(driver), driver)
+    }
+
     /// Checks that the list has `to` and the directory's current driver, and returns the latter.
     fn check_switch(
         &self,
@@ -100,9 +108,10 @@ impl Drivers {
         if info.driver == to && !options.allow_same_driver {
             return Err(SwitchError::Same { directory, driver: info.driver }.into());
         }
-        if info.added_groups > 0 && to == "quorum" {
+        self.check_take_over(to)?;
+        if info.added_groups > 0 && self.members_may_lie(to) {
             return Err(refused(format!(
-                "the data directory {directory} has added groups, which driver quorum does not \
+                "the data directory {directory} has added groups, which driver {to} does not \
                  support; export the data, and import it into a new cluster"
             )));
         }
@@ -122,11 +131,16 @@ impl Drivers {
     ) -> Result<SwitchReport, NodeError> {
         let from = self.check_switch(config, to, options)?;
         let pending = from.leave(config, machine, options)?;
-        if to == "quorum" && !options.allow_same_driver && tracked.has_rules_without_keys() {
-            let problem = "the data has access rules without signing keys, so no client could \
-                           write under driver quorum; run `quorate access disable` first, and \
-                           create the rules again after the switch";
-            return Err(OpenError::Config { problem: problem.into() }.into());
+        if self.members_may_lie(to)
+            && !options.allow_same_driver
+            && tracked.has_rules_without_keys()
+        {
+            let problem = format!(
+                "the data has access rules without signing keys, so no client could write under \
+                 driver {to}; run `quorate access disable` first, and create the rules again \
+                 after the switch"
+            );
+            return Err(OpenError::Config { problem }.into());
         }
         let namespaces = tracked.take_namespaces()?;
         let agrees = || compare(&namespaces, &tracked.take_namespaces()?);

@@ -1,7 +1,7 @@
 //! The factory that opens an engine on stored data.
 
 use bytes::Bytes;
-use quorate_replicator::{GroupId, NodeId};
+use quorate_replicator::{Capabilities, GroupId, NodeId};
 use quorate_storage::Index;
 
 use crate::batch::StateHash;
@@ -70,6 +70,12 @@ pub struct Founding {
 pub trait EngineDriver: Send + Sync + 'static {
     /// The name that selects this driver.
     const NAME: &'static str;
+
+    /// What the driver tolerates and offers. State it, and forward it in a wrapper.
+    ///
+    /// Without a statement, nodes trust each other, but outvote none unless the engine
+    /// [trusts a majority](Engine::trusts_majority). Commands find out by trying what it offers.
+    const CAPABILITIES: Option<Capabilities> = None;
 
     /// The driver's settings in `[driver.NAME]`.
     type Config: serde::de::DeserializeOwned + Default + Clone + Send + Sync + 'static;

@@ -152,7 +152,7 @@ pub trait Engine: fmt::Debug + Send {
     }
 
     /// Returns whether members never lie, and a majority of the voters decides. The host calls this
-    /// once.
+    /// once, and only if the driver [states nothing](crate::EngineDriver::CAPABILITIES).
     ///
     /// If so, hosts report their history hashes to each other, and a batch carries only a hash that
     /// a majority has. Otherwise it carries that of its proposer.

@@ -9,7 +9,7 @@ use quorate_driver_api::{
     Opening, Output, Placed, ReadAnswer,
 };
 use quorate_replicator::planted;
-use quorate_replicator::{AdminError, NodeId, Role};
+use quorate_replicator::{AdminError, Capabilities, Capability, NodeId, Role, Tolerance};
 use quorate_storage::{Body, Entry, Index, Record, Seq, Tag};
 
 use crate::LocalConfig;
@@ -25,6 +25,8 @@ pub struct Local;
 impl EngineDriver for Local {
     // The name is stored in data directories and must not change.
     const NAME: &'static str = "local";
+    const CAPABILITIES: Option<Capabilities> =
+        Some(Capabilities::new(Tolerance::SingleNode, &[Capability::TakeOver]));
     type Config = LocalConfig;
 
     fn check(&self, config: &LocalConfig) -> Result<(), String> {

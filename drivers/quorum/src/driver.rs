@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
-use quorate_replicator::NodeId;
+use quorate_replicator::{Capabilities, Capability, NodeId, Tolerance};
 use quorate_storage::Recovered;
 
 use crate::config::QuorumConfig;
@@ -43,6 +43,10 @@ impl QuorumDriver {
 impl EngineDriver for QuorumDriver {
     // The name is stored in data directories and must not change.
     const NAME: &'static str = "quorum";
+    const CAPABILITIES: Option<Capabilities> = Some(Capabilities::new(
+        Tolerance::Lies,
+        &[Capability::Repair, Capability::MemberChanges, Capability::TakeOver],
+    ));
     type Config = QuorumConfig;
 
     fn check(&self, config: &QuorumConfig) -> Result<(), String> {

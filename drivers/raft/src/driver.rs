@@ -1,7 +1,7 @@
 //! The factory of Raft engines.
 
 use quorate_driver_api::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
-use quorate_replicator::NodeId;
+use quorate_replicator::{Capabilities, Capability, NodeId, Tolerance};
 use quorate_storage::Recovered;
 
 use crate::config::RaftConfig;
@@ -15,6 +15,10 @@ pub struct RaftDriver;
 impl EngineDriver for RaftDriver {
     // Stored in the MANIFEST; must not change.
     const NAME: &'static str = "raft";
+    const CAPABILITIES: Option<Capabilities> = Some(Capabilities::new(
+        Tolerance::Crashes,
+        &[Capability::Repair, Capability::MemberChanges, Capability::TakeOver],
+    ));
     type Config = RaftConfig;
 
     fn check(&self, config: &RaftConfig) -> Result<(), String> {

@@ -467,6 +467,7 @@ impl Engine for RaftEngine {
         self.participation.core().map(status::membership).unwrap_or_default()
     }
 
+    // For a released driver that wraps this engine, and so states nothing.
     fn trusts_majority(&self) -> bool {
         true
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, Checkpointed, EngineDriver, Now, Opening, Output};
-use quorate_replicator::OpenError;
+use quorate_replicator::{OpenError, Tolerance};
 
 use super::HostCore;
 use crate::admin::Administration;
@@ -96,7 +96,9 @@ impl<C: Responders> HostCore<C> {
             let is_canonical = !state.has_database() || state.database().has_canonical_snapshots();
             (!is_canonical).then_some("the snapshots of the database are not canonical")
         };
-        let agreement = Agreement::new(engine.trusts_majority(), not_comparable);
+        let stated = D::CAPABILITIES.map(|it| it.tolerance() == Tolerance::Crashes);
+        let agreement =
+            Agreement::new(stated.unwrap_or_else(|| engine.trusts_majority()), not_comparable);
         let mut engine = EngineLoop::new(engine, out);
         // The clock reading must be the engine's first input.
         if let Some(reading) = clock.reading(now) {

@@ -10,6 +10,11 @@ pub struct Status {
     node: u64,
     version: String,
     driver: String,
+    /// What the driver tolerates: `single_node`, `crashes` or `lies`. Null if it states nothing.
+    driver_tolerates: Option<String>,
+    /// What it does not offer: `repair`, `member_changes` or `take_over`. Null if it states
+    /// nothing.
+    driver_lacks: Option<Vec<String>>,
     /// `disk` or `memory`.
     durability: String,
     /// Whether the node can commit now.
@@ -104,6 +109,10 @@ impl From<quorate::Status> for Status {
             problems: status.problems.into_iter().map(NodeProblem::from).collect(),
             version: status.version,
             driver: status.driver,
+            driver_tolerates: status.capabilities.map(|it| it.tolerance().to_string()),
+            driver_lacks: status
+                .capabilities
+                .map(|it| it.lacking().map(|it| it.to_string()).collect()),
             durability: status.durability.to_string(),
             ready: status.health == Health::Ready,
             state: state(&status.health),

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use quorate::certificate::hex;
-use quorate::{Client, GroupStatus, Health, NodeId, Problem, Status};
+use quorate::{Client, GroupStatus, Health, NodeId, Problem, Status, builtin};
 use serde_json::{Value, json};
 
 use crate::cli::{Output, StatusArgs};
@@ -124,6 +124,7 @@ fn cluster_text(statuses: &Statuses) -> String {
     let mut text = String::new();
     if let Some(status) = known().next() {
         text += &format!("driver {}, durability {}\n", status.driver, status.durability);
+        text.extend(driver_lacks(status).map(|lacks| format!("the driver lacks {lacks}\n")));
         // With several timelines, the signs of the split list them.
         if let [(timeline, _)] = &split::timelines(statuses)[..] {
             text += &format!("timeline {timeline}\n");
@@ -229,6 +230,18 @@ fn lagging(view: &GroupStatus) -> String {
     parts.collect()
 }
 
+/// Names what the driver does not offer, if anything.
+fn driver_lacks(status: &Status) -> Option<String> {
+    // A node of an earlier release passes no statement on, even for a built-in driver.
+    let Some(stated) =
+        status.capabilities.or_else(|| builtin::drivers().capabilities(&status.driver))
+    else {
+        return Some("a statement of its capabilities, so outvoting and repair may be off".into());
+    };
+    let lacking = Vec::from_iter(stated.lacking().map(|it| it.to_string()));
+    (!lacking.is_empty()).then(|| lacking.join(", "))
+}
+
 fn as_json(status: &Status) -> Value {
     json!(quorate_json::Status::from(status.clone()))
 }
@@ -243,6 +256,7 @@ fn as_text(status: &Status, data_dir: &str) -> String {
          health       {}",
         status.node, status.version, status.driver, status.durability, status.health
     );
+    text.extend(driver_lacks(status).map(|lacks| format!("\nlacks        {lacks}")));
     if let Some(timeline) = status.timeline() {
         text += &format!("\ntimeline     {timeline}");
     }

@@ -24,16 +24,13 @@ use super::subscriber::Subscriber;
 use super::wire::{Attributed, is_change, operation_of};
 use crate::Shards;
 
-/// The driver whose nodes do not trust each other. Compared with a node's status.
-const BYZANTINE_DRIVER: &str = "quorum";
-
 /// The future of [`Replicator::propose`].
 type Proposal<'a> = Pin<Box<dyn Future<Output = Result<Decision, ProposeError>> + Send + 'a>>;
 
 /// A node's replicator, as one authenticated principal may use it.
 ///
 /// - Proposals carry the principal's name once a policy exists, and the state machine checks them.
-///   Under driver `quorum`, clients add and sign the name themselves.
+///   Where members may lie, clients add and sign the name themselves.
 /// - [`decision`](Replicator::decision) withholds replies, since it cannot tell whose they are.
 ///   Proposing the frame again returns the reply to its owner.
 /// - Subscriptions deliver only the frames that the principal may watch.
@@ -203,7 +200,7 @@ impl Caller {
     }
 
     fn is_believed(&self) -> bool {
-        *self.is_believed.get_or_init(|| self.replicator.status().driver != BYZANTINE_DRIVER)
+        *self.is_believed.get_or_init(|| !self.replicator.status().members_may_lie())
     }
 
     /// Applies all acknowledged changes of the policy, so that a lagging node does not deny a right

@@ -18,9 +18,6 @@ use crate::placement::Role;
 use crate::state::wire::HAS_VALUES;
 use crate::{Kv, Refusal};
 
-/// The driver whose nodes do not trust each other. Compared with a node's status.
-const BYZANTINE_DRIVER: &str = "quorum";
-
 /// Moves namespaces between groups. Once an access rule exists, every method needs
 /// [`Right::Admin`](crate::access::Right::Admin) on all namespaces.
 ///
@@ -209,10 +206,8 @@ impl Moves {
     fn check_trust(&self) -> Result<(), MoveError> {
         let replicator = self.kv.session().replicator();
         // A Byzantine node can misreport its driver, but not what the client's genesis requires.
-        let is_byzantine = || {
-            replicator.status().driver == BYZANTINE_DRIVER
-                || !matches!(replicator.signer(), Ok(None))
-        };
+        let is_byzantine =
+            || replicator.status().members_may_lie() || !matches!(replicator.signer(), Ok(None));
         if !self.trusts_node && is_byzantine() { Err(MoveError::Untrusted) } else { Ok(()) }
     }
 

@@ -13,8 +13,8 @@ use quorate_engine::engine::{
 };
 use quorate_host::{HostConfig, Hosted};
 use quorate_replicator::{
-    ClusterId, DecidedBatch, Durability, Env, GroupId, MemberRole, MonotonicClock, NodeId,
-    OpenError, Voting,
+    Capabilities, ClusterId, DecidedBatch, Durability, Env, GroupId, MemberRole, MonotonicClock,
+    NodeId, OpenError, Voting,
 };
 use quorate_storage::{Body, Entry, Index, Record, Seq, SimDisk};
 
@@ -143,6 +143,7 @@ struct WatchedDriver<D> {
 
 impl<D: EngineDriver> EngineDriver for WatchedDriver<D> {
     const NAME: &'static str = D::NAME;
+    const CAPABILITIES: Option<Capabilities> = D::CAPABILITIES;
     type Config = D::Config;
 
     fn check(&self, config: &D::Config) -> Result<(), String> {

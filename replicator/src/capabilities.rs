@@ -1,0 +1,132 @@
+//! What a driver tolerates and offers.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Up to release 0.1.2, this name alone said that a driver's members may lie.
+const UNTRUSTED_NAME: &str = "quorum";
+
+/// A driver's statement of what it tolerates and offers. The layers above it act on this.
+///
+/// ```
+/// # use quorate_replicator::{Capabilities, Capability, Tolerance};
+/// const STATED: Capabilities = Capabilities::new(Tolerance::Crashes, &[Capability::Repair]);
+/// assert!(STATED.lacking().eq([Capability::MemberChanges, Capability::TakeOver]));
+/// ```
+// Nodes send this to clients, so the numbers of the variants below must not change.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Capabilities {
+    tolerance: u8,
+    /// One bit for each [`Capability`].
+    offers: u32,
+}
+
+/// The faults of other members under which a driver stays correct.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Tolerance {
+    /// There are no other members.
+    SingleNode = 0,
+    /// Members may crash, but never lie, and a majority of the voters decides. The majority also
+    /// outvotes a node whose state differs, which then stops.
+    Crashes = 1,
+    /// Members may lie. No node is believed about the name of a client, so clients must sign it,
+    /// and a client moves no namespace on the word of one node.
+    Lies = 2,
+}
+
+/// An optional part of a driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Capability {
+    /// A node whose state was set aside gets a snapshot: `Engine::request_snapshot`.
+    Repair = 0,
+    /// Members can be added and removed: `Admin::Change`.
+    MemberChanges = 1,
+    /// The driver starts from a backup, or from another driver's data: `EngineDriver::inherit`.
+    TakeOver = 2,
+}
+
+impl Capabilities {
+    /// Creates a statement.
+    pub const fn new(tolerance: Tolerance, mut offered: &[Capability]) -> Self {
+        let mut offers = 0;
+        while let [first, rest @ ..] = offered {
+            (offers, offered) = (offers | 1 << *first as u32, rest);
+        }
+        Self { tolerance: tolerance as u8, offers }
+    }
+
+    /// Returns what the driver tolerates. A kind that only later releases know counts as lies.
+    pub fn tolerance(self) -> Tolerance {
+        let mut trusting = [Tolerance::SingleNode, Tolerance::Crashes].into_iter();
+        trusting.find(|it| *it as u8 == self.tolerance).unwrap_or(Tolerance::Lies)
+    }
+
+    /// Returns whether the driver offers `capability`.
+    pub const fn offers(self, capability: Capability) -> bool {
+        self.offers & 1 << capability as u32 != 0
+    }
+
+    /// Returns what the driver does not offer, apart from what a single node has no use for.
+    pub fn lacking(self) -> impl Iterator<Item = Capability> {
+        let useful: &[_] = match self.tolerance() {
+            Tolerance::SingleNode => &[Capability::TakeOver],
+            _ => &[Capability::Repair, Capability::MemberChanges, Capability::TakeOver],
+        };
+        useful.iter().copied().filter(move |it| !self.offers(*it))
+    }
+
+    /// Returns whether the members may lie under the driver with this statement and name.
+    ///
+    /// Without a statement, that is so only for the name `quorum`.
+    pub fn members_may_lie(stated: Option<Self>, driver: &str) -> bool {
+        stated.map_or(driver == UNTRUSTED_NAME, |it| it.tolerance() == Tolerance::Lies)
+    }
+}
+
+impl fmt::Debug for Capabilities {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Capabilities")
+            .field("tolerance", &self.tolerance())
+            .field("lacking", &Vec::from_iter(self.lacking()))
+            .finish()
+    }
+}
+
+/// Writes a fixed word, which scripts may match.
+impl fmt::Display for Tolerance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::SingleNode => "single_node",
+            Self::Crashes => "crashes",
+            Self::Lies => "lies",
+        })
+    }
+}
+
+/// Writes a fixed word, which scripts may match.
+impl fmt::Display for Capability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Repair => "repair",
+            Self::MemberChanges => "member_changes",
+            Self::TakeOver => "take_over",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn statement_outranks_the_name_and_an_unknown_one_is_not_trusted() {
+        let may_lie = Capabilities::members_may_lie;
+        assert!(may_lie(None, "quorum") && !may_lie(None, "other"));
+        assert!(may_lie(Some(Capabilities::new(Tolerance::Lies, &[])), "other"));
+        assert!(!may_lie(Some(Capabilities::new(Tolerance::Crashes, &[])), "quorum"));
+        assert!(may_lie(rmp_serde::from_slice(&[0x92, 9, 0]).unwrap(), "other"));
+    }
+}
