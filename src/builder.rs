@@ -11,7 +11,6 @@ use quorate_shard::state::Replicated;
 use quorate_shard::{Shards, ShardsBuilder};
 
 use crate::cold::{self, Cooler};
-use crate::drivers::check_driver_names;
 #[cfg(feature = "quic")]
 use crate::life::Life;
 use crate::node::{Opened, wait_for_replay};
@@ -19,8 +18,8 @@ use crate::problems::Reports;
 use crate::revocations::Revocations;
 use crate::services::with_verifier;
 use crate::tasks::Tasks;
-use crate::transports::{OpenParams, Transports};
-use crate::{Config, Drivers, Namespaces, Node, NodeError, builtin};
+use crate::transports::Transports;
+use crate::{Config, ConfigError, Drivers, Namespaces, Node, NodeError, builtin, preflight};
 
 /// Builds a node with custom drivers, transports, shard services or a custom clock.
 #[derive(Debug)]
@@ -114,6 +113,28 @@ impl NodeBuilder {
         self
     }
 
+    /// Like [`builtin::check`], with the drivers and transports of this builder.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first problem, with its location and the expected value.
+    pub fn check(&self) -> Result<(), ConfigError> {
+        match &self.registry {
+            Some(registry) => preflight::check_names(&self.config, registry, &self.transports),
+            None => preflight::check(&self.config, &self.drivers, &self.transports),
+        }
+    }
+
+    /// Like [`builtin::check_start`], with the drivers and transports of this builder.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first problem and how to fix it.
+    pub fn check_start(&self) -> Result<(), NodeError> {
+        self.check()?;
+        if self.transport.is_some() { Ok(()) } else { preflight::check_start(&self.config) }
+    }
+
     /// Opens a key-value node.
     ///
     /// # Errors
@@ -198,10 +219,9 @@ impl NodeBuilder {
             return Err(config.problem_with("cluster.admin", problem).into());
         }
         match &registry {
-            Some(registry) => check_driver_names(&config, registry)?,
-            None => check_driver_names(&config, &drivers.registry(&config))?,
+            Some(registry) => preflight::check_names(&config, registry, &transports)?,
+            None => preflight::check_names(&config, &drivers.registry(&config), &transports)?,
         }
-        transports.check_names(&config)?;
 
         #[cfg(all(feature = "raft", feature = "quic"))]
         let (forming, transport) = match (config.cluster.has_secret(), transport) {
@@ -220,7 +240,7 @@ impl NodeBuilder {
         let members = config.node.members();
         let transport = match transport {
             Some(transport) => Some(transport),
-            None => open_transport(&config, &transports, node, members.clone()).await?,
+            None => open_transport(&config, &transports).await?,
         };
         #[cfg(feature = "quic")]
         let had_data = config.node.data_dir.join("MANIFEST").exists();
@@ -392,19 +412,9 @@ async fn ready_or_close(
 async fn open_transport(
     config: &Config,
     transports: &Transports,
-    node: NodeId,
-    members: Vec<NodeId>,
 ) -> Result<Option<Arc<dyn Transport>>, NodeError> {
     let kind = &config.transport.kind;
-    let opening = {
-        let (table, location) = config.erased_table("transport", config.transport_table());
-        let params = OpenParams { directory: config.directory(), node, members };
-        transports.prepare(kind, table, params).map_err(|problem| match location {
-            Some(location) => config.problem_at(location.span(), problem.trim()),
-            None => config.problem_with("transport.kind", problem),
-        })?
-    };
-    let Some(opening) = opening else { return Ok(None) };
+    let Some(opening) = transports.prepare(config)? else { return Ok(None) };
     let transport =
         opening.await.map_err(|problem| NodeError::Transport { kind: kind.clone(), problem })?;
     Ok(Some(transport))

@@ -20,17 +20,16 @@ pub use quorate_host::{Notes, repair, shell_word, undo_repair};
 
 #[doc(hidden)]
 pub use crate::revocations::store_revocations;
-use quorate_replicator::{NodeId, Registry};
+use quorate_replicator::Registry;
 
 #[cfg(feature = "hosted")]
 pub use crate::drivers::SwitchReport;
-use crate::drivers::check_driver_names;
 #[cfg(feature = "quic")]
 use crate::network;
 pub use crate::services::{offline_shards, shards};
 #[cfg(feature = "quorum")]
 use crate::validator::ValidatorDriver;
-use crate::{Config, ConfigError, Drivers, NodeError, Transports};
+use crate::{Config, ConfigError, Drivers, NodeError, Transports, preflight};
 
 /// Returns the drivers of this build, with hints on how to enable the others.
 pub fn drivers() -> Drivers {
@@ -78,11 +77,7 @@ pub fn transports() -> Transports {
 ///
 /// Returns the first problem, with its location and the expected value.
 pub fn check(config: &Config) -> Result<(), ConfigError> {
-    check_names(config)?;
-    drivers().check(config)?;
-    #[cfg(feature = "quic")]
-    ["quic", "tcp"].into_iter().try_for_each(|name| network::table(config, name).map(drop))?;
-    Ok(())
+    preflight::check(config, &drivers(), &transports())
 }
 
 /// Like [`check`], but also checks that a node could start on this machine.
@@ -95,23 +90,7 @@ pub fn check(config: &Config) -> Result<(), ConfigError> {
 /// Returns the first problem and how to fix it.
 pub fn check_start(config: &Config) -> Result<(), NodeError> {
     check(config)?;
-    let (node, members) = (NodeId::new(config.node.id), config.node.members());
-    match config.transport.kind.as_str() {
-        "none" if members.iter().any(|member| *member != node) => {
-            let problem = "lists other nodes, but transport.kind is none; set transport.kind to \
-                           \"quic\", or list only this node";
-            Err(config.problem_with("node.founders", problem).into())
-        }
-        #[cfg(all(feature = "raft", feature = "quic"))]
-        _ if config.cluster.has_secret() => crate::forming::Settings::of(config).map(drop),
-        #[cfg(feature = "quic")]
-        kind @ ("quic" | "tcp") => {
-            let (table, cluster) = (config.transport_table(), config.node.cluster_id());
-            network::check(table, &network(config)?, cluster, node, &members)
-                .map_err(|problem| NodeError::Transport { kind: kind.into(), problem })
-        }
-        _ => Ok(()),
-    }
+    preflight::check_start(config)
 }
 
 /// Verifies the data directory of a key-value node without modifying it or starting the node.
@@ -320,7 +299,7 @@ pub fn own_addresses(config: &Config) -> Result<Vec<String>, NodeError> {
         let settings = crate::forming::Settings::of(config)?;
         return Ok(settings.possible_addresses().cloned().collect());
     }
-    Ok(network(config)?.peers.remove(&NodeId::new(config.node.id)).into_iter().collect())
+    Ok(network(config)?.peers.remove(&crate::NodeId::new(config.node.id)).into_iter().collect())
 }
 
 /// Returns a TLS identity for a node with a secret that still looks for its cluster.
@@ -334,13 +313,9 @@ pub fn nameless_identity(config: &Config) -> Result<crate::tls::Identity, NodeEr
 }
 
 /// Checks the common settings, and that this build knows every driver and transport they name.
+#[cfg(feature = "hosted")]
 fn check_names(config: &Config) -> Result<(), ConfigError> {
-    let mut config = config.clone();
-    config.follow_secret();
-    let config = &config;
-    config.check()?;
-    check_driver_names(config, &registry(config))?;
-    transports().check_names(config)
+    preflight::check_names(config, &registry(config), &transports())
 }
 
 /// Returns the hint for a driver or transport that this build omits.

@@ -26,7 +26,7 @@ use quorate_replicator::{Capabilities, Capability, OpenError};
 
 #[cfg(feature = "hosted")]
 use self::entry::{Entry, Factory};
-#[cfg(all(feature = "hosted", feature = "testing"))]
+#[cfg(feature = "hosted")]
 pub(crate) use self::host_config::host_config;
 #[cfg(feature = "hosted")]
 pub use self::switch::SwitchReport;
@@ -68,9 +68,7 @@ impl Drivers {
             registry = registry.without(name, hint);
         }
         #[cfg(feature = "hosted")]
-        for (_, entry) in &self.entries {
-            registry = entry.register(config, registry);
-        }
+        let registry = self.register(config, &host_config(config), registry);
         registry
     }
 
@@ -131,6 +129,21 @@ impl Drivers {
         }
         let problem = format!("driver {name} does not take over existing data; choose another");
         Err(OpenError::Config { problem })
+    }
+
+    /// Adds the drivers that `registry` lacks, on a host with these settings.
+    pub(crate) fn register(
+        &self,
+        config: &Config,
+        host: &quorate_host::HostConfig,
+        mut registry: Registry,
+    ) -> Registry {
+        for (name, entry) in &self.entries {
+            if registry.check(name).is_err() {
+                registry = entry.register(config, host.clone(), registry);
+            }
+        }
+        registry
     }
 
     fn find(&self, name: &str) -> Option<&dyn Entry> {

@@ -140,6 +140,7 @@ mod measurement;
 mod network;
 mod node;
 mod note_file;
+mod preflight;
 mod problem_kind;
 mod problems;
 mod revocations;

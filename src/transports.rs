@@ -50,7 +50,7 @@ pub trait TransportKind: Send + Sync + 'static {
 ///
 /// There is no global registration: add each transport explicitly. The name `none` is always
 /// available and selects no transport.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Transports {
     kinds: BTreeMap<&'static str, Opener>,
     /// Known but unavailable transports, each with a hint on how to enable it.
@@ -62,14 +62,14 @@ const NONE: &str = "none";
 
 type Opening = Pin<Box<dyn Future<Output = Result<Arc<dyn Transport>, String>> + Send>>;
 type Opener =
-    Box<dyn for<'de> Fn(Table<'de>, OpenParams<'_>) -> Result<Opening, String> + Send + Sync>;
+    Arc<dyn for<'de> Fn(Table<'de>, OpenParams<'_>) -> Result<Opening, String> + Send + Sync>;
 
 /// The parameters for opening a transport.
-pub(crate) struct OpenParams<'a> {
+struct OpenParams<'a> {
     /// The directory of the configuration file, if any.
-    pub(crate) directory: Option<&'a Path>,
-    pub(crate) node: NodeId,
-    pub(crate) members: Vec<NodeId>,
+    directory: Option<&'a Path>,
+    node: NodeId,
+    members: Vec<NodeId>,
 }
 
 impl Transports {
@@ -86,7 +86,7 @@ impl Transports {
     #[must_use]
     pub fn with<T: TransportKind>(mut self, kind: T) -> Self {
         let kind = Arc::new(kind);
-        let opener: Opener = Box::new(move |table, params| {
+        let opener: Opener = Arc::new(move |table, params| {
             let OpenParams { directory, node, members } = params;
             let mut config = match table {
                 None => T::Config::default(),
@@ -147,14 +147,16 @@ impl Transports {
         Err(format!("unknown transport {name:?}; {way_out}"))
     }
 
-    /// Parses a transport's table and returns a future that opens it, or `None` for `none`.
-    pub(crate) fn prepare(
-        &self,
-        name: &str,
-        table: Table<'_>,
-        params: OpenParams<'_>,
-    ) -> Result<Option<Opening>, String> {
-        self.kinds.get(name).map(|opener| opener(table, params)).transpose()
+    /// Parses the configured table, and returns a future that opens the transport, if there is one.
+    pub(crate) fn prepare(&self, config: &Config) -> Result<Option<Opening>, ConfigError> {
+        let Some(opener) = self.kinds.get(&*config.transport.kind) else { return Ok(None) };
+        let (table, location) = config.erased_table("transport", config.transport_table());
+        let (node, members) = (NodeId::new(config.node.id), config.node.members());
+        let opening = opener(table, OpenParams { directory: config.directory(), node, members });
+        opening.map(Some).map_err(|problem| match location {
+            Some(location) => config.problem_at(location.span(), problem.trim()),
+            None => config.problem_with("transport.kind", problem),
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::any;
-use quorate::{Config, Node, builtin};
+use quorate::{Config, Node};
 use tokio::sync::watch;
 
 use crate::connection::Handshake;
@@ -67,7 +67,7 @@ impl Mount {
         node: Arc<Node<S>>,
         config: &Config,
     ) -> Result<Self, ServerError> {
-        builtin::check(config)?;
+        config.check()?;
         let (hosts, credentials) = (AllowedHosts::of(config)?, Credentials::load_tokens(config)?);
         let (closing, is_closing) = watch::channel(false);
         let slots = Slots::new("HTTP", config.http.connections_max as usize);

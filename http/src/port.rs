@@ -110,7 +110,7 @@ impl Port {
         client: Option<&ClientConfig>,
         etcd: EtcdConfig,
     ) -> Result<Self, ServerError> {
-        builtin::check(config)?;
+        config.check()?;
         let (network, has_secret) = match client {
             None => (builtin::network(config)?, config.cluster.has_secret()),
             Some(client) => {

@@ -44,7 +44,7 @@ impl Listener {
     ///
     /// A setting is invalid, a file is unusable, or the address cannot be bound.
     pub fn bind(config: &Config) -> Result<Self, ServerError> {
-        builtin::check(config)?;
+        config.check()?;
         let address = config.http.address().ok_or(ServerError::NoAddress)?;
         Self::new(config, address, Credentials::load(config)?)
     }
@@ -57,7 +57,7 @@ impl Listener {
     ///
     /// A setting is invalid, or the port cannot be bound.
     pub fn bind_for_development(config: &Config, port: u16) -> Result<Self, ServerError> {
-        builtin::check(config)?;
+        config.check()?;
         let mut config = config.clone();
         config.http.tls = HttpTls::Off;
         Self::new(&config, (Ipv4Addr::LOCALHOST, port).into(), Credentials::none_required())

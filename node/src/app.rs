@@ -8,7 +8,7 @@ use std::sync::Arc;
 use clap::{ArgMatches, FromArgMatches, Subcommand};
 use quorate::shard::ShardsBuilder;
 use quorate::state::{EffectHandler, Emits, Replicated};
-use quorate::{Config, Namespaces, Node, StateMachine};
+use quorate::{Config, Drivers, Namespaces, Node, StateMachine, Transports};
 
 use crate::cli::{Cli, Global};
 use crate::exit::{Exit, Failure};
@@ -19,6 +19,7 @@ use crate::machine::Machine;
 use crate::nodes::open::Opened;
 use crate::nodes::target::{Target, TargetSpec};
 use crate::nodes::within::Within;
+use crate::plug_ins::PlugIns;
 use crate::process::runtime::in_runtime;
 use crate::tasks::Task;
 use crate::terminal::stderr::without_keys;
@@ -76,6 +77,7 @@ pub struct App<S = Namespaces> {
     name: &'static str,
     version: Option<&'static str>,
     machine: Machine,
+    plug_ins: PlugIns,
     /// Recovers the type of a node that was opened with `machine`.
     typed: fn(&Opened) -> &Arc<Node<S>>,
     /// Has the application's commands as its subcommands.
@@ -136,12 +138,36 @@ impl App<()> {
 impl<S: 'static> App<S> {
     fn of(name: &'static str, machine: Machine, typed: fn(&Opened) -> &Arc<Node<S>>) -> Self {
         let (own, handlers, tasks) = (clap::Command::new(name), Vec::new(), Vec::new());
-        Self { name, version: None, machine, typed, own, handlers, tasks }
+        Self {
+            name,
+            version: None,
+            machine,
+            plug_ins: PlugIns::default(),
+            typed,
+            own,
+            handlers,
+            tasks,
+        }
     }
 
     /// Sets the version that `--version` prints before that of quorate.
     pub const fn version(mut self, version: &'static str) -> Self {
         self.version = Some(version);
+        self
+    }
+
+    /// Lets every command use `drivers`. Start from [`quorate::builtin::drivers`] to add one.
+    pub fn drivers(mut self, drivers: Drivers) -> Self {
+        self.plug_ins.drivers = drivers;
+        self
+    }
+
+    /// Lets every command use `transports`. Start from [`quorate::builtin::transports`] to add one.
+    ///
+    /// Clients connect only over `quic` and `tcp`. With another transport, `serve` answers over
+    /// HTTP and the etcd API.
+    pub fn transports(mut self, transports: Transports) -> Self {
+        self.plug_ins.transports = transports;
         self
     }
 
@@ -205,8 +231,9 @@ impl<S: 'static> App<S> {
     /// of an option of every command, such as `driver` or `output`.
     #[must_use = "return it from `main`"]
     pub fn run(self) -> ExitCode {
-        let Self { name, version, machine, own, handlers, tasks, .. } = self;
+        let Self { name, version, machine, plug_ins, own, handlers, tasks, .. } = self;
         program::set_name(name);
+        plug_ins.install();
         let definition = definition::complete(own.version(versions(name, version)), &machine);
         let matches =
             definition.clone().try_get_matches().unwrap_or_else(|error| {

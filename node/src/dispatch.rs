@@ -118,7 +118,7 @@ pub(crate) fn run(
         }
         Command::Recover(arguments) => recover::run(&config()?, machine, arguments, output),
         Command::Skip(arguments) => skip::run(&config()?, machine, arguments, within, output),
-        Command::Repair(arguments) => repair::run(&config()?, arguments, output),
+        Command::Repair(arguments) => repair::run(&config()?, &global.machine, arguments, output),
         Command::Compare => in_runtime(compare::run(spec()?, within, output)),
         Command::Audit(arguments) => {
             global.refuse_connect()?;

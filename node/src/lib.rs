@@ -20,6 +20,7 @@ mod machine;
 mod mistakes;
 mod nodes;
 mod operating;
+mod plug_ins;
 mod process;
 mod program;
 mod quorum;

@@ -18,8 +18,14 @@ const BLOCK_BYTES_MIN: u64 = 4096;
 const BYTES_IN_FLIGHT_MIN: u64 = FRAME_BYTES_MAX as u64 + (64 << 10);
 
 impl Config {
-    /// Checks the constraints that the field types cannot express.
-    pub(crate) fn check(&self) -> Result<(), ConfigError> {
+    /// Checks the settings that all drivers and transports have in common.
+    ///
+    /// [`NodeBuilder::check`](crate::NodeBuilder::check) also checks their names and tables.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first problem, with its location and the expected value.
+    pub fn check(&self) -> Result<(), ConfigError> {
         if self.node.id == 0 {
             return Err(self.problem_with("node.id", "must be 1 or more"));
         }

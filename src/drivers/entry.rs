@@ -5,8 +5,8 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use quorate_engine::engine::EngineDriver;
 use quorate_host::{
-    Hosted, MakeMachine, PendingSwitch, RestoreInput, RestoreReport, SwitchError, SwitchOptions,
-    SwitchReport, VerifyReport,
+    HostConfig, Hosted, MakeMachine, PendingSwitch, RestoreInput, RestoreReport, SwitchError,
+    SwitchOptions, SwitchReport, VerifyReport,
 };
 use quorate_replicator::{
     Capabilities, Driver, Env, GroupId, MonotonicClock, NodeId, OpenError, Registry, Replicator,
@@ -22,7 +22,7 @@ pub(super) trait Entry: Send + Sync {
     fn capabilities(&self) -> Option<Capabilities>;
 
     /// Adds the driver to the registry that opens a node.
-    fn register(&self, config: &Config, registry: Registry) -> Registry;
+    fn register(&self, config: &Config, host: HostConfig, registry: Registry) -> Registry;
 
     /// Parses the driver's table and has the driver validate it.
     fn check(&self, config: &Config) -> Result<(), ConfigError>;
@@ -88,8 +88,8 @@ impl<D: EngineDriver> Entry for Factory<D> {
         D::CAPABILITIES
     }
 
-    fn register(&self, config: &Config, registry: Registry) -> Registry {
-        registry.with(Registered { make: Arc::clone(&self.0), config: config.clone() })
+    fn register(&self, config: &Config, host: HostConfig, registry: Registry) -> Registry {
+        registry.with(Registered { make: Arc::clone(&self.0), config: config.clone(), host })
     }
 
     fn check(&self, config: &Config) -> Result<(), ConfigError> {
@@ -152,6 +152,7 @@ impl<D: EngineDriver> Entry for Factory<D> {
 struct Registered<D> {
     make: MakeDriver<D>,
     config: Config,
+    host: HostConfig,
 }
 
 #[async_trait]
@@ -166,7 +167,7 @@ impl<D: EngineDriver> Driver for Registered<D> {
         machine: Box<dyn StateMachine>,
     ) -> Result<Arc<dyn Replicator>, OpenError> {
         let driver = (self.make)(&self.config, Some(&env));
-        Hosted::new(driver, host_config(&self.config)).open(table, env, machine).await
+        Hosted::new(driver, self.host.clone()).open(table, env, machine).await
     }
 }
 

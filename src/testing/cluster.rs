@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Clock, Error, ErrorKind, NodeId, Transport as _};
+use quorate_replicator::{Clock, Error, ErrorKind, NodeId, Transport};
 use quorate_shard::ShardsBuilder;
 use quorate_shard::state::Replicated;
 use quorate_storage::{Keep, SimDisk};
@@ -12,7 +12,7 @@ use quorate_transport_memory::{LinkFaults, MemoryHub, MemoryTransport};
 use tokio::time::{Instant, sleep};
 
 use super::recipe::Recipe;
-use crate::{Config, Node};
+use crate::{Config, Drivers, Node};
 
 /// The most nodes of a cluster. Each has a simulated disk of about 32 MiB.
 const SIZE_MAX: u64 = 16;
@@ -77,6 +77,22 @@ impl ClusterBuilder {
     /// Sets the seed of the network and the nodes. The default is 0.
     pub const fn seed(mut self, seed: u64) -> Self {
         self.0.seed = seed;
+        self
+    }
+
+    /// Uses `drivers` instead of the [built-in ones](crate::builtin::drivers).
+    pub fn drivers(mut self, drivers: Drivers) -> Self {
+        self.0.drivers = drivers;
+        self
+    }
+
+    /// Creates the transport of a node at each of its starts, from its end of the network in
+    /// memory. Partitions and link faults affect only what a transport sends through that end.
+    pub fn transport(
+        mut self,
+        make: impl Fn(Arc<dyn Transport>) -> Arc<dyn Transport> + Send + Sync + 'static,
+    ) -> Self {
+        self.0.transport = Box::new(make);
         self
     }
 
@@ -149,9 +165,9 @@ impl ClusterBuilder {
 }
 
 impl Cluster {
-    /// Describes a cluster of the nodes n1 to n`size` with the driver `local`, `raft` or `quorum`.
+    /// Describes a cluster of the nodes n1 to n`size` with the driver of this name.
     ///
-    /// The driver's Cargo feature must be enabled. With `quorum`, four or more validators tolerate
+    /// A built-in driver needs its Cargo feature. With `quorum`, four or more validators tolerate
     /// Byzantine faults, and fewer tolerate only crashes.
     pub fn builder(driver: &str, size: u64) -> ClusterBuilder {
         ClusterBuilder(Recipe::new(driver, size))
@@ -245,7 +261,8 @@ impl Cluster {
         self.crash(id).await;
         let transport = self.hub.connect(id);
         let builder = self.recipe.builder(id, self.disk(id))?;
-        let node = builder.transport(Arc::clone(&transport) as _).open().await?;
+        let node =
+            builder.transport((self.recipe.transport)(Arc::clone(&transport) as _)).open().await?;
         self.running.insert(id, Running { node, transport });
         Ok(())
     }

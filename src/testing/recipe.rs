@@ -4,20 +4,20 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_host::HostConfig;
-use quorate_replicator::{Clock, Error, NodeId, Registry};
+use quorate_replicator::{Clock, Error, NodeId, Registry, Transport};
 use quorate_shard::ShardsBuilder;
 use quorate_storage::SimDisk;
 
 use super::clock::TokioClock;
 use crate::drivers::host_config;
-use crate::{Config, NodeBuilder, builtin};
+use crate::{Config, Drivers, NodeBuilder, builtin};
 
 /// The smallest segments that a log allows. A simulated disk holds each of them twice in memory.
 const SEGMENT_BYTES: u64 = 8 << 20;
 
 type AddShards = Box<dyn Fn(NodeId, ShardsBuilder) -> ShardsBuilder + Send + Sync>;
 type ChangeSettings = Box<dyn Fn(&mut Config) + Send + Sync>;
+type MakeTransport = Box<dyn Fn(Arc<dyn Transport>) -> Arc<dyn Transport> + Send + Sync>;
 type MakeClock = Box<dyn Fn(NodeId) -> Arc<dyn Clock> + Send + Sync>;
 
 pub(super) struct Recipe {
@@ -27,6 +27,8 @@ pub(super) struct Recipe {
     pub(super) shards: Vec<AddShards>,
     pub(super) settings: Vec<ChangeSettings>,
     pub(super) clock: MakeClock,
+    pub(super) drivers: Drivers,
+    pub(super) transport: MakeTransport,
 }
 
 impl Recipe {
@@ -39,6 +41,8 @@ impl Recipe {
             shards: Vec::new(),
             settings: Vec::new(),
             clock,
+            drivers: builtin::drivers(),
+            transport: Box::new(|memory| memory),
         }
     }
 
@@ -58,28 +62,18 @@ impl Recipe {
         (config.node.open_within, config.driver.kind) = (Duration::ZERO, self.driver.clone());
         (config.log.segment_bytes, config.log.spares) = (SEGMENT_BYTES, 1);
         self.settings.iter().for_each(|change| change(&mut config));
-        builtin::registry(&config).check(&config.driver.kind)?;
+        self.drivers.registry(&config).check(&config.driver.kind)?;
 
         let mut host = host_config(&config);
         host.disk = Some(Arc::new(disk));
         host.is_disk_simulated = true;
         let shards = self.shards.iter().fold(builtin::shards(), |shards, add| add(id, shards));
-        let builder = NodeBuilder::new(config).registry(self.registry(id, &host));
-        Ok(builder.shards(shards).clock((self.clock)(id)))
-    }
-
-    #[cfg_attr(not(feature = "quorum"), allow(unused_variables, reason = "only it needs the id"))]
-    fn registry(&self, id: NodeId, host: &HostConfig) -> Registry {
         let registry = Registry::new();
-        #[cfg(feature = "local")]
-        let registry =
-            registry.with(quorate_host::Hosted::new(quorate_driver_local::Local, host.clone()));
-        #[cfg(feature = "raft")]
-        let registry =
-            registry.with(quorate_host::Hosted::new(quorate_driver_raft::RaftDriver, host.clone()));
         #[cfg(feature = "quorum")]
         let registry = registry.with(quorate_host::Hosted::new(self.validator(id), host.clone()));
-        registry
+        let registry = self.drivers.register(&config, &host, registry);
+        let builder = NodeBuilder::new(config).registry(registry);
+        Ok(builder.shards(shards).clock((self.clock)(id)))
     }
 
     /// Returns the driver of a validator. The keys are fixed, because the genesis must repeat.

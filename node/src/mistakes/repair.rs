@@ -6,17 +6,23 @@ use serde_json::json;
 use super::arguments::RepairArgs;
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
+use crate::plug_ins;
 use crate::terminal::output::print_done;
 
 pub(crate) fn run(
     config: &Config,
+    machine: &Machine,
     arguments: &RepairArgs,
     output: Output,
 ) -> Result<Exit, Failure> {
     let RepairArgs { group, undo } = *arguments;
     let done = match undo {
-        true => builtin::undo_repair(&config.node.data_dir, group).map(|groups| (groups, None)),
-        false => builtin::repair(&config.node.data_dir, group)
+        true => builtin::undo_repair(&config.node.data_dir, group)
+            .map(|groups| (groups, None))
+            .map_err(Into::into),
+        false => plug_ins::drivers()
+            .repair(config, group, &machine.offline(config))
             .map(|(groups, aside)| (groups, Some(aside.display().to_string()))),
     };
     let (groups, aside) = done.map_err(Failure::data)?;

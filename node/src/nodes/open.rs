@@ -3,10 +3,11 @@
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use quorate::{Config, Durability, Node, NodeBuilder, NodeConfig, NodeError, OpenError, builtin};
+use quorate::{Config, Durability, Node, NodeConfig, NodeError, OpenError, builtin};
 
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
+use crate::plug_ins;
 
 /// A node with any state machine.
 pub(crate) type AnyNode = Node<dyn Debug + Send + Sync>;
@@ -21,7 +22,7 @@ pub(crate) enum Opened {
 impl Opened {
     /// Opens the configured node, and waits for as long as `node.open_within` allows.
     pub(crate) async fn new(config: Config, machine: &Machine) -> Result<Self, NodeError> {
-        let builder = NodeBuilder::new(config);
+        let builder = plug_ins::builder(&config);
         Ok(match machine {
             Machine::Shards(extend) => {
                 Self::Standard(Arc::new(builder.shards(extend(builtin::shards())).open().await?))
@@ -50,7 +51,7 @@ impl Opened {
 
 /// Opens the configured node, but reports a missing data directory instead of creating it.
 pub(crate) async fn open_existing(config: Config, machine: &Machine) -> Result<Opened, Failure> {
-    builtin::check(&config).map_err(Failure::usage)?;
+    plug_ins::builder(&config).check().map_err(Failure::usage)?;
     let directory = &config.node.data_dir;
     // An empty directory may be the mount point of a missing disk.
     if config.node.durability == Durability::Disk

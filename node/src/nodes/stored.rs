@@ -3,6 +3,7 @@
 use quorate::{Config, Durability, Origin, builtin};
 
 use crate::exit::Failure;
+use crate::plug_ins;
 use crate::setup::founding::QUORUM;
 
 /// Takes node, groups and driver from the data directory, unless the operator has set them.
@@ -27,7 +28,9 @@ pub(crate) fn complete(config: &Config) -> Result<Config, Failure> {
     if is_unset("shard.added_groups") {
         completed.shard.added_groups = dir_info.added_groups;
     }
-    if is_unset("driver.kind") && builtin::registry(config).check(&dir_info.driver).is_ok() {
+    if is_unset("driver.kind")
+        && plug_ins::drivers().registry(config).check(&dir_info.driver).is_ok()
+    {
         completed.driver.kind = dir_info.driver;
         if completed.driver.kind == QUORUM
             && let Err(error) = builtin::genesis(&completed)

@@ -7,6 +7,7 @@ use serde_json::json;
 use crate::cli::{ConfigCommand, Output};
 use crate::exit::{Exit, Failure};
 use crate::nodes::open;
+use crate::plug_ins;
 use crate::running::http;
 use crate::setup::founding::QUORUM;
 use crate::setup::tolerance;
@@ -19,7 +20,7 @@ pub(crate) fn run(
 ) -> Result<Exit, Failure> {
     match command {
         ConfigCommand::Check => {
-            builtin::check_start(config).map_err(open::failure)?;
+            plug_ins::builder(config).check_start().map_err(open::failure)?;
             http::check(config).map_err(Failure::usage)?;
             Schedule::check(&config.backup).map_err(Failure::usage)?;
             if config.driver.kind == QUORUM {

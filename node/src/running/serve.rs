@@ -28,6 +28,7 @@ use tokio::sync::oneshot;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::open::{self, AnyNode, Opened};
+use crate::plug_ins;
 use crate::running::serve_args::ServeArgs;
 use crate::running::{etcd, http, supervisor};
 use crate::setup::certs;
@@ -51,18 +52,19 @@ pub(crate) async fn run(
     let mut shutdown = ShutdownTrigger::new(arguments.until_stdin_ends)?;
     let mut reload = signal(SignalKind::hangup()).map_err(Failure::service)?;
     let network_config = match config.transport.kind.as_str() {
-        "quic" | "tcp" => builtin::network(&config).map_err(Failure::usage)?,
-        other => {
-            return Err(Failure::usage(format!(
-                "transport.kind is {other}, so no client could reach the node; `quorate \
+        "quic" | "tcp" => Some(builtin::network(&config).map_err(Failure::usage)?),
+        "none" => {
+            return Err(Failure::usage(
+                "transport.kind is none, so no client could reach the node; `quorate \
                  init-cluster` writes a secret or a configuration for `quorate serve`, or set \
-                 transport.kind to \"quic\" or \"tcp\""
-            )));
+                 transport.kind to \"quic\" or \"tcp\"",
+            ));
         }
+        _ => None,
     };
     let has_secret = config.cluster.has_secret();
     // With a secret, the node has no certificate files, and renews by itself.
-    let network_config = Some(network_config).filter(|_| !has_secret);
+    let network_config = network_config.filter(|_| !has_secret);
     let founds_alone =
         !has_secret && config.node.founders.iter().all(|founder| *founder == config.node.id);
     // A validator needs a one-time permission to found a cluster alone.
@@ -80,7 +82,7 @@ pub(crate) async fn run(
     let (mut listener, mut probes) = (http::bind(&config, arguments.dev_http_port)?, None);
     let gateway = etcd::bind(&config, machine)?;
     if has_secret && matches!(builtin::data_dir_info(&config.node.data_dir), Ok(None)) {
-        builtin::check_start(&config).map_err(open::failure)?;
+        plug_ins::builder(&config).check_start().map_err(open::failure)?;
         // Opening waits for the other founders, which the supervisor may have yet to start.
         supervisor::started();
         supervisor::status("looks for its cluster");
@@ -101,10 +103,9 @@ pub(crate) async fn run(
             Err(failure) => return open::close(&node, Err(failure)).await,
         };
     }
-    let network = node.serve_clients().and_then(|()| node.network_status());
-    let network = match network {
-        Ok(network) => network,
-        Err(error) => return open::close(&node, Err(open::failure(error))).await,
+    let listens = match node.serve_clients().and_then(|()| node.network_status()) {
+        Ok(network) => format!("listens on {}", network.listens_on),
+        Err(_) => format!("has transport {}, which `--connect` cannot use", config.transport.kind),
     };
     let server = listener.map(|listener| match &opened {
         Opened::Standard(node) => listener.serve(Arc::clone(node)),
@@ -127,7 +128,7 @@ pub(crate) async fn run(
         Err(error) => return open::close(&node, Err(backup::failure(error))).await,
     };
     let mut status_log = StatusLog::new(node.status().node, may_found_alone);
-    status_log.log(&format!("listens on {}, {about}", network.listens_on));
+    status_log.log(&format!("{listens}, {about}"));
     if let Some(server) = &server {
         status_log.log(&format!("serves {}", server.url()));
     }
@@ -157,7 +158,9 @@ pub(crate) async fn run(
                 break ("a failed task", Err(Failure::service(format!("a task failed: {cause}"))));
             }
             _ = reload.recv() => {
-                reload_certificates(&node, &status_log, network_config);
+                if node.network_status().is_ok() {
+                    reload_certificates(&node, &status_log, network_config);
+                }
                 if !servers.is_empty() {
                     reload_http(&node, &servers, &status_log);
                 }

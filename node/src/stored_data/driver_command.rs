@@ -11,6 +11,7 @@ use crate::cli::{DriverCommand, Output, SwitchArgs};
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::{open, stored};
+use crate::plug_ins;
 use crate::program;
 use crate::quorum::change_file::JOIN_FILE;
 use crate::setup::founding::QUORUM;
@@ -107,8 +108,12 @@ pub(crate) fn switch_to(
         ));
     }
     let report = match machine {
-        Machine::Shards(extend) => builtin::switch_extended(config, to, options, &**extend),
-        Machine::Custom(_) => builtin::switch_with(config, to, options, &machine.offline(config)),
+        Machine::Shards(extend) => {
+            plug_ins::drivers().switch_extended(config, to, options, &**extend)
+        }
+        Machine::Custom(_) => {
+            plug_ins::drivers().switch_with(config, to, options, &machine.offline(config))
+        }
     };
     let report = report.map_err(failure)?;
     print_done(output, || as_json(&report), || as_text(config, machine, &report, options));
@@ -229,7 +234,10 @@ fn next(config: &Config, to: &str) -> String {
     if config.driver.kind != to {
         steps.push(format!("set `kind = \"{to}\"` in [driver]"));
     }
-    if to == "local" || to == QUORUM && config.transport.kind == "none" {
+    let stays_alone = plug_ins::drivers()
+        .capabilities(to)
+        .is_some_and(|it| !it.offers(quorate::Capability::MemberChanges));
+    if stays_alone || to == QUORUM && config.transport.kind == "none" {
         if config.node.founders.iter().any(|founder| *founder != config.node.id) {
             steps.push("remove the other nodes from `node.founders`".into());
         }

@@ -1,13 +1,13 @@
 //! `quorate recover`: continues from one node after the loss of a quorum.
 
-use quorate::Config;
 use quorate::builtin::{self, DataDirInfo, SwitchOptions};
+use quorate::{Config, Tolerance};
 
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::stored;
-use crate::setup::founding::QUORUM;
+use crate::plug_ins;
 use crate::stored_data::backup::arguments::RecoverArgs;
 use crate::stored_data::{driver_command, jump};
 use crate::terminal::stderr::eprint_line;
@@ -30,9 +30,10 @@ pub(crate) fn run(
             info.node
         )));
     }
-    if info.driver == "local" {
+    if plug_ins::tolerance(&info.driver) == Some(Tolerance::SingleNode) {
         return Err(Failure::usage(format!(
-            "{directory} has driver local, which needs no quorum; start the node"
+            "{directory} has driver {}, which needs no quorum; start the node",
+            info.driver
         )));
     }
     let to = next_driver(&info.driver);
@@ -52,7 +53,7 @@ pub(crate) fn run(
 /// Returns the driver of the recovered node.
 pub(crate) fn next_driver(driver: &str) -> &str {
     // The old genesis names the lost validators, so their cluster cannot continue.
-    if driver == QUORUM { "local" } else { driver }
+    if plug_ins::tolerance(driver) == Some(Tolerance::Lies) { "local" } else { driver }
 }
 
 pub(crate) fn warn(info: &DataDirInfo) {

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
+use crate::plug_ins;
 use crate::program;
 use crate::setup::cluster::revoked;
 use crate::stored_data::backup::arguments::RestoreArgs;
@@ -35,6 +36,7 @@ pub(crate) async fn run(
     options.point =
         id.map(RestorePoint::Backup).or_else(|| at.map(RestorePoint::Moment)).unwrap_or_default();
     options.keep_identity = *keep_identity;
+    options.drivers = plug_ins::drivers().clone();
     options.machine = Some(Arc::new(machine.offline(&config)));
     let repository = Repository::open(url).map_err(failure)?;
     let restored = repository.restore(&config, &options).await.map_err(failure)?;

@@ -1,6 +1,6 @@
 //! `quorate verify`: checks every stored record and checkpoint, without writing and without a node.
 
-use quorate::builtin::{self, VerifyReport};
+use quorate::builtin::VerifyReport;
 use quorate::certificate::hex;
 use quorate::{Config, Durability};
 use serde_json::{Value, json};
@@ -9,6 +9,7 @@ use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::{open, stored};
+use crate::plug_ins;
 use crate::terminal::output::print_as;
 
 pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<Exit, Failure> {
@@ -16,8 +17,9 @@ pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<
         return Err(Failure::usage("durability is memory: there is no stored data to verify"));
     }
     let config = stored::complete(config)?;
-    let reports =
-        builtin::verify_with(&config, &machine.offline(&config)).map_err(open::failure)?;
+    let reports = plug_ins::drivers()
+        .verify_with(&config, &machine.offline(&config))
+        .map_err(open::failure)?;
     print_as(
         output,
         || json!({ "ok": true, "groups": reports.iter().map(as_json).collect::<Vec<_>>() }),

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use quorate::{ClusterId, Config, SessionId, builtin};
+use quorate::{ClusterId, Config, SessionId, Tolerance, builtin};
 
 use super::configs::{NODE_FILE, node_toml};
 use super::issuer::{Issuer, create_atomically};
@@ -14,6 +14,7 @@ use super::{Cluster, growth};
 use crate::exit::Failure;
 use crate::machine::Machine;
 use crate::nodes::address::NodeAt;
+use crate::plug_ins;
 use crate::setup::founding::{Founding, GenesisOptions, QUORUM};
 
 /// Describes a new cluster of these nodes, with a random id.
@@ -110,15 +111,15 @@ fn found(cluster: &Cluster, choice: GenesisOptions) -> Result<Founding, Failure>
 
 fn checked(cluster: Cluster, nodes: &[NodeAt]) -> Result<Cluster, Failure> {
     let driver = &cluster.driver;
-    if driver == "local" && nodes.len() > 1 {
-        return Err(Failure::usage(
-            "driver local supports only one node; use --driver raft for several",
-        ));
+    if plug_ins::tolerance(driver) == Some(Tolerance::SingleNode) && nodes.len() > 1 {
+        return Err(Failure::usage(format!(
+            "driver {driver} supports only one node; use --driver raft for several"
+        )));
     }
     if let Some(first) = nodes.first() {
         // Report configuration errors now, and not at the node's first start.
         let config = Config::builder().text(NODE_FILE, node_toml(&cluster, first)).build();
-        let checked = config.and_then(|config| builtin::check(&config));
+        let checked = config.and_then(|config| plug_ins::builder(&config).check());
         checked.map_err(|error| Failure::usage(format!("--driver {driver}: {error}")))?;
     }
     Ok(cluster)

@@ -3,12 +3,13 @@
 use std::path::Path;
 
 use quorate::Config;
-use quorate::builtin::{self, DataDirInfo, shell_word};
+use quorate::builtin::{DataDirInfo, shell_word};
 
 use crate::exit::Failure;
 use crate::machine::Machine;
 use crate::nodes::address::NodeAt;
 use crate::nodes::stored;
+use crate::plug_ins;
 use crate::setup::founding::QUORUM;
 use crate::terminal::stderr::eprint_line;
 
@@ -35,7 +36,7 @@ pub(super) fn check(
     let mut config = stored::complete(&Config::in_dir(directory))?;
     // As in the new configuration. Otherwise a node that never joined would found a group alone.
     config.node.founders = nodes.iter().map(|at| at.node.number()).collect();
-    let groups = match builtin::verify_with(&config, &machine.offline(&config)) {
+    let groups = match plug_ins::drivers().verify_with(&config, &machine.offline(&config)) {
         Ok(groups) => groups,
         Err(error) => {
             // The directory may be sound, but hold an application's own state machine.

@@ -3,12 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use quorate::{Config, builtin};
+use quorate::Config;
 use toml::{Table, Value};
 
 use super::configs::{NODE_FILE, shared_toml};
 use super::{Cluster, replace, replace_secret};
 use crate::exit::Failure;
+use crate::plug_ins;
 use crate::setup::arguments::{InitClusterArgs, QUIC};
 use crate::terminal::stderr::eprint_line;
 
@@ -70,7 +71,7 @@ impl Services {
         let config = format!("{comment}\n\n{table}");
         // Report a mistake now, and not at the first start.
         let parsed = Config::builder().text(NODE_FILE, config.clone()).build();
-        parsed.and_then(|config| builtin::check(&config)).map_err(Failure::usage)?;
+        parsed.and_then(|config| plug_ins::builder(&config).check()).map_err(Failure::usage)?;
         Ok(Self { config, tokens })
     }
 

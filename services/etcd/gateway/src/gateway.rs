@@ -182,6 +182,6 @@ async fn until_ready(node: Weak<Node>, is_starting: Arc<AtomicBool>) {
 }
 
 fn address(config: &Config) -> Result<SocketAddr, GatewayError> {
-    builtin::check(config).map_err(ServerError::from)?;
+    config.check().map_err(ServerError::from)?;
     config.etcd.listen.parse().map_err(|_| GatewayError::NoAddress)
 }
