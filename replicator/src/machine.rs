@@ -65,6 +65,29 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// batches, which only advance the log time.
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes);
 
+    /// Starts an incremental checkpoint of the current state.
+    ///
+    /// Returns the pairs put or removed since the last call or [`restore`](Self::restore). On a
+    /// machine that started empty, the first call returns the whole state.
+    ///
+    /// Should return in constant time, because it blocks `apply`. Another thread reads the pairs
+    /// while `apply` continues, and they must reflect the state at the time of this call. They need
+    /// not be sorted. If a key occurs more than once, the last pair wins.
+    fn begin_checkpoint(&mut self) -> CheckpointPairs;
+
+    /// Replaces the state with the contents of a checkpoint.
+    ///
+    /// Called at the start if the node has a checkpoint, and whenever it receives a snapshot.
+    /// Without a checkpoint, the node applies its whole log to the machine as it was passed in.
+    /// That machine must therefore be empty. State that outlives the process belongs in a
+    /// `quorate::database::Database`.
+    ///
+    /// # Errors
+    ///
+    /// The checkpoint was written by a different machine or a later version. The node does not
+    /// start.
+    fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError>;
+
     /// Checks that this program supports the operation in `frame`.
     ///
     /// Every node that could block the frame calls this before the decision: the node that receives
@@ -113,29 +136,6 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     fn next_deadline(&self) -> Option<LogTime> {
         None
     }
-
-    /// Starts an incremental checkpoint of the current state.
-    ///
-    /// Returns the pairs put or removed since the last call or [`restore`](Self::restore). On a
-    /// machine that started empty, the first call returns the whole state.
-    ///
-    /// Should return in constant time, because it blocks `apply`. Another thread reads the pairs
-    /// while `apply` continues, and they must reflect the state at the time of this call. They need
-    /// not be sorted. If a key occurs more than once, the last pair wins.
-    fn begin_checkpoint(&mut self) -> CheckpointPairs;
-
-    /// Replaces the state with the contents of a checkpoint.
-    ///
-    /// Called at the start if the node has a checkpoint, and whenever it receives a snapshot.
-    /// Without a checkpoint, the node applies its whole log to the machine as it was passed in.
-    /// That machine must therefore be empty. State that outlives the process belongs in a
-    /// `quorate::database::Database`.
-    ///
-    /// # Errors
-    ///
-    /// The checkpoint was written by a different machine or a later version. The node does not
-    /// start.
-    fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError>;
 
     /// Returns roughly how many bytes a checkpoint of the whole state has. Called after each batch.
     ///

@@ -71,14 +71,6 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
         within: Duration,
     ) -> Result<Vec<Decision>, ProposeError>;
 
-    /// Proposes a frame that [closes a session](Frame::close_session), and returns at once.
-    ///
-    /// A [`Session`](crate::Session) calls this when it is dropped, on any thread. Other frames are
-    /// ignored. The default does nothing, so that the session ends after the idle timeout.
-    fn end_session(&self, close: Frame) {
-        let _ = close;
-    }
-
     /// Returns the outcome of an earlier frame.
     ///
     /// Runs a linearizable barrier first, so [`Decision::Undecided`] means that the frame was not
@@ -119,24 +111,6 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
         handler: Arc<dyn Handler>,
     ) -> Result<Subscription, SubscribeError>;
 
-    /// Returns the id of the cluster's history, to store beside a cursor.
-    ///
-    /// The id follows from the first decided frames. If there are none yet, the node opens and
-    /// closes a session, which needs a quorum.
-    ///
-    /// # Errors
-    ///
-    /// - [`ReadError::Timeout`] if the node does not learn the id in time.
-    /// - [`ReadError::NoHistoryId`] below protocol version 6, and by default.
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe: at most, a session stays open until its idle timeout.
-    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
-        let _ = within;
-        Err(ReadError::NoHistoryId)
-    }
-
     /// Waits until this node's state for the group of `shard` is as fresh as `level` requires.
     ///
     /// Returns the applied position. Concurrent reads share one confirmation round. If the
@@ -157,6 +131,71 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
         within: Duration,
     ) -> Result<Position, ReadError>;
 
+    /// Pins the newest durable checkpoint of the group of `shard` until the result is dropped.
+    ///
+    /// Use it to recover from [`SubscribeError::Compacted`], or to read a large state consistently
+    /// without blocking writes.
+    ///
+    /// # Errors
+    ///
+    /// [`ReadError::NoCheckpoint`] if the node keeps none, or has made none yet.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: it has no effect.
+    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError>;
+
+    /// Returns the group that decides the frames of `shard`: its [address](ShardKey::in_group), or
+    /// else its home group.
+    fn group(&self, shard: &ShardKey) -> GroupId;
+
+    /// Returns this node's current status. Never blocks on a group.
+    fn status(&self) -> Status;
+
+    /// Returns a stream of this node's future events.
+    fn events(&self) -> EventStream;
+
+    /// Shuts the node down gracefully.
+    ///
+    /// New requests are refused, pending proposals fail with [`ProposeError::Closed`], and
+    /// subscriptions end. Durable data is kept, and the data directory is unlocked when this
+    /// returns. Repeated calls wait for the same shutdown.
+    ///
+    /// # Errors
+    ///
+    /// A fault had already stopped the node. It is closed regardless.
+    ///
+    /// # Cancel safety
+    ///
+    /// Closing continues if the future is dropped. Call again to wait for completion.
+    async fn close(&self) -> Result<(), CloseError>;
+
+    /// Proposes a frame that [closes a session](Frame::close_session), and returns at once.
+    ///
+    /// A [`Session`](crate::Session) calls this when it is dropped, on any thread. Other frames are
+    /// ignored. The default does nothing, so that the session ends after the idle timeout.
+    fn end_session(&self, close: Frame) {
+        let _ = close;
+    }
+
+    /// Returns the id of the cluster's history, to store beside a cursor.
+    ///
+    /// The id follows from the first decided frames. If there are none yet, the node opens and
+    /// closes a session, which needs a quorum.
+    ///
+    /// # Errors
+    ///
+    /// - [`ReadError::Timeout`] if the node does not learn the id in time.
+    /// - [`ReadError::NoHistoryId`] below protocol version 6, and by default.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe: at most, a session stays open until its idle timeout.
+    async fn history_id(&self, within: Duration) -> Result<HistoryId, ReadError> {
+        let _ = within;
+        Err(ReadError::NoHistoryId)
+    }
+
     /// Returns the time by which a call with several steps divides its timeout.
     ///
     /// The default is the system's time. A node that repeats a test's run returns the paused time.
@@ -173,20 +212,6 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
         let _ = context;
         Poll::Ready(())
     }
-
-    /// Pins the newest durable checkpoint of the group of `shard` until the result is dropped.
-    ///
-    /// Use it to recover from [`SubscribeError::Compacted`], or to read a large state consistently
-    /// without blocking writes.
-    ///
-    /// # Errors
-    ///
-    /// [`ReadError::NoCheckpoint`] if the node keeps none, or has made none yet.
-    ///
-    /// # Cancel safety
-    ///
-    /// Cancel safe: it has no effect.
-    async fn pinned(&self, shard: &ShardKey) -> Result<Arc<dyn Pinned>, ReadError>;
 
     /// Waits until this node has durable checkpoints that cover all batches it has applied so far.
     ///
@@ -227,13 +252,6 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
         let _ = (request, within);
         Err(BackupSourceError::new(format!("driver {} has no backups", self.status().driver)))
     }
-
-    /// Returns the group that decides the frames of `shard`: its [address](ShardKey::in_group), or
-    /// else its home group.
-    fn group(&self, shard: &ShardKey) -> GroupId;
-
-    /// Returns this node's current status. Never blocks on a group.
-    fn status(&self) -> Status;
 
     /// Returns one group of [`status`](Self::status). Override it to avoid copying all groups.
     #[doc(hidden)]
@@ -398,24 +416,6 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
         let _ = (group, within);
         Err(AdminError::Unsupported { driver: self.status().driver })
     }
-
-    /// Returns a stream of this node's future events.
-    fn events(&self) -> EventStream;
-
-    /// Shuts the node down gracefully.
-    ///
-    /// New requests are refused, pending proposals fail with [`ProposeError::Closed`], and
-    /// subscriptions end. Durable data is kept, and the data directory is unlocked when this
-    /// returns. Repeated calls wait for the same shutdown.
-    ///
-    /// # Errors
-    ///
-    /// A fault had already stopped the node. It is closed regardless.
-    ///
-    /// # Cancel safety
-    ///
-    /// Closing continues if the future is dropped. Call again to wait for completion.
-    async fn close(&self) -> Result<(), CloseError>;
 }
 
 /// The timeout of methods that take none as an argument.

@@ -35,36 +35,6 @@ pub trait Transport: Any + fmt::Debug + Send + Sync + 'static {
     /// Returns the peers and their connection states, sorted by id.
     fn peers(&self) -> Vec<(NodeId, PeerState)>;
 
-    /// Updates the members of the cluster.
-    ///
-    /// A transport that needs addresses connects to new members, and stops all traffic with removed
-    /// ones. If a member has no address, the transport uses its own configuration.
-    ///
-    /// The default does nothing, which suits a transport that can already reach every node.
-    fn members(&self, members: &[Member]) {
-        let _ = members;
-    }
-
-    /// Refuses these credentials from now on, and ends their connections. Must not block.
-    ///
-    /// The node passes each revocation of its access policy once: those that it has stored before
-    /// [`receive`](Self::receive), and later ones before it applies the next write. A revocation of
-    /// a key is the SHA-256 hash of its `SubjectPublicKeyInfo`, in hexadecimal.
-    /// `quorate::tls::CertificateInfo::is_revoked` checks a certificate against all forms.
-    ///
-    /// The default does nothing, which suits a transport without the cluster's TLS certificates.
-    fn revoked(&self, revocations: &[String]) {
-        let _ = revocations;
-    }
-
-    /// Returns a seed for the node, if the transport is a simulation that repeats from a seed.
-    ///
-    /// Each node and each of its restarts must get another one. The default is `None`.
-    #[doc(hidden)]
-    fn seed(&self) -> Option<u64> {
-        None
-    }
-
     /// Starts delivering to `inbound`. Called once; messages that arrive earlier are lost.
     fn receive(&self, inbound: Arc<dyn Inbound>);
 
@@ -99,6 +69,36 @@ pub trait Transport: Any + fmt::Debug + Send + Sync + 'static {
     ///
     /// Closing continues if the future is dropped. Call again to wait for completion.
     async fn close(&self);
+
+    /// Updates the members of the cluster.
+    ///
+    /// A transport that needs addresses connects to new members, and stops all traffic with removed
+    /// ones. If a member has no address, the transport uses its own configuration.
+    ///
+    /// The default does nothing, which suits a transport that can already reach every node.
+    fn members(&self, members: &[Member]) {
+        let _ = members;
+    }
+
+    /// Refuses these credentials from now on, and ends their connections. Must not block.
+    ///
+    /// The node passes each revocation of its access policy once: those that it has stored before
+    /// [`receive`](Self::receive), and later ones before it applies the next write. A revocation of
+    /// a key is the SHA-256 hash of its `SubjectPublicKeyInfo`, in hexadecimal.
+    /// `quorate::tls::CertificateInfo::is_revoked` checks a certificate against all forms.
+    ///
+    /// The default does nothing, which suits a transport without the cluster's TLS certificates.
+    fn revoked(&self, revocations: &[String]) {
+        let _ = revocations;
+    }
+
+    /// Returns a seed for the node, if the transport is a simulation that repeats from a seed.
+    ///
+    /// Each node and each of its restarts must get another one. The default is `None`.
+    #[doc(hidden)]
+    fn seed(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// Convenience methods, implemented for every [`Transport`].

@@ -36,6 +36,17 @@ pub trait Engine: fmt::Debug + Send {
     /// Returns the batch if the engine cannot place it after all.
     fn propose(&mut self, now: Now, batch: Body, out: &mut Output) -> Result<Placed, Body>;
 
+    /// Ends a turn and emits the combined output of its steps, where possible as one write and one
+    /// message per peer. The host reads `out` only after this call.
+    fn settle(&mut self, now: Now, out: &mut Output);
+
+    /// Returns where batches can be proposed, and how many. The host calls this after
+    /// [`settle`](Self::settle) and does not cache the result.
+    fn demand(&self) -> Demand;
+
+    /// Returns the engine's view of its group. The host calls this occasionally.
+    fn status(&self) -> EngineStatus;
+
     /// Reports that a batch that was just proposed has frames that `node` forwarded.
     ///
     /// Callers on that node wait until it delivers the batch, so an engine that announces decisions
@@ -52,14 +63,6 @@ pub trait Engine: fmt::Debug + Send {
     fn peer_gone(&mut self, now: Now, node: NodeId, out: &mut Output) {
         let _ = (now, node, out);
     }
-
-    /// Ends a turn and emits the combined output of its steps, where possible as one write and one
-    /// message per peer. The host reads `out` only after this call.
-    fn settle(&mut self, now: Now, out: &mut Output);
-
-    /// Returns where batches can be proposed, and how many. The host calls this after
-    /// [`settle`](Self::settle) and does not cache the result.
-    fn demand(&self) -> Demand;
 
     /// Returns how long the host may hold back a small batch, so that more frames share it.
     ///
@@ -103,9 +106,6 @@ pub trait Engine: fmt::Debug + Send {
     fn voting(&self) -> Option<Voting> {
         None
     }
-
-    /// Returns the engine's view of its group. The host calls this occasionally.
-    fn status(&self) -> EngineStatus;
 
     /// Returns the [data](quorate_replicator::MemberChange::SetData) of the members that have any.
     /// The host calls this with [`status`](Self::status).
