@@ -81,7 +81,7 @@
 //! | a driver with its own storage | [`Driver`], [`Env`], [`Registry`], [`RegistryError`], [`Unregistered`], [`SubscriptionControl`], [`FrameRole`] |
 //! | a transport | [`Transport`], [`TransportExt`], [`Transports`], [`TransportKind`], [`TransportSettings`], [`Channel`], [`Inbound`], [`PeerState`], [`SendError`] |
 //! | its snapshot transfers | [`BulkOffer`], [`BulkId`], [`BulkSource`], [`BulkSink`], [`BulkError`] |
-//! | a state machine | [`StateMachine`], [`Batch`], [`BatchFrame`], [`Outcomes`], [`Pair`], [`CheckpointPairs`], [`CheckpointReader`], [`RestoreError`] |
+//! | a state machine | [`StateMachine`], [`Batch`], [`BatchFrame`], [`Outcomes`], [`Pair`], [`CheckpointPairs`], [`CheckpointReader`], [`RestoreError`], [`ApplicationHooks`], [`DatabaseHooks`] |
 //! | a service or a server | [`shard`], [`Shards`], [`Authorizer`] |
 //!
 //! # Internal names

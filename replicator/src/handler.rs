@@ -94,7 +94,6 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Returns whether the subscription leaves out [void](crate::Outcomes::void) frames.
-    #[doc(hidden)]
     fn omits_voids(&self) -> bool {
         false
     }

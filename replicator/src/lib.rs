@@ -114,7 +114,10 @@ pub use id::{ClusterId, GroupId, IdError, NodeId};
 pub use in_flight::InFlight;
 #[doc(hidden)]
 pub use join::join_unordered;
-pub use machine::{Batch, BatchFrame, CheckpointPairs, CheckpointReader, Outcomes, StateMachine};
+pub use machine::{
+    ApplicationHooks, Batch, BatchFrame, CheckpointPairs, CheckpointReader, DatabaseHooks,
+    Outcomes, StateMachine,
+};
 pub use member::{Member, MemberChange, MemberRole};
 pub use metrics::{BackupMetrics, GroupMetrics, Metrics, PeerMetrics, Stages};
 pub use moved::Moved;
@@ -129,9 +132,7 @@ pub use session::{Attempt, Session, SessionCloseError, SessionError};
 pub use shard_key::{NameError, ShardKey};
 pub use signing::Signer;
 pub use stateless::Stateless;
-#[doc(hidden)]
-pub use status::Membership;
-pub use status::{Durability, GroupStatus, Health, PeerStatus, Role, Status};
+pub use status::{Durability, GroupStatus, Health, Membership, PeerStatus, Role, Status};
 pub use subscription::{Subscription, SubscriptionControl, SubscriptionEnd, WaitError};
 pub use timeline::{Timeline, TimelineId};
 pub use transport::{

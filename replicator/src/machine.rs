@@ -27,6 +27,12 @@ use crate::{Frame, GroupId, LogTime, Pair, Position, RestoreError, Router, Timel
 ///   that all nodes [know](Self::knows) before it is proposed: upgrade all nodes first, then use
 ///   the new feature.
 ///
+/// # Wrappers
+///
+/// A machine that wraps another must forward **every** method, and wrap its
+/// [siblings](Self::sibling), too. A default in their place silently turns a check or a database
+/// off. `#[deny(clippy::missing_trait_methods)]` finds an omission.
+///
 /// # Minimal state machine
 ///
 /// ```
@@ -201,27 +207,29 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
 
     /// Returns whether the next [`begin_checkpoint`](Self::begin_checkpoint) needs a thread of its
     /// own, although the machine does not block otherwise.
-    #[doc(hidden)]
     fn checkpoint_may_block(&self) -> bool {
         false
     }
 
     /// Returns whether the host should offer each batch to [`reserve`](Self::reserve).
-    #[doc(hidden)]
+    ///
+    /// This is for a machine that does not [block](Self::may_block) at most of its batches.
     fn has_slow_batches(&self) -> bool {
         false
     }
 
     /// Returns a guard if the next batch may take so long that it needs a thread of its own. The
     /// host drops the guard once it has applied the batch.
-    #[doc(hidden)]
     fn reserve(&self, frames: &[Frame], log_time: LogTime) -> Option<Box<dyn fmt::Debug + Send>> {
         let _ = (frames, log_time);
         None
     }
 
-    /// Returns why the machine cannot [begin](Self::begin_timeline) this timeline, if it cannot.
-    #[doc(hidden)]
+    /// Checks that the machine can [begin](Self::begin_timeline) this timeline.
+    ///
+    /// # Errors
+    ///
+    /// Returns why it cannot. The restore or the recovery then fails.
     fn check_timeline(&self, timeline: &Timeline) -> Result<(), String> {
         let _ = timeline;
         Ok(())
@@ -229,24 +237,35 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
 
     /// Checks a frame on the node that receives it, after `knows` and `validate`. The result may
     /// differ between nodes. All members support the version `protocol`.
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    ///
+    /// Returns why the node does not propose the frame now. The reason is not hashed.
     fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
         let _ = (frame, protocol);
         Ok(())
     }
 
-    /// Returns the machine, if it runs replicated types or a database.
-    #[doc(hidden)]
-    fn application(&mut self) -> Option<&mut dyn Application> {
+    /// Returns the hooks of replicated types or a database. Only a wrapper implements this.
+    ///
+    /// Without them, a panic stops the group instead of halting it, and no values are compared.
+    fn application(&mut self) -> Option<ApplicationHooks<'_>> {
         None
     }
 
-    /// Returns the database, if the machine keeps its state in one.
-    #[doc(hidden)]
-    fn own_disk(&mut self) -> Option<&mut dyn OwnDisk> {
+    /// Returns the hooks of the machine's database. Only a wrapper implements this.
+    ///
+    /// Without them, the host neither opens nor commits the database.
+    fn own_disk(&mut self) -> Option<DatabaseHooks<'_>> {
         None
     }
 }
+
+/// How the host contains the mistakes of an application. A wrapper passes it on, and calls nothing.
+pub type ApplicationHooks<'a> = &'a mut dyn Application;
+
+/// How the host commits and copies a database. A wrapper passes it on, and calls nothing.
+pub type DatabaseHooks<'a> = &'a mut dyn OwnDisk;
 
 /// The pairs of one checkpoint. They are read concurrently with `apply`.
 pub type CheckpointPairs = Box<dyn Iterator<Item = Pair> + Send>;
@@ -261,7 +280,6 @@ pub trait CheckpointReader {
     fn next(&mut self) -> Result<Option<(Bytes, Bytes)>, RestoreError>;
 
     /// Returns the timeline of the checkpoint.
-    #[doc(hidden)]
     fn timeline(&self) -> TimelineId {
         Timeline::FIRST.id
     }
@@ -336,13 +354,11 @@ impl Outcomes {
 
     /// Marks the frame that was answered last as *void*: the application has not seen it, because
     /// the machine has refused it, or has recognised it as a repeat. This is not hashed.
-    #[doc(hidden)]
     pub fn void(&mut self) {
         self.voids.extend(self.replies.len().checked_sub(1));
     }
 
     /// For hosts: the numbers of the replies whose frames are [void](Self::void).
-    #[doc(hidden)]
     pub fn voids(&self) -> &[usize] {
         &self.voids
     }

@@ -35,6 +35,8 @@ use crate::{
 ///
 /// **Threads.** All methods may be called concurrently.
 ///
+/// **Wrappers** must forward every method, also those with a default.
+///
 /// [`ReplicatorExt`] adds default timeouts and streams to every driver.
 #[async_trait]
 pub trait Replicator: fmt::Debug + Send + Sync + 'static {
@@ -199,7 +201,6 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
     /// Returns the time by which a call with several steps divides its timeout.
     ///
     /// The default is the system's time. A node that repeats a test's run returns the paused time.
-    #[doc(hidden)]
     fn now(&self) -> Instant {
         Instant::now()
     }
@@ -254,14 +255,12 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Returns one group of [`status`](Self::status). Override it to avoid copying all groups.
-    #[doc(hidden)]
     fn group_status(&self, group: GroupId) -> Option<GroupStatus> {
         self.status().groups.into_iter().find(|status| status.group == group)
     }
 
     /// Returns the newest protocol version of any group, if one is known. The groups have the same
     /// members, so these all support it. Override it to avoid copying all groups.
-    #[doc(hidden)]
     fn newest_protocol(&self) -> Option<u8> {
         self.status().groups.iter().filter_map(|group| group.protocol).max()
     }
@@ -411,7 +410,6 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
     /// # Cancel safety
     ///
     /// The comparison goes on if the future is dropped.
-    #[doc(hidden)]
     async fn compare_state(&self, group: GroupId, within: Duration) -> Result<(), AdminError> {
         let _ = (group, within);
         Err(AdminError::Unsupported { driver: self.status().driver })

@@ -252,7 +252,6 @@ pub struct GroupStatus {
     #[serde(skip)]
     pub difference: Option<String>,
     /// What the engine knows about this node's place in the group.
-    #[doc(hidden)]
     #[serde(skip)]
     pub membership: Membership,
 }
@@ -296,10 +295,9 @@ impl GroupStatus {
     }
 }
 
-/// A node's place in its group. An engine that does not tell leaves the default.
-#[doc(hidden)]
+/// A node's place in its group. An engine that does not report it leaves the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(clippy::exhaustive_structs, reason = "only this workspace uses it")]
+#[allow(clippy::exhaustive_structs, reason = "engines build it from its fields")]
 pub struct Membership {
     /// Tells the group from any other that was founded, restored or recovered with its cluster id.
     pub founding: Option<u64>,

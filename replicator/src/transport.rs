@@ -26,6 +26,8 @@ use crate::{ErrorKind, Member, NodeId, into_error};
 /// - **Bounded.** Queues have limits. [`send`](Self::send) fails instead of waiting for capacity.
 /// - **Reconnect.** The transport reconnects automatically, with backoff and jitter.
 ///
+/// A transport that wraps another must forward every method, also those with a default.
+///
 /// The [`Any`] bound lets the application downcast to the concrete transport.
 #[async_trait]
 pub trait Transport: Any + fmt::Debug + Send + Sync + 'static {
@@ -95,7 +97,6 @@ pub trait Transport: Any + fmt::Debug + Send + Sync + 'static {
     /// Returns a seed for the node, if the transport is a simulation that repeats from a seed.
     ///
     /// Each node and each of its restarts must get another one. The default is `None`.
-    #[doc(hidden)]
     fn seed(&self) -> Option<u64> {
         None
     }

@@ -25,6 +25,8 @@ pub type Now = Duration;
 /// No method blocks, reads a clock, draws randomness or fails. The engine receives its seed and
 /// signer when it is opened, and reports faults through [`Output::fault`]. The same inputs produce
 /// the same outputs. Rules R1 to R11 in the [crate documentation](crate) apply.
+///
+/// An engine that wraps another must forward every method, also those with a default.
 pub trait Engine: fmt::Debug + Send {
     /// Processes one input. The host may call this any number of times per turn.
     fn step(&mut self, now: Now, input: Input, out: &mut Output);
@@ -139,8 +141,8 @@ pub trait Engine: fmt::Debug + Send {
     }
 
     /// Returns whether the clock that the engine manages stands still, because too few members are
-    /// reachable to decide anything.
-    #[doc(hidden)]
+    /// reachable to decide anything. Only an engine with a [drift limit](Self::log_time_drift_max)
+    /// manages a clock.
     fn is_log_time_paused(&self) -> bool {
         false
     }
@@ -160,8 +162,10 @@ pub trait Engine: fmt::Debug + Send {
         false
     }
 
-    /// Returns this node's place in the group.
-    #[doc(hidden)]
+    /// Returns this node's place in the group. The host calls this with [`status`](Self::status).
+    ///
+    /// A node is not ready while it is pending, and its ports close for good once it is removed.
+    /// The default suits an engine whose members never change.
     fn membership(&self) -> Membership {
         Membership::default()
     }
@@ -182,7 +186,6 @@ pub trait Engine: fmt::Debug + Send {
 
     /// Reports that the leader cannot make the requested snapshot before it has decided further
     /// batches, for which it may need this node. The host repeats the call while that holds.
-    #[doc(hidden)]
     fn postpone_snapshot(&mut self) {}
 
     /// Checks, using only local data, that this node has delivered every batch that its group has
