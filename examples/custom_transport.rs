@@ -146,7 +146,7 @@ impl Transport for Channels {
 // The rest of this file connects the transport to the conformance suite.
 
 #[derive(Debug)]
-struct Factory;
+pub(crate) struct Factory;
 
 #[derive(Debug)]
 struct ChannelNetwork {

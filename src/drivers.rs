@@ -36,7 +36,7 @@ use crate::{Config, ConfigError};
 ///
 /// Start from [`builtin::drivers`](crate::builtin::drivers), add a custom driver, and pass the list
 /// to [`NodeBuilder::drivers`](crate::NodeBuilder::drivers). The same list verifies a data
-/// directory and switches it between any two of its drivers; see `examples/custom_driver.rs`.
+/// directory and switches it between any two of its drivers.
 ///
 /// Each driver gets the common settings, such as `[log]`, and its own table `[driver.NAME]`. The
 /// methods ignore the transport, so they also serve a node with a custom one.

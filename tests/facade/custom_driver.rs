@@ -4,7 +4,9 @@ use std::path::Path;
 
 use quorate::builtin::{self, SwitchOptions, data_dir_info};
 use quorate::kv::{PutOptions, ReadOptions};
-use quorate::{Config, Drivers, NodeBuilder, NodeError, OpenError, ShardKey};
+use quorate::{
+    Capabilities, Config, Drivers, GroupId, NodeBuilder, NodeError, OpenError, ShardKey, Tolerance,
+};
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::engine::{Engine, EngineDriver, Founding, Inherited, Opening, Output};
 
@@ -47,8 +49,22 @@ impl EngineDriver for Minimal {
     }
 }
 
+/// Like `Minimal`, but it states that members may lie, and that it offers nothing.
+#[derive(Clone)]
+struct Wary;
+
+impl EngineDriver for Wary {
+    const NAME: &'static str = "wary";
+    const CAPABILITIES: Option<Capabilities> = Some(Capabilities::new(Tolerance::Lies, &[]));
+    type Config = ();
+
+    fn open(&self, (): &(), opening: Opening, out: &mut Output) -> Result<Box<dyn Engine>, String> {
+        Minimal.open(&(), opening, out)
+    }
+}
+
 fn drivers() -> Drivers {
-    builtin::drivers().with(Custom).with(Minimal)
+    builtin::drivers().with(Custom).with(Minimal).with(Wary)
 }
 
 fn config(directory: &Path, driver: &str) -> Config {
@@ -153,4 +169,47 @@ fn table_of_a_custom_driver_is_checked_with_its_location() {
 #[should_panic(expected = "two drivers are named \"custom\"")]
 fn two_drivers_cannot_share_a_name() {
     let _ = drivers().with(Custom);
+}
+
+#[tokio::test]
+async fn repair_and_switch_change_nothing_where_the_driver_lacks_them() {
+    for driver in ["minimal", "wary"] {
+        let directory = tempfile::tempdir().unwrap();
+        let config = config(directory.path(), driver);
+        replace(&config, "kept").await;
+        let machine = |_| Box::new(builtin::offline_shards(&config).build().0) as _;
+        let error = drivers().repair(&config, Some(GroupId::new(0)), &machine).unwrap_err();
+        assert!(error.to_string().contains("cannot repair this node"), "{error}");
+        let mut options = SwitchOptions::default();
+        options.allow_same_driver = true;
+        let error = drivers().switch(&config, "wary", &options).unwrap_err();
+        assert!(matches!(error, NodeError::Open(OpenError::Config { .. })), "{error}");
+        assert_eq!(replace(&config, "").await.unwrap(), "kept");
+    }
+}
+
+#[cfg(feature = "testing")]
+#[tokio::test(start_paused = true)]
+async fn guards_against_lies_follow_the_statement_of_the_driver() {
+    use quorate::access::Right;
+    use quorate::moves::{MoveError, Moves};
+
+    let (shard, within) = (ShardKey::new("acme", "a").unwrap(), std::time::Duration::from_secs(60));
+    for (driver, may_lie) in [("minimal", false), ("wary", true)] {
+        let (sender, wrapped) = std::sync::mpsc::channel();
+        let cluster = quorate::testing::Cluster::builder(driver, 1).drivers(drivers()).transport(
+            move |memory| {
+                sender.send(memory.local_id()).unwrap();
+                memory
+            },
+        );
+        let cluster = cluster.start().await.unwrap();
+        let node = cluster.node(wrapped.try_recv().unwrap());
+        let moved = Moves::new(node.kv().clone()).move_to(&shard, GroupId::new(0), within).await;
+        assert_eq!(matches!(moved, Err(MoveError::Untrusted)), may_lie, "{moved:?}");
+        // No member takes the word of a node that its program is the administrator.
+        let granted =
+            node.access().grant("ann", "*".parse().unwrap(), &[Right::Admin], within).await;
+        assert_eq!(granted.is_err(), may_lie, "{granted:?}");
+    }
 }

@@ -55,7 +55,7 @@ impl Served {
         Self::serve(node, &plain(Config::in_memory(), &dir), dir)
     }
 
-    fn serve(node: Node, config: &Config, dir: TempDir) -> Self {
+    pub(crate) fn serve(node: Node, config: &Config, dir: TempDir) -> Self {
         let node = Arc::new(node);
         let server = Listener::bind(config).unwrap().serve(Arc::clone(&node)).unwrap();
         Self { node, server, dir }

@@ -4,6 +4,9 @@ mod access;
 mod bank;
 mod cluster;
 mod connections;
+#[allow(dead_code, reason = "the tests do not run its `main`")]
+#[path = "../../../examples/custom_transport.rs"]
+mod custom_transport;
 mod events;
 mod fairness;
 mod frames;

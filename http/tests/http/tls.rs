@@ -5,14 +5,16 @@ use std::time::{Duration, SystemTime};
 
 use axum::body::Body;
 use quorate::tls::{Authority, CertificateInfo, ClusterSecret, Issued, Subject, Validity};
-use quorate::{ClusterId, Config, HttpTls, NodeId};
+use quorate::{ClusterId, Config, HttpTls, NodeBuilder, NodeId, Transport};
+use quorate_conformance::TransportFactory as _;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use tempfile::TempDir;
 use tokio_rustls::TlsConnector;
 
-use crate::harness::{Connection, Served, request, rest_of, until, write_secret};
+use crate::custom_transport::Factory;
+use crate::harness::{Connection, Served, plain, request, rest_of, until, write_secret};
 
 const CLUSTER: ClusterId = ClusterId::new([7; 16]);
 
@@ -133,8 +135,13 @@ async fn node_with_a_secret_serves_its_own_certificate_and_ends_the_streams_of_a
     let keys =
         format!("threads = 1 }}\ncluster = {{ secret_file = 'secret.key', listen = '{address}'");
     let served = serve(&dir, &ours, &keys).await;
-    let (identity, server) = (client(&ours, CLUSTER), (&ours, "localhost"));
-    let mut connection = connect(&served, server, Some(&identity)).await.unwrap();
+    revoke_a_client(&served, &ours).await;
+}
+
+/// Checks that a revocation ends a client's stream and refuses only that client. Returns it.
+async fn revoke_a_client(served: &Served, ours: &Authority) -> Issued {
+    let (identity, server) = (client(ours, CLUSTER), (ours, "localhost"));
+    let mut connection = connect(served, server, Some(&identity)).await.unwrap();
     let watch = request("GET", "/v1/ns/o/n/watch", &[("authorization", "")], "");
     let watch = connection.begin(watch).await.unwrap();
     assert_eq!(watch.status(), 200);
@@ -144,9 +151,62 @@ async fn node_with_a_secret_serves_its_own_certificate_and_ends_the_streams_of_a
     let (access, within) = (served.node.access(), Duration::from_secs(60));
     access.change(|policy| policy.revoke_key(&key_id, "ops"), within).await.unwrap();
     assert_eq!(rest_of(Body::new(watch.into_body())).await, None);
-    assert_eq!(status(&served, server, Some(&identity), &[]).await, None);
-    let renewed = client(&ours, CLUSTER);
-    assert_eq!(status(&served, server, Some(&renewed), &[("authorization", "")]).await, Some(200));
+    assert_eq!(status(served, server, Some(&identity), &[]).await, None);
+    let renewed = client(ours, CLUSTER);
+    assert_eq!(status(served, server, Some(&renewed), &[("authorization", "")]).await, Some(200));
+    identity
+}
+
+/// Starts a durable Raft node in `dir`, and does not wait until it is ready.
+async fn serve_over(
+    transport: Option<Arc<dyn Transport>>,
+    dir: &TempDir,
+    ours: &Authority,
+    keys: &str,
+) -> Served {
+    issue(dir, "node", ours, "localhost");
+    write_secret(&dir.path().join("authority.pem"), ours.certificate_pem());
+    let (file, tokens) = (dir.path().join("node.toml"), TempDir::new().unwrap());
+    write_secret(&file, &format!("driver.kind = 'raft'\nnode.data_dir = 'data'\n{keys}"));
+    let mut config = plain(Config::builder().file(file).unwrap().build().unwrap(), &tokens);
+    (config.http.tls, config.node.open_within) = (HttpTls::On, Duration::ZERO);
+    (config.log.segment_bytes, config.log.spares) = (8 << 20, 1);
+    let builder =
+        transport.into_iter().fold(NodeBuilder::new(config.clone()), NodeBuilder::transport);
+    Served::serve(builder.open().await.unwrap(), &config, tokens)
+}
+
+#[tokio::test]
+async fn revocation_holds_with_a_custom_transport_and_without_any_also_after_a_restart() {
+    for has_transport in [true, false] {
+        let (dir, ours, mut revoked) = (TempDir::new().unwrap(), authority(), Vec::new());
+        for _ in 0..2 {
+            let transport = Factory.open(1).await.transports().pop().filter(|_| has_transport);
+            let served = serve_over(transport, &dir, &ours, "").await;
+            for earlier in &revoked {
+                let answer = status(&served, (&ours, "localhost"), Some(earlier), &[]).await;
+                assert_ne!(answer, Some(200));
+            }
+            served.node.ready(Duration::from_secs(60)).await.unwrap();
+            revoked.push(revoke_a_client(&served, &ours).await);
+            served.node.close().await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn new_node_with_a_custom_transport_serves_no_client_before_it_has_caught_up() {
+    let (dirs, ours) = ([(); 2].map(|()| TempDir::new().unwrap()), authority());
+    let mut transports = Factory.open(2).await.transports().into_iter();
+    let first = serve_over(transports.next(), &dirs[0], &ours, "node.founders = [1, 2]").await;
+    let answers = async |path| {
+        let mut connection = connect(&first, (&ours, "localhost"), None).await.unwrap();
+        connection.send(request("GET", path, &[], "")).await.unwrap().status
+    };
+    assert_eq!((answers("/readyz").await, answers("/v1/status").await), (503, 503));
+    let keys = "node.founders = [1, 2]\nnode.id = 2";
+    let _second = serve_over(transports.next(), &dirs[1], &ours, keys).await;
+    until(async || (answers("/readyz").await, answers("/v1/status").await) == (200, 200)).await;
 }
 
 #[tokio::test]

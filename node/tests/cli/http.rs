@@ -12,23 +12,27 @@ use rustix::process::Signal;
 use crate::common::process::{Cluster, Process};
 use crate::common::{Ended, TestDir, refused};
 
-const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 /// Waits until a node serves HTTP, and returns its address.
-fn address(process: &mut Process) -> String {
+pub(crate) fn address(process: &mut Process) -> String {
     process.first("an address", |line| Some(line.split_once(" n1 serves http://")?.1.to_owned()))
 }
 
 /// Puts a key, and returns the status of the answer.
-fn put(address: &str, token: &str) -> String {
+pub(crate) fn put(address: &str, token: &str) -> String {
+    let answer = send(address, "PUT /v1/ns/app/x/kv/k?within_ms=600000", token);
+    answer.split(' ').nth(1).unwrap().into()
+}
+
+/// Sends a request without a body, and returns the whole answer.
+pub(crate) fn send(address: &str, method_and_path: &str, token: &str) -> String {
     let mut socket = TcpStream::connect(address).unwrap();
-    let request = format!(
-        "PUT /v1/ns/app/x/kv/k?within_ms=600000 HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n"
-    );
+    let request = format!("{method_and_path} HTTP/1.0\r\nAuthorization: Bearer {token}\r\n\r\n");
     socket.write_all(request.as_bytes()).unwrap();
     let mut answer = String::new();
     socket.read_to_string(&mut answer).unwrap();
-    answer.split(' ').nth(1).unwrap().into()
+    answer
 }
 
 #[test]

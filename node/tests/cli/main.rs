@@ -33,6 +33,8 @@ mod manual;
 mod mistakes;
 mod namespace;
 mod output_files;
+#[cfg(feature = "http")]
+mod plug_ins;
 mod rehearse;
 mod runbooks;
 #[cfg(feature = "s3")]

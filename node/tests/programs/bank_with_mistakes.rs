@@ -1,12 +1,19 @@
 //! A bank with the mistake that the variable `MISTAKE` names. A transfer to `trap` sets it off.
+//!
+//! It also has the driver of the example `custom_driver`, and a transport `bus` without peers.
+
+#[path = "../../../examples/custom_driver/primary.rs"]
+mod primary;
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::process::ExitCode;
+use std::sync::Arc;
 
 use quorate_node::clap::{self, Subcommand};
 use quorate_node::quorate::state::{Context, Replicated};
-use quorate_node::quorate::{LogTime, ShardKey};
+use quorate_node::quorate::{LogTime, NodeId, ShardKey, Transport, TransportKind, builtin};
+use quorate_node::quorate::testing::MemoryHub;
 use quorate_node::{App, Invocation};
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +67,18 @@ async fn send(command: Command, call: &Invocation) -> Result<(), Box<dyn Error>>
     Ok(())
 }
 
+struct Bus;
+
+#[async_trait::async_trait]
+impl TransportKind for Bus {
+    const NAME: &str = "bus";
+    type Config = ();
+
+    async fn open(&self, (): (), node: NodeId, _: Vec<NodeId>) -> Result<Arc<dyn Transport>, String> {
+        Ok(MemoryHub::new(1).connect(node))
+    }
+}
+
 fn main() -> ExitCode {
-    App::new("bank").register::<Bank>().commands(send).run()
+    App::new("bank").drivers(builtin::drivers().with(primary::Primary)).transports(builtin::transports().with(Bus)).register::<Bank>().commands(send).run()
 }

@@ -86,6 +86,26 @@ fn skip_a_command(driver: &str, size: u64, approvals: u64) {
 }
 
 #[test]
+fn custom_driver_outvotes_a_wrong_node_and_repairs_only_where_it_can() {
+    let cluster = cluster(3, "primary");
+    let mut nodes = vec![serve(&cluster, 1, ""), serve(&cluster, 2, "")];
+    let wrong = serve(&cluster, 3, "reply");
+    pay_ann(&cluster);
+    wait_until(|| cluster.run(&["compare"]).code == 0);
+    cluster.run(&TRAP);
+    let (code, said) = wrong.end();
+    assert!(code != 0 && said.contains("majority"), "{said}");
+    let repaired = at(&cluster, 3, "repair");
+    assert_eq!(repaired.code, 0, "{repaired:?}");
+    nodes.push(serve(&cluster, 3, ""));
+    nodes[0].kill();
+    refused(&at(&cluster, 1, "repair --group 0"), 3, &["the primary", "nothing was changed"]);
+    nodes[0] = serve(&cluster, 1, "");
+    assert_eq!(pay_ann(&cluster), "{\"ann\": 2, \"mint\": -3, \"trap\": 1}\n");
+    wait_until(|| cluster.run(&["compare"]).code == 0);
+}
+
+#[test]
 fn single_node_skips_a_command_that_panics() {
     skip_a_command("local", 1, 1);
 }
