@@ -19,7 +19,9 @@ use quorate_driver_api::{
     Message, Now, Opening, Outgoing, Output, Placed, ReadAnswer, ReadId, TimerId,
 };
 use quorate_replicator::limits::BATCH_BYTES_MAX;
-use quorate_replicator::{AdminError, NodeId, PeerStatus, Role};
+use quorate_replicator::{
+    AdminError, Capabilities, Capability, NodeId, PeerStatus, Role, Tolerance,
+};
 use quorate_storage::{Body, Entry, Index, Record, Recovered, Seq, Tag};
 
 const TICK: TimerId = TimerId(0);
@@ -46,6 +48,8 @@ pub struct Settings {}
 
 impl EngineDriver for Primary {
     const NAME: &'static str = "primary";
+    const CAPABILITIES: Option<Capabilities> =
+        Some(Capabilities::new(Tolerance::Crashes, &[Capability::Repair, Capability::TakeOver]));
     type Config = Settings;
 
     fn open(
@@ -252,10 +256,6 @@ impl Engine for Replica {
             reason: self.proposer().is_none().then(|| problem.into()),
             ..EngineStatus::new(role)
         }
-    }
-
-    fn trusts_majority(&self) -> bool {
-        true
     }
 
     fn request_snapshot(&mut self) -> Result<(), String> {

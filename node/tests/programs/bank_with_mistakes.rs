@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use quorate_node::clap::{self, Subcommand};
 use quorate_node::quorate::state::{Context, Replicated};
-use quorate_node::quorate::{LogTime, NodeId, ShardKey, Transport, TransportKind, builtin};
 use quorate_node::quorate::testing::MemoryHub;
+use quorate_node::quorate::{LogTime, NodeId, ShardKey, Transport, TransportKind, builtin};
 use quorate_node::{App, Invocation};
 use serde::{Deserialize, Serialize};
 
@@ -74,11 +74,21 @@ impl TransportKind for Bus {
     const NAME: &str = "bus";
     type Config = ();
 
-    async fn open(&self, (): (), node: NodeId, _: Vec<NodeId>) -> Result<Arc<dyn Transport>, String> {
+    async fn open(
+        &self,
+        (): (),
+        node: NodeId,
+        _: Vec<NodeId>,
+    ) -> Result<Arc<dyn Transport>, String> {
         Ok(MemoryHub::new(1).connect(node))
     }
 }
 
 fn main() -> ExitCode {
-    App::new("bank").drivers(builtin::drivers().with(primary::Primary)).transports(builtin::transports().with(Bus)).register::<Bank>().commands(send).run()
+    App::new("bank")
+        .drivers(builtin::drivers().with(primary::Primary))
+        .transports(builtin::transports().with(Bus))
+        .register::<Bank>()
+        .commands(send)
+        .run()
 }
