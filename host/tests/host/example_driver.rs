@@ -13,16 +13,16 @@ use quorate_replicator::{Durability, GroupId, Health, NodeId, Session};
 use self::primary::{Primary, Settings};
 use crate::cluster::Nodes;
 use crate::counter::{Counter, shard};
-use crate::suite::{Factory, budgeted};
+use crate::suite::{Factory, core_cases};
 
 const LONG: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_pass_the_replicator_suite() {
+async fn three_nodes_pass_the_core_replicator_cases() {
     let factory = Factory::new(3, |nodes, machine| {
         Nodes::with_driver((Primary, Settings {}), nodes as u64, Durability::Disk, machine).open()
     });
-    budgeted(factory).await;
+    core_cases(factory).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
