@@ -89,14 +89,14 @@ fn version_survives_replay_checkpoint_and_driver_switch_on_a_held_node() {
     let history = harness.core.status().history;
 
     let mut harness = harness.restart(held());
-    assert_eq!((protocol(&harness), harness.core.status().history), (5, history));
+    assert_eq!((protocol(&harness), harness.core.status().history), (6, history));
     harness.decide(frame(1, 2, "b")).unwrap();
-    assert_eq!(format_of(harness.entries.last().unwrap()), 9);
+    assert_eq!(format_of(harness.entries.last().unwrap()), 11);
     store_all(&mut harness);
     assert_eq!(harness.stored.as_ref().unwrap().index, 3, "nothing is left to replay");
     let harness = harness.restart(held());
     assert_eq!(protocol(&harness), 6);
-    assert_eq!(protocol(&harness.inherit(held())), 5);
+    assert_eq!(protocol(&harness.inherit(held())), 6);
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn proposer_raises_the_version_once_every_member_accepts_it() {
     assert_eq!(decide(&mut harness), (1, 1));
     receive(&mut harness, announcement(2, 1));
     let sent: Vec<_> = harness.sent.drain(..).map(|sent| sent.packet).collect();
-    assert_eq!(sent, [announcement(5, 1), announcement(5, 2)]);
+    assert_eq!(sent, [announcement(6, 1), announcement(6, 2)]);
     assert_eq!(decide(&mut harness), (1, 1));
     receive(&mut harness, announcement(2, 2));
     harness.core.input(Input::Peer { node: TWO, alive: false });
@@ -151,6 +151,6 @@ fn older_batch_does_not_lower_the_version() {
 
 #[test]
 fn checkpoint_of_an_unknown_version_is_refused() {
-    let error = checkpoint_position(GroupId::new(0), 1, &[0x96, 8]).unwrap_err().to_string();
-    assert!(error.contains("has format 8, but this program reads formats 3 to 7"), "{error}");
+    let error = checkpoint_position(GroupId::new(0), 1, &[0x96, 9]).unwrap_err().to_string();
+    assert!(error.contains("has format 9, but this program reads formats 3 to 8"), "{error}");
 }
