@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_replicator::{Frame, GroupId, OpenError, Route, Router, ShardKey};
+use quorate_replicator::{Accepted, Frame, GroupId, OpenError, Route, Router, ShardKey};
 
 use crate::HostConfig;
 
@@ -76,16 +76,25 @@ pub(crate) struct Departure {
     group: GroupId,
     shard: ShardKey,
     /// The index at which the subscription began.
-    pub(crate) after: u64,
+    after: u64,
 }
 
 impl Departure {
-    /// Returns the error for a subscriber that has handled the batches up to `index`, if it ends.
-    pub(crate) fn error(&self, index: u64) -> Option<String> {
+    /// Returns the index at which the namespace has left, and the error for the subscriber, if it
+    /// was gone when the subscription began, or leaves within its next `frames`.
+    pub(crate) fn find(&self, frames: &[Accepted]) -> Option<(u64, String)> {
         let Self { router, group, shard, after } = self;
-        let (left_at, to) = router.departure(*group, shard, *after)?;
-        (left_at <= index).then(|| {
-            format!("{shard} has moved from {group} to {to}; subscribe to it in that group")
-        })
+        let (last, to) = router.departure(*group, shard, *after)?;
+        let leaves = |it: &&Accepted| it.position.index >= last || router.is_departure(&it.frame);
+        let index = if last <= *after { last } else { frames.iter().find(leaves)?.position.index };
+        let error = match index >= last {
+            true => {
+                format!("{shard} has moved from {group} to {to}; subscribe to it in that group")
+            }
+            false => format!(
+                "{shard} has moved from {group} several times; subscribe to its organisation"
+            ),
+        };
+        Some((index, error))
     }
 }

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_engine::{SubscriptionEndReason, SubscriptionId};
-use quorate_replicator::{Accepted, Cursor, Handler, SubscriptionControl as _, SubscriptionEnd};
+use quorate_replicator::{
+    Accepted, Cursor, Handler, Position, SubscriptionControl as _, SubscriptionEnd,
+};
 use tokio::sync::{mpsc, watch};
 
 use crate::command::{Command, ForGroup};
@@ -85,18 +87,28 @@ struct Task<'a> {
 impl Task<'_> {
     async fn run(&mut self, departure: Option<Departure>) -> Result<Infallible, SubscriptionEnd> {
         let control = self.control;
-        let mut handled_index = departure.as_ref().map_or(0, |departure| departure.after);
+        let departs = |frames: &[Accepted]| departure.as_ref()?.find(frames);
         self.call(&[], None).await?;
+        if let Some((_, error)) = departs(&[]) {
+            return Err(SubscriptionEnd::Failed { cursor: control.cursor(), error });
+        }
         loop {
-            if let Some(error) = departure.as_ref().and_then(|it| it.error(handled_index)) {
-                return Err(SubscriptionEnd::Failed { cursor: control.cursor(), error });
-            }
             match self.next_event().await? {
                 SubscriptionEvent::Chunk(chunk, replies) => {
-                    self.given.advance(chunk.reached);
-                    self.call(&chunk.frames, replies.as_deref()).await?;
-                    control.reached(chunk.reached);
-                    handled_index = chunk.reached.index;
+                    let (frames, replies) = (&chunk.frames, replies.as_deref());
+                    if let Some((index, error)) = departs(frames) {
+                        // The handler's cursor stays before the move, so that a restart meets this
+                        // error again. Only the end, which reports the move, has a later one.
+                        let count = frames.partition_point(|it| it.position.index < index);
+                        if let frames @ [.., last] = &frames[..count] {
+                            self.deliver(frames, replies.map(|it| &it[..count]), last.position)
+                                .await?;
+                        }
+                        let mut cursor = control.cursor();
+                        cursor.advance(Position { index, ..chunk.reached });
+                        return Err(SubscriptionEnd::Failed { cursor, error });
+                    }
+                    self.deliver(frames, replies, chunk.reached).await?;
                     let group = chunk.reached.group.number() as usize;
                     self.inbox.report(Command::Group(group, ForGroup::Handled(chunk.subscription)));
                 }
@@ -141,6 +153,18 @@ impl Task<'_> {
                 return Ok(event);
             }
         }
+    }
+
+    async fn deliver(
+        &mut self,
+        frames: &[Accepted],
+        replies: Option<&[Bytes]>,
+        reached: Position,
+    ) -> Result<(), SubscriptionEnd> {
+        self.given.advance(reached);
+        self.call(frames, replies).await?;
+        self.control.reached(reached);
+        Ok(())
     }
 
     /// Calls the handler, unless the subscription is cancelled.

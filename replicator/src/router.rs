@@ -34,6 +34,13 @@ pub trait Router: fmt::Debug + Send + Sync + 'static {
     /// `None` if it never left, or left by index `after` and has returned.
     fn departure(&self, group: GroupId, shard: &ShardKey, after: u64) -> Option<(u64, GroupId)>;
 
+    /// Returns whether `frame` makes its group give up its namespace. This finds the departures
+    /// before the [last one](Self::departure). The default finds none.
+    fn is_departure(&self, frame: &Frame) -> bool {
+        let _ = frame;
+        false
+    }
+
     /// Returns a namespace whose move some groups have applied further than others allow.
     ///
     /// That is normal while a node lags. But a cluster that continued from these states, as from a

@@ -181,6 +181,33 @@ async fn frames_and_subscriptions_without_an_address_learn_of_the_move() {
 }
 
 #[tokio::test]
+async fn stored_cursor_never_passes_a_move_although_the_namespace_has_returned() {
+    use futures_util::StreamExt as _;
+
+    let (node, shard) = (in_memory().await, shard());
+    let (home, _) = put(node.kv(), &shard, b"before").await;
+    for _ in 0..2 {
+        for group in [ADDED, home] {
+            node.moves().move_to(&shard, group, WITHIN).await.unwrap();
+            put(node.kv(), &shard, b"after").await;
+        }
+        let mut stored = Cursor::beginning();
+        for expected in [1, 0] {
+            let stream = node.replicator().accepted(Scope::Shard(shard.clone()), stored).await;
+            let mut stream = stream.unwrap();
+            let frames =
+                tokio::time::timeout(WITHIN, stream.by_ref().collect::<Vec<_>>()).await.unwrap();
+            let puts = frames
+                .iter()
+                .filter(|it| matches!(Op::decode(&it.frame.payload), Ok(Op::Put { .. })));
+            assert_eq!(puts.count(), expected);
+            assert!(stream.subscription().ended().await.to_string().contains("has moved"));
+            stored = stream.cursor();
+        }
+    }
+}
+
+#[tokio::test]
 async fn impossible_moves_are_refused_and_hold_no_write() {
     let (node, shard) = (in_memory().await, shard());
     let system = ShardKey::new("quorate", "bench").unwrap();

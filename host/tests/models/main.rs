@@ -69,13 +69,11 @@ mod command {
 /// Replaces `src/routing.rs` with the end condition of a subscription, which the models never set.
 mod routing {
     #[derive(Debug)]
-    pub(crate) struct Departure {
-        pub(crate) after: u64,
-    }
+    pub(crate) enum Departure {}
 
     impl Departure {
-        pub(crate) fn error(&self, index: u64) -> Option<String> {
-            (index > self.after).then(|| "the namespace has moved".to_owned())
+        pub(crate) fn find(&self, _: &[quorate_replicator::Accepted]) -> Option<(u64, String)> {
+            match *self {}
         }
     }
 }

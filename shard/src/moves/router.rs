@@ -3,7 +3,7 @@
 use quorate_replicator::limits::SYSTEM_ORG;
 use quorate_replicator::{Frame, FrameRole, GroupId, Route, Router, ShardKey};
 
-use super::step::is_step;
+use super::step::{is_release, is_step};
 use crate::Shards;
 use crate::access::without_principal;
 use crate::route::is_whole;
@@ -36,6 +36,10 @@ impl Router for ShardRouter {
         let placement = self.0.placement(group, shard)?;
         let is_back = placement.role.phase.is_readable();
         placement.departure.filter(|(index, _)| *index > after || !is_back)
+    }
+
+    fn is_departure(&self, frame: &Frame) -> bool {
+        is_release(&without_principal(frame).payload)
     }
 
     fn torn_move(&self) -> Option<ShardKey> {

@@ -26,6 +26,12 @@ pub(crate) fn is_step(operation: &[u8]) -> bool {
     operation.starts_with(&[envelope::VERSION, low, high])
 }
 
+/// Returns whether an operation is a [`Step::Release`].
+pub(crate) fn is_release(operation: &[u8]) -> bool {
+    let Ok((KIND, body)) = envelope::open_op(operation) else { return false };
+    matches!(envelope::decode_body(body), Ok(Step::Release { .. }))
+}
+
 /// One step for the namespace of its frame. A step that does not fit the state changes nothing.
 /// The reply is a [`Report`], unless stated otherwise.
 #[derive(Clone, Debug, Serialize, Deserialize)]
