@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -59,13 +59,13 @@ pub(crate) async fn subscribe(
     let wanted =
         Wanted { scope, replies: handler.wants_replies(), omits_voids: handler.omits_voids() };
     let deadline = Instant::now() + SUBSCRIBE_TIMEOUT;
-    let (first, history) = loop {
+    let mut first = loop {
         let link = links.current(deadline).await.map_err(|no_link| match no_link {
             NoLink::Closed => SubscribeError::Closed,
             NoLink::Unreachable(problem) => SubscribeError::Unreachable { problem },
         })?;
         match begin(&links, &link, &wanted, &from, deadline).await {
-            Ok(Ok(begun)) => break (begun, history_of(&link).await.ok()),
+            Ok(Ok(begun)) => break begun,
             // Up to release 0.1.2, a node also answers this if it only lags.
             Ok(Err(SubscribeError::Ahead { .. })) if Instant::now() < deadline => {
                 tokio::time::sleep(PAUSE).await;
@@ -85,7 +85,9 @@ pub(crate) async fn subscribe(
         }
     };
     let control = Arc::new(Control::new(group, first.cursor.clone()));
-    let runner = Runner { links, wanted, history, handler, control: Arc::clone(&control) };
+    let runner =
+        Runner { links, wanted, history: OnceLock::new(), handler, control: Arc::clone(&control) };
+    runner.learn_history(&mut first).await;
     tokio::spawn(runner.run(first));
     Ok(Subscription::new(control))
 }
@@ -95,7 +97,7 @@ pub(crate) async fn subscribe(
 /// Retries up to `until` while some node gives no definite answer.
 async fn begin(
     links: &Links,
-    link: &Link,
+    link: &Arc<Link>,
     wanted: &Wanted,
     from: &Cursor,
     until: Instant,
@@ -125,8 +127,7 @@ async fn begin_on_others(
 ) -> Result<Option<FrameReceiver>, AvailabilityUnknown> {
     let others = links.others(link.node).map(|node| async move {
         let link = links.open_secondary(node).await?;
-        let begun = FrameReceiver::begin(&link, wanted, from).await?;
-        Ok::<_, String>(begun.map(|stream| FrameReceiver { _secondary: Some(link), ..stream }))
+        FrameReceiver::begin(&link, wanted, from).await
     });
     let mut others: FuturesUnordered<_> = others.collect();
     let mut none = Ok(None);
@@ -220,14 +221,16 @@ struct FrameReceiver {
     feed: Feed,
     /// The start of the stream.
     cursor: Cursor,
-    /// Keeps the link open if it is not the main link.
-    _secondary: Option<Arc<Link>>,
+    /// Also keeps the link open, if it is not the main link.
+    link: Arc<Link>,
+    /// Whether the node has answered that its history has no id.
+    lacks_history_id: bool,
 }
 
 impl FrameReceiver {
     /// Subscribes on a node. The outer error is a connection failure or a timeout.
     async fn begin(
-        link: &Link,
+        link: &Arc<Link>,
         wanted: &Wanted,
         from: &Cursor,
     ) -> Result<Result<Self, SubscribeError>, String> {
@@ -249,7 +252,12 @@ impl FrameReceiver {
             };
             let mut feed = Feed::open(lane, &request).await?;
             let answer: Result<Cursor, SubscribeError> = feed.next().await?;
-            Ok(answer.map(|cursor| Self { feed, cursor, _secondary: None }))
+            Ok(answer.map(|cursor| Self {
+                feed,
+                cursor,
+                link: Arc::clone(link),
+                lacks_history_id: false,
+            }))
         };
         tokio::time::timeout(SUBSCRIBE_TIMEOUT, begun).await.unwrap_or_else(|_| {
             let within = SUBSCRIBE_TIMEOUT.as_secs();
@@ -261,8 +269,8 @@ impl FrameReceiver {
 struct Runner {
     links: Arc<Links>,
     wanted: Wanted,
-    /// The history of the cursor, if the first node has reported it.
-    history: Option<HistoryId>,
+    /// The history of the cursor, once a node has reported it.
+    history: OnceLock<HistoryId>,
     handler: Arc<dyn Handler>,
     control: Arc<Control>,
 }
@@ -302,6 +310,7 @@ impl Runner {
     async fn take(&self, mut stream: FrameReceiver) -> Result<(), SubscriptionEnd> {
         self.progress(&stream.cursor).await?;
         while let Ok(message) = stream.feed.next().await {
+            self.learn_history(&mut stream).await;
             let (batch, replies) = match message {
                 SubscriptionMessage::Batch(batch) => (batch, None),
                 SubscriptionMessage::Replied(replied) => {
@@ -347,10 +356,20 @@ impl Runner {
         SubscriptionEnd::Failed { cursor: self.control.cursor(), error: error.to_string() }
     }
 
+    /// Asks for the id of the history, unless it is known. A new cluster needs a quorum for it.
+    async fn learn_history(&self, stream: &mut FrameReceiver) {
+        if self.history.get().is_none() && !stream.lacks_history_id {
+            match history_of(&stream.link).await {
+                Ok(id) => drop(self.history.set(id)),
+                Err(error) => stream.lacks_history_id = error == ReadError::NoHistoryId,
+            }
+        }
+    }
+
     /// Ends the subscription if the node has another history than the cursor. Returns `false` if
     /// the node does not say.
     async fn confirm_history(&self, link: &Link) -> Result<bool, SubscriptionEnd> {
-        let Some(known) = self.history else { return Ok(true) };
+        let Some(&known) = self.history.get() else { return Ok(true) };
         match history_of(link).await {
             Ok(found) if found == known => Ok(true),
             Ok(_) | Err(ReadError::NoHistoryId) => Err(self.failed(format!(
@@ -391,7 +410,11 @@ impl Runner {
                 }
                 // Retry an overloaded node, and abandon one that cannot serve the cursor.
                 Ok(Err(error)) => {
-                    self.confirm_history(&link).await?;
+                    // With protocol version 6, a node catches up before it answers `Ahead`.
+                    let has_id = self.confirm_history(&link).await? && self.history.get().is_some();
+                    if has_id && matches!(error, SubscribeError::Ahead { .. }) {
+                        return Err(self.failed(error));
+                    }
                     if is_node_specific(&error)
                         || matches!(error, SubscribeError::NoSuchGroup { .. })
                     {

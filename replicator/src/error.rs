@@ -347,7 +347,7 @@ pub enum SubscribeError {
     /// The cursor names a position that the group has not reached.
     #[error(
         "cursor is after {asked}, but the group has only reached {reached}; is it from another \
-         cluster?"
+         cluster, or was the data put back from a copy?"
     )]
     Ahead {
         /// The cursor's position.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 ///
 /// All nodes and clients of a cluster get the same id, also after restarts and a lossless driver
 /// switch. A restore or a recovery changes it. So does a new start with empty data directories,
-/// even with the same configuration and certificates.
+/// even with the same configuration and certificates. A plain copy of a data directory keeps it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HistoryId(#[serde(with = "serde_bytes")] [u8; 16]);
 
