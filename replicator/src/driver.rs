@@ -57,7 +57,8 @@ pub struct Env {
     pub durability: Durability,
     /// Monotonic time.
     pub clock: Arc<dyn Clock>,
-    /// The seed for all random choices of the driver.
+    /// The seed for all random choices of the driver. With a real transport, the host mixes
+    /// randomness in, so that no start repeats the ids of another.
     pub seed: u64,
 }
 

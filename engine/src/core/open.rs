@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, Checkpointed, EngineDriver, Now, Opening, Output};
-use quorate_replicator::{OpenError, Tolerance};
+use quorate_replicator::{Capabilities, OpenError, Tolerance};
 
 use super::HostCore;
 use crate::admin::Administration;
@@ -100,6 +100,7 @@ impl<C: Responders> HostCore<C> {
         let agreement =
             Agreement::new(stated.unwrap_or_else(|| engine.trusts_majority()), not_comparable);
         let mut engine = EngineLoop::new(engine, out);
+        engine.may_members_lie |= Capabilities::members_may_lie(D::CAPABILITIES, D::NAME);
         // The clock reading must be the engine's first input.
         if let Some(reading) = clock.reading(now) {
             engine.queue(reading);

@@ -34,6 +34,10 @@ impl Transport for StallingTransport {
         self.inner.members(members);
     }
 
+    fn revoked(&self, revocations: &[String]) {
+        self.inner.revoked(revocations);
+    }
+
     fn seed(&self) -> Option<u64> {
         self.inner.seed()
     }

@@ -242,6 +242,10 @@ struct Counted {
 #[async_trait]
 #[deny(clippy::missing_trait_methods)]
 impl Transport for Counted {
+    fn revoked(&self, revocations: &[String]) {
+        self.inner.revoked(revocations);
+    }
+
     fn seed(&self) -> Option<u64> {
         self.inner.seed()
     }
