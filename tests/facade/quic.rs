@@ -118,6 +118,59 @@ async fn remote_subscription_ends_at_a_panic_and_in_another_history() {
     nodes[1].close().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn subscription_that_began_without_a_quorum_ends_when_older_data_is_put_back() {
+    let dir = tempfile::tempdir().unwrap();
+    // No other test gets a port below the ephemeral range while the nodes bind theirs anew.
+    let ports = (8_600 + 2 * (std::process::id() % 400)..).map(|port| format!("127.0.0.1:{port}"));
+    let at = Vec::from_iter(ports.filter(|it| UdpSocket::bind(it).is_ok()).take(2));
+    let (_, mut client) = outsider_and_client(dir.path(), &UdpSocket::bind("127.0.0.1:0").unwrap());
+    client.nodes.insert(NodeId::new(1), at[0].clone());
+    let open = async |id: usize, data: &str| {
+        let quic = format!("listen = '{}'\npeers.{} = '{}'", at[id - 1], 3 - id, at[2 - id]);
+        let mut config = Config::from_toml(&config(dir.path(), id as u64, &quic)).unwrap();
+        config.node.founders = vec![1, 2];
+        config.node.data_dir = dir.path().join(data).join(id.to_string());
+        let node = Node::open(config).await.unwrap();
+        node.serve_clients().unwrap();
+        node
+    };
+    let open_both = async |data| <[Node; 2]>::from(tokio::join!(open(1, data), open(2, data)));
+    let close = async |nodes: [Node; 2]| {
+        for node in nodes {
+            node.replicator().close().await.unwrap();
+        }
+    };
+    let (shard, within) = (ShardKey::new("acme", "colours").unwrap(), Duration::from_secs(60));
+    let put = quorate::kv::Op::put(b"sky", b"").encode();
+
+    let [first, second] = open_both("data").await;
+    let client = Client::connect(client).await.unwrap();
+    second.close().await.unwrap();
+    let remote = client.replicator();
+    let subscription = remote.subscribe_fn(Scope::All, Cursor::now(), |_, _| Ok(())).await.unwrap();
+    let write = async |node: &Node| {
+        let commit = node.kv().session().propose(&shard, put.clone(), within).await.unwrap();
+        subscription.wait_handled(commit.position).await.unwrap();
+    };
+    let nodes = [first, open(2, "data").await];
+    write(&nodes[0]).await;
+    close(nodes).await;
+    let mut copy = std::process::Command::new("cp");
+    assert!(copy.args(["-R", "data", "copy"]).current_dir(&dir).status().unwrap().success());
+    let nodes = open_both("data").await;
+    for _ in 0..20 {
+        write(&nodes[0]).await;
+    }
+    close(nodes).await;
+
+    let nodes = open_both("copy").await;
+    let end = tokio::time::timeout(within, subscription.ended()).await.unwrap();
+    assert!(end.to_string().contains("put back from a copy"), "{end}");
+    client.close().await;
+    close(nodes).await;
+}
+
 #[tokio::test]
 async fn client_of_a_split_cluster_uses_only_the_newest_timeline() {
     let dir = tempfile::tempdir().unwrap();
