@@ -185,9 +185,8 @@ async fn stored_cursor_never_passes_a_move_although_the_namespace_has_returned()
     use futures_util::StreamExt as _;
 
     let (node, shard) = (in_memory().await, shard());
-    let (home, _) = put(node.kv(), &shard, b"before").await;
     for _ in 0..2 {
-        for group in [ADDED, home] {
+        for group in [ADDED, HOME] {
             node.moves().move_to(&shard, group, WITHIN).await.unwrap();
             put(node.kv(), &shard, b"after").await;
         }

@@ -72,14 +72,8 @@ async fn starting_node_answers_no_serializable_read_before_it_has_caught_up() {
     }
 
     let (served, client) = member(&MemoryHub::new(1), 1, Some(dir.path())).await;
-    let own = client.clone();
-    let read =
-        tokio::spawn(async move { own.range(RangeRequest { serializable: true, ..all() }).await });
-    served.until_metric("requests", 1).await;
-    // The gateway's only thread has then run the read as far as it can.
-    assert!(client.call::<Empty>("KV/Other", Empty {}).await.is_err());
+    assert!(client.range(RangeRequest { serializable: true, ..all() }).await.is_err());
     served.server.close().await;
-    assert!(read.await.unwrap().is_err());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
