@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate_client::{LifeCycle, Stage};
 use quorate_replicator::{
-    Consistency, GroupStatus, Health, NodeId, Position, ReadError, Replicator, ReplicatorExt as _,
-    Session, Status, Transport, join_unordered,
+    Consistency, Durability, GroupStatus, Health, NodeId, Position, ReadError, Replicator,
+    ReplicatorExt as _, Session, Status, Transport, join_unordered,
 };
 use quorate_shard::Shards;
 use quorate_shard::access::{Access, Caller, Policy, Right};
@@ -95,11 +95,12 @@ impl Life {
             return life;
         }
         life.enter(life.early_stage(&status));
+        let has_disk = config.node.durability == Durability::Disk;
         tasks.spawn(async move {
             tokio::select! {
                 biased;
                 _ = own.live() => {}
-                () = own.keep_stored(note) => {}
+                () = own.keep_stored(note), if has_disk => {}
             }
         });
         life
@@ -130,9 +131,7 @@ impl Life {
                 return;
             }
         }
-        if self.ensure_first_rule(replicator).await {
-            self.enter(Stage::Serving { awaits_vote: false });
-        }
+        self.enter(Stage::Serving { awaits_vote: false });
     }
 
     /// Runs until the replicator is gone.
@@ -202,8 +201,11 @@ impl Life {
             // Each group has all revocations, so one without a quorum need not hold up a member.
             let has_rules = self.cycle.stage().admits(false) || passed.iter().all(has_answered);
             if has_rules && passed.iter().any(Result::is_ok) {
-                if self.ensure_first_rule(replicator).await {
-                    return Some(());
+                match self.grant_admin(replicator).await {
+                    Ok(()) => return Some(()),
+                    Err(error) => {
+                        tracing::warn!("cannot make the rule for cluster.admin yet: {error}")
+                    }
                 }
                 sleep(INTERVALS[1]).await;
             }
@@ -218,14 +220,7 @@ impl Life {
         !self.admin.is_empty() && policies.take(self.home_groups).any(|it| !it.is_enforced())
     }
 
-    /// Makes the first rule if it is due, before any client is served. Returns whether that worked.
-    async fn ensure_first_rule(&self, replicator: Arc<dyn Replicator>) -> bool {
-        let failure = self.grant_admin(replicator).await.err();
-        failure
-            .inspect(|it| tracing::warn!("cannot make the rule for cluster.admin yet: {it}"))
-            .is_none()
-    }
-
+    /// Makes the first rule, before any client is served.
     async fn grant_admin(&self, replicator: Arc<dyn Replicator>) -> Result<(), Error> {
         let Some(shards) = self.shards.as_ref().filter(|_| self.lacks_first_rule()) else {
             return Ok(());
