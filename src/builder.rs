@@ -193,7 +193,11 @@ impl NodeBuilder {
         mut machine: Box<dyn StateMachine>,
     ) -> Result<Node<()>, NodeError> {
         let readers = machine.own_disk().and_then(|database| database.readers());
-        let guards = readers.as_ref().and_then(|it| it.guards()?.downcast_ref::<Shards>()).cloned();
+        let guards = readers
+            .as_ref()
+            .map_or_else(|| machine.access_rules(), |it| it.guards())
+            .and_then(|it| it.downcast_ref::<Shards>())
+            .cloned();
         let staleness = self.config.limits.access_staleness_max;
         let waits = !self.config.node.open_within.is_zero();
         let opened = self.open_replicator(machine, guards.as_ref(), Arc::default()).await?;

@@ -107,7 +107,7 @@ pub(crate) struct Opened {
 }
 
 impl Node<()> {
-    /// `readers` are those of the state machine's databases, and `guards` their guards.
+    /// `readers` are those of the state machine's databases, and `guards` has its access rules.
     pub(crate) fn without_services(
         opened: Opened,
         readers: Option<Arc<dyn Readers>>,

@@ -1,5 +1,6 @@
 //! The state machine, which applies accepted frames.
 
+use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 
@@ -244,6 +245,13 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
         let _ = (frame, protocol);
         Ok(())
+    }
+
+    /// Returns the access rules of the built-in store. Only a wrapper implements this.
+    ///
+    /// Without them, the node refuses no revoked key, and grants every client all but writes.
+    fn access_rules(&self) -> Option<&dyn Any> {
+        None
     }
 
     /// Returns the hooks of replicated types or a database. Only a wrapper implements this.

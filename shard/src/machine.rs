@@ -539,6 +539,10 @@ impl StateMachine for ShardMachine {
         Some(Box::new(self.next_group(group)))
     }
 
+    fn access_rules(&self) -> Option<&dyn std::any::Any> {
+        Some(&self.shards)
+    }
+
     fn router(&self) -> Option<Arc<dyn Router>> {
         Some(Arc::clone(&self.router) as _)
     }

@@ -259,6 +259,10 @@ impl StateMachine for CheckedMachine {
         self.machine.checkpoint_may_block()
     }
 
+    fn access_rules(&self) -> Option<&dyn std::any::Any> {
+        self.machine.access_rules()
+    }
+
     fn own_disk(&mut self) -> Option<&mut dyn quorate_replicator::own_disk::OwnDisk> {
         self.machine.own_disk()
     }

@@ -172,6 +172,27 @@ async fn subscription_that_began_without_a_quorum_ends_when_older_data_is_put_ba
 }
 
 #[tokio::test]
+async fn built_in_store_keeps_its_access_rules_when_it_is_opened_as_a_custom_machine() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, mut client) = outsider_and_client(dir.path(), &UdpSocket::bind("127.0.0.1:0").unwrap());
+    let mut config = Config::from_toml(&config(dir.path(), 1, "listen = '127.0.0.1:0'")).unwrap();
+    config.node.founders = vec![1];
+    let (node, within) = (Node::open(config.clone()).await.unwrap(), Duration::from_secs(60));
+    let admin = [quorate::access::Right::Admin];
+    node.access().grant("ann", "*".parse().unwrap(), &admin, within).await.unwrap();
+    node.close().await.unwrap();
+
+    let node = Node::open_with(config, builtin::shards().build().0).await.unwrap();
+    node.serve_clients().unwrap();
+    client.nodes.insert(NodeId::new(1), node.network_status().unwrap().listens_on.to_string());
+    let client = Client::connect(client).await.unwrap();
+    let refused = client.replicator().accepted(Scope::All, Cursor::beginning()).await.unwrap_err();
+    assert_eq!(refused.kind(), quorate::ErrorKind::Denied, "{refused}");
+    client.close().await;
+    node.close().await.unwrap();
+}
+
+#[tokio::test]
 async fn client_of_a_split_cluster_uses_only_the_newest_timeline() {
     let dir = tempfile::tempdir().unwrap();
     let (_, mut client) = outsider_and_client(dir.path(), &UdpSocket::bind("127.0.0.1:0").unwrap());

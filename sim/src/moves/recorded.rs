@@ -107,6 +107,10 @@ impl StateMachine for Recorded {
         false
     }
 
+    fn access_rules(&self) -> Option<&dyn std::any::Any> {
+        None
+    }
+
     fn own_disk(&mut self) -> Option<&mut dyn quorate_replicator::own_disk::OwnDisk> {
         None
     }
