@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::known_nodes::KnownNodes;
-use crate::link::Link;
+use crate::link::{Link, Stated};
 use crate::links::{Links, NoLink};
 use crate::remote::Remote;
 use crate::signing_key;
@@ -284,8 +284,8 @@ impl Client {
         for (node, address) in self.nodes() {
             let network = Arc::clone(&self.network);
             asked.spawn(async move {
-                let opening =
-                    Link::open(&network, Some(node), &address, broadcast::Sender::<Event>::new(1));
+                let (events, stated) = (broadcast::Sender::<Event>::new(1), Stated::new());
+                let opening = Link::open(&network, Some(node), &address, events, &stated);
                 let started = Instant::now();
                 let status = match tokio::time::timeout(within, opening).await {
                     Ok(Ok(link)) => {

@@ -1,7 +1,7 @@
 //! A connection to one node.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +19,9 @@ use crate::transport::Network;
 
 /// The nodes of these releases end a lane at the requests of protocol version 6.
 const RELEASES_BEFORE_PROTOCOL_6: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
+
+/// The first driver that a client has met, with its statement. It saves a failover a round trip.
+pub(crate) type Stated = OnceLock<(String, Option<Capabilities>)>;
 
 /// Lanes reserved for calls, pages and notices. The rest are available for subscriptions.
 pub(crate) const RESERVED_LANES: usize = 3;
@@ -59,6 +62,7 @@ impl Link {
         expected: Option<NodeId>,
         address: &str,
         events: broadcast::Sender<Event>,
+        stated: &Stated,
     ) -> Result<Arc<Self>, String> {
         let link = network.connect(address).await.map_err(|error| match expected {
             Some(node) => format!("{node}: {error}"),
@@ -92,7 +96,15 @@ impl Link {
         };
         let knows_timelines = timeline.is_some();
         let knows_protocol_6 = !RELEASES_BEFORE_PROTOCOL_6.contains(&&*status.version);
-        let capabilities = if knows_protocol_6 { capabilities(&calls, node).await? } else { None };
+        let capabilities = match stated.get() {
+            Some((driver, known)) if *driver == status.driver => *known,
+            _ if !knows_protocol_6 => None,
+            _ => {
+                let answer = capabilities(&calls, node).await?;
+                stated.get_or_init(|| (status.driver.clone(), answer));
+                answer
+            }
+        };
         status.capabilities = capabilities;
         let (updates, status) = watch::channel(status);
         tasks.spawn(async move {

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::known_nodes::KnownNodes;
-use crate::link::Link;
+use crate::link::{Link, Stated};
 use crate::timelines::Timelines;
 use crate::transport::Network;
 
@@ -86,7 +86,15 @@ impl Links {
         let events = broadcast::Sender::new(EVENTS_MAX);
         let groups = Arc::new(groups.map_or_else(OnceLock::new, OnceLock::from));
         let distrusted = BTreeSet::new();
-        let dialler = Dialler { network, nodes, distrusted, groups, timelines, events };
+        let dialler = Dialler {
+            network,
+            nodes,
+            distrusted,
+            groups,
+            timelines,
+            stated: Arc::default(),
+            events,
+        };
         let links = Arc::new(Self {
             dialler: dialler.clone(),
             state: watch::Sender::new(ConnectionState::Connecting(
@@ -483,6 +491,7 @@ struct Dialler {
     /// and determines the group of each frame.
     groups: Arc<OnceLock<u32>>,
     timelines: Timelines,
+    stated: Arc<Stated>,
     events: broadcast::Sender<Event>,
 }
 
@@ -567,7 +576,7 @@ impl Dialler {
     }
 
     async fn open(self, node: Option<NodeId>, address: String) -> Result<Arc<Link>, String> {
-        let opened = Link::open(&self.network, node, &address, self.events.clone());
+        let opened = Link::open(&self.network, node, &address, self.events.clone(), &self.stated);
         let opened = tokio::time::timeout(OPEN_TIMEOUT, opened).await.unwrap_or_else(|_| {
             let node = node.map_or_else(|| "the node".into(), |node| node.to_string());
             Err(format!("{node} at {address} sent no status within {}s", OPEN_TIMEOUT.as_secs()))
