@@ -3,6 +3,9 @@
 use std::cell::OnceCell;
 use std::time::Duration;
 
+use quorate_engine::engine::EngineDriver as _;
+use quorate_replicator::Capability;
+
 use super::factory::EngineFactory;
 use super::world::{World, each_seed};
 use crate::skip::skip_case;
@@ -49,6 +52,9 @@ pub fn late_snapshot_keeps_acknowledged_entries<F: EngineFactory>(factory: &F) {
 /// [`request_snapshot`](quorate_engine::engine::Engine::request_snapshot).
 pub fn lost_state_is_replaced_by_a_snapshot<F: EngineFactory>(factory: &F) {
     let (case, refusal) = ("lost_state_is_replaced_by_a_snapshot", OnceCell::new());
+    if factory.nodes() < 2 {
+        return skip_case(case, "it needs two nodes");
+    }
     each_seed(case, factory, |world| {
         let may_be_busy = decides_without_a_follower(world);
         for (has_checkpoint, is_busy) in [(false, false), (true, false), (false, may_be_busy)] {
@@ -72,6 +78,8 @@ pub fn lost_state_is_replaced_by_a_snapshot<F: EngineFactory>(factory: &F) {
         world.offer(0);
     });
     if let Some(reason) = refusal.get() {
+        let is_stated = F::Driver::CAPABILITIES.is_some_and(|it| it.offers(Capability::Repair));
+        assert!(!is_stated, "{case}: the driver offers repair, but a follower refuses: {reason}");
         skip_case(case, reason);
     }
 }

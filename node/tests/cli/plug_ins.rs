@@ -47,6 +47,8 @@ fn example_driver_serves_revokes_backs_up_and_switches_to_raft() {
     cluster.close(nodes);
 
     ok(&cluster, "restore saved --driver primary --data-dir restored");
+    let grow = "init-cluster --from restored --driver primary --out grown --nodes n1=a:1,n2=b:1";
+    refused(&cluster.place.run_bare(&Vec::from_iter(grow.split(' '))), 2, &["cannot grow"]);
     ok(&cluster, "driver switch --to raft --config cluster/n1/node.toml");
     for node in ["primary --data-dir restored", "raft --data-dir cluster/n1/data"] {
         assert_eq!(ok(&cluster, &format!("kv get app/x k --driver {node}")).trim(), "allowed");

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::SystemTime;
 
-use quorate::{ClusterId, Config, SessionId, Tolerance, builtin};
+use quorate::{Capability, ClusterId, Config, SessionId, Tolerance, builtin};
 
 use super::configs::{NODE_FILE, node_toml};
 use super::issuer::{Issuer, create_atomically};
@@ -74,6 +74,15 @@ pub(crate) fn describe_grown(
              new cluster"
         ))
     })?;
+    let stated = plug_ins::drivers().capabilities(driver);
+    if nodes.len() > 1
+        && stated.is_some_and(|it| it.lacking().any(|it| it == Capability::MemberChanges))
+    {
+        return Err(Failure::usage(format!(
+            "driver {driver} does not offer changes of members, so one node cannot grow into a \
+             cluster; use --driver raft"
+        )));
+    }
     if nodes.iter().all(|node| node.node != dir_info.node) {
         return Err(Failure::usage(format!(
             "{shown} belongs to {node}, which is not in --nodes; add it as {node}=HOST:PORT",
