@@ -146,7 +146,7 @@ fn new_data_directory_is_logged_once() {
 fn protocol_max_holds_the_version_back_but_never_lowers_it() {
     let place = TestDir::new();
     place.write("held.toml", "node.protocol_max = 1");
-    for (option, version) in [("--config held.toml ", 1), ("", 5), ("--config held.toml ", 5)] {
+    for (option, version) in [("--config held.toml ", 1), ("", 6), ("--config held.toml ", 6)] {
         run(&place, &format!("quorate {option}kv put o/n k v"), 0);
         assert_mentions(&run(&place, "quorate status", 0).out, &format!("protocol     {version}"));
     }

@@ -35,8 +35,8 @@ fn example_driver_serves_revokes_backs_up_and_switches_to_raft() {
     assert!(put(&address, TOKEN).starts_with('2'));
     assert!(send(&address, "GET /metrics", TOKEN).contains("driver=\"primary\""));
     wait_until(|| cluster.run(&["status"]).out.contains("the driver lacks member_changes\n"));
-    let added = cluster.run(&["member", "remove", "n3"]);
-    refused(&added, 1, &["does not offer changes of members"]);
+    let removed = cluster.run(&["member", "remove", "n3"]);
+    refused(&removed, 4, &["does not offer changes of members"]);
 
     let app = cluster.place.path("cluster/app/client.toml");
     let write = |value| Ended::of(cluster.command_of(&app, &["kv", "put", "app/x", "k", value]));
@@ -62,7 +62,7 @@ fn node_with_a_custom_transport_serves_http() {
     fs::write(cluster.node_toml(1), config.replace("kind = \"quic\"", "kind = 'bus'")).unwrap();
     ok(&cluster, "config check --config cluster/n1/node.toml");
     let mut nodes = cluster.serve_all();
-    nodes[0].wait_for("has transport bus");
+    nodes[0].first("the transport", |line| line.find("has transport bus"));
     let address = address(&mut nodes[0]);
     assert!(put(&address, TOKEN).starts_with('2'));
     wait_until(|| send(&address, "GET /readyz", TOKEN).ends_with("ready\n"));
