@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -127,7 +127,8 @@ async fn begin_on_others(
 ) -> Result<Option<FrameReceiver>, AvailabilityUnknown> {
     let others = links.others(link.node).map(|node| async move {
         let link = links.open_secondary(node).await?;
-        FrameReceiver::begin(&link, wanted, from).await
+        let begun = FrameReceiver::begin(&link, wanted, from).await?;
+        Ok::<_, String>(begun.map(|stream| FrameReceiver { _secondary: Some(link), ..stream }))
     });
     let mut others: FuturesUnordered<_> = others.collect();
     let mut none = Ok(None);
@@ -221,8 +222,10 @@ struct FrameReceiver {
     feed: Feed,
     /// The start of the stream.
     cursor: Cursor,
-    /// Also keeps the link open, if it is not the main link.
-    link: Arc<Link>,
+    /// Weak, so that the stream ends when the client leaves this node.
+    link: Weak<Link>,
+    /// Keeps the link open if it is not the main link.
+    _secondary: Option<Arc<Link>>,
     /// Whether the node has answered that its history has no id.
     lacks_history_id: bool,
 }
@@ -255,7 +258,8 @@ impl FrameReceiver {
             Ok(answer.map(|cursor| Self {
                 feed,
                 cursor,
-                link: Arc::clone(link),
+                link: Arc::downgrade(link),
+                _secondary: None,
                 lacks_history_id: false,
             }))
         };
@@ -292,7 +296,8 @@ impl Runner {
             }
         };
         if !matches!(end, SubscriptionEnd::Cancelled { .. }) {
-            tracing::warn!(scope = ?self.wanted.scope, cause = ?end.to_string(), "a subscription has ended");
+            let (scope, cause) = (&self.wanted.scope, end.to_string());
+            tracing::warn!(?scope, ?cause, "a subscription has ended");
         }
         self.control.ended.send_replace(Some(end));
     }
@@ -358,8 +363,11 @@ impl Runner {
 
     /// Asks for the id of the history, unless it is known. A new cluster needs a quorum for it.
     async fn learn_history(&self, stream: &mut FrameReceiver) {
-        if self.history.get().is_none() && !stream.lacks_history_id {
-            match history_of(&stream.link).await {
+        if self.history.get().is_none()
+            && !stream.lacks_history_id
+            && let Some(link) = stream.link.upgrade()
+        {
+            match history_of(&link).await {
                 Ok(id) => drop(self.history.set(id)),
                 Err(error) => stream.lacks_history_id = error == ReadError::NoHistoryId,
             }
