@@ -59,6 +59,7 @@ impl EngineDriver for Primary {
         out: &mut Output,
     ) -> Result<Box<dyn Engine>, String> {
         let Opening { node, mut members, checkpoint, log, .. } = opening;
+        let hands_over = members.is_empty();
         // The stored members count, so that an edited configuration cannot make a second primary.
         if let Some(state) = &log.state {
             members = decode_members(state).map_err(|error| format!("stored members: {error}"))?;
@@ -71,7 +72,12 @@ impl EngineDriver for Primary {
             out.write(true, Record::State(encode_members(&members)));
         }
         let checkpoint = checkpoint.map_or(0, |checkpoint| checkpoint.index);
-        let decided = log.decided.last().map_or(0, |(index, ..)| *index).max(checkpoint);
+        let decided = match log.entries.last() {
+            // The primary has every batch that may be decided, so the next driver gets them all.
+            Some(last) if hands_over && node == members[0] => last.index,
+            _ => log.decided.last().map_or(0, |(index, ..)| *index),
+        };
+        let decided = decided.max(checkpoint);
         let mut undelivered = VecDeque::new();
         for entry in log.entries.into_iter().filter(|entry| entry.index > checkpoint) {
             if entry.index <= decided {
@@ -196,8 +202,8 @@ impl Engine for Replica {
                 }
             }
             Input::Admin { ticket, .. } => {
-                let driver = Primary::NAME.into();
-                out.admin.push((ticket, Err(AdminError::Unsupported { driver })));
+                let reason = "the members and the primary are fixed".into();
+                out.admin.push((ticket, Err(AdminError::Refused { reason })));
             }
             _ => {}
         }
@@ -269,8 +275,6 @@ impl Engine for Replica {
     fn knows_all(&self) -> Result<(), String> {
         if !self.is_primary() {
             Err(format!("the primary may have decided more; switch on {}", self.primary()))
-        } else if !self.undelivered.is_empty() {
-            Err("the last batches may be decided; run a majority until it is idle".into())
         } else {
             Ok(())
         }
