@@ -10,10 +10,10 @@ pub struct Status {
     node: u64,
     version: String,
     driver: String,
-    /// What the driver tolerates: `single_node`, `crashes` or `lies`. Null if it states nothing.
+    /// The driver's tolerance: `single_node`, `crashes` or `lies`. Null if it states nothing.
     driver_tolerates: Option<String>,
-    /// What it does not offer: `repair`, `member_changes` or `take_over`. Null if it states
-    /// nothing.
+    /// The capabilities that the driver lacks: `repair`, `member_changes` or `take_over`. Null if
+    /// the driver states nothing.
     driver_lacks: Option<Vec<String>>,
     /// `disk` or `memory`.
     durability: String,
