@@ -154,8 +154,7 @@ impl GroupSlot {
 
     /// Returns when the group needs its next turn if no command arrives.
     pub(crate) fn wake_at(&self, now: Duration) -> Option<Duration> {
-        let core = self.core.wake_at(now);
-        self.progress_at.map_or(core, |at| Some(core.map_or(at, |core| core.min(at))))
+        self.core.wake_at(now).into_iter().chain(self.progress_at).min()
     }
 
     /// Releases the buffers of an idle group.

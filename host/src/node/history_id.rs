@@ -3,10 +3,9 @@
 use std::io;
 use std::time::Duration;
 
-use quorate_replicator::limits::SYSTEM_ORG;
 use quorate_replicator::{
-    Consistency, Decision, Frame, GroupId, HistoryId, ReadError, Replicator as _, SessionId,
-    ShardKey,
+    Consistency, Decision, Frame, GroupId, HistoryId, ReadError, Replicator as _,
+    ReplicatorExt as _, SessionId,
 };
 
 use super::HostNode;
@@ -54,8 +53,8 @@ impl HostNode {
 
     /// Returns the frames that open and close a new session in the first group.
     fn session_frames(&self) -> io::Result<(Frame, Frame)> {
-        let mut names = (0_u64..).flat_map(|number| ShardKey::new(SYSTEM_ORG, &number.to_string()));
-        let shard = names.find(|it| self.group(it) == FIRST_GROUP).expect("each group has names");
+        let mut shards = self.shard_of_each_group().into_iter();
+        let shard = shards.find(|it| self.group(it) == FIRST_GROUP).expect("each group has one");
         let signer = self.signer()?;
         let open = match &signer {
             Some(signer) => signer.open_session(&shard, &self.status())?,
