@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use crate::config::ClientConfig;
 use crate::error::ClientError;
 use crate::known_nodes::KnownNodes;
-use crate::link::{Link, Stated};
+use crate::link::Link;
 use crate::links::{Links, NoLink};
 use crate::remote::Remote;
 use crate::signing_key;
@@ -282,9 +282,9 @@ impl Client {
     pub async fn statuses(&self, within: Duration) -> Vec<(NodeId, Result<Status, String>)> {
         let mut asked = JoinSet::new();
         for (node, address) in self.nodes() {
-            let network = Arc::clone(&self.network);
+            let (network, stated) = (Arc::clone(&self.network), self.remote.links().stated());
             asked.spawn(async move {
-                let (events, stated) = (broadcast::Sender::<Event>::new(1), Stated::new());
+                let events = broadcast::Sender::<Event>::new(1);
                 let opening = Link::open(&network, Some(node), &address, events, &stated);
                 let started = Instant::now();
                 let status = match tokio::time::timeout(within, opening).await {

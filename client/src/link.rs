@@ -20,7 +20,7 @@ use crate::transport::Network;
 /// The nodes of these releases end a lane at the requests of protocol version 6.
 const RELEASES_BEFORE_PROTOCOL_6: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
 
-/// The first driver that a client has met, with its statement. It saves a failover a round trip.
+/// The first driver that a client has met, with its statement. Later links need not ask.
 pub(crate) type Stated = OnceLock<(String, Option<Capabilities>)>;
 
 /// Lanes reserved for calls, pages and notices. The rest are available for subscriptions.

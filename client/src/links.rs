@@ -230,6 +230,11 @@ impl Links {
         self.dialler.groups.get().copied()
     }
 
+    /// Returns the statement of the driver, which all links of the client share.
+    pub(crate) fn stated(&self) -> Arc<Stated> {
+        Arc::clone(&self.dialler.stated)
+    }
+
     pub(crate) fn events(&self) -> broadcast::Receiver<Event> {
         self.dialler.events.subscribe()
     }
