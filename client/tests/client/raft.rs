@@ -99,7 +99,7 @@ async fn calls_waiting_for_capacity_do_not_block_admitted_calls() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_is_followed() {
-    let served = Served::open_kv(RaftCluster::new, 3).await;
+    let served = Served::open_kv(RaftCluster::steady, 3).await;
     let leader = served.cluster.leader().await;
     let client = served.client(&[0, 1, 2]).await;
     until("the client is with the leader", WITHIN, || node_of(&client), |it| *it == leader).await;
@@ -292,7 +292,7 @@ async fn unreachable_cluster_error_names_each_node() {
 /// A removed node accepts connections, but serves no requests.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_does_not_serve_is_left_for_one_that_does() {
-    let served = Served::open_kv(RaftCluster::new, 3).await;
+    let served = Served::open_kv(RaftCluster::steady, 3).await;
     let [one, two, three] = [1, 2, 3].map(NodeId::new);
     let client = served.client(&[0, 1, 2]).await;
     let replicator = client.replicator();
@@ -331,7 +331,7 @@ async fn a_node_that_does_not_serve_is_left_for_one_that_does() {
 /// The last leader that the removed node knows is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_removed_is_left_though_its_leader_is_gone() {
-    let served = Served::open_kv(RaftCluster::new, 3).await;
+    let served = Served::open_kv(RaftCluster::steady, 3).await;
     let [one, two, three] = [1, 2, 3].map(NodeId::new);
     let client = served.client(&[0, 1, 2]).await;
     let replicator = client.replicator();

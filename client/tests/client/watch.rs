@@ -69,7 +69,7 @@ async fn watch_outlasts_its_node_and_ends_with_its_client() {
 async fn changes_that_the_connected_node_lacks_come_from_another() {
     // Only n2 has the history of a value that is too large for the replicated change list.
     let history = |node| Shards::builder().history_bytes(if node == 1 { 16 << 20 } else { 0 });
-    let served = Served::open_shards(RaftCluster::new, 2, history).await;
+    let served = Served::open_shards(RaftCluster::steady, 2, history).await;
     let client = served.client_with(patient(), &[0, 1]).await;
     put(&client, &vec![7; 300_000]).await;
     let only_first = served.client_with(patient(), &[0]).await;

@@ -24,7 +24,8 @@ fn node(number: u64) -> NodeId {
 }
 
 async fn cluster() -> RaftCluster {
-    let mut cluster = RaftCluster::new(3, Durability::Disk, Box::new(|| Box::<Counter>::default()));
+    let mut cluster =
+        RaftCluster::steady(3, Durability::Disk, Box::new(|| Box::<Counter>::default()));
     // Keep the log short, so that a joining node needs a snapshot.
     cluster.config.checkpoint.log_bytes = 64 << 10;
     cluster.config.retain.bytes = 0;
@@ -173,6 +174,7 @@ async fn change_that_would_lose_the_quorum_is_refused() {
     // With one of three nodes down, removing a running one would lose the quorum.
     let others: Vec<_> = (1..=3).map(node).filter(|it| *it != leader).collect();
     cluster.stop(others[0]).await;
+    let silence = cluster.driver_config.election_timeout;
     let asked = cluster.node(leader);
     until(
         "a silent peer",
@@ -180,8 +182,7 @@ async fn change_that_would_lose_the_quorum_is_refused() {
         || asked.status(),
         |asked| {
             asked.groups[0].peers.iter().any(|peer| {
-                peer.node == others[0]
-                    && peer.last_contact.is_none_or(|ago| ago > Duration::from_secs(1))
+                peer.node == others[0] && peer.last_contact.is_none_or(|ago| ago > silence)
             })
         },
     )

@@ -17,19 +17,21 @@ use crate::raft_cluster::RaftCluster;
 use crate::suite::{Factory, budgeted};
 
 fn factory(nodes: usize) -> Factory {
-    Factory::new(nodes, async |nodes, machine| open(nodes as u64, machine).await.0)
+    Factory::new(nodes, async |nodes, machine| {
+        open(nodes as u64, RaftCluster::new(nodes as u64, Durability::Disk, machine)).await.0
+    })
 }
 
 /// Opens the founders, and also returns the address of the next node.
-async fn open(nodes: u64, machine: Maker) -> (RaftCluster, String) {
-    let mut cluster = RaftCluster::new(nodes, Durability::Disk, machine);
+async fn open(nodes: u64, mut cluster: RaftCluster) -> (RaftCluster, String) {
     let (network, next_address) = over_quic(nodes);
     cluster.network = Some(network);
     (cluster.open().await, next_address)
 }
 
-fn counter() -> Maker {
-    Box::new(|| Box::<Counter>::default())
+async fn counters(nodes: u64) -> (RaftCluster, String) {
+    let machine: Maker = Box::new(|| Box::<Counter>::default());
+    open(nodes, RaftCluster::steady(nodes, Durability::Disk, machine)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -45,7 +47,7 @@ async fn two_nodes_over_quic() {
 /// A node that is in no peer's configuration joins by its address, and is then removed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_by_its_address() {
-    let (cluster, address) = open(3, counter()).await;
+    let (cluster, address) = counters(3).await;
     let (session, within) = (SessionId::new([1; 16]), Duration::from_secs(60));
     let one = cluster.nodes().remove(0);
     let opened = one.propose(Frame::open_session(session, shard()), within).await;
@@ -72,7 +74,7 @@ async fn until_removed(node: &Arc<dyn Replicator>) {
 /// A removed node learns of its removal and gets its answers before it is disconnected.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn removed_node_is_notified_and_answered() {
-    let (cluster, _) = open(4, counter()).await;
+    let (cluster, _) = counters(4).await;
     let (session, within) = (SessionId::new([1; 16]), Duration::from_secs(60));
     let nodes = cluster.nodes();
     let opened = nodes[0].propose(Frame::open_session(session, shard()), within).await;
@@ -94,7 +96,7 @@ async fn removed_node_is_notified_and_answered() {
 /// A removed leader first confirms that the others can continue without it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_can_shut_down_after_removing_itself() {
-    let (cluster, _) = open(3, counter()).await;
+    let (cluster, _) = counters(3).await;
     let (session, within) = (SessionId::new([1; 16]), Duration::from_secs(60));
     let nodes = cluster.nodes();
     let opened = nodes[0].propose(Frame::open_session(session, shard()), within).await;
@@ -112,7 +114,7 @@ async fn leader_can_shut_down_after_removing_itself() {
 /// node from its other peers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_follows_a_leader_that_joined_while_it_was_down() {
-    let (cluster, address) = open(3, counter()).await;
+    let (cluster, address) = counters(3).await;
     let within = Duration::from_secs(60);
     let nodes = cluster.nodes();
     nodes[2].read_barrier(&shard(), Consistency::Linearizable, within).await.unwrap();

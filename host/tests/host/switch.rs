@@ -117,7 +117,7 @@ async fn run_plan(plan: Plan) {
             Box::new(machine) as Box<dyn quorate_replicator::StateMachine>
         })
     };
-    let mut cluster = RaftCluster::new(1, Durability::Disk, maker);
+    let mut cluster = RaftCluster::steady(1, Durability::Disk, maker);
     cluster.config.checkpoint.log_bytes = plan.checkpoint_bytes;
     let mut home = Home::new(cluster.path(node(1)));
     home.config = cluster.config.clone();

@@ -25,6 +25,14 @@ impl RaftCluster {
         Self::with_driver((RaftDriver, raft_config()), count, durability, machine)
     }
 
+    /// Like `new`, for tests with admin requests. These fail at an election and after two election
+    /// timeouts, so the timeout must outlast the pauses of an overloaded machine.
+    pub(crate) fn steady(count: u64, durability: Durability, machine: Maker) -> Self {
+        let mut cluster = Self::new(count, durability, machine);
+        cluster.driver_config.election_timeout = Duration::from_secs(4);
+        cluster
+    }
+
     /// Like `new`, for a single node. A slow flush does not make it step down and begin a new term.
     pub(crate) fn patient(count: u64, durability: Durability, machine: Maker) -> Self {
         let mut config = raft_config();

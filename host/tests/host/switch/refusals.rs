@@ -166,7 +166,7 @@ async fn refuses_a_corrupt_directory() {
 
 pub(crate) fn cluster(count: u64) -> RaftCluster {
     let maker = Box::new(|| Box::new(Shards::builder().build().0) as _);
-    RaftCluster::new(count, Durability::Disk, maker)
+    RaftCluster::steady(count, Durability::Disk, maker)
 }
 
 pub(crate) fn home_of(cluster: &RaftCluster, number: u64) -> Home {
