@@ -1,7 +1,7 @@
 //! A node joins a Raft cluster by snapshot under write load, and is killed during the transfer.
 //!
-//! The state is 4 MiB by default. `QUORATE_TEST_BUDGET=long` uses 1 GiB (262,144 values of 4 KiB)
-//! and 20 kills.
+//! The state is 4 MiB by default. `QUORATE_TEST_BUDGET=long` uses 64 MiB and 20 kills. All four
+//! nodes keep their state in the memory of this process; `snapshots_large.rs` sends 1 GiB.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -41,7 +41,7 @@ impl Scale {
         let mib = 1 << 20;
         if quorate_conformance::budget(false, false, true) {
             let window = Duration::from_secs(10);
-            Self { values: 262_144, kills: 20, window, checkpoint_bytes: 64 * mib }
+            Self { values: 16_384, kills: 20, window, checkpoint_bytes: 16 * mib }
         } else {
             let window = Duration::from_millis(500);
             Self {
@@ -68,17 +68,17 @@ fn group(node: &Arc<dyn Replicator>) -> GroupStatus {
     node.status().groups.remove(0)
 }
 
-/// The shards of each machine that was made, in order.
-type Made = Arc<Mutex<Vec<Shards>>>;
+/// The shards of the newest machine. Those of a killed node would keep its whole state in memory.
+type Made = Arc<Mutex<Option<Shards>>>;
 
 fn cluster(scale: &Scale, made: &Made) -> RaftCluster {
     let made = Arc::clone(made);
     let machine = move || -> Box<dyn quorate_replicator::StateMachine> {
         let (machine, shards) = Shards::builder().build();
-        made.lock().unwrap().push(shards);
+        *made.lock().unwrap() = Some(shards);
         Box::new(machine)
     };
-    let mut cluster = RaftCluster::new(3, Durability::Disk, Box::new(machine));
+    let mut cluster = RaftCluster::steady(3, Durability::Disk, Box::new(machine));
     cluster.config.checkpoint.log_bytes = scale.checkpoint_bytes;
     cluster.config.retain = Retain { bytes: 0, age: Duration::ZERO };
     let mut log = LogConfig::default();
@@ -135,7 +135,7 @@ async fn node_joins_by_snapshot_under_load_despite_being_killed() {
     let leader = Arc::clone(&founders[led.number() as usize - 1]);
 
     let session = Arc::new(Session::new(Arc::clone(&leader)).unwrap());
-    let shards = made.lock().unwrap()[0].clone();
+    let shards = made.lock().unwrap().take().unwrap();
     let kv = Kv::new(session, &shards);
     let (done, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let begun = Instant::now();
@@ -218,7 +218,7 @@ async fn node_joins_by_snapshot_under_load_despite_being_killed() {
     })
     .await;
     let session = Arc::new(Session::new(Arc::clone(&joining)).unwrap());
-    let shards = made.lock().unwrap().last().unwrap().clone();
+    let shards = made.lock().unwrap().take().unwrap();
     let kv = Kv::new(session, &shards);
     for _ in 0..100 {
         let key = random.u64(..scale.values);
