@@ -317,6 +317,34 @@ impl Remote {
             .await
     }
 
+    /// Asks the nodes that may still prove their answer. If one does, abandons the link `main`.
+    ///
+    /// The main link soon returns to the leader, so it can miss some nodes if others are slow.
+    async fn ask_the_rest<T: DeserializeOwned + Decisions>(
+        &self,
+        call: &Call,
+        request: &Request,
+        main: &Arc<Link>,
+    ) -> Option<T> {
+        let open = |node| tokio::time::timeout_at(call.deadline, self.links.open_secondary(node));
+        for node in self.links.nodes() {
+            if !call.unproven.contains(&node)
+                && !call.is_over()
+                && let Ok(Ok(link)) = open(node).await
+                && let Ok(body) = link.calls.ask(request, call.deadline).await
+                && let Ok(mut answer) = protocol::decode(&body)
+                && self.is_credible::<T>(call, request, &mut answer, &link).await
+                && let Ok(mut decided) = answer
+                && self.verify(call, request, decided.decisions(), &link).await == Ok(true)
+            {
+                call.unproven.iter().for_each(|node| self.links.distrust(*node));
+                self.links.leave(main).await;
+                return Some(decided);
+            }
+        }
+        None
+    }
+
     async fn pause(&self, call: &Call) {
         Box::pin(tokio::time::sleep(PAUSE.min(call.left()))).await;
     }
@@ -356,7 +384,8 @@ impl Remote {
                 tracing::warn!(node = %link.node, "other nodes do not confirm a refusal");
                 call.may_have_been_read = true;
                 if !call.unproven.insert(link.node) || call.is_over() {
-                    return Ok(unknown());
+                    let proven = Box::pin(self.ask_the_rest(&call, request, link)).await;
+                    return Ok(proven.unwrap_or_else(unknown));
                 }
                 self.fail_over(&call, link).await;
                 continue;
@@ -372,8 +401,10 @@ impl Remote {
                             call.unproven.iter().for_each(|node| self.links.distrust(*node));
                             return Ok(decided);
                         }
-                        // A node is asked a second time only after all others were tried.
-                        Ok(false) if !call.unproven.insert(link.node) => return Ok(decided),
+                        Ok(false) if !call.unproven.insert(link.node) => {
+                            let proven = Box::pin(self.ask_the_rest(&call, request, &link)).await;
+                            return Ok(proven.unwrap_or(decided));
+                        }
                         Ok(false) if call.is_over() => return Ok(decided),
                         Ok(false) => {}
                         Err(problem) => {

@@ -13,7 +13,7 @@ use quorate_certificate::{
 use quorate_client::{Client, ClientConfig};
 use quorate_conformance::fake::{FakeReplicator, Script};
 use quorate_conformance::replicator::{Cluster, replicator};
-use quorate_conformance::until;
+use quorate_conformance::{until, until_async};
 use quorate_driver_quorum::QuorumDriver;
 use quorate_replicator::{
     Bytes, DecidedBatch, Decision, Durability, Frame, FrameId, GroupId, MemberChange, Moved,
@@ -77,6 +77,8 @@ async fn clients_that_verify_keep_the_contract() {
 enum Lie {
     /// Returns no proof.
     NoProof,
+    /// Returns no proof, and only after the client has returned to the leader.
+    SlowlyNoProof,
     /// Returns no proof up to this height, like any node that has trimmed its log.
     NoProofUpTo(u64),
     /// Returns a different decided batch.
@@ -129,7 +131,10 @@ impl Script for Node {
         match &self.lie {
             None | Some(Lie::OtherFrame | Lie::NoChanges | Lie::Denial(_)) => {}
             Some(Lie::NoProofUpTo(last)) if index > *last => {}
-            Some(Lie::NoProof | Lie::NoProofUpTo(_)) => {
+            Some(lie @ (Lie::NoProof | Lie::SlowlyNoProof | Lie::NoProofUpTo(_))) => {
+                if matches!(lie, Lie::SlowlyNoProof) {
+                    tokio::time::sleep(Duration::from_millis(1500)).await;
+                }
                 return Err(ReadError::NoProof { reason: "it was eaten by the dog".into() });
             }
             Some(Lie::OtherBatch) => batch = self.inner.decided(group, 1).await?,
@@ -201,6 +206,10 @@ async fn set_lies(served: &Served<QuorumDriver>, lies: &[Option<Lie>]) {
         let inner = served.cluster.node(NodeId::new(node as u64 + 1));
         served.serve_through(node, FakeReplicator::new(Node { inner, lie }));
     }
+}
+
+fn was_sent<T>(answer: &Result<T, ProposeError>) -> bool {
+    !matches!(answer, Err(ProposeError::Unreachable { .. }))
 }
 
 fn node_of(client: &Client) -> NodeId {
@@ -287,7 +296,7 @@ async fn client_leaves_a_lying_node_without_duplicating_writes() {
         let options = quorate_shard::kv::PutOptions::default().within(WITHIN);
         let put = client.kv().put(&shard(), b"key", b"value", options).await.unwrap();
         assert_eq!(put.revision, 1, "it happened once");
-        assert_eq!(node_of(&client), NodeId::new(2));
+        until("the client has left the liar", WITHIN, || node_of(&client), |it| *it != first).await;
         let got = client.kv().get(&shard(), b"key", self::options()).await.unwrap();
         assert_eq!(got.entry.unwrap().value, "value");
         client.close().await;
@@ -300,10 +309,15 @@ async fn client_leaves_a_lying_node_without_duplicating_writes() {
         let id = FrameId { session: SessionId::new([9; 16]), serial: 1 };
         let frame = Frame::new(id, shard(), payload("unknown"));
         let within = Duration::from_millis(300);
-        let unknown = alone.replicator().propose(frame.clone(), within).await;
-        assert_eq!(unknown, Ok(Decision::Timeout));
-        let unknown = alone.replicator().propose_many(vec![frame], within).await;
-        assert_eq!(unknown, Ok(vec![Decision::Timeout]));
+        // A call that ends while the client reconnects has sent nothing.
+        let replicator = alone.replicator();
+        let one = || replicator.propose(frame.clone(), within);
+        assert_eq!(until_async("a call", WITHIN, one, was_sent).await, Ok(Decision::Timeout));
+        let many = || replicator.propose_many(vec![frame.clone()], within);
+        assert_eq!(
+            until_async("a call", WITHIN, many, was_sent).await,
+            Ok(vec![Decision::Timeout])
+        );
         alone.close().await;
         served.close().await;
     }
@@ -339,12 +353,22 @@ async fn true_refusals_are_believed_although_one_node_contradicts_them() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_finds_the_node_that_has_the_proof() {
+    find_the_proof(Lie::NoProof, 12).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_finds_the_proof_although_a_node_without_it_is_slow() {
+    find_the_proof(Lie::SlowlyNoProof, 6).await;
+}
+
+/// Neither the leader nor the second node gives a proof.
+async fn find_the_proof(second: Lie, clients: usize) {
     let served = serve(None).await;
     let last = 2;
-    set_lies(&served, &[Some(Lie::NoProof), Some(Lie::NoProof), None]).await;
+    set_lies(&served, &[Some(Lie::NoProof), Some(second), None]).await;
     let (config, _directory) = trusting(&validating(NODES).0);
     // The order of the nodes after the leader is random.
-    for _ in 0..12 {
+    for _ in 0..clients {
         let client = served.client_with(config.clone(), &[0, 1, last]).await;
         let opened = client.replicator().propose(other_frame(), WITHIN).await.unwrap();
         assert!(opened.accepted().is_some());
