@@ -6,7 +6,8 @@ use std::path::Path;
 
 use rustix::process::Signal;
 
-use crate::common::process::{Cluster, wait_until};
+use crate::common::process::Cluster;
+use crate::common::wait::wait_for_outcome;
 use crate::common::{self, Ended, TestDir};
 
 #[track_caller]
@@ -270,7 +271,8 @@ fn validators_with_their_own_certificates_rotate_the_authority_one_by_one() {
         assert_eq!(old("kv put a/b k v --within 60s").code, 0);
     }
     cluster.ok(&revoke);
-    wait_until(|| old("kv get a/b k --within 1s").err.matches("which is revoked").count() == 2);
+    let get = |within: &str| old(&format!("kv get a/b k --within {within}"));
+    wait_for_outcome(get, |ended| ended.err.matches("which is revoked").count() == 2);
     cluster.ok(&["kv", "put", "a/b", "k", "w"]);
     assert!(!place.path("cluster/authority.key.retired").exists());
     cluster.close(nodes);

@@ -6,11 +6,10 @@ use std::fmt::Write as _;
 use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
-use std::time::Instant;
 
 use serde_json::Value;
 
-use crate::common::process::{Cluster, PATIENCE, Process};
+use crate::common::process::{Cluster, Process};
 use crate::common::{Ended, TestDir, frames_answered};
 
 #[track_caller]
@@ -21,15 +20,17 @@ fn refused(ended: &Ended, code: i32, words: &str) {
 
 /// Polls the status until the condition holds.
 #[track_caller]
-fn wait_until(cluster: &Cluster, what: &str, is_so: impl Fn(&Ended) -> bool) -> Ended {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        let status = cluster.run(&["status", "-o", "json"]);
-        if is_so(&status) {
-            return status;
-        }
-        assert!(Instant::now() < until, "not {what}: {}{}", status.out, status.err);
-    }
+fn await_status(cluster: &Cluster, is_so: impl Fn(&Ended) -> bool) -> Ended {
+    // The command prints nothing if no node answers in time.
+    cluster.run_until(&["status", "-o", "json"], |status| !status.out.is_empty() && is_so(status))
+}
+
+/// Returns whether all nodes have answered, and have applied the same batches.
+fn are_equally_far(status: &Ended) -> bool {
+    let status = status.json();
+    let nodes = status["nodes"].as_array().unwrap().iter();
+    let applied: BTreeSet<_> = nodes.map(|node| node["groups"][0]["applied"].as_u64()).collect();
+    applied.len() == 1 && !applied.contains(&None)
 }
 
 fn leader(status: &Value) -> Option<u64> {
@@ -39,7 +40,7 @@ fn leader(status: &Value) -> Option<u64> {
 
 #[test]
 fn keys_are_put_read_listed_and_deleted_at_any_node() {
-    let cluster = Cluster::new(3, "raft");
+    let cluster = Cluster::new(3, "raft").with_patient_client();
     let _nodes = cluster.serve_all();
     assert_eq!(cluster.ok(&["kv", "put", "acme/cfg", "colour", "green"]).out, "1\n");
     assert_eq!(cluster.ok(&["kv", "put", "acme/cfg", "count", "7"]).out, "2\n");
@@ -59,7 +60,7 @@ fn keys_are_put_read_listed_and_deleted_at_any_node() {
 #[test]
 fn killed_import_resumes_through_the_client() {
     const LINES: usize = 4000;
-    let cluster = Cluster::new(3, "raft");
+    let cluster = Cluster::new(3, "raft").with_patient_client();
     let _nodes = cluster.serve_all();
     let mut text = String::new();
     for number in 0..LINES {
@@ -106,9 +107,9 @@ fn killed_import_resumes_through_the_client() {
 
 #[test]
 fn status_reports_missing_nodes_and_why_there_is_no_leader() {
-    let cluster = Cluster::new(3, "raft");
+    let cluster = Cluster::new(3, "raft").with_patient_client();
     let mut nodes = cluster.serve_all();
-    let all = wait_until(&cluster, "led", |status| status.code == 0).json();
+    let all = await_status(&cluster, |status| status.code == 0 && are_equally_far(status)).json();
     let led_by = leader(&all).unwrap();
     assert_eq!(all["nodes"][0]["version"], env!("CARGO_PKG_VERSION"));
     let histories: BTreeSet<_> = all["nodes"]
@@ -124,13 +125,14 @@ fn status_reports_missing_nodes_and_why_there_is_no_leader() {
     for at in [led_by as usize - 1, other as usize] {
         nodes[at].kill();
     }
-    let lost = wait_until(&cluster, "lost", |status| status.code == 4);
-    let nodes = lost.json()["nodes"].clone();
-    let problems = nodes.as_array().unwrap().iter().filter(|node| node.get("problem").is_some());
-    assert_eq!(problems.count(), 2, "{nodes}");
-    let shown = wait_until(&cluster, "explained", |_| {
-        let text = cluster.run(&["status"]).out;
-        text.contains("leaderless: no leader is known: 2 of 3 voters are needed; no contact with n")
+    await_status(&cluster, |status| {
+        let nodes = status.json()["nodes"].clone();
+        let problems =
+            nodes.as_array().unwrap().iter().filter(|node| node.get("problem").is_some());
+        status.code == 4 && problems.count() == 2
+    });
+    let shown = cluster.run_until(&["status"], |Ended { out, .. }| {
+        out.contains("leaderless: no leader is known: 2 of 3 voters are needed; no contact with n")
     });
     assert_eq!(shown.code, 4);
 }
@@ -139,7 +141,7 @@ fn status_reports_missing_nodes_and_why_there_is_no_leader() {
 fn status_shows_that_a_cluster_reaches_the_newest_protocol_version() {
     let cluster = Cluster::new(3, "raft").with_patient_client();
     let _nodes = cluster.serve_all();
-    wait_until(&cluster, "upgraded", |status| {
+    await_status(&cluster, |status| {
         // The version rises only with writes.
         cluster.ok(&["kv", "put", "acme/cfg", "colour", "green"]);
         let status = status.json();
@@ -152,16 +154,10 @@ fn lost_majority_is_explained_and_local_reads_still_work() {
     let cluster = Cluster::new(3, "raft").with_patient_client();
     let mut nodes = cluster.serve_all();
     cluster.ok(&["kv", "put", "acme/cfg", "colour", "green"]);
-    wait_until(&cluster, "applied everywhere", |status| {
-        let status = status.json();
-        let nodes = status["nodes"].as_array().unwrap().iter();
-        let applied: BTreeSet<_> =
-            nodes.map(|node| node["groups"][0]["applied"].as_u64()).collect();
-        applied.len() == 1 && !applied.contains(&None)
-    });
+    await_status(&cluster, are_equally_far);
     nodes[1].kill();
     nodes[2].kill();
-    wait_until(&cluster, "lost", |status| {
+    await_status(&cluster, |status| {
         status.code == 4 && status.out.contains("2 of 3 voters are needed")
     });
 
@@ -191,7 +187,7 @@ fn status_watch_repeats_until_killed() {
     let mut node = cluster.serve(1);
     node.wait_for("is ready");
     let mut watching = cluster
-        .command(&["status", "--watch", "1", "-o", "json"])
+        .command(&["status", "--watch", "1", "--within", "60s", "-o", "json"])
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
@@ -208,7 +204,7 @@ fn status_watch_repeats_until_killed() {
 
 #[test]
 fn members_change_while_the_cluster_runs() {
-    let cluster = Cluster::new(3, "raft");
+    let cluster = Cluster::new(3, "raft").with_patient_client().with_slow_elections();
     let mut nodes = cluster.serve_all();
     cluster.ok(&["kv", "put", "acme/cfg", "kept", "value"]);
     let join = |node: u64| -> (Process, String) {
@@ -238,13 +234,8 @@ fn members_change_while_the_cluster_runs() {
     assert_eq!(cluster.ok(&["member", "transfer", "n4"]).out, "n4 leads\n");
     four.wait_for("leads");
     cluster.ok(&["member", "set-data", "n3", "zone\nb"]);
-    wait_until(&cluster, "the data", |_| {
-        cluster.ok(&["member", "list"]).out.contains(r#"  "zone\nb""#)
-    });
-    // Another node may win the election.
-    wait_until(&cluster, "n3 elected", |_| {
-        cluster.run(&["member", "campaign", "n3"]).out == "n3 leads\n"
-    });
+    cluster.run_until(&["member", "list"], |list| list.out.contains(r#"  "zone\nb""#));
+    assert_eq!(cluster.ok(&["member", "campaign", "n3"]).out, "n3 leads\n");
     refused(&cluster.run(&["member", "campaign", "n9"]), 2, "n9 is not in [client.nodes]");
 
     // A member can be replaced while it is down.
@@ -267,10 +258,10 @@ fn members_change_while_the_cluster_runs() {
 
 #[test]
 fn a_cluster_that_is_not_founded_yet_has_no_members() {
-    let cluster = Cluster::new(3, "raft");
+    let cluster = Cluster::new(3, "raft").with_patient_client();
     let mut one = cluster.serve(1);
     one.wait_for("is waiting");
-    let list = cluster.run(&["member", "list"]);
+    let list = cluster.run(&["member", "list", "--within", "60s"]);
     refused(&list, 4, "there are no members yet: n1 is waiting: the group is being founded");
 }
 
@@ -287,7 +278,7 @@ fn node_restores_later_members_from_its_checkpoint() {
     let number = |status: &Ended, key: &str| status.json()["nodes"][0]["groups"][0][key].as_u64();
     let checkpointed = || {
         let now = number(&cluster.ok(&["status", "-o", "json"]), "applied");
-        wait_until(&cluster, "a checkpoint of all that was there", |status| {
+        await_status(&cluster, |status| {
             cluster.ok(&["kv", "put", "acme/cfg", "k", "v"]);
             number(status, "checkpoint") > now
         });

@@ -15,7 +15,8 @@ use quorate_conformance::until_async;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::common::process::{Cluster, PATIENCE, free_addresses};
+use crate::common::process::{Cluster, free_addresses};
+use crate::common::wait::PATIENCE;
 use crate::common::{Ended, TestDir};
 
 /// The payloads that the machines of one test have seen.

@@ -21,7 +21,8 @@ use quorate_conformance::until;
 use tokio::task::JoinSet;
 
 use crate::common::TestDir;
-use crate::common::process::{Cluster, PATIENCE};
+use crate::common::process::Cluster;
+use crate::common::wait::PATIENCE;
 
 /// Names the method of a [`Store`] that fails.
 #[derive(Clone, Default)]

@@ -4,7 +4,8 @@ use std::os::unix::net::UnixDatagram;
 
 use rustix::process::Signal;
 
-use crate::common::process::{Cluster, PATIENCE, Process};
+use crate::common::process::{Cluster, Process};
+use crate::common::wait::PATIENCE;
 
 #[test]
 fn founder_reports_its_start_to_systemd_before_the_others_run() {

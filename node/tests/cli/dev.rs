@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 
 use crate::common::process::Process;
+use crate::common::turns::take_turn;
 use crate::common::{Ended, TestDir};
 
 const CLIENT: &str = "quorate-dev/client/client.toml";
@@ -24,11 +25,12 @@ fn ready(process: &mut Process, nodes: u64) {
 }
 
 fn run(place: &TestDir, arguments: &[&str]) -> Ended {
-    place.run_bare(&[&["--connect", CLIENT], arguments].concat())
+    place.run_bare(&[&["--connect", CLIENT, "--within", "5m"], arguments].concat())
 }
 
 #[test]
 fn kill_leader_loses_no_acknowledged_write() {
+    take_turn();
     let place = TestDir::new();
     let mut cluster = dev(&place, &["--nodes", "3"]);
     cluster.wait_for("dev 3 nodes, driver raft");
@@ -37,7 +39,7 @@ fn kill_leader_loses_no_acknowledged_write() {
     let put = run(&place, &["kv", "put", "app/greeting", "hello", "world"]);
     assert_eq!((put.code, put.out.as_str()), (0, "1\n"), "{}", put.err);
 
-    let killed = place.run_bare(&["dev", "kill-leader", "-o", "json"]);
+    let killed = place.run_bare(&["dev", "kill-leader", "--within", "5m", "-o", "json"]);
     assert_eq!(killed.code, 0, "{}{}", killed.out, killed.err);
     let killed = killed.json();
     assert_eq!(killed["lost"], 0, "{killed}");

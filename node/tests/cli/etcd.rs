@@ -7,7 +7,8 @@ use std::net::TcpStream;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::common::process::{Cluster, Process, wait_until};
+use crate::common::process::{Cluster, Process};
+use crate::common::wait::wait_until;
 use crate::common::{Ended, TestDir, refused};
 
 const OPEN: &str = "[etcd]\nlisten = '127.0.0.1:0'\ntls = 'off'\nanonymous_principal = 'client'\n";

@@ -6,7 +6,8 @@ use std::process::Command;
 use quorate::events::{Place, Saved};
 use quorate::{Config, Node, ShardKey};
 
-use crate::common::process::{Cluster, PATIENCE, Process, wait_until};
+use crate::common::process::{Cluster, Process};
+use crate::common::wait::{PATIENCE, wait_until};
 use crate::common::writer::runtime;
 use crate::common::{Ended, TestDir, refused};
 

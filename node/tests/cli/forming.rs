@@ -4,12 +4,14 @@ mod credentials;
 mod stages;
 
 use std::fs;
+use std::time::Duration;
 
 use quorate::NodeId;
 use rustix::process::Signal;
 
 use crate::common::machines::Machines;
-use crate::common::process::{Process, wait_until};
+use crate::common::process::Process;
+use crate::common::wait::{wait_for_outcome, wait_until};
 use crate::common::writer::{Observer, Writer};
 use crate::common::{Ended, refused};
 
@@ -27,8 +29,8 @@ fn cluster_survives_a_lost_disk_a_move_and_a_lost_machine_under_load() {
     };
     let start = |disk: &str, address| Process::spawn(command(disk, address));
     let mut nodes = machines.founders(start);
-    let (observer, writer) =
-        (Observer::new(&machines.client()), Writer::start(&machines.client(), "w"));
+    let observer = Observer::new(&machines.client());
+    let writer = Writer::paced(&machines.client(), "w", Duration::from_millis(100));
     writer.wait_for(20);
 
     nodes[0].kill();
@@ -54,10 +56,9 @@ fn cluster_survives_a_lost_disk_a_move_and_a_lost_machine_under_load() {
     writer.finish(&[observer]);
 
     let seed = &machines.addresses[4];
-    let status = machines
-        .place
-        .ok(&format!("--connect {seed} --credential cluster/client status --within 20s"));
-    assert_eq!(status.matches(" ready\n").count(), 3, "{status}");
+    let line = format!("--connect {seed} --credential cluster/client status --within");
+    let status = |within: &str| Ended::of(machines.line(&format!("{line} {within}")));
+    wait_for_outcome(status, |it| it.code == 0 && it.out.matches(" ready\n").count() == 3);
 }
 
 #[test]
@@ -118,9 +119,8 @@ fn revocations_end_connections_and_outlast_a_restart() {
 
     assert_eq!(machines.run("app", "kv put app/a k v --within 60s").code, 0);
     machines.ok("certs revoke cluster/app/client.pem");
-    wait_until(|| {
-        machines.run("app", "kv get app/a k --within 1s").err.matches("is revoked").count() == 3
-    });
+    let get = |within: &str| machines.run("app", &format!("kv get app/a k --within {within}"));
+    wait_for_outcome(get, |ended| ended.err.matches("is revoked").count() == 3);
     machines.ok("access disable");
     assert_eq!(machines.ok("access list").matches("revoked").count(), 1);
 

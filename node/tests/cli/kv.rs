@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::process::Stdio;
 use std::time::Instant;
 
-use crate::common::process::PATIENCE;
+use crate::common::wait::PATIENCE;
 use crate::common::{Ended, TestDir, refused};
 
 #[test]

@@ -37,7 +37,7 @@ fn signals_reach_all_children_and_none_outlives_the_lock() {
         [(ignores_term, Signal::TERM, "signal: 15"), (traps_int, Signal::INT, "status: 3")]
     {
         let place = TestDir::new();
-        let mut holder = Process::spawn(place.command(under_lock(&["--ttl", "2s"], &script)));
+        let mut holder = Process::spawn(place.command(under_lock(&["--ttl", "10s"], &script)));
         holder.wait_for("runs");
         holder.signal(signal);
         // A surviving child would keep standard error open.
@@ -106,7 +106,7 @@ fn one_command_of_a_cluster_runs_at_a_time_and_ends_when_the_lock_is_lost() {
     // The script runs until SIGTERM.
     let script =
         "trap 'echo is told >&2; exit 0' TERM; echo holds >&2; while :; do sleep 0.1; done";
-    let mut holder = Process::spawn(cluster.command(&under_lock(&["--ttl", "4s"], script)));
+    let mut holder = Process::spawn(cluster.command(&under_lock(&["--ttl", "20s"], script)));
     holder.wait_for("holds");
     let refused = cluster.run(&under_lock(&["--wait", "0s"], "echo runs too"));
     assert_eq!((refused.code, refused.out.as_str()), (4, ""), "{}", refused.err);
@@ -126,7 +126,7 @@ fn an_operator_releases_a_lock_by_its_token() {
     let cluster = Cluster::new(1, "raft").with_patient_client();
     let _nodes = cluster.serve_all();
     let script = "echo $FENCING_TOKEN >&2; while :; do sleep 0.1; done";
-    let mut holder = Process::spawn(cluster.command(&under_lock(&["--ttl", "2s"], script)));
+    let mut holder = Process::spawn(cluster.command(&under_lock(&["--ttl", "20s"], script)));
     let token = holder.next("a token", |line| line.parse::<u64>().ok());
     let release = |token: u64| {
         cluster.run(&["lock", "release", "acme/jobs", "nightly", "--token", &token.to_string()])

@@ -4,7 +4,8 @@ use std::fs::{self, File};
 
 use rustix::process::Signal;
 
-use crate::common::process::{Cluster, Process, wait_until};
+use crate::common::process::{Cluster, Process};
+use crate::common::wait::wait_until;
 use crate::common::{TestDir, refused};
 
 fn words(line: &str) -> Vec<&str> {

@@ -9,7 +9,8 @@ use std::process::{Child, Command};
 
 use rustix::process::Signal;
 
-use crate::common::process::{Cluster, Process, through, wait_until};
+use crate::common::process::{Cluster, Process, through};
+use crate::common::wait::wait_until;
 
 /// Ignores SIGTERM, stores its process id, and runs until the test removes its directory.
 const STUBBORN: &str = "trap '' TERM; echo $$ >pid; while [ -d cluster ]; do sleep 0.1; done";

@@ -9,7 +9,8 @@ use quorate::kv::ReadOptions;
 use quorate::lock::LockOptions;
 use rustix::process::Signal;
 
-use crate::common::process::{Cluster, PATIENCE, Process, through, wait_until};
+use crate::common::process::{Cluster, Process, through};
+use crate::common::wait::{PATIENCE, wait_until};
 use crate::common::writer::{connect, runtime};
 
 const SIGNALS: [Signal; 7] = [

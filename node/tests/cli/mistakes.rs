@@ -3,12 +3,13 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use quorate::tls::{Authority, CertificateInfo, Subject, Validity};
 use quorate::{ClusterId, NodeId};
 
-use crate::common::process::{Cluster, PATIENCE, Process, free_addresses};
+use crate::common::process::{Cluster, Process, free_addresses};
+use crate::common::wait::wait_for_outcome;
 use crate::common::{Ended, TestDir};
 
 /// Collects poor messages, so that a failing test reports all of them.
@@ -339,27 +340,12 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Polls the status until the part about `whom` contains the fragment.
-#[track_caller]
-fn status_of(cluster: &Cluster, whom: &str, words: &str) -> String {
-    let until = Instant::now() + PATIENCE;
-    loop {
-        let status = cluster.run(&["status"]);
-        // The lag may appear between the name and the fragment.
-        let mut logged = status.out.split([';', '\n']).map(str::trim);
-        if logged.any(|logged| logged.starts_with(whom) && logged.contains(words)) {
-            return status.out;
-        }
-        assert!(Instant::now() < until, "no {words:?} of {whom} in: {}{}", status.out, status.err);
-    }
-}
-
 #[test]
 fn mistakes_with_nodes_and_directories_are_reported() {
     let mut mistakes = Mistakes::default();
     let other = Cluster::new(1, "raft");
     other.serve_all()[0].kill();
-    let cluster = Cluster::new(3, "raft");
+    let cluster = Cluster::new(3, "raft").with_patient_client();
     let mut nodes = cluster.serve_all();
     cluster.ok(&["kv", "put", "acme/cfg", "k", "v"]);
     cluster.ok(&["member", "transfer", "n1"]);
@@ -410,8 +396,9 @@ fn mistakes_with_nodes_and_directories_are_reported() {
         "give the new node an id that was never used",
     );
     fs::copy(cluster.client_toml(), other.place.path("cluster/client/wrong.toml")).unwrap();
-    let wrong =
-        Ended::of(other.command_of(&other.place.path("cluster/client/wrong.toml"), &["status"]));
+    let wrong = other.place.path("cluster/client/wrong.toml");
+    let ask = |within: &str| Ended::of(other.command_of(&wrong, &["status", "--within", within]));
+    let wrong = wait_for_outcome(ask, |ended| ended.err.contains("another CA"));
     mistakes.ended(
         "the client of another cluster",
         &wrong,
@@ -428,7 +415,7 @@ fn mistakes_with_nodes_and_directories_are_reported() {
     let mut command = cluster.place.bare();
     command.arg("serve").arg("--config").arg(cluster.place.write("cluster/n2/copy.toml", text));
     let mut second = Process::spawn(command);
-    let line = nodes[1].wait_for("cannot reach n1");
+    let line = nodes[1].wait_for("a newer incarnation");
     mistakes.logged(
         "two nodes with one number",
         &line,
@@ -442,8 +429,13 @@ fn mistakes_with_nodes_and_directories_are_reported() {
 
     // Try to remove one of three voters while another one is down.
     nodes[2].kill();
-    status_of(&cluster, "n3", "has not responded");
-    let last = cluster.run(&["member", "remove", "n2"]);
+    // The lag may appear between the name and the words.
+    let is_missed =
+        |part: &str| part.trim().starts_with("n3") && part.contains("has not responded");
+    cluster.run_until(&["status"], |status| status.out.split([';', '\n']).any(is_missed));
+    // An election may interrupt the request.
+    let is_answered = |ended: &Ended| ended.code != 4 || ended.err.contains("would leave");
+    let last = cluster.run_until(&["member", "remove", "n2"], is_answered);
     mistakes.ended(
         "the removal of the last majority",
         &last,
@@ -455,8 +447,7 @@ fn mistakes_with_nodes_and_directories_are_reported() {
     nodes[1].kill();
     let reason =
         "leaderless: no leader is known: 2 of 3 voters are needed; no contact with n2 and n3";
-    // `status_of` splits at semicolons. The whole reason is checked below.
-    let alone = status_of(&cluster, "g0", reason.split_once(';').unwrap().0);
+    let alone = cluster.run_until(&["status"], |status| status.out.contains(reason)).out;
     mistakes.logged(
         "a majority that is away",
         &alone,

@@ -3,7 +3,8 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::common::process::{Cluster, wait_until};
+use crate::common::process::Cluster;
+use crate::common::wait::{wait_for_outcome, wait_until};
 use crate::common::{Ended, TestDir, refused};
 use crate::http::{TOKEN, address, put, send};
 
@@ -34,15 +35,19 @@ fn example_driver_serves_revokes_backs_up_and_switches_to_raft() {
     let address = address(&mut nodes[0]);
     assert!(put(&address, TOKEN).starts_with('2'));
     assert!(send(&address, "GET /metrics", TOKEN).contains("driver=\"primary\""));
-    wait_until(|| cluster.run(&["status"]).out.contains("the driver lacks member_changes\n"));
+    cluster
+        .run_until(&["status"], |status| status.out.contains("the driver lacks member_changes\n"));
     let removed = cluster.run(&["member", "remove", "n3"]);
     refused(&removed, 4, &["does not offer changes of members"]);
 
     let app = cluster.place.path("cluster/app/client.toml");
-    let write = |value| Ended::of(cluster.command_of(&app, &["kv", "put", "app/x", "k", value]));
-    wait_until(|| write("allowed").code == 0);
+    let write = |value: &str, within: &str| {
+        Ended::of(cluster.command_of(&app, &["kv", "put", "app/x", "k", value, "--within", within]))
+    };
+    wait_for_outcome(|within| write("allowed", within), |ended| ended.code == 0);
     cluster.ok(&["certs", "revoke", "cluster/app/client.pem"]);
-    assert_ne!(write("revoked").code, 0);
+    let is_answered = |ended: &Ended| ended.code == 0 || ended.err.contains("is revoked");
+    assert_ne!(wait_for_outcome(|within| write("revoked", within), is_answered).code, 0);
     cluster.ok(&["backup", "saved"]);
     cluster.close(nodes);
 

@@ -3,7 +3,7 @@
 use quorate::kv::PutOptions;
 use quorate::{Config, NodeBuilder, ShardKey, builtin};
 
-use crate::common::process::PATIENCE;
+use crate::common::wait::PATIENCE;
 use crate::common::writer::runtime;
 use crate::common::{TestDir, refused};
 

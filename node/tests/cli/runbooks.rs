@@ -10,7 +10,7 @@ use quorate::{Health, Status};
 use rustix::process::Signal;
 
 use self::Step::{Block, Dev, Gateway, Members, Shell, Voters};
-use crate::common::process::{PATIENCE, Process, free_addresses, through};
+use crate::common::process::{Process, free_addresses, through};
 use crate::common::writer::Observer;
 use crate::common::{TestDir, UNICODE};
 
@@ -112,7 +112,7 @@ scenarios! {
         Block("Replace a node", 0),
         Members(&[1, 3, 4, 5]),
         // The hardest case: the leader joined after the configuration of n3 was written.
-        Shell("quorate member transfer n4"),
+        Shell("until quorate member transfer n4; do sleep 1; done"),
         Block("Replace a node", 1),
         Members(&[1, 3, 4, 5]),
         READ,
@@ -279,7 +279,6 @@ impl Workstation {
                 Members(members) => self.await_members(members),
                 Voters(count) => Observer::new(&self.place.path(CLIENT)).voters(count),
             }
-            self.extend_connect_timeouts();
         }
         if let Some(dev) = dev {
             dev.signal(Signal::INT);
@@ -300,7 +299,7 @@ impl Workstation {
     }
 
     fn start_gateway(&self, script: &str) -> Process {
-        let gateway = self.spawn(&script.replacen("quorate", r#"exec "$BINARY""#, 1));
+        let gateway = self.spawn(&script.replacen("quorate", r#"exec "$BINARY" --within 2m"#, 1));
         self.run("curl 127.0.0.1:2379/version");
         gateway
     }
@@ -336,18 +335,6 @@ impl Workstation {
         let words = script.replace("//$(", "$(");
         assert_eq!(foreign_word(&words), None, "unmapped address or path in:\n{script}");
         script
-    }
-
-    /// Gives the clients enough time for their first contact on an overloaded machine.
-    fn extend_connect_timeouts(&self) {
-        for client in [CLIENT, DEV_CLIENT] {
-            let patient = format!("[client]\nconnect_within = \"{PATIENCE:?}\"\n");
-            if let Ok(config) = fs::read_to_string(self.place.path(client))
-                && !config.contains(&patient)
-            {
-                self.place.write(client, config.replace("[client]\n", &patient));
-            }
-        }
     }
 
     fn await_members(&self, members: &[u64]) {

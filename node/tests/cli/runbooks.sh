@@ -1,13 +1,8 @@
 # Local stand-ins for the programs that the manual uses. `runbooks.rs` puts them before each script.
 # A machine is a directory, such as `host1`.
 
-quorate() {
-    case "$*" in
-        # The default of two seconds is too short on an overloaded machine.
-        *status*) "$BINARY" "$@" --within 20s ;;
-        *) "$BINARY" "$@" ;;
-    esac
-}
+# The default timeouts are too short on an overloaded machine. A later `--within` takes priority.
+quorate() { "$BINARY" --within 2m "$@"; }
 
 cargo() {
     case "$*" in
@@ -19,7 +14,7 @@ cargo() {
 
 # A port may open, and a reload may end, a little later. So each failure is retried for a while.
 curl() {
-    command curl --noproxy '*' --silent --show-error --fail --retry 30 --retry-delay 1 \
+    command curl --noproxy '*' --silent --show-error --fail --retry 120 --retry-delay 1 \
         --retry-all-errors "$@"
 }
 

@@ -3,8 +3,9 @@
 use std::fs::{self, File};
 use std::process::Command;
 
-use crate::common::process::{Cluster, Process, wait_until};
+use crate::common::process::{Cluster, Process};
 use crate::common::s3::{BODY_BYTES_MAX, S3};
+use crate::common::wait::wait_until;
 use crate::common::{Ended, TestDir};
 
 const URL: &str = "s3://bucket/shop";

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use quorate::{Config, builtin};
 
+use crate::common::wait::wait_for_outcome;
 use crate::common::{TestDir, refused};
 
 #[test]
@@ -55,8 +56,8 @@ fn node_with_a_generated_key_is_audited_restored_and_switched() {
 fn validator_with_a_transport_warns_of_a_missing_permission() {
     let place = crate::common::process::Cluster::new(1, "quorum").place;
     fs::remove_file(place.path("cluster/n1/validator.founding")).unwrap();
-    let line = "--config cluster/n1/node.toml kv put o/n k v --within 1s";
-    let ended = place.run_bare(&line.split(' ').collect::<Vec<_>>());
-    let warning = ended.err.lines().find(|line| line.contains("waits for its peers"));
-    assert!(warning.is_some_and(|line| line.contains("validator.founding")), "{}", ended.err);
+    let line = "--config cluster/n1/node.toml kv put o/n k v --within";
+    let put = |within: &str| place.run_bare(&Vec::from_iter(line.split(' ').chain([within])));
+    let warns = |it: &str| it.contains("waits for its peers") && it.contains("validator.founding");
+    wait_for_outcome(put, |ended| ended.err.lines().any(warns));
 }

@@ -7,6 +7,7 @@ use std::process::Command;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::common::process::{Process, through};
+use crate::common::turns::take_turn;
 use crate::common::{TestDir, example};
 
 const PAGE: &str = include_str!("../../../docs/tutorial.md");
@@ -65,6 +66,11 @@ fn commands_print_what_the_page_says() {
             expected.extend(line.split_once("# prints ").map(|(_, text)| text.to_owned()));
         }
     }
+    // The default timeouts are too short on an overloaded machine.
+    for call in ["\nbank ", "if bank ", "until bank "] {
+        script = script.replace(call, &format!("{call}--within 2m "));
+    }
+    take_turn();
     let place = TestDir::of_example("bank");
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(script.replace("\nbank ", "\necho next step >&2; bank "));

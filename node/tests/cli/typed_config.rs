@@ -7,7 +7,8 @@ use quorate::kv::PutOptions;
 use quorate::{Config, HttpTls, NetworkConfig, Node, NodeId, QuorumConfig, RaftConfig, ShardKey};
 use quorate_node::quorate_http::Listener;
 
-use crate::common::process::{Cluster, PATIENCE};
+use crate::common::process::Cluster;
+use crate::common::wait::PATIENCE;
 use crate::common::writer::connect;
 
 /// Takes only certificates, keys and the genesis from `init-cluster`.

@@ -1,7 +1,5 @@
 //! How long commands wait for a cluster.
 
-use std::fs;
-
 use crate::common::process::{Cluster, Process};
 
 const COMMANDS: [&[&str]; 5] = [
@@ -18,11 +16,7 @@ fn spawn_all(cluster: &Cluster, options: &[&str]) -> [Process; 5] {
 
 #[test]
 fn commands_outlast_a_slow_election() {
-    let cluster = Cluster::new(3, "raft").with_patient_client();
-    for file in (1..=3).map(|node| cluster.node_toml(node)) {
-        let config = fs::read_to_string(&file).unwrap();
-        fs::write(file, config + "\n[driver.raft]\nelection_timeout = \"5s\"\n").unwrap();
-    }
+    let cluster = Cluster::new(3, "raft").with_patient_client().with_slow_elections();
     let mut nodes = cluster.serve_all();
     cluster.ok(COMMANDS[0]);
     let members = cluster.ok(&["member", "list"]).out;

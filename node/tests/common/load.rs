@@ -11,7 +11,7 @@ use quorate::kv::{Condition, DeleteOptions, KvError, PutOptions, ReadOptions};
 use quorate::{Kv, SessionError, ShardKey};
 use quorate_conformance::linearizable::{KvCall, KvOperation, linearizable};
 
-use super::process::PATIENCE;
+use super::wait::PATIENCE;
 use super::writer::{connect, runtime};
 
 const KEYS: u32 = 16;

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::{env, fs};
 
-use super::process::{PATIENCE, Process, free_addresses};
+use super::patient::{make_clients_patient, patient, succeed};
+use super::process::{Process, free_addresses};
 use super::{Ended, TestDir};
 
 pub(crate) const SITES: usize = 8;
@@ -30,8 +31,8 @@ impl Machines {
         assert_eq!(made.code, 0, "{made:?}");
         let client =
             fs::read_to_string(machines.client()).unwrap().replace("groups           = 1\n", "");
-        fs::write(machines.client(), format!("{client}connect_within = \"{PATIENCE:?}\"\n"))
-            .unwrap();
+        fs::write(machines.client(), client).unwrap();
+        make_clients_patient(&machines.place.path("cluster"));
         machines
     }
 
@@ -87,9 +88,9 @@ impl Machines {
 
     #[track_caller]
     pub(crate) fn ok(&self, line: &str) -> String {
-        let ended = self.run("client", line);
-        assert_eq!(ended.code, 0, "{line}: {}{}", ended.out, ended.err);
-        ended.out
+        let mut command = patient(self.line("--connect cluster/client/client.toml"));
+        command.args(line.split_whitespace());
+        succeed(command).out
     }
 
     /// Sends a request with curl, and returns its status, or 0 if it gets none. `request` is a path
@@ -97,7 +98,7 @@ impl Machines {
     pub(crate) fn curl(&self, client: &str, site: usize, request: &str) -> u16 {
         let address =
             &self.addresses[site + if request.starts_with("/v3") { 2 } else { 1 } * SITES];
-        let options = "-qs --noproxy * -m 20 -o /dev/null -w %{http_code} --cacert authority.pem";
+        let options = "-qs --noproxy * -m 120 -o /dev/null -w %{http_code} --cacert authority.pem";
         let mut curl = Command::new("curl");
         curl.current_dir(self.place.path("cluster").join(client));
         curl.args(

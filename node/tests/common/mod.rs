@@ -6,9 +6,12 @@ pub(crate) mod imported;
 pub(crate) mod load;
 pub(crate) mod machines;
 pub(crate) mod mount;
+pub(crate) mod patient;
 pub(crate) mod process;
 pub(crate) mod relay;
 pub(crate) mod s3;
+pub(crate) mod turns;
+pub(crate) mod wait;
 pub(crate) mod watcher;
 pub(crate) mod writer;
 

@@ -9,17 +9,14 @@ use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, LazyLock, Once};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::patient::{make_clients_patient, patient, succeed};
+use super::turns::take_turn;
+use super::wait::{PATIENCE, wait_for_outcome};
 use super::{Ended, TestDir};
-
-/// Longer than anything takes on a machine that is busy with other tests.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-
-/// The pause between two checks of a condition, which leaves the CPU to the nodes.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Children inherit the signals that `nohup` or a shell's background job ignores. Once this process
 /// has a handler for them, children start with the default action instead.
@@ -166,16 +163,6 @@ impl Drop for Process {
     }
 }
 
-/// Polls `condition` until it holds.
-#[track_caller]
-pub(crate) fn wait_until(condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
-    while !condition() {
-        assert!(Instant::now() < deadline, "the condition never held");
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
-
 /// Appends `inner` to the arguments of a wrapper, with the same directory and environment.
 pub(crate) fn through(mut outer: Command, inner: &Command) -> Command {
     outer.arg(inner.get_program()).args(inner.get_args()).stdin(Stdio::null());
@@ -218,11 +205,18 @@ impl Cluster {
         Self { place, addresses }
     }
 
-    /// Gives the client enough time for its first contact on an overloaded machine.
+    /// Gives the clients enough time for their first contact on an overloaded machine.
     pub(crate) fn with_patient_client(self) -> Self {
-        let config = fs::read_to_string(self.client_toml()).unwrap();
-        let patient = format!("connect_within = \"{PATIENCE:?}\"\n[client.nodes]\n");
-        fs::write(self.client_toml(), config.replace("[client.nodes]\n", &patient)).unwrap();
+        make_clients_patient(&self.place.path("cluster"));
+        self
+    }
+
+    /// Gives Raft an election timeout that outlasts the pauses of an overloaded machine.
+    pub(crate) fn with_slow_elections(self) -> Self {
+        for file in (1..=self.addresses.len() as u64).map(|node| self.node_toml(node)) {
+            let config = fs::read_to_string(&file).unwrap();
+            fs::write(file, config + "\n[driver.raft]\nelection_timeout = \"5s\"\n").unwrap();
+        }
         self
     }
 
@@ -309,19 +303,36 @@ impl Cluster {
         Ended::of(self.command(arguments))
     }
 
+    /// Runs a command that must succeed, and gives it all the time that it needs.
     #[track_caller]
     pub(crate) fn ok(&self, arguments: &[&str]) -> Ended {
-        let ended = self.run(arguments);
-        assert_eq!(ended.code, 0, "{arguments:?}: {}{}", ended.out, ended.err);
-        ended
+        let mut command = patient(self.command(&[]));
+        command.args(arguments);
+        succeed(command)
+    }
+
+    /// Repeats a command until it ends as expected, as [`wait_for_outcome`] does.
+    #[track_caller]
+    pub(crate) fn run_until(
+        &self,
+        arguments: &[&str],
+        is_expected: impl Fn(&Ended) -> bool,
+    ) -> Ended {
+        wait_for_outcome(
+            |within| self.run(&[&["--within", within], arguments].concat()),
+            is_expected,
+        )
     }
 }
 
-/// Returns unused loopback addresses.
+/// Returns unused loopback addresses. For those of a cluster, the test first waits for its turn.
 ///
 /// The ports lie below the ephemeral range, so no other test gets one while its node is down.
 pub(crate) fn free_addresses(count: usize) -> Vec<String> {
     static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| fastrand::u16(10_000..30_000).into());
+    if count > 1 {
+        take_turn();
+    }
     std::iter::repeat_with(|| format!("127.0.0.1:{}", NEXT.fetch_add(1, Ordering::Relaxed)))
         .filter(|address| UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok())
         .take(count)

@@ -8,7 +8,8 @@ use quorate::{Client, ShardKey};
 use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
-use super::process::{Cluster, PATIENCE, Process};
+use super::process::{Cluster, Process};
+use super::wait::PATIENCE;
 use super::writer::{Observer, connect, runtime};
 
 const NAMESPACE: &str = "acme/watched";

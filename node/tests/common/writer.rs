@@ -7,13 +7,10 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate::kv::{Entry, PutOptions, ReadOptions, Scan};
-use quorate::{Client, ClientConfig, Health, NodeId, ShardKey, Status};
+use quorate::{Client, ClientConfig, Health, ShardKey, Status};
 use tokio::runtime::Runtime;
 
-use super::process::{PATIENCE, POLL_INTERVAL};
-
-/// How long to wait for a node's status. A killed node never answers.
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+use super::wait::{PATIENCE, poll_with_timeout};
 
 pub(crate) fn runtime() -> Runtime {
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap()
@@ -39,24 +36,16 @@ impl Observer {
         Self { runtime, client }
     }
 
-    fn statuses(&self) -> Vec<(NodeId, Result<Status, String>)> {
-        self.runtime.block_on(self.client.statuses(ASK_WITHIN))
-    }
-
     /// Polls the status of all nodes until `found` returns a value.
     #[track_caller]
     pub(crate) fn wait_for<T>(&self, what: &str, found: impl Fn(&[Status]) -> Option<T>) -> T {
-        let until = Instant::now() + PATIENCE;
-        loop {
-            let statuses = self.statuses();
+        // A killed node never answers, and a slow one answers late.
+        poll_with_timeout(|within| {
+            let statuses = self.runtime.block_on(self.client.statuses(within));
             let told: Vec<_> =
                 statuses.iter().filter_map(|(_, status)| status.as_ref().ok().cloned()).collect();
-            match found(&told) {
-                Some(found) => return found,
-                None => assert!(Instant::now() < until, "not {what}: {statuses:?}"),
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            found(&told).ok_or_else(|| format!("not {what}: {statuses:?}"))
+        })
     }
 
     /// Waits until all answering nodes agree on a leader that also answers.
@@ -161,10 +150,16 @@ pub(crate) struct Writer {
 
 impl Writer {
     pub(crate) fn start(config: &Path, namespace: &str) -> Self {
+        Self::paced(config, namespace, Duration::ZERO)
+    }
+
+    /// Like `start`, with a pause before each write, which leaves the CPU to other tests.
+    pub(crate) fn paced(config: &Path, namespace: &str, pause: Duration) -> Self {
         let shard = ShardKey::new("writers", namespace).unwrap();
         let written: Arc<(Mutex<Written>, Condvar)> = Arc::default();
         let stop = Arc::new(AtomicBool::new(false));
-        let job = write(config.to_owned(), shard.clone(), Arc::clone(&written), Arc::clone(&stop));
+        let job =
+            write(config.to_owned(), shard.clone(), pause, Arc::clone(&written), Arc::clone(&stop));
         let thread = std::thread::spawn(|| runtime().block_on(job));
         Self { shard, written, stop, thread: Some(thread) }
     }
@@ -224,12 +219,16 @@ fn key(number: u64) -> String {
 async fn write(
     config: PathBuf,
     shard: ShardKey,
+    pause: Duration,
     written: Arc<(Mutex<Written>, Condvar)>,
     stop: Arc<AtomicBool>,
 ) {
     let client = connect(&config).await;
     let (lock, changed) = &*written;
     for number in 0.. {
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
         if stop.load(Ordering::Relaxed) {
             break;
         }

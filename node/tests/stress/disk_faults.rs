@@ -16,7 +16,8 @@ use quorate::{Client, ShardKey};
 use quorate_conformance::budget;
 use tokio::runtime::Runtime;
 
-use crate::common::process::{Cluster, PATIENCE, Process, through};
+use crate::common::process::{Cluster, Process, through};
+use crate::common::wait::PATIENCE;
 use crate::common::writer::{Observer, connect, runtime};
 
 /// System calls and their injected errors. Files use `fdatasync`, and directories `fsync`.

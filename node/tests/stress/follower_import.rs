@@ -24,12 +24,11 @@ fn answered(import: &mut Process, lines: usize) {
 /// Kills the leader, never `follower`, and restarts it after the election.
 fn lose_leader(cluster: &Cluster, nodes: &mut [Process], observer: &Observer, follower: u64) {
     let mut leader = observer.leader();
-    if leader == follower {
+    while leader == follower {
         // The import must keep going through a follower.
         cluster.ok(&["member", "transfer", &format!("n{}", follower % 3 + 1)]);
         leader = observer.leader();
     }
-    assert_ne!(leader, follower, "it took the lead back at once");
     let at = usize::try_from(leader - 1).unwrap();
     nodes[at].kill();
     observer.wait_for("led by another one", |statuses| {

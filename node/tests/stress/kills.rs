@@ -25,7 +25,15 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let cluster = Cluster::new(NODES, "raft");
+        Self::of(Cluster::new(NODES, "raft"))
+    }
+
+    /// Like `new`, for a test in which no election may take place.
+    fn steady() -> Self {
+        Self::of(Cluster::new(NODES, "raft").with_slow_elections())
+    }
+
+    fn of(cluster: Cluster) -> Self {
         let nodes = cluster.serve_all();
         let observer = Observer::new(&cluster.client_toml());
         let writer = Writer::start(&cluster.client_toml(), "kills");
@@ -122,7 +130,7 @@ fn killed_cluster_restarts_in_any_order() {
 
 #[test]
 fn a_node_is_not_started_twice() {
-    let fixture = Fixture::new();
+    let fixture = Fixture::steady();
     let leader = fixture.leader();
     let start = |old: &str, new: &str| {
         let text = fs::read_to_string(fixture.cluster.node_toml(leader)).unwrap();
@@ -188,7 +196,7 @@ fn foreign_directory_is_left_unchanged() {
 
 #[test]
 fn restarted_removed_node_causes_no_election() {
-    let mut fixture = Fixture::new();
+    let mut fixture = Fixture::steady();
     let leader = fixture.leader();
     let removed = leader % 3 + 1;
     fixture.cluster.ok(&["member", "remove", &format!("n{removed}")]);
@@ -196,6 +204,10 @@ fn restarted_removed_node_causes_no_election() {
         |statuses: &[quorate::Status]| statuses.iter().map(|status| status.groups[0].term).max();
     let before = fixture.observer.wait_for("there", term);
     fixture.node(removed).kill();
+    // The removed node gets the default timeout, so that it would campaign during the test.
+    let file = fixture.cluster.node_toml(removed);
+    let config = fs::read_to_string(&file).unwrap();
+    fs::write(file, config.rsplit_once("election_timeout").unwrap().0).unwrap();
     fixture.start(removed);
     fixture.node(removed).wait_for("is waiting");
     fixture.writer.wait_for(WRITES * 5);

@@ -10,7 +10,8 @@ use quorate::{Role, ShardKey};
 use quorate_conformance::budget;
 use rustix::process::Signal;
 
-use crate::common::process::{Cluster, PATIENCE, Process, free_addresses};
+use crate::common::process::{Cluster, Process, free_addresses};
+use crate::common::wait::PATIENCE;
 use crate::common::writer::{Observer, Writer, connect, runtime};
 use crate::common::{Ended, TestDir};
 

@@ -7,7 +7,9 @@ use std::process::Command;
 
 use super::processes::cluster;
 use super::tellers::{Tellers, balances};
-use crate::common::process::{Cluster, Process, wait_until};
+use crate::common::patient::patient;
+use crate::common::process::{Cluster, Process};
+use crate::common::wait::{wait_for_outcome, wait_until};
 use crate::common::{Ended, TestDir, example, refused};
 
 fn new_program(cluster: &Cluster) -> Command {
@@ -24,9 +26,20 @@ fn run_new(cluster: &Cluster, line: &str) -> Ended {
 }
 
 fn run_new_as(cluster: &Cluster, client_toml: &Path, line: &str) -> Ended {
-    let mut command = new_program(cluster);
+    let mut command = patient(new_program(cluster));
     command.arg("--connect").arg(client_toml).args(line.split(' '));
     Ended::of(command)
+}
+
+/// Waits until a node refuses the new command for this reason. The node must never accept it.
+#[track_caller]
+fn freeze_is_refused(cluster: &Cluster, node: u64, code: i32, texts: &[&str]) {
+    let client = cluster.client_of(&[node]);
+    let freeze =
+        |within: &str| run_new_as(cluster, &client, &format!("freeze ann --within {within}"));
+    let has_texts = |ended: &Ended| texts.iter().all(|text| ended.err.contains(text));
+    let is_final = |ended: &Ended| ended.code == 0 || ended.code == code && has_texts(ended);
+    refused(&wait_for_outcome(freeze, is_final), code, texts);
 }
 
 fn upgrade_under_load(driver: &str, size: u64) {
@@ -44,16 +57,7 @@ fn upgrade_under_load(driver: &str, size: u64) {
     replace(1, &Cluster::serve);
     cluster.ok(&["backup", "old"]);
     (1..size).for_each(|node| replace(node, &serve_new));
-    let refused_at = |node, code, texts: &[&str]| {
-        let freeze = || run_new_as(&cluster, &cluster.client_of(&[node]), "freeze ann --within 2s");
-        // On a busy machine, the short wait can end before the refusal arrives.
-        wait_until(|| {
-            let ended = freeze();
-            assert_ne!(ended.code, 0, "{ended:?}");
-            ended.code == code && texts.iter().all(|text| ended.err.contains(text))
-        });
-    };
-    refused_at(1, 4, &["not active yet"]);
+    freeze_is_refused(&cluster, 1, 4, &["not active yet"]);
     let through_old =
         ["--connect".into(), cluster.client_of(&[size]), "type".into(), "list".into()];
     wait_until(|| {
@@ -61,11 +65,13 @@ fn upgrade_under_load(driver: &str, size: u64) {
         list.args(&through_old);
         Ended::of(list).out.contains("some members run another program")
     });
-    refused_at(size, 2, &["Freeze", "another version of the program"]);
+    freeze_is_refused(&cluster, size, 2, &["Freeze", "another version of the program"]);
     assert!(!balances(&cluster.client_toml()).contains_key("fees"));
 
-    replace(size, &serve_new);
-    assert_eq!(run_new(&cluster, "freeze ann --within 60s").code, 0);
+    tellers.hurry_during(|| {
+        replace(size, &serve_new);
+        assert_eq!(run_new(&cluster, "freeze ann").code, 0);
+    });
     tellers.await_transfers();
     let mut expected = tellers.stop();
     let (paid, fees) = (expected.values().sum::<i64>(), balances(&cluster.client_toml())["fees"]);
@@ -85,7 +91,7 @@ fn upgrade_under_load(driver: &str, size: u64) {
     assert!(code != 0 && log.contains("version 2"), "{log}");
     let _nodes: Vec<_> = (1..=size).map(|node| serve_new(&cluster, node)).collect();
     compare();
-    refused(&run_new(&cluster, "transfer ann bob 0 --within 60s"), 1, &["ann is frozen"]);
+    refused(&run_new(&cluster, "transfer ann bob 0"), 1, &["ann is frozen"]);
 
     let embedded = |line: &str| {
         let mut command = new_program(&cluster);
@@ -129,8 +135,8 @@ fn validators_with_access_rules_switch_when_an_admin_says_so() {
     drop(nodes);
 
     let _node = serve_new(&cluster, 1);
-    assert_eq!(run_new(&cluster, "transfer mint ann 1 --within 60s").code, 0);
-    refused(&run_new(&cluster, "freeze ann --within 2s"), 4, &["not active yet"]);
+    assert_eq!(run_new(&cluster, "transfer mint ann 1").code, 0);
+    freeze_is_refused(&cluster, 1, 4, &["not active yet"]);
     wait_until(|| run_new(&cluster, "status").out.contains("type activate"));
     assert_eq!(run_new(&cluster, "type activate bank").code, 0);
     assert_eq!(run_new(&cluster, "freeze ann").code, 0);

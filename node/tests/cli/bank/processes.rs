@@ -3,7 +3,8 @@
 use std::fs;
 
 use super::tellers::{Tellers, balances};
-use crate::common::process::{Cluster, Process, wait_until};
+use crate::common::process::{Cluster, Process};
+use crate::common::wait::wait_until;
 use crate::common::writer::Observer;
 use crate::common::{Ended, TestDir, example, refused};
 
@@ -22,8 +23,8 @@ fn each_transfer_is_applied_once_when_leaders_are_killed_under_load() {
     let mut nodes = cluster.serve_all();
     let (observer, tellers) = (Observer::new(&cluster.client_toml()), Tellers::start(&cluster));
     for _ in 0..3 {
-        tellers.await_transfers();
         let leader = observer.whole(3);
+        tellers.await_transfers();
         nodes[leader as usize - 1].kill();
         tellers.await_transfers();
         nodes[leader as usize - 1] = cluster.serve(leader);

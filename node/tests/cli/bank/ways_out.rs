@@ -2,7 +2,8 @@
 
 use super::processes::ann_has;
 use super::tellers::{Tellers, balances};
-use crate::common::process::{Cluster, Process, wait_until};
+use crate::common::process::{Cluster, Process};
+use crate::common::wait::{PATIENCE, wait_until};
 use crate::common::writer::Observer;
 use crate::common::{Ended, TestDir, refused};
 
@@ -31,7 +32,7 @@ fn at(cluster: &Cluster, node: u64, line: &str) -> Ended {
 }
 
 fn pay_ann(cluster: &Cluster) -> String {
-    wait_until(|| cluster.run(&["status"]).code == 0);
+    wait_until(|| cluster.run(&["status", "--within", "60s"]).code == 0);
     cluster.ok(&["transfer", "mint", "ann", "1"]).out
 }
 
@@ -47,7 +48,7 @@ fn halted_at(nodes: &mut [Process]) -> String {
 }
 
 fn skip(cluster: &Cluster, node: u64, position: &str) {
-    let skipped = at(cluster, node, &format!("skip {position} --within 60s"));
+    let skipped = at(cluster, node, &format!("skip {position} --within {PATIENCE:?}"));
     assert_eq!(skipped.code, 0, "{skipped:?}");
 }
 
@@ -60,14 +61,15 @@ fn skip_a_command(driver: &str, size: u64, approvals: u64) {
     assert!(failed.code != 0 && failed.err.contains("halted"), "{failed:?}");
     let position = halted_at(&mut nodes);
     let words = ["`bank`", "acme/accounts", &position, "the trap is sprung"];
-    let status = cluster.run(&["status"]);
-    assert!(status.code != 0 && words.iter().all(|it| status.out.contains(it)), "{status:?}");
+    cluster.run_until(&["status"], |status| {
+        status.code != 0 && words.iter().all(|it| status.out.contains(it))
+    });
     refused(&at(&cluster, 1, "skip g0/1/1.7"), 1, &["nothing panics at"]);
 
     // The skip needs every member, and each remembers that it has never completed the command.
     if size > 1 {
         nodes[1].kill();
-        wait_until(|| cluster.run(&["status"]).out.contains("n2 has not reported"));
+        cluster.run_until(&["status"], |status| status.out.contains("n2 has not reported"));
         nodes[1] = serve(&cluster, 2, "panic");
         halted_at(&mut nodes);
     }
@@ -144,12 +146,15 @@ fn deadline_that_panics_is_skipped_and_its_value_can_be_removed() {
 #[test]
 fn acknowledged_command_is_skipped_only_in_a_new_timeline() {
     let cluster = cluster(1, "raft");
-    let nodes = cluster.serve_all();
+    // After a checkpoint, the next start would not apply the commands again.
+    let mut correct = cluster.serve_command(1);
+    correct.env("QUORATE_CHECKPOINT_INTERVAL", "1h");
+    let node = Process::spawn(correct);
     for _ in 0..2 {
         cluster.ok(&TRAP);
         pay_ann(&cluster);
     }
-    drop(nodes);
+    drop(node);
     let mut nodes = [serve(&cluster, 1, "panic")];
     let skip = format!("skip {}", halted_at(&mut nodes));
     refused(&at(&cluster, 1, &skip), 1, &["may have completed", "--accept-data-loss"]);
@@ -168,8 +173,12 @@ fn no_member_joins_while_the_log_has_a_skipped_step() {
     cluster.run(&TRAP);
     skip(&cluster, 1, &halted_at(&mut nodes));
     nodes[0].wait_for("value_not_storable");
-    let add = ["member", "add", "n2=127.0.0.1:1", "--within", "5s"];
-    refused(&cluster.run(&add), 4, &["skipped step"]);
+    let add = ["member", "add", "n2=127.0.0.1:1"];
+    refused(
+        &cluster.run_until(&add, |it| it.code != 4 || it.err.contains("skipped step")),
+        4,
+        &["skipped step"],
+    );
 }
 
 #[test]
@@ -219,7 +228,7 @@ fn nodes_of_different_builds_do_not_compare_their_values() {
     let _nodes = [Process::spawn(odd), cluster.serve(2), cluster.serve(3)];
     pay_ann(&cluster);
     cluster.ok(&TRAP);
-    assert!(cluster.run(&["compare"]).out.contains("another build"));
+    cluster.run_until(&["compare"], |compared| compared.out.contains("another build"));
 }
 
 fn repair_under_load(driver: &str, size: u64, mistake: &str) {
@@ -233,12 +242,12 @@ fn repair_under_load(driver: &str, size: u64, mistake: &str) {
     };
     let (mut odd, _others) = (serve(1), Vec::from_iter((2..=size).map(serve)));
     let (observer, tellers) = (Observer::new(&cluster.client_toml()), Tellers::start(&cluster));
-    tellers.await_transfers();
     if driver == "raft" {
         cluster.ok(&["member", "transfer", "n1"]);
     }
+    tellers.await_transfers();
     let correct = cluster.client_of(&[2]);
-    Ended::of(cluster.command_of(&correct, &TRAP));
+    tellers.hurry_during(|| drop(Ended::of(cluster.command_of(&correct, &TRAP))));
     if mistake == "value" {
         let compared = Ended::of(cluster.command_of(&correct, &["compare"]));
         assert!(compared.code == 1 && compared.out.contains("acme/accounts"), "{compared:?}");

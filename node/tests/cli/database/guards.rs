@@ -16,7 +16,8 @@ use super::{
     shard, store,
 };
 use crate::common::TestDir;
-use crate::common::process::{Cluster, PATIENCE};
+use crate::common::process::Cluster;
+use crate::common::wait::PATIENCE;
 
 /// Replies with its context. A query waits while the test holds the lock.
 struct Echo<const V: u32, C>(Redb, Arc<RwLock<()>>, std::marker::PhantomData<C>);

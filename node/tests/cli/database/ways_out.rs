@@ -11,7 +11,8 @@ use super::{
     store,
 };
 use crate::common::TestDir;
-use crate::common::process::{Cluster, PATIENCE};
+use crate::common::process::Cluster;
+use crate::common::wait::PATIENCE;
 
 const GROUP: GroupId = GroupId::new(0);
 

@@ -5,7 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use crate::common::Ended;
 use crate::common::machines::{Machines, SITES};
-use crate::common::process::{Process, wait_until};
+use crate::common::process::Process;
+use crate::common::wait::wait_until;
 
 use quorate::tls::{CertificateInfo, client_revocation, sha256_hex};
 

@@ -6,7 +6,8 @@ use quorate::GroupId;
 use quorate::builtin::Notes;
 
 use crate::common::machines::Machines;
-use crate::common::process::{Process, wait_until};
+use crate::common::process::Process;
+use crate::common::wait::{wait_for_outcome, wait_until};
 use crate::common::writer::Observer;
 use crate::common::{Ended, refused};
 
@@ -126,8 +127,8 @@ fn status_fails_on_a_split_and_no_node_joins_by_chance() {
     );
     nodes[0] = machines.start("a", 0);
     nodes.iter_mut().for_each(|node| drop(node.wait_for("cluster_split")));
-    let status = machines.run("client", "status --within 20s");
-    assert!(status.code == 1 && status.out.contains("the cluster is split"), "{status:?}");
+    let status = |within: &str| machines.run("client", &format!("status --within {within}"));
+    wait_for_outcome(status, |it| it.code == 1 && it.out.contains("the cluster is split"));
     machines.start("d", 3).wait_for("name the right one with --join");
     nodes.truncate(1);
     nodes[0].wait_for("no longer has the problem cluster_split");

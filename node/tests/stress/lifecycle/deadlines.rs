@@ -11,7 +11,7 @@ use quorate::lock::{LockOptions, Locks};
 
 use super::model::{EXPIRING, Violations, shard};
 use super::users::read_options;
-use crate::common::process::PATIENCE;
+use crate::common::wait::PATIENCE;
 
 const TTL: Duration = Duration::from_secs(7);
 

@@ -13,7 +13,8 @@ use fastrand::Rng;
 use super::trace;
 use crate::common::Ended;
 use crate::common::machines::{Machines, SITES};
-use crate::common::process::{Process, wait_until};
+use crate::common::process::Process;
+use crate::common::wait::wait_until;
 
 const ROUNDS: usize = 3;
 

@@ -9,7 +9,7 @@ use quorate::{Bytes, Client};
 
 use super::model::{ORDERS, Record, State, Violations, shard};
 use super::users::read_options;
-use crate::common::process::PATIENCE;
+use crate::common::wait::PATIENCE;
 
 /// A reader's position, and the records before it.
 #[derive(Debug, Default)]

@@ -18,7 +18,7 @@ use super::model::{
     EXPIRING, Holder, JOBS, ORDERS, Record, Rules, State, TENANT, Violations, shard,
 };
 use super::readers::{self, Reader, WatchedRevision, event_store};
-use crate::common::process::PATIENCE;
+use crate::common::wait::PATIENCE;
 use crate::common::writer::{connect, runtime};
 
 const LOCK: &str = "leader";
