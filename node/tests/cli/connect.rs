@@ -320,5 +320,6 @@ fn wrong_target_is_refused_with_advice() {
     // No node is running.
     let alone = cluster.run(&["status"]);
     refused(&alone, 4, "no node answered within 5s");
-    assert!(alone.err.contains(&cluster.addresses[0]), "{}", alone.err);
+    // On a slow machine, the command may end before its first attempt to connect does.
+    cluster.run_until(&["status"], |alone| alone.err.contains(&cluster.addresses[0]));
 }

@@ -148,7 +148,7 @@ async fn stock_command_shows_changes_and_backs_up_the_cluster() {
     let mut nodes = serve_all(&cluster, &seen).await;
     assert_eq!(count(&nodes[0].session().unwrap(), "own").await, 1);
     nodes[0].report_problem(quorate::ProblemKind::BackupFailing, Some("no tape".into()));
-    assert!(cluster.run(&["status"]).out.contains("no tape"));
+    cluster.run_until(&["status"], |status| status.out.contains("no tape"));
     nodes[0].report_problem(quorate::ProblemKind::BackupFailing, None);
 
     let named = format!("n4={}", free_addresses(1)[0]);

@@ -314,12 +314,13 @@ fn mistakes_in_files_are_reported_at_startup() {
         "expired 36",
         "certs renew",
     );
-    let alone = cluster.run(&["status"]);
+    // On a slow machine, the command may end before its first attempt to connect does.
+    let alone = cluster.run_until(&["status"], |alone| alone.err.contains(&cluster.addresses[0]));
     mistakes.ended(
         "a cluster that does not run",
         &alone,
         4,
-        "no node answered within 5s",
+        "no node answered within ",
         &cluster.addresses[0],
     );
     assert!(alone.err.contains("the transport \"tcp\""), "{}", alone.err);

@@ -22,8 +22,7 @@ struct Turn;
 
 impl Turn {
     fn take() -> Self {
-        // One more than the cores, because a cluster often waits for a timer.
-        let limit = available_parallelism().map_or(1, usize::from) + 1;
+        let limit = available_parallelism().map_or(1, usize::from);
         *ENDED.wait_while(RUNNING.lock().unwrap(), |running| *running >= limit).unwrap() += 1;
         Self
     }
