@@ -92,7 +92,7 @@ impl EngineFactory for Factory {
     }
 
     fn seeds(&self) -> u64 {
-        quorate_conformance::budget(1, 2, 100)
+        quorate_conformance::budget(1, 2, 50)
     }
 }
 

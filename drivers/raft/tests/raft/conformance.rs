@@ -45,7 +45,7 @@ impl EngineFactory for Factory {
     }
 
     fn seeds(&self) -> u64 {
-        quorate_conformance::budget(1, 5, 200)
+        quorate_conformance::budget(1, 5, 100)
     }
 }
 

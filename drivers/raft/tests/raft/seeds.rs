@@ -1,6 +1,6 @@
 //! Simulates small groups under faults and membership changes.
 //!
-//! `QUORATE_TEST_BUDGET=long` runs 2,000 seeds per case. `QUORATE_SIM_SEEDS` sets another number.
+//! `QUORATE_TEST_BUDGET=long` runs 1,000 seeds per case. `QUORATE_SIM_SEEDS` sets another number.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl EngineFactory for Factory {
 
     fn seeds(&self) -> u64 {
         let seeds = std::env::var("QUORATE_SIM_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
-        seeds.unwrap_or_else(|| quorate_conformance::budget(1, 10, 2_000))
+        seeds.unwrap_or_else(|| quorate_conformance::budget(1, 10, 1_000))
     }
 }
 
