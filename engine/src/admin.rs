@@ -7,10 +7,10 @@ mod step_down;
 use quorate_driver_api::{Admin, Input, Now};
 use quorate_replicator::{AdminError, MemberChange, NodeId};
 
-use crate::completion::{Completion, ResponderId};
+use crate::calls::completion::{Completion, ResponderId};
 use crate::effects::Sent;
-use crate::peer_set::MemberList;
-use crate::wire::Packet;
+use crate::peers::peer_set::MemberList;
+use crate::peers::wire::Packet;
 use joining::with_joining;
 use requests::{AdminRequests, INTERNAL_TICKET, Route};
 use step_down::StepDown;

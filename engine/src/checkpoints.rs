@@ -1,16 +1,21 @@
 //! Takes checkpoints of the group state when [`Compaction`] schedules them.
 
+pub(crate) mod compaction;
+pub(crate) mod exports;
+pub(crate) mod local_metadata;
+pub(crate) mod recovered;
+
 use bytes::Bytes;
 use quorate_driver_api::{Input, Now};
 use quorate_replicator::AdminError;
 use quorate_storage::Index;
 
-use crate::compaction::{Compaction, Extent, Running};
-use crate::completion::{Completion, ResponderId};
-use crate::deadline::sooner;
+use crate::calls::completion::{Completion, ResponderId};
+use crate::checkpoints::compaction::{Compaction, Extent, Running};
+use crate::checkpoints::exports::Exports;
 use crate::effects::CheckpointJob;
-use crate::exports::Exports;
 use crate::state::{GroupState, StateCheckpoint};
+use crate::time::deadline::sooner;
 
 #[derive(Debug)]
 pub(crate) struct Checkpoints {

@@ -6,7 +6,7 @@ use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::limits::FRAME_BYTES_MAX;
 use quorate_replicator::{GroupId, NodeId};
 
-use crate::sessions::SessionLimits;
+use crate::state::sessions::SessionLimits;
 
 /// The settings of a host core, which apply to every engine.
 #[derive(Clone, Debug)]

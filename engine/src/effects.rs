@@ -7,10 +7,10 @@ use quorate_driver_api::{LogWrite, StateHash};
 use quorate_replicator::{CheckpointPairs, Event, NodeId, Pair};
 use quorate_storage::{CheckpointMeta, CheckpointWrite, Index};
 
-use crate::peer_set::MemberList;
-use crate::responders::{Answer, Responders};
-use crate::subscription_output::{Chunk, SubscriptionEndReason, SubscriptionId};
-use crate::wire::Packet;
+use crate::calls::responders::{Answer, Responders};
+use crate::peers::peer_set::MemberList;
+use crate::peers::wire::Packet;
+use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
 
 /// Actions that a host core requests from its shell.
 ///

@@ -12,9 +12,9 @@ use quorate_replicator::planted;
 use quorate_storage::{Body, Entry, Index, Seq};
 
 use crate::effects::Sent;
-use crate::oversized::Oversized;
-use crate::timers::Timers;
-use crate::wire::Packet;
+use crate::peers::oversized::Oversized;
+use crate::peers::wire::Packet;
+use crate::time::timers::Timers;
 
 #[derive(Debug)]
 pub(crate) struct EngineLoop {

@@ -3,6 +3,8 @@
 //! A job owns the machine and the sessions, and touches nothing else. The core goes on with
 //! consensus meanwhile, and gets them back with the result.
 
+pub(crate) mod rewind;
+
 use std::fmt;
 use std::sync::Arc;
 
@@ -12,14 +14,14 @@ use quorate_replicator::application::ReadGate;
 use quorate_replicator::own_disk::Export;
 use quorate_storage::{Entry, Index};
 
-use crate::apply::Unanswered;
-use crate::compaction::Boundaries;
+use crate::checkpoints::compaction::Boundaries;
+use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::database::{Stamp, install_export};
+use crate::integrity::stopped::FaultKind;
+use crate::job::rewind::Rewind;
 use crate::panics::{catch_panic, panic_at};
-use crate::recovered_checkpoint::RecoveredCheckpoint;
-use crate::rewind::Rewind;
+use crate::state::apply::Unanswered;
 use crate::state::{GroupState, StateCheckpoint};
-use crate::stopped::FaultKind;
 
 /// Whether the shell runs jobs, and what waits for it.
 #[derive(Default)]

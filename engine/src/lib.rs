@@ -18,75 +18,38 @@ pub mod engine {
 }
 
 mod admin;
-mod admission;
-mod agreement;
-mod announcement;
-mod apply;
-mod backlog;
 mod backup;
-mod batcher;
-mod calendar;
-mod candidate;
+mod calls;
 mod checkpoints;
-mod compaction;
-mod comparison;
-mod completion;
 mod config;
-mod confirmation;
-mod content;
 mod core;
 mod database;
-mod deadline;
 mod deprecated;
 mod effects;
 mod engine_loop;
-mod exports;
-mod forwarding;
-mod frame_outcome;
-mod group_clock;
-mod halt;
-mod halts;
+mod frames;
 mod hand_over;
-mod hashed_frame;
-mod history;
+mod integrity;
 mod job;
-mod liveness;
-mod local_metadata;
-mod log_clock;
-mod log_progress;
+mod log;
 mod meter;
-mod note;
-mod notice;
-mod oversized;
 mod panics;
-mod peer_set;
-mod pool;
-mod preview;
-mod proved;
-mod reads;
-mod recovered_checkpoint;
+mod peers;
 mod replay;
-mod responders;
-mod rewind;
-mod sessions;
 mod snapshot;
 mod start;
 mod state;
 mod status;
-mod stopped;
 mod stores;
-mod subscription_output;
 mod subscriptions;
 #[cfg(test)]
 mod testing;
-mod timers;
-mod upgrade;
-mod wire;
+mod time;
 
-pub use backlog::Backlog;
 pub use backup::{BackupReader, Cut, MomentFilter, chunk_entries, chunk_pairs, entry_log_time};
+pub use calls::responders::{Answer, Responders};
+pub use checkpoints::recovered::RecoveredCheckpoint;
 pub use config::{CheckpointPolicy, CoreConfig, Retain};
-pub use content::PayloadHash;
 pub use core::HostCore;
 #[doc(hidden)]
 pub use database::{
@@ -94,30 +57,31 @@ pub use database::{
 };
 pub use deprecated::*;
 pub use effects::{CheckpointJob, Effects, Fetch, FetchFor, Fetched, Sent};
+pub use frames::content::PayloadHash;
+pub use frames::hashed_frame::HashedFrame;
 pub use hand_over::{HandOver, HandOverError, Inheritance};
-pub use hashed_frame::HashedFrame;
+#[doc(hidden)]
+pub use integrity::note::{Note, Obstacle, Panic, Skip};
+pub use integrity::stopped::FaultKind;
+#[doc(hidden)]
+pub use job::rewind::ReadLog;
 #[doc(hidden)]
 pub use job::{FinishedJob, MachineJob};
-pub use liveness::Liveness;
+pub use log::backlog::Backlog;
+pub use log::proved::ProvedBatch;
 pub use meter::TurnTimes;
-#[doc(hidden)]
-pub use note::{Note, Obstacle, Panic, Skip};
 pub use panics::{catch_panic, panic_message};
-pub use peer_set::{MemberList, PeerSet};
-pub use proved::ProvedBatch;
+pub use peers::liveness::Liveness;
+pub use peers::peer_set::{MemberList, PeerSet};
+pub use peers::wire::{Forward, Packet, PacketError, Refusal, Refused};
 pub use quorate_driver_api::{
     BatchEncoder, BatchError, BatchHead, DecodedBatch, HISTORY_ADVICE, HistoryHash,
     ProtocolVersion, batch_date,
 };
-pub use recovered_checkpoint::RecoveredCheckpoint;
 pub use replay::{
     Difference, DifferenceKind, RecordedHashes, Replay, ReplayReplica, ReplayedFrame,
     ReplayedOutcome,
 };
-pub use responders::{Answer, Responders};
-#[doc(hidden)]
-pub use rewind::ReadLog;
-pub use sessions::SessionLimits;
 #[doc(hidden)]
 pub use snapshot::fuzzing;
 pub use snapshot::{
@@ -125,7 +89,6 @@ pub use snapshot::{
 };
 pub use start::{Start, StoredCheckpoint};
 pub use state::checkpoint_position;
-pub use stopped::FaultKind;
+pub use state::sessions::SessionLimits;
 pub use stores::{GroupStores, Stores, StoresConfig};
-pub use subscription_output::{Chunk, SubscriptionEndReason, SubscriptionId};
-pub use wire::{Forward, Packet, PacketError, Refusal, Refused};
+pub use subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};

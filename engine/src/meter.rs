@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_driver_api::Now;
 use quorate_replicator::GroupMetrics;
 
-use crate::pool::{Dispatch, Pool};
+use crate::frames::pool::{Dispatch, Pool};
 
 /// The stages that ended in one turn, timed by the clock of the shell.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,11 +1,15 @@
 //! Replicated state of one group: the state machine and all other data that must be equal on all
 //! nodes.
 
+pub(crate) mod apply;
 mod commit;
+pub(crate) mod frame_outcome;
+pub(crate) mod history;
 mod in_timeline;
 mod loan;
+pub(crate) mod omissions;
+pub(crate) mod sessions;
 mod skipping;
-pub(crate) mod skips;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
@@ -24,16 +28,16 @@ use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
 use self::in_timeline::InTimeline;
-use crate::compaction::{Extent, Piece};
-use crate::content::{Content, PayloadHash};
-use crate::frame_outcome::FrameOutcome;
-use crate::hashed_frame::HashedFrame;
-use crate::history::History;
-use crate::local_metadata::{LocalMetadata, decode_skips};
-use crate::note::{SKIPPED, Skip};
+use crate::checkpoints::compaction::{Extent, Piece};
+use crate::checkpoints::local_metadata::{LocalMetadata, decode_skips};
+use crate::frames::content::{Content, PayloadHash};
+use crate::frames::hashed_frame::HashedFrame;
+use crate::integrity::note::{SKIPPED, Skip};
 use crate::panics::catch_panic;
-use crate::sessions::{Lookup, SessionLimits, Sessions};
 use crate::start::StoredCheckpoint;
+use crate::state::frame_outcome::FrameOutcome;
+use crate::state::history::History;
+use crate::state::sessions::{Lookup, SessionLimits, Sessions};
 
 /// The epoch of a group that was never switched or restored.
 pub(crate) const FIRST_EPOCH: u32 = 1;

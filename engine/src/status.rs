@@ -8,8 +8,8 @@ use quorate_driver_api::{Engine, EngineStatus, Now};
 use quorate_replicator::{Event, GroupId, GroupStatus, Membership, NodeId, Role, Voting};
 use quorate_storage::Index;
 
+use crate::integrity::stopped::{FaultKind, Stopped};
 use crate::state::GroupState;
-use crate::stopped::{FaultKind, Stopped};
 
 /// How often the core refreshes the status of a busy engine.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);

@@ -13,8 +13,8 @@ use quorate_storage::{
     Identity, Log, LogConfig, LogError, Recovered, Summary, shell_word,
 };
 
+use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::database::OpenDatabase;
-use crate::recovered_checkpoint::RecoveredCheckpoint;
 
 /// Minimum size of each group's checkpoint page cache.
 const CACHE_BYTES_MIN: usize = 64 << 10;

@@ -4,6 +4,7 @@
 //! keeps only a cursor for a stalled subscriber. When it resumes, it is served from the recent
 //! batches in memory or from the log.
 
+pub(crate) mod output;
 mod retained;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -14,11 +15,11 @@ use quorate_replicator::{Accepted, BatchFrame, Cursor, GroupId, Position, Scope,
 use quorate_storage::{Entry, Index};
 
 use crate::effects::{Fetch, FetchFor, Fetched};
-use crate::hashed_frame::cost;
-use crate::subscription_output::{Chunk, SubscriptionEndReason, SubscriptionId};
+use crate::frames::hashed_frame::cost;
+use crate::subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
 
 use crate::state::GroupState;
-use crate::state::skips::is_void;
+use crate::state::omissions::is_void;
 pub(crate) use retained::Retained;
 
 /// Maximum number of frames per chunk.

@@ -14,13 +14,13 @@ use quorate_replicator::{
 };
 use quorate_storage::{Body, Entry, Index, Tag};
 
-use crate::completion::ResponderId;
+use crate::calls::completion::ResponderId;
 use crate::config::CoreConfig;
 use crate::engine_loop::EngineLoop;
-use crate::group_clock::GroupClock;
-use crate::hashed_frame::HashedFrame;
-use crate::pool::{Pending, Pool};
+use crate::frames::hashed_frame::HashedFrame;
+use crate::frames::pool::{Pending, Pool};
 use crate::state::GroupState;
+use crate::time::group_clock::GroupClock;
 
 /// The deadline of all calls.
 pub(crate) const LATER: Now = Duration::from_secs(30);

@@ -3,7 +3,7 @@
 use quorate_driver_api::Admin;
 use quorate_replicator::{Member, MemberChange, MemberRole};
 
-use crate::peer_set::MemberList;
+use crate::peers::peer_set::MemberList;
 
 /// Returns `members` plus the nodes that `admin` adds, or `None` if it adds none.
 ///

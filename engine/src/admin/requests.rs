@@ -11,8 +11,8 @@ use std::time::Duration;
 use quorate_driver_api::{Admin, Now};
 use quorate_replicator::{AdminError, MemberChange, NodeId};
 
-use crate::completion::{Completion, ResponderId};
-use crate::deadline::sooner;
+use crate::calls::completion::{Completion, ResponderId};
+use crate::time::deadline::sooner;
 
 /// The ticket of requests that the core issues itself. Their replies are ignored.
 pub(super) const INTERNAL_TICKET: u64 = 0;

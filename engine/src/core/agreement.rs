@@ -8,14 +8,14 @@ use quorate_replicator::{AdminError, NodeId, planted};
 use quorate_storage::Index;
 
 use super::HostCore;
-use crate::agreement::Agreement;
-use crate::batcher::Allowance;
-use crate::comparison::{BATCHES_AHEAD, not_compared};
-use crate::completion::Completion;
+use crate::calls::completion::Completion;
+use crate::calls::responders::{Answer, Responder, Responders};
 use crate::effects::Effects;
-use crate::notice::Notice;
-use crate::responders::{Answer, Responder, Responders};
-use crate::stopped::{FaultKind, Stopped};
+use crate::frames::batcher::Allowance;
+use crate::integrity::agreement::Agreement;
+use crate::integrity::comparison::{BATCHES_AHEAD, not_compared};
+use crate::integrity::peer_message::Notice;
+use crate::integrity::stopped::{FaultKind, Stopped};
 
 /// Calls wait this long for the report that ends a dispute. After that, it counts as a tie.
 const TIE_AFTER: Duration = Duration::from_secs(1);

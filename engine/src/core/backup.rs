@@ -5,7 +5,7 @@ use quorate_replicator::BackupSourceError;
 
 use super::HostCore;
 use crate::backup::Cut;
-use crate::responders::Responders;
+use crate::calls::responders::Responders;
 
 impl<C: Responders> HostCore<C> {
     /// Returns where the group stands.

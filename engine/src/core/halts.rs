@@ -5,19 +5,19 @@ use quorate_replicator::{NodeId, Position, planted};
 use quorate_storage::Index;
 
 use super::HostCore;
+use crate::calls::responders::Responders;
+use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::database::Stamp;
 use crate::effects::Effects;
-use crate::halt::{Halt, Next, REPEAT_INTERVAL};
-use crate::halts::Halts;
+use crate::integrity::attempts::Halts;
+use crate::integrity::note::{Note, Panic, Skip};
+use crate::integrity::peer_message::{Notice, Standing};
+use crate::integrity::skip_vote::{Halt, Next, REPEAT_INTERVAL};
+use crate::integrity::stopped::FaultKind;
+use crate::job::rewind::{ReadLog, Rewind};
 use crate::job::{MachineJob, Work};
-use crate::note::{Note, Panic, Skip};
-use crate::notice::{Notice, Standing};
 use crate::panics::panic_at;
-use crate::recovered_checkpoint::RecoveredCheckpoint;
-use crate::responders::Responders;
-use crate::rewind::{ReadLog, Rewind};
 use crate::state::GroupState;
-use crate::stopped::FaultKind;
 
 /// How many skipped steps a node remembers for members that were down at the time.
 const SKIPPED_KEPT: usize = 64;

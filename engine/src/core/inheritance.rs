@@ -3,8 +3,8 @@
 use quorate_replicator::Timeline;
 
 use super::HostCore;
+use crate::calls::responders::Responders;
 use crate::hand_over::{self, HandOver, HandOverError, Inheritance};
-use crate::responders::Responders;
 
 impl<C: Responders> HostCore<C> {
     /// Returns a summary of the applied state.

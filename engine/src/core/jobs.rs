@@ -7,12 +7,12 @@ use quorate_replicator::own_disk::Export;
 use quorate_storage::Index;
 
 use super::{HostCore, STATE_LOST};
-use crate::apply::Unanswered;
+use crate::calls::responders::{Answer, Responder, Responders};
+use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::effects::Effects;
+use crate::frames::pool::Pending;
 use crate::job::{Done, FinishedJob, MachineJob, Work};
-use crate::pool::Pending;
-use crate::recovered_checkpoint::RecoveredCheckpoint;
-use crate::responders::{Answer, Responder, Responders};
+use crate::state::apply::Unanswered;
 
 /// The most batches that one job gets. Those for which it has no time go into the next one.
 const JOB_BATCHES_MAX: usize = 256;

@@ -6,26 +6,26 @@ use quorate_replicator::{Capabilities, OpenError, Tolerance};
 
 use super::HostCore;
 use crate::admin::Administration;
-use crate::admission::Admission;
-use crate::agreement::Agreement;
-use crate::batcher::Batcher;
+use crate::calls::admission::Admission;
+use crate::calls::reads::Reads;
+use crate::calls::responders::{ResponderTable, Responders};
 use crate::checkpoints::Checkpoints;
-use crate::compaction::{Compaction, Piece};
+use crate::checkpoints::compaction::{Compaction, Piece};
 use crate::config::CoreConfig;
 use crate::engine_loop::EngineLoop;
-use crate::forwarding::Forwarder;
-use crate::group_clock::GroupClock;
-use crate::halts::Halts;
+use crate::frames::batcher::Batcher;
+use crate::frames::forwarding::Forwarder;
+use crate::frames::pool::Pool;
+use crate::integrity::agreement::Agreement;
+use crate::integrity::attempts::Halts;
 use crate::job::Jobs;
-use crate::log_progress::LogProgress;
+use crate::log::progress::LogProgress;
 use crate::meter::Meter;
-use crate::pool::Pool;
-use crate::reads::Reads;
-use crate::responders::{ResponderTable, Responders};
 use crate::start::Start;
 use crate::state::{FIRST_EPOCH, GroupState};
 use crate::status::Status;
 use crate::subscriptions::Subscriptions;
+use crate::time::group_clock::GroupClock;
 
 const NOT_CANONICAL: &str = "validators compare their snapshots, but those of this database may \
                              differ between nodes; write only the logical content, in a fixed \

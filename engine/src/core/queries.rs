@@ -9,10 +9,10 @@ use quorate_replicator::{
 use quorate_storage::Index;
 
 use super::{HostCore, STATE_LOST};
+use crate::calls::responders::Responders;
+use crate::integrity::stopped::{FaultKind, Stopped};
+use crate::log::proved::ProvedBatch;
 use crate::meter::TurnTimes;
-use crate::proved::ProvedBatch;
-use crate::responders::Responders;
-use crate::stopped::{FaultKind, Stopped};
 
 impl<C: Responders> HostCore<C> {
     /// Returns the name of the driver.

@@ -6,15 +6,15 @@ use quorate_storage::{Index, Seq};
 
 use super::HostCore;
 use crate::admin::{Administration, Command};
-use crate::announcement::Announcement;
+use crate::calls::responders::Responders;
 use crate::effects::{Effects, FetchFor, Fetched};
-use crate::notice::Notice;
+use crate::integrity::peer_message::Notice;
+use crate::integrity::stopped::FaultKind;
 use crate::panics::catch_panic;
-use crate::responders::Responders;
+use crate::peers::announcement::Announcement;
+use crate::peers::wire::Packet;
 use crate::start::StoredCheckpoint;
-use crate::stopped::FaultKind;
 use crate::subscriptions::Retained;
-use crate::wire::Packet;
 
 impl<C: Responders> HostCore<C> {
     /// Handles a packet from the authenticated node `from`.

@@ -8,12 +8,12 @@ use quorate_replicator::{
 };
 
 use super::HostCore;
+use crate::calls::reads::{ReadKind, Waiting};
+use crate::calls::responders::{Answer, Responder, Responders};
 use crate::effects::Effects;
-use crate::hashed_frame::HashedFrame;
-use crate::reads::{ReadKind, Waiting};
-use crate::responders::{Answer, Responder, Responders};
-use crate::subscription_output::SubscriptionId;
+use crate::frames::hashed_frame::HashedFrame;
 use crate::subscriptions::Retained;
+use crate::subscriptions::output::SubscriptionId;
 
 impl<C: Responders> HostCore<C> {
     /// Proposes one frame, to be answered by `deadline`.

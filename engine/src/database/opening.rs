@@ -12,10 +12,10 @@ use quorate_storage::{CheckpointMeta, CheckpointStore, CheckpointWrite, DataDir,
 
 use super::records::{Head, Records, Stamp};
 use super::storing::{holds_export, install_export, store_export, store_position};
-use crate::compaction::Piece;
-use crate::local_metadata::LocalMetadata;
+use crate::checkpoints::compaction::Piece;
+use crate::checkpoints::local_metadata::LocalMetadata;
+use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::panics::catch_panic;
-use crate::recovered_checkpoint::RecoveredCheckpoint;
 
 /// What the host has found in the database of a group.
 #[derive(Debug)]

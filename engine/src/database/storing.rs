@@ -8,8 +8,8 @@ use quorate_storage::{Changes, CheckpointError, CheckpointStore, CheckpointWrite
 
 use super::chunks::{ChunkReader, ChunkWriter};
 use super::records::{Head, Stamp, skip_record};
-use crate::local_metadata::{LocalMetadata, decode_skips};
-use crate::recovered_checkpoint::RecoveredCheckpoint;
+use crate::checkpoints::local_metadata::{LocalMetadata, decode_skips};
+use crate::checkpoints::recovered::RecoveredCheckpoint;
 
 /// Returns whether the checkpoint of a database is an export, and not only a position.
 pub const fn holds_export(summary: &Summary) -> bool {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_driver_api::{HistoryHash, StateHash};
 use quorate_storage::Index;
 
-use crate::history::RECENT_MAX;
+use crate::state::history::RECENT_MAX;
 
 /// History hashes by index. A proposer records the hash of the last batch that it has applied, so
 /// indexes are missing where several batches were in flight, and at the end of the log.

@@ -8,14 +8,14 @@ use quorate_replicator::{
 use quorate_storage::{Entry, Index};
 
 use super::difference::{DifferenceKind, ReplayedFrame, ReplayedOutcome};
-use crate::apply::apply;
+use crate::frames::hashed_frame::HashedFrame;
+use crate::frames::pool::Pool;
+use crate::frames::preview::Preview;
 use crate::hand_over::{self, HandOver, HandOverError};
-use crate::hashed_frame::HashedFrame;
 use crate::panics::{catch_panic, panic_at};
-use crate::pool::Pool;
-use crate::preview::Preview;
-use crate::sessions::SessionLimits;
 use crate::start::StoredCheckpoint;
+use crate::state::apply::apply;
+use crate::state::sessions::SessionLimits;
 use crate::state::{FIRST_EPOCH, GroupState};
 
 /// A state machine with its sessions and history, for a [`Replay`](crate::Replay) or a restore.

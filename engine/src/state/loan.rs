@@ -13,7 +13,7 @@ use quorate_replicator::{
 use quorate_storage::{Body, Entry};
 
 use super::GroupState;
-use crate::history::History;
+use crate::state::history::History;
 
 impl GroupState {
     /// Returns whether a job has the machine and the sessions.

@@ -6,7 +6,7 @@ use quorate_replicator::planted;
 use quorate_replicator::{Accepted, Cursor, Position, SubscribeError};
 use quorate_storage::{Body, Entry, Index};
 
-use crate::log_progress::LogProgress;
+use crate::log::progress::LogProgress;
 use crate::state::GroupState;
 
 /// A view of the retained log.

@@ -1,0 +1,300 @@
+//! Decides which frames, reads and subscriptions a running group accepts.
+
+use quorate_driver_api::ProtocolVersion;
+use quorate_replicator::limits::{
+    PROPOSE_MANY_MAX, RUN_BYTES_MAX, RUN_FRAMES_MAX, RUN_SIGNATURE_BYTES_MAX,
+};
+use quorate_replicator::{Frame, GroupId, ProposeError, ReadError, Resource, SubscribeError};
+
+use crate::config::CoreConfig;
+use crate::frames::forwarding::HELD_BYTES_MAX;
+use crate::frames::hashed_frame::{HashedFrame, cost};
+use crate::frames::pool::Load;
+use crate::peers::wire::Refusal;
+use crate::state::GroupState;
+
+#[derive(Debug)]
+pub(crate) struct Admission {
+    config: CoreConfig,
+    is_storage_full: bool,
+}
+
+impl Admission {
+    pub(crate) const fn new(config: CoreConfig) -> Self {
+        Self { config, is_storage_full: false }
+    }
+
+    pub(crate) const fn is_storage_full(&self) -> bool {
+        self.is_storage_full
+    }
+
+    /// Records whether the disk is too full for more frames. Returns whether that has changed.
+    pub(crate) const fn set_storage_full(&mut self, is_full: bool) -> bool {
+        std::mem::replace(&mut self.is_storage_full, is_full) != is_full
+    }
+
+    /// Checks the frames of a local call, given the `load` of all local callers.
+    #[inline]
+    pub(crate) fn check_local(
+        &self,
+        frames: &[HashedFrame],
+        load: Load,
+        state: &GroupState,
+        agreed: ProtocolVersion,
+    ) -> Result<(), ProposeError> {
+        self.check_limits(frames, load, self.config.bytes_in_flight_max)?;
+        self.check_against(frames.iter().map(|hashed| &hashed.frame), state, agreed)
+    }
+
+    /// The part of [`check_local`](Self::check_local) that needs the state machine and the
+    /// sessions.
+    #[inline]
+    pub(crate) fn check_against<'a>(
+        &self,
+        frames: impl ExactSizeIterator<Item = &'a Frame> + Clone,
+        state: &GroupState,
+        agreed: ProtocolVersion,
+    ) -> Result<(), ProposeError> {
+        match frames.clone().find_map(|frame| state.refusal(frame, agreed)) {
+            Some(reason) => Err(ProposeError::Invalid { reason }),
+            None => self.check_session_capacity(frames, state),
+        }
+    }
+
+    /// Returns the frames of a forward that enter the pool, given the `load` of their sender.
+    ///
+    /// Only the originating node validates frames against the state on admission. They are decided
+    /// even if the state has changed since.
+    pub(crate) fn admit_forwarded(
+        &self,
+        frames: Vec<Frame>,
+        load: Load,
+        state: &GroupState,
+    ) -> Result<Vec<HashedFrame>, Refusal> {
+        // Only a faulty node sends frames of another group. Refuse the rest of its stream too.
+        if !frames.iter().all(|frame| self.serves(frame, state)) {
+            return Err(Refusal::Gap);
+        }
+        let frames = harmless(frames, state);
+        match self.check_limits(&frames, load, self.config.bytes_in_flight_max.min(HELD_BYTES_MAX))
+        {
+            Ok(()) => Ok(frames),
+            Err(ProposeError::Overloaded { resource, limit }) => {
+                Err(Refusal::Overloaded(resource, limit))
+            }
+            Err(ProposeError::StorageFull) => Err(Refusal::StorageFull),
+            Err(_) => Err(Refusal::Gap),
+        }
+    }
+
+    /// Returns whether the genesis allows a frame in this group's log.
+    pub(crate) fn allows(&self, frame: &Frame, state: &GroupState) -> bool {
+        frame.payload.len() <= self.config.frame_bytes_max && self.serves(frame, state)
+    }
+
+    /// Checks that one more read may wait, given the number that already do.
+    pub(crate) fn check_read(&self, waiting: usize) -> Result<(), ReadError> {
+        if waiting >= self.config.reads_max {
+            let limit = self.config.reads_max as u64;
+            return Err(ReadError::Overloaded { resource: Resource::Reads, limit });
+        }
+        Ok(())
+    }
+
+    /// Checks that one more subscription may begin, given the number that exist.
+    pub(crate) fn check_subscription(&self, existing: usize) -> Result<(), SubscribeError> {
+        if existing >= self.config.subscriptions_max {
+            let limit = self.config.subscriptions_max as u64;
+            return Err(SubscribeError::Overloaded { resource: Resource::Subscriptions, limit });
+        }
+        Ok(())
+    }
+
+    /// Checks the limits that apply to local and forwarded frames alike.
+    #[inline]
+    fn check_limits(
+        &self,
+        frames: &[HashedFrame],
+        load: Load,
+        bytes_max: usize,
+    ) -> Result<(), ProposeError> {
+        if self.is_storage_full {
+            return Err(ProposeError::StorageFull);
+        }
+        if frames.len() > PROPOSE_MANY_MAX {
+            return Err(too_large("list of frames", frames.len(), PROPOSE_MANY_MAX));
+        }
+        if frames.iter().any(|hashed| hashed.frame.signed.is_some()) {
+            check_signed_runs(frames).map_err(|reason| ProposeError::Invalid { reason })?;
+        }
+        let Load { frames: waiting, mut bytes } = load;
+        for HashedFrame { frame, .. } in frames {
+            let (size, limit) = (frame.payload.len(), self.config.frame_bytes_max);
+            if size > limit {
+                return Err(too_large("payload in bytes", size, limit));
+            }
+            if frame.settled > frame.id.serial {
+                return Err(settles_itself(frame));
+            }
+            bytes += cost(frame);
+        }
+        if waiting + frames.len() > self.config.frames_in_flight_max {
+            let limit = self.config.frames_in_flight_max as u64;
+            return Err(ProposeError::Overloaded { resource: Resource::Frames, limit });
+        }
+        if bytes > bytes_max {
+            let limit = bytes_max as u64;
+            return Err(ProposeError::Overloaded { resource: Resource::Bytes, limit });
+        }
+        Ok(())
+    }
+
+    /// Checks against the local session table that at least one frame fits in its session.
+    ///
+    /// The oldest open serial of a session always fits, even within a list. The check runs on
+    /// admission, because a frame can no longer be refused once it is forwarded.
+    #[inline]
+    fn check_session_capacity<'a>(
+        &self,
+        mut frames: impl ExactSizeIterator<Item = &'a Frame>,
+        state: &GroupState,
+    ) -> Result<(), ProposeError> {
+        match frames.len() == 0 || frames.any(|frame| state.session_has_capacity(frame)) {
+            true => Ok(()),
+            false => Err(ProposeError::Overloaded {
+                resource: Resource::Unsettled,
+                limit: self.config.sessions.unsettled_max as u64,
+            }),
+        }
+    }
+
+    /// Returns whether a frame belongs to this group. Reads would never see a frame that the wrong
+    /// group decided.
+    fn serves(&self, frame: &Frame, state: &GroupState) -> bool {
+        GroupId::of(&frame.shard, self.config.groups) == self.config.group
+            || state.admits_moved(frame)
+    }
+}
+
+#[cold]
+fn too_large(what: &'static str, size: usize, limit: usize) -> ProposeError {
+    ProposeError::TooLarge { what: what.into(), size, limit }
+}
+
+#[cold]
+fn settles_itself(frame: &Frame) -> ProposeError {
+    let reason = format!(
+        "the frame settles serials below {}, including its own serial {}; settle only serials that \
+         have been answered",
+        frame.settled, frame.id.serial
+    );
+    ProposeError::Invalid { reason }
+}
+
+/// Checks that each signed run in `frames` is complete and fits in a batch.
+fn check_signed_runs(frames: &[HashedFrame]) -> Result<(), String> {
+    let mut rest = frames;
+    while let Some(HashedFrame { frame: first, .. }) = rest.first() {
+        let length = first.run();
+        let Some((run, others)) = rest.split_at_checked(length) else {
+            return Err(format!(
+                "the signature of {} covers {length} frames, but only {} were given; propose all \
+                 frames of a signed run in one call",
+                first.id,
+                rest.len()
+            ));
+        };
+        let signature = first.signed.as_ref().map_or(0, |signed| signed.size());
+        if signature > RUN_SIGNATURE_BYTES_MAX {
+            return Err(format!(
+                "the key and the signature of {} have {signature} bytes; the limit is \
+                 {RUN_SIGNATURE_BYTES_MAX}",
+                first.id
+            ));
+        }
+        let bytes: usize = run.iter().map(|hashed| hashed.frame.cost()).sum();
+        if length > 1 && (length > RUN_FRAMES_MAX || bytes > RUN_BYTES_MAX) {
+            return Err(format!(
+                "the signature of {} covers {length} frames totalling {bytes} bytes; the limit is \
+                 {RUN_FRAMES_MAX} frames and {RUN_BYTES_MAX} bytes",
+                first.id
+            ));
+        }
+        if let Some(within) = run.iter().skip(1).find(|hashed| hashed.frame.signed.is_some()) {
+            return Err(format!(
+                "{} is signed but is already covered by another signature; signed runs must not \
+                 overlap",
+                within.frame.id
+            ));
+        }
+        rest = others;
+    }
+    Ok(())
+}
+
+/// Returns the forwarded frames that are safe to decide.
+///
+/// Harmful frames are dropped along with their signed run. Refusing them would make the sender
+/// retransmit them forever, and block the frames behind them.
+fn harmless(frames: Vec<Frame>, state: &GroupState) -> Vec<HashedFrame> {
+    let mut harmless: Vec<HashedFrame> = Vec::with_capacity(frames.len());
+    let mut frames = frames.into_iter();
+    while let Some(first) = frames.next() {
+        let (begin, others) = (harmless.len(), first.run() - 1);
+        harmless.push(HashedFrame::lazy(first));
+        harmless.extend(frames.by_ref().take(others).map(HashedFrame::lazy));
+        if harmless[begin..].iter().any(|hashed| state.is_harmful(&hashed.frame, false)) {
+            harmless.truncate(begin);
+        }
+    }
+    harmless
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{config, frame, state_at};
+
+    fn forward(admission: &Admission, load: Load) -> Result<usize, Refusal> {
+        admission.admit_forwarded(vec![frame(1).frame], load, &state_at(0)).map(|it| it.len())
+    }
+
+    #[test]
+    fn call_is_refused_unless_all_its_frames_fit() {
+        let admission = Admission::new(CoreConfig { frames_in_flight_max: 3, ..config() });
+        let check = |frames| {
+            admission.check_local(
+                &[frame(1), frame(2)],
+                Load { frames, bytes: 0 },
+                &state_at(0),
+                ProtocolVersion::V1,
+            )
+        };
+        assert_eq!(check(1), Ok(()));
+        assert_eq!(
+            check(2),
+            Err(ProposeError::Overloaded { resource: Resource::Frames, limit: 3 })
+        );
+    }
+
+    #[test]
+    fn forwarding_node_may_hold_fewer_bytes_than_local_callers() {
+        let (admission, load) =
+            (Admission::new(config()), Load { frames: 1, bytes: HELD_BYTES_MAX });
+        assert_eq!(
+            admission.check_local(&[frame(1)], load, &state_at(0), ProtocolVersion::V1),
+            Ok(())
+        );
+        let refusal = Refusal::Overloaded(Resource::Bytes, HELD_BYTES_MAX as u64);
+        assert_eq!(forward(&admission, load), Err(refusal));
+    }
+
+    #[test]
+    fn full_disk_refuses_frames_but_not_reads() {
+        let mut admission = Admission::new(config());
+        assert_eq!(forward(&admission, Load::default()), Ok(1));
+        assert!(admission.set_storage_full(true) && !admission.set_storage_full(true));
+        assert_eq!(forward(&admission, Load::default()), Err(Refusal::StorageFull));
+        assert_eq!(admission.check_read(0), Ok(()));
+    }
+}

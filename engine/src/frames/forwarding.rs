@@ -1,0 +1,354 @@
+//! Forwarding of frames to the proposer.
+//!
+//! ```text
+//!   sender:    pool -> stream of forwards -> proposer
+//!   receiver:  next in its stream? -> pool, with no caller to answer
+//!   sender:    the batch arrives through the log -> applied -> the caller is answered
+//! ```
+//!
+//! The sender takes its frames back when the proposer changes, refuses them, or makes no progress
+//! for a while. After a shorter stall, the sender sends copies to all potential proposers. Each of
+//! them holds its copy until it becomes the proposer.
+//!
+//! 1. The sender answers a forwarded frame when it applies the frame locally. No message from the
+//!    receiver can make a frame accepted.
+//! 2. Frames are proposed in the order in which they were forwarded. The receiver accepts only the
+//!    next forward of a stream. A retransmission starts a new stream at the oldest outstanding
+//!    frame. Frames that are decided twice as a result are applied once.
+//! 3. The frames of one call may span several forwards, and all parts expire together at the
+//!    receiver. If the first part expired earlier, the second part would be proposed first.
+//! 4. A Byzantine node can fill only its own share of another node's memory, and only for a limited
+//!    time.
+
+mod incoming;
+mod outgoing;
+
+use std::time::Duration;
+
+use quorate_driver_api::{BatchEncoder, BatchHead, DecodedBatch, Demand, HistoryHash, Now};
+use quorate_replicator::{Frame, LogTime, NodeId, ProposeError};
+
+use crate::calls::completion::Completion;
+use crate::config::CoreConfig;
+use crate::effects::Sent;
+use crate::frames::hashed_frame::HashedFrame;
+use crate::frames::pool::{Load, Pending, Pool};
+use crate::peers::wire::{Forward, Packet, Refusal, Refused};
+use incoming::{Incoming, Last};
+use outgoing::Outgoing;
+
+/// Maximum bytes forwarded but not yet decided; enough for several full batches.
+const WINDOW_BYTES: usize = 4 << 20;
+
+/// Maximum bytes of pending frames per forwarding node.
+///
+/// This is twice the sender's window, because the receiver may still hold frames that the sender
+/// has seen decided or has abandoned. Every frame counts as at least 64 bytes, so this also bounds
+/// the number of frames.
+pub(crate) const HELD_BYTES_MAX: usize = 2 * WINDOW_BYTES;
+
+/// Maximum time to hold another node's frames, regardless of the timeout it requests. The sender
+/// retransmits stalled frames much earlier.
+const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// The head of a forwarded batch. The proposer ignores it and encodes the frames again.
+const BLANK_HEAD: BatchHead =
+    BatchHead { log_time: LogTime::ZERO, witness: HistoryHash { index: 0, history: [0; 32] } };
+
+/// Sends this node's frames to the proposer, and receives the frames of other nodes.
+#[derive(Debug)]
+pub(crate) struct Forwarder {
+    node: NodeId,
+    /// See [`CoreConfig::forward`].
+    is_enabled: bool,
+    /// See [`CoreConfig::witness_after`].
+    copies_after: Duration,
+    outgoing: Outgoing,
+    incoming: Incoming,
+    encoder: BatchEncoder,
+}
+
+impl Forwarder {
+    pub(crate) fn new(config: &CoreConfig, seed: u64) -> Self {
+        Self {
+            node: config.node,
+            is_enabled: config.forward,
+            copies_after: config.witness_after,
+            outgoing: Outgoing::new(seed),
+            incoming: Incoming::default(),
+            encoder: BatchEncoder::default(),
+        }
+    }
+
+    /// Returns whether [`send`](Self::send) has frames to look after.
+    pub(crate) fn has_work(pool: &Pool) -> bool {
+        pool.has_idle() || pool.oldest_forward().is_some()
+    }
+
+    /// Forwards waiting frames to the proposer, if that is another node. Returns `true` if the
+    /// proposer makes no progress with them.
+    pub(crate) fn send(
+        &mut self,
+        now: Now,
+        demand: Demand,
+        pool: &mut Pool,
+        sends: &mut Vec<Sent>,
+        completed: &mut Vec<Completion>,
+    ) -> bool {
+        let to = match demand {
+            // Locally placed frames may be offered again, and later frames must not overtake them.
+            Demand::At(_) if pool.placed() > 0 => return false,
+            Demand::At(to) if !to.is_empty() => to,
+            // This node now proposes the frames that it forwarded earlier.
+            Demand::Here { .. } => {
+                pool.take_back();
+                return false;
+            }
+            Demand::At(_) | Demand::Nowhere => return false,
+        };
+        // A potential proposer holds the copies that it received, and does not forward them.
+        if to.contains(&self.node) {
+            pool.set_copies_aside(now);
+        }
+        if !self.is_enabled {
+            pool.refuse_idle(&ProposeError::NotLeader { leader: to.first().copied() }, completed);
+            return false;
+        }
+        let has_moved = pool.take_moved();
+        let is_stuck = self.outgoing.is_stuck(pool.oldest_forward(), has_moved, now);
+        if is_stuck || self.outgoing.to().first() != to.first() {
+            pool.take_back();
+            // Send to the first node only. The others get copies if the stream stalls.
+            let copies_after = (to.len() > 1).then_some(self.copies_after);
+            self.outgoing.restart(to[..1].to_vec(), copies_after, now);
+        }
+        self.fill_window(now, pool, sends);
+        // Start the timeout of the forwards that were just sent.
+        self.outgoing.is_stuck(pool.oldest_forward(), false, now);
+        let copy_stream = self.outgoing.copy_stream(now);
+        if let Some(stream) = copy_stream {
+            self.send_copies(now, stream, &to[1..], pool, sends);
+        }
+        is_stuck || copy_stream.is_some()
+    }
+
+    fn fill_window(&mut self, now: Now, pool: &mut Pool, sends: &mut Vec<Sent>) {
+        while pool.has_idle()
+            && self.outgoing.may_send(now)
+            && pool.forwarded_bytes() < WINDOW_BYTES
+        {
+            let frames = pool.take_batch(|_, _| false);
+            let Some(deadline) = pool.deadline(&frames) else { continue };
+            let batch = self.encoder.encode(&BLANK_HEAD, frames.iter().map(Pending::frame));
+            let is_fresh = pool.is_fresh_and_single(&frames);
+            let (stream, number) = self.outgoing.next(pool.forward(frames), is_fresh);
+            let within = deadline.saturating_sub(now);
+            let packet = Packet::Forward(Forward { stream, number, within, batch });
+            sends.push(Sent { to: self.outgoing.to().to_vec(), urgent: false, packet });
+        }
+    }
+
+    /// Sends copies of all outstanding frames to the other potential proposers, so that no single
+    /// proposer can withhold them.
+    fn send_copies(
+        &mut self,
+        now: Now,
+        stream: u64,
+        to: &[NodeId],
+        pool: &Pool,
+        sends: &mut Vec<Sent>,
+    ) {
+        let to: Vec<_> = to.iter().copied().filter(|it| *it != self.node).collect();
+        let mut number = 0;
+        for frames in pool.open_forwards() {
+            let Some(deadline) = pool.deadline(frames.iter().copied()) else { continue };
+            let batch = self.encoder.encode(&BLANK_HEAD, frames.into_iter().map(Pending::frame));
+            let within = deadline.saturating_sub(now);
+            let packet = Packet::Forward(Forward { stream, number, within, batch });
+            sends.push(Sent { to: to.clone(), urgent: false, packet });
+            number += 1;
+        }
+    }
+
+    /// Handles another node's refusal of a forward.
+    pub(crate) fn refused(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        refused: Refused,
+        pool: &mut Pool,
+        completed: &mut Vec<Completion>,
+    ) {
+        if !self.outgoing.is_open(refused.stream) || !self.outgoing.to().contains(&from) {
+            return;
+        }
+        // Callers do not learn of a full disk, because a leader whose disk is full steps down.
+        if let Refusal::Overloaded(resource, limit) = refused.why
+            && let Some(number) = self.outgoing.fresh(refused.number)
+        {
+            pool.refuse(number, &ProposeError::Overloaded { resource, limit }, completed);
+        }
+        pool.take_back();
+        let is_overloaded = matches!(refused.why, Refusal::Overloaded(..) | Refusal::StorageFull);
+        self.outgoing.refused(is_overloaded, now);
+    }
+
+    /// Returns what this node does with the frames of other nodes.
+    pub(crate) fn intake(&self, demand: &Demand, proposer: Option<NodeId>) -> Intake {
+        match demand {
+            Demand::Here { .. } => Intake::Propose,
+            Demand::At(nodes) if nodes.contains(&self.node) => Intake::Hold,
+            Demand::Nowhere if proposer == Some(self.node) => Intake::Propose,
+            Demand::At(_) | Demand::Nowhere => Intake::Refuse { proposer },
+        }
+    }
+
+    /// Adds the frames of a forward to the pool, or returns the refusal to send.
+    ///
+    /// `admit` gets the frames and their sender's load, and returns the frames to keep. They get no
+    /// answer, because the sender learns their outcome by applying them.
+    pub(crate) fn receive(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        forward: &Forward,
+        intake: Intake,
+        pool: &mut Pool,
+        admit: impl FnOnce(Vec<Frame>, Load) -> Result<Vec<HashedFrame>, Refusal>,
+    ) -> Option<Sent> {
+        let Forward { stream, number, within, .. } = *forward;
+        let frames = self.unpack(from, forward, intake);
+        let frames = match frames.and_then(|frames| admit(frames, pool.load(Some(from)))) {
+            Ok(frames) => frames,
+            Err(why) => {
+                self.incoming.refused(from);
+                return Some(Sent::to_one(from, Packet::Refused(Refused { stream, number, why })));
+            }
+        };
+        let (Some(first), Some(last)) = (frames.first(), frames.last()) else {
+            self.incoming.taken(from, stream, number, None);
+            return None;
+        };
+        let previous = self.incoming.before(from, number, first.frame.id.session);
+        let session = last.frame.id.session;
+        let call = pool.add_copies(frames, from, previous, now + within.min(HOLD_TIME_MAX), now);
+        if intake == Intake::Propose {
+            pool.adopt_copies();
+        }
+        self.incoming.taken(from, stream, number, Some(Last { session, call }));
+        None
+    }
+
+    fn unpack(
+        &self,
+        from: NodeId,
+        forward: &Forward,
+        intake: Intake,
+    ) -> Result<Vec<Frame>, Refusal> {
+        if let Intake::Refuse { proposer } = intake {
+            return Err(Refusal::NotLeader(proposer));
+        }
+        if !self.incoming.is_next(from, forward.stream, forward.number) {
+            return Err(Refusal::Gap);
+        }
+        // Only a faulty node sends a malformed batch. Refuse it and the rest of its stream.
+        DecodedBatch::decode(&forward.batch).map(|batch| batch.frames).map_err(|_| Refusal::Gap)
+    }
+
+    /// Returns when [`send`](Self::send) has to retransmit or resume.
+    pub(crate) fn wake_at(&self, now: Now, demand: &Demand, pool: &Pool) -> Option<Now> {
+        // Waking to retransmit is useless while no proposer is known.
+        let can_forward = matches!(demand, Demand::At(to) if !to.is_empty());
+        let is_open = pool.oldest_forward().is_some();
+        self.outgoing.wake_at(pool.has_idle(), is_open, now).filter(|_| can_forward)
+    }
+
+    /// Ends the stream of forwards, because the pool has dropped their frames.
+    pub(crate) fn end_stream(&mut self) {
+        self.outgoing.restart(Vec::new(), None, Now::ZERO);
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        self.encoder = BatchEncoder::default();
+    }
+}
+
+/// What a node does with the frames that other nodes forward to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Intake {
+    /// Propose them.
+    Propose,
+    /// Hold them as copies, because this node may have to propose them later.
+    Hold,
+    /// Refuse them, and name the proposer.
+    Refuse { proposer: Option<NodeId> },
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_replicator::Resource;
+
+    use super::*;
+    use crate::calls::completion::ResponderId;
+    use crate::testing::{config, node, pool_with};
+
+    /// Returns the forwards that are sent at `ms`, and whether they stall.
+    fn send(
+        forwarder: &mut Forwarder,
+        pool: &mut Pool,
+        ms: u64,
+        proposers: &[u64],
+    ) -> (Vec<(NodeId, Forward)>, bool) {
+        let (now, mut sends) = (Duration::from_millis(ms), Vec::new());
+        let demand = Demand::At(proposers.iter().copied().map(node).collect());
+        let is_stalled = forwarder.send(now, demand, pool, &mut sends, &mut Vec::new());
+        let forwards = sends.into_iter().map(|sent| match sent.packet {
+            Packet::Forward(forward) => (sent.to[0], forward),
+            other => panic!("{other:?}"),
+        });
+        (forwards.collect(), is_stalled)
+    }
+
+    #[test]
+    fn stalled_frames_go_to_the_other_proposers_and_are_then_retransmitted() {
+        let (mut forwarder, mut pool) = (Forwarder::new(&config(), 0), pool_with(1..=2));
+        let mut recipients = |ms| {
+            let (forwards, is_stalled) = send(&mut forwarder, &mut pool, ms, &[2, 3]);
+            (forwards.iter().map(|(to, _)| to.number()).collect::<Vec<_>>(), is_stalled)
+        };
+        assert_eq!(recipients(0), (vec![2], false));
+        assert_eq!(recipients(99), (vec![], false));
+        assert_eq!(recipients(100), (vec![3], true));
+        assert_eq!(recipients(1000), (vec![2], true));
+    }
+
+    #[test]
+    fn overload_fails_a_frame_only_if_no_other_node_can_have_it() {
+        let (resource, limit) = (Resource::Frames, 1);
+        let failed =
+            Completion::Propose(ResponderId(1), Err(ProposeError::Overloaded { resource, limit }));
+        for (proposers, expected) in [(&[2][..], vec![failed]), (&[2, 3], vec![])] {
+            let (mut forwarder, mut pool) = (Forwarder::new(&config(), 0), pool_with(1..=1));
+            let Forward { stream, number, .. } =
+                send(&mut forwarder, &mut pool, 0, proposers).0[0].1;
+            let refused = Refused { stream, number, why: Refusal::Overloaded(resource, limit) };
+            let mut completed = Vec::new();
+            forwarder.refused(Now::ZERO, node(2), refused, &mut pool, &mut completed);
+            assert_eq!(completed, expected);
+        }
+    }
+
+    #[test]
+    fn refusal_closes_the_stream_until_it_starts_over() {
+        let (mut sent, _) = send(&mut Forwarder::new(&config(), 0), &mut pool_with(1..=1), 0, &[2]);
+        let (_, forward) = sent.remove(0);
+        let (mut receiver, mut pool) = (Forwarder::new(&config(), 0), Pool::default());
+        let is_accepted = |number| {
+            let forward = Forward { number, ..forward.clone() };
+            let admit = |frames: Vec<Frame>, _| Ok(frames.into_iter().map(Into::into).collect());
+            receiver.receive(Now::ZERO, node(3), &forward, Intake::Hold, &mut pool, admit).is_none()
+        };
+        assert_eq!([0, 1, 3, 2, 0].map(is_accepted), [true, true, false, false, true]);
+        assert!(pool.oldest_copy_at().is_some() && !pool.has_idle());
+    }
+}

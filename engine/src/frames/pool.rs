@@ -1,0 +1,572 @@
+//! The pool of frames that await a decision.
+//!
+//! ```text
+//!   propose -> idle -> placed (in a batch that the engine drives) ----> delivered
+//!                ^ \                    |                                ^
+//!                |  +-> forwarded ------|---- (another node's batch) ----+
+//!                |          |           |
+//!                +- taken back -- released   offered again; may be decided twice, applied once
+//! ```
+//!
+//! 1. A frame is either idle, in one placed batch, forwarded to another node, or delivered (R8).
+//! 2. A forwarded or released frame may be decided in its first batch while it waits for another.
+//!    The pool recognizes the frame by its id, answers the caller, and does not offer it again.
+//! 3. A frame is dropped if no caller waits for it and it was never handed out.
+//! 4. The frames of a signed run stay adjacent and move together. All are offered as long as one of
+//!    them is wanted. The others have been answered, and are not answered again.
+
+mod calls;
+mod copies;
+mod forwards;
+mod load;
+mod pending;
+mod waiters;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use quorate_driver_api::{Now, Placed};
+use quorate_replicator::limits::{BATCH_BYTES_MAX, BATCH_FRAMES_MAX, BATCH_RUNS_MAX};
+use quorate_replicator::planted;
+use quorate_replicator::{Decision, Frame, LogTime, NodeId, ProposeError};
+use quorate_storage::Index;
+use tracing::{Level, enabled, trace};
+
+use crate::calls::completion::{Completion, ResponderId};
+use crate::frames::content::Content;
+use crate::frames::hashed_frame::{HashedFrame, cost};
+use copies::Copies;
+use forwards::Forwards;
+use pending::Waiter;
+use waiters::Waiters;
+
+pub(crate) use calls::CallId;
+pub(crate) use load::Load;
+pub(crate) use pending::{Pending, local_calls};
+
+/// Moves frames between the queues of the diagram above.
+#[derive(Debug, Default)]
+pub(crate) struct Pool {
+    waiters: Waiters,
+    idle: VecDeque<Pending>,
+    placed: VecDeque<PlacedBatch>,
+    forwards: Forwards,
+    copies: Copies,
+    /// The newest batch or forward, until the meter takes it.
+    dispatch: Option<Dispatch>,
+    /// Calls that arrived while a job had the state machine. Their frames must stay idle.
+    unchecked: BTreeSet<CallId>,
+}
+
+/// Frames that have left the idle queue together.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Dispatch {
+    /// The batch at this index.
+    Placed(Index),
+    /// The forward with this number.
+    Forwarded(u64),
+}
+
+/// A batch that the engine drives.
+#[derive(Debug)]
+struct PlacedBatch {
+    placed: Placed,
+    stamped: LogTime,
+    frames: Vec<Pending>,
+}
+
+impl Pool {
+    /// Returns the number of frames that await a decision.
+    pub(crate) const fn frames(&self) -> usize {
+        self.waiters.loads.frames()
+    }
+
+    /// Returns the load from node `from`, or from local callers if `None`.
+    #[inline]
+    pub(crate) fn load(&self, from: Option<NodeId>) -> Load {
+        self.waiters.loads.of(from)
+    }
+
+    /// Returns whether there are frames to offer.
+    pub(crate) fn has_idle(&self) -> bool {
+        !self.idle.is_empty()
+    }
+
+    /// Returns whether the frames to offer reach either of these amounts.
+    pub(crate) fn has_idle_at_least(&self, frames: usize, bytes: usize) -> bool {
+        self.idle.len() >= frames
+            || self.idle.iter().map(|pending| cost(pending.frame())).sum::<usize>() >= bytes
+    }
+
+    /// Returns the number of this node's calls with frames to offer.
+    pub(crate) fn idle_calls(&self) -> usize {
+        local_calls(&self.idle)
+    }
+
+    /// Adds a call with one frame.
+    #[inline]
+    pub(crate) fn add_one(&mut self, frame: HashedFrame, responder: ResponderId, deadline: Now) {
+        let call = self.waiters.calls.one(responder, deadline);
+        self.idle.push_back(self.waiters.track(frame, None, call, 0));
+    }
+
+    /// Adds a call with several frames.
+    pub(crate) fn add_many(
+        &mut self,
+        frames: Vec<HashedFrame>,
+        responder: ResponderId,
+        deadline: Now,
+    ) {
+        let call = self.waiters.calls.many(responder, frames.len(), deadline);
+        self.idle.reserve(frames.len());
+        for (slot, frame) in (0..).zip(frames) {
+            self.idle.push_back(self.waiters.track(frame, None, call, slot));
+        }
+    }
+
+    /// Notes that the state machine has not seen the frames of the call that was just added.
+    pub(crate) fn defer_check(&mut self) {
+        self.unchecked.extend(self.idle.back().map(|pending| pending.waiter.call));
+    }
+
+    /// Passes the frames of each such call to `check`, and fails the calls that it refuses.
+    pub(crate) fn check_deferred(
+        &mut self,
+        check: impl Fn(&[Pending]) -> Result<(), ProposeError>,
+        completed: &mut Vec<Completion>,
+    ) {
+        if self.unchecked.is_empty() {
+            return;
+        }
+        let is_same_call = |one: &Pending, next: &Pending| one.waiter.call == next.waiter.call;
+        for frames in self.idle.make_contiguous().chunk_by(is_same_call) {
+            let call = frames[0].waiter.call;
+            if self.unchecked.contains(&call)
+                && let Err(error) = check(frames)
+            {
+                self.waiters.calls.refuse(call, &error, completed);
+            }
+        }
+        self.unchecked.clear();
+        self.drop_unwanted();
+    }
+
+    /// Holds copies of frames forwarded by `from` until `until`. They join the call `previous` if
+    /// it is still pending. Returns the call that now holds the last frame.
+    pub(crate) fn add_copies(
+        &mut self,
+        frames: Vec<HashedFrame>,
+        from: NodeId,
+        previous: Option<CallId>,
+        until: Now,
+        now: Now,
+    ) -> CallId {
+        let calls = &mut self.waiters.calls;
+        let call = match previous.filter(|call| calls.extend(*call, frames.len(), until)) {
+            Some(call) => call,
+            None => calls.remote(frames.len(), until),
+        };
+        self.copies.add(frames, from, call, now, &mut self.waiters)
+    }
+
+    /// Moves the copies to the idle queue when this node becomes the proposer.
+    pub(crate) fn adopt_copies(&mut self) {
+        if !self.copies.is_empty() {
+            self.idle.extend(self.copies.drain());
+        }
+    }
+
+    /// Sets other nodes' idle frames aside as copies until this node proposes again.
+    ///
+    /// A node forwards only its own frames. Otherwise the number of copies would double with every
+    /// change of proposer.
+    pub(crate) fn set_copies_aside(&mut self, now: Now) {
+        let calls = &self.waiters.calls;
+        let is_copy = |pending: &Pending| calls.is_remote(pending.waiter.call);
+        if !self.idle.iter().any(is_copy) {
+            return;
+        }
+        let idle = std::mem::take(&mut self.idle);
+        let (copies, local): (VecDeque<_>, _) = idle.into_iter().partition(is_copy);
+        self.idle = local;
+        self.copies.prepend(copies, now);
+    }
+
+    /// Returns whether a copy has expired undecided since the last call.
+    pub(crate) fn take_left_out(&mut self) -> bool {
+        self.copies.take_left_out()
+    }
+
+    /// Returns when the oldest copy arrived, or `None` if there are no copies.
+    pub(crate) fn oldest_copy_at(&self) -> Option<Now> {
+        self.copies.oldest_at()
+    }
+
+    /// Takes the frames of the next batch, in proposal order. The batch is empty if no frame is
+    /// wanted.
+    ///
+    /// `is_harmful` receives each frame and whether another node forwarded it. A harmful frame is
+    /// dropped along with its run.
+    pub(crate) fn take_batch(
+        &mut self,
+        mut is_harmful: impl FnMut(&Frame, bool) -> bool,
+    ) -> Vec<Pending> {
+        let mut batch = Vec::new();
+        // The first `chosen` idle frames belong to the batch. Frames are large, so they move last.
+        let (mut chosen, mut bytes, mut runs) = (0, 0, 0);
+        while let Some(next) = self.idle.get(chosen) {
+            let length = next.frame().run().min(self.idle.len() - chosen);
+            let signed = usize::from(next.frame().signed.is_some());
+            let rest = || (chosen + 1..chosen + length).map(|position| &self.idle[position]);
+            let cost = cost(next.frame()) + rest().map(|it| cost(it.frame())).sum::<usize>();
+            let frames = batch.len() + chosen;
+            if frames + length > BATCH_FRAMES_MAX
+                || runs + signed > BATCH_RUNS_MAX
+                || (frames > 0 && bytes + cost > BATCH_BYTES_MAX)
+            {
+                break;
+            }
+            let is_wanted = |it: &Pending| self.waiters.is_wanted(it);
+            let mut is_refused = |it: &Pending| is_harmful(it.frame(), it.from.is_some());
+            if (is_wanted(next) || rest().any(is_wanted))
+                && !(is_refused(next) || rest().any(is_refused))
+            {
+                (chosen, bytes, runs) = (chosen + length, bytes + cost, runs + signed);
+            } else {
+                batch.extend(self.idle.drain(..std::mem::take(&mut chosen)));
+                self.idle.drain(..length).for_each(|pending| self.waiters.forget(&pending));
+            }
+        }
+        if chosen > 0 && chosen == self.idle.len() && batch.is_empty() {
+            // The queue's buffer becomes the batch. The next batch is likely to be as large.
+            return std::mem::replace(&mut self.idle, VecDeque::with_capacity(chosen)).into();
+        }
+        if chosen > 0 {
+            batch.extend(self.idle.drain(..chosen));
+        }
+        batch
+    }
+
+    /// Records that the engine accepted a batch.
+    pub(crate) fn place(&mut self, placed: Placed, stamped: LogTime, frames: Vec<Pending>) {
+        if enabled!(target: "quorate::frame", Level::TRACE) {
+            for pending in &frames {
+                let (frame, index) = (pending.frame().id, placed.index);
+                trace!(target: "quorate::frame", %frame, index, "batched");
+            }
+        }
+        self.dispatch = Some(Dispatch::Placed(placed.index));
+        self.placed.push_back(PlacedBatch { placed, stamped, frames });
+    }
+
+    /// Requeues the frames of a batch that the engine refused.
+    pub(crate) fn put_back(&mut self, frames: Vec<Pending>) {
+        for pending in frames.into_iter().rev() {
+            self.idle.push_front(pending);
+        }
+    }
+
+    /// Returns the number of batches that the engine drives for this node.
+    pub(crate) fn placed(&self) -> usize {
+        self.placed.len()
+    }
+
+    /// Handles a delivered batch. Returns its log time and frames if this node placed it.
+    ///
+    /// Any other batch placed at that index has lost, so its frames are offered again.
+    pub(crate) fn deliver(&mut self, delivered: Placed) -> Option<(LogTime, Vec<Pending>)> {
+        let mut found = None;
+        let mut position = 0;
+        while position < self.placed.len() {
+            let batch = &self.placed[position].placed;
+            if batch.index != delivered.index {
+                position += 1;
+                continue;
+            }
+            let batch = self.placed.remove(position).expect("the index is in range");
+            let is_own = batch.placed == delivered;
+            planted!(OtherBatch, is_own = true);
+            if is_own {
+                batch.frames.iter().for_each(|pending| self.waiters.forget(pending));
+                found = Some((batch.stamped, batch.frames));
+            } else {
+                self.offer_again(batch);
+            }
+        }
+        found
+    }
+
+    /// Requeues a batch that the engine no longer drives. The batch may still be decided.
+    pub(crate) fn release(&mut self, released: Placed) {
+        if let Some(position) = self.placed.iter().position(|batch| batch.placed == released) {
+            let batch = self.placed.remove(position).expect("the batch was just found");
+            self.offer_again(batch);
+        }
+    }
+
+    /// Handles a snapshot that replaces all entries up to `index`.
+    pub(crate) fn skip_to(&mut self, index: Index) {
+        // Iterate backwards, because each batch is pushed to the front of the queue.
+        while let Some(position) = self.placed.iter().rposition(|batch| batch.placed.index <= index)
+        {
+            let batch = self.placed.remove(position).expect("the batch was just found");
+            self.offer_again(batch);
+        }
+        self.waiters.mark_skipped();
+    }
+
+    fn offer_again(&mut self, batch: PlacedBatch) {
+        let wanted = self.waiters.keep_wanted(batch.frames.into(), |pending| pending);
+        for mut pending in wanted.into_iter().rev() {
+            self.waiters.release(&mut pending);
+            self.idle.push_front(pending);
+        }
+    }
+
+    /// Records that `frames` are forwarded to the proposer, and returns the forward's number.
+    pub(crate) fn forward(&mut self, frames: Vec<Pending>) -> u64 {
+        if enabled!(target: "quorate::frame", Level::TRACE) {
+            for pending in &frames {
+                trace!(target: "quorate::frame", frame = %pending.frame().id, "forwarded");
+            }
+        }
+        let number = self.forwards.push(frames, &mut self.waiters);
+        self.dispatch = Some(Dispatch::Forwarded(number));
+        number
+    }
+
+    /// Returns the newest batch or forward since the last call.
+    pub(crate) const fn take_dispatch(&mut self) -> Option<Dispatch> {
+        self.dispatch.take()
+    }
+
+    /// Returns whether a batch or forward, or one before it, is still undecided.
+    pub(crate) fn awaits(&self, dispatch: Dispatch) -> bool {
+        match dispatch {
+            Dispatch::Placed(index) => {
+                self.placed.front().is_some_and(|oldest| oldest.placed.index <= index)
+            }
+            Dispatch::Forwarded(number) => self.oldest_forward().is_some_and(|it| it <= number),
+        }
+    }
+
+    /// Returns the size of the frames that are forwarded but not decided.
+    pub(crate) fn forwarded_bytes(&self) -> usize {
+        self.forwards.bytes()
+    }
+
+    /// Returns the number of the oldest undecided forward.
+    pub(crate) fn oldest_forward(&self) -> Option<u64> {
+        self.forwards.oldest()
+    }
+
+    /// Returns the undecided, still wanted frames of each forward, in order.
+    pub(crate) fn open_forwards(&self) -> impl Iterator<Item = Vec<&Pending>> {
+        self.forwards.wanted(&self.waiters)
+    }
+
+    /// Returns whether the oldest forward has been decided since the last call.
+    pub(crate) fn take_moved(&mut self) -> bool {
+        self.forwards.take_moved()
+    }
+
+    /// Requeues all forwarded frames in their original order.
+    pub(crate) fn take_back(&mut self) {
+        while let Some(frames) = self.forwards.pop_newest() {
+            let wanted = self.waiters.keep_wanted(frames.into(), |pending| pending);
+            wanted.into_iter().rev().for_each(|pending| self.idle.push_front(pending));
+        }
+    }
+
+    /// Returns whether every frame is the only one of its call and was never forwarded or released.
+    pub(crate) fn is_fresh_and_single(&self, pending: &[Pending]) -> bool {
+        pending.iter().all(|it| {
+            !it.waiter.is_released && self.waiters.calls.frames(it.waiter.call) == Some(1)
+        })
+    }
+
+    /// Fails the waiters of the refused forward `number`.
+    pub(crate) fn refuse(
+        &mut self,
+        number: u64,
+        error: &ProposeError,
+        completed: &mut Vec<Completion>,
+    ) {
+        self.forwards.refuse(number, error, &mut self.waiters, completed);
+    }
+
+    /// Fails the calls whose frames are all idle and were never forwarded or released.
+    pub(crate) fn refuse_idle(&mut self, error: &ProposeError, completed: &mut Vec<Completion>) {
+        let mut fresh: BTreeMap<CallId, usize> = BTreeMap::new();
+        for pending in self.idle.iter().filter(|pending| !pending.waiter.is_released) {
+            *fresh.entry(pending.waiter.call).or_default() += 1;
+        }
+        for (call, count) in fresh {
+            if self.waiters.calls.frames(call) == Some(count) {
+                self.waiters.calls.refuse(call, error, completed);
+            }
+        }
+        self.drop_unwanted();
+    }
+
+    /// Returns the latest deadline of the calls that wait for `frames`.
+    pub(crate) fn deadline<'a>(
+        &self,
+        frames: impl IntoIterator<Item = &'a Pending>,
+    ) -> Option<Now> {
+        frames
+            .into_iter()
+            .filter_map(|pending| self.waiters.calls.deadline(pending.waiter.call))
+            .max()
+    }
+
+    /// Returns whether batches placed by other nodes must be searched for released frames.
+    pub(crate) fn has_released(&self) -> bool {
+        self.waiters.has_released()
+    }
+
+    /// Answers a frame that was delivered in its placed batch.
+    #[inline]
+    pub(crate) fn answer(
+        &mut self,
+        waiter: Waiter,
+        content: Content<'_>,
+        answer: Result<Decision, ProposeError>,
+        completed: &mut Vec<Completion>,
+    ) {
+        match waiter.is_released {
+            true => self.answer_released(content, &answer, completed),
+            false => self.waiters.calls.answer(waiter.call, waiter.slot, answer, completed),
+        }
+    }
+
+    /// Answers the waiters of a released frame that was delivered in any batch.
+    ///
+    /// An `Overloaded` result is reported as an unknown outcome, because another copy of the frame
+    /// may still be accepted.
+    pub(crate) fn answer_released(
+        &mut self,
+        content: Content<'_>,
+        answer: &Result<Decision, ProposeError>,
+        completed: &mut Vec<Completion>,
+    ) {
+        let answer = match answer {
+            Err(ProposeError::Overloaded { .. }) => &Ok(Decision::Timeout),
+            answer => answer,
+        };
+        self.forwards.decided(content, answer, &mut self.waiters, completed);
+    }
+
+    /// Times out the calls whose deadline has passed, and drops their frames. Returns the number of
+    /// local calls among them.
+    #[inline]
+    pub(crate) fn expire(&mut self, now: Now, completed: &mut Vec<Completion>) -> usize {
+        if self.waiters.calls.may_expire(now) { self.time_out(now, completed) } else { 0 }
+    }
+
+    #[cold]
+    fn time_out(&mut self, now: Now, completed: &mut Vec<Completion>) -> usize {
+        let before = completed.len();
+        if self.waiters.calls.expire(now, completed) > 0 {
+            self.unchecked.retain(|call| self.waiters.calls.waits(*call));
+            self.copies.note_expired(&self.waiters);
+            self.waiters.drop_abandoned();
+            self.forwards.recount(&mut self.waiters);
+            self.drop_unwanted();
+        }
+        completed.len() - before
+    }
+
+    /// Returns when to call [`expire`](Self::expire) next.
+    pub(crate) const fn wake_at(&self) -> Option<Now> {
+        self.waiters.calls.earliest()
+    }
+
+    /// Drops idle frames and copies that have no waiter or were decided in another batch.
+    pub(crate) fn drop_unwanted(&mut self) {
+        let idle = std::mem::take(&mut self.idle);
+        self.idle = self.waiters.keep_wanted(idle, |pending| pending);
+        self.copies.drop_unwanted(&mut self.waiters);
+    }
+
+    /// Releases the spare capacity of the queues.
+    pub(crate) fn shrink(&mut self) {
+        self.idle.shrink_to_fit();
+        self.placed.shrink_to_fit();
+        self.copies.shrink();
+        self.forwards.shrink();
+        self.waiters.shrink();
+    }
+
+    /// Fails all calls. The argument of `error` is whether the frame was ever handed to the engine.
+    pub(crate) fn end(
+        &mut self,
+        error: impl Fn(bool) -> ProposeError,
+        completed: &mut Vec<Completion>,
+    ) {
+        for Pending { waiter, .. } in std::mem::take(&mut self.idle) {
+            if !waiter.is_released {
+                self.waiters.calls.answer(waiter.call, waiter.slot, Err(error(false)), completed);
+            }
+        }
+        self.waiters.end(&error(true), completed);
+        self.placed.clear();
+        self.unchecked.clear();
+        (self.copies, self.forwards) = Default::default();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{LATER, frame, node, placed, pool_with, serials};
+
+    #[test]
+    fn batch_that_loses_its_index_is_offered_again_before_newer_frames() {
+        let mut pool = pool_with(1..=2);
+        let frames = pool.take_batch(|_, _| false);
+        pool.place(placed(1, 1), LogTime::ZERO, frames);
+        pool.add_one(frame(3), ResponderId(3), LATER);
+        assert!(pool.deliver(placed(1, 2)).is_none());
+        assert_eq!(serials(&pool.take_batch(|_, _| false)), [1, 2, 3]);
+    }
+
+    #[test]
+    fn batch_keeps_its_order_around_dropped_frames() {
+        let mut pool = pool_with(1..=6);
+        let batch = pool.take_batch(|frame, _| [1, 4].contains(&frame.id.serial));
+        assert_eq!((serials(&batch), pool.frames(), pool.has_idle()), (vec![2, 3, 5, 6], 4, false));
+    }
+
+    #[test]
+    fn dropped_frames_leave_room_in_a_full_batch() {
+        let last = BATCH_FRAMES_MAX as u32 + 2;
+        let mut pool = pool_with(1..=last);
+        let batch = pool.take_batch(|frame, _| frame.id.serial == 2);
+        assert_eq!(batch.len(), BATCH_FRAMES_MAX);
+        assert_eq!(serials(&pool.take_batch(|_, _| false)), [u64::from(last)]);
+    }
+
+    #[test]
+    fn forward_ends_when_all_its_frames_are_answered() {
+        let (mut pool, mut completed) = (pool_with(1..=2), Vec::new());
+        let frames = pool.take_batch(|_, _| false);
+        let number = pool.forward(frames);
+        for (serial, oldest) in [(2, Some(number)), (1, None)] {
+            pool.answer_released(frame(serial).content(), &Ok(Decision::Undecided), &mut completed);
+            assert_eq!((pool.oldest_forward(), pool.take_moved()), (oldest, oldest.is_none()));
+        }
+        let responders: Vec<_> = completed.iter().map(Completion::responder).collect();
+        assert_eq!((responders, pool.frames()), (vec![ResponderId(2), ResponderId(1)], 0));
+    }
+
+    #[test]
+    fn copies_are_held_once_and_count_against_their_sender_until_they_expire() {
+        let mut pool = Pool::default();
+        for from in [node(2), node(3)] {
+            pool.add_copies(vec![frame(1)], from, None, LATER, Now::ZERO);
+        }
+        assert_eq!([None, Some(node(2)), Some(node(3))].map(|it| pool.load(it).frames), [0, 1, 0]);
+        assert_eq!(pool.expire(LATER, &mut Vec::new()), 0, "no local call timed out");
+        assert_eq!((pool.frames(), pool.take_left_out()), (0, true));
+    }
+}

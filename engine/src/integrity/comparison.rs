@@ -1,0 +1,270 @@
+//! Compares the values or the databases of the members, which the history hash does not cover.
+//!
+//! Members take their checkpoints at the same indexes, and send each other a digest of each. Two
+//! that differ then exchange the digests of their values, in order to name one.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_driver_api::Now;
+use quorate_replicator::application::{Digests, Review};
+use quorate_replicator::own_disk::Export;
+use quorate_replicator::{AdminError, NodeId, planted};
+use quorate_storage::Index;
+
+use crate::calls::completion::{Completion, ResponderId};
+use crate::effects::Sent;
+use crate::integrity::note::Note;
+use crate::integrity::peer_message::{Digest, Notice};
+use crate::status::Status;
+
+/// How far ahead a comparison on demand lies, so that every member learns of it in time.
+pub(crate) const BATCHES_AHEAD: Index = 64;
+
+/// The shortest time after which a comparison on demand begins again. A member misses one if the
+/// notice is lost, or if it still stores an earlier checkpoint at that index.
+const REPEAT_AFTER: Duration = Duration::from_secs(2);
+
+/// How many digests of each member are kept, because members store checkpoints at their own pace.
+const KEPT: usize = 4;
+
+/// How many values can be named.
+const PARTS_MAX: usize = 64 << 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct Comparison {
+    /// The id of the executable.
+    pub(crate) build: u64,
+    /// Each with the peers that have got its parts.
+    own: VecDeque<(Index, Digests, BTreeSet<NodeId>)>,
+    peers: BTreeMap<NodeId, VecDeque<Digest>>,
+    /// The peers that differed at their last comparison: its index, and a value that differs.
+    differing: BTreeMap<NodeId, (Index, Option<String>)>,
+    /// The last index at which a majority had the values of this node.
+    confirmed: Index,
+    /// See [`Note::is_copy`].
+    pub(crate) is_copy: bool,
+    /// The index of the comparison on demand, until this node has reached it.
+    pub(crate) target: Option<Index>,
+    /// The last such index that it has reached.
+    pub(crate) asked_at: Index,
+    /// The callers, each with the first index that counts for it, and its deadline.
+    pub(crate) requests: Vec<(ResponderId, Index, Now)>,
+    /// When the first attempt for the last caller began, and when the next is due.
+    pub(crate) attempts: Option<(Now, Now)>,
+    /// Where and how this node differs from a majority.
+    pub(crate) outvoted: Option<(Index, String)>,
+}
+
+impl Comparison {
+    /// Adds the digests of this node's checkpoint at `index`.
+    pub(crate) fn add_own(
+        &mut self,
+        index: Index,
+        mut digests: Digests,
+        status: &Status,
+        sends: &mut Vec<Sent>,
+    ) {
+        digests.program ^= self.build;
+        let Digests { program, total, .. } = digests;
+        sends.extend(
+            Notice::Digest(Digest { index, program, total, is_copy: self.is_copy, parts: None })
+                .to(status.others()),
+        );
+        self.own.truncate(KEPT - 1);
+        self.own.push_front((index, digests, BTreeSet::new()));
+        status.others().for_each(|peer| self.compare(peer, index, status, sends));
+    }
+
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        digest: Digest,
+        status: &Status,
+        sends: &mut Vec<Sent>,
+    ) {
+        self.peers.retain(|node, _| status.others().any(|it| it == *node));
+        let (index, kept) = (digest.index, self.peers.entry(from).or_default());
+        let is_repeat = kept.iter().any(|it| it.index == index && it.parts.is_some());
+        if !is_repeat && digest.parts.as_ref().is_none_or(|parts| parts.len() <= 8 * PARTS_MAX) {
+            kept.truncate(KEPT - 1);
+            kept.push_front(digest);
+            self.compare(from, index, status, sends);
+        }
+    }
+
+    /// Forgets a peer that has given up its state.
+    pub(crate) fn forget(&mut self, node: NodeId) {
+        self.peers.remove(&node);
+        self.differing.remove(&node);
+    }
+
+    fn of_peer(&self, node: NodeId, index: Index) -> Option<&Digest> {
+        self.peers.get(&node)?.iter().find(|digest| digest.index == index)
+    }
+
+    /// Returns the digests of the other voters that equal `digest`.
+    fn sharing(&self, digest: &Digest, status: &Status) -> impl Iterator<Item = &Digest> {
+        let of_voters = status.voters().iter().filter_map(|it| self.of_peer(*it, digest.index));
+        of_voters.filter(|it| (it.program, it.total) == (digest.program, digest.total))
+    }
+
+    fn votes_for(&self, digest: &Digest, status: &Status) -> usize {
+        planted!(CopyOutvotes, return self.sharing(digest, status).count());
+        self.sharing(digest, status).filter(|it| !it.is_copy).count()
+    }
+
+    /// Returns the voters with other values, unless a majority has had those of this node since.
+    pub(crate) fn ties(&self, status: &Status) -> impl Iterator<Item = (NodeId, Index)> {
+        let differing = self.differing.iter().map(|(node, (index, _))| (*node, *index));
+        differing
+            .filter(|(_, index)| *index > self.confirmed)
+            .filter(|(node, _)| !status.is_ready() || status.voters().contains(node))
+    }
+
+    /// Takes over what an earlier process has noted.
+    pub(crate) fn resume(&mut self, note: &Note) {
+        self.is_copy = note.is_copy;
+        self.differing = note.ties.iter().map(|(node, index)| (*node, (*index, None))).collect();
+    }
+
+    /// Forgets the comparisons of the state that a snapshot replaces.
+    pub(crate) fn become_copy(&mut self) {
+        (self.own, self.differing, self.is_copy) = (VecDeque::new(), BTreeMap::new(), true);
+    }
+
+    fn compare(&mut self, node: NodeId, index: Index, status: &Status, sends: &mut Vec<Sent>) {
+        let Some(theirs) = self.of_peer(node, index).cloned() else { return };
+        let is_comparable =
+            |(at, own, _): &&mut (_, Digests, _)| *at == index && own.program == theirs.program;
+        let Some((_, own, informed)) = self.own.iter_mut().find(is_comparable) else { return };
+        if own.total == theirs.total {
+            self.differing.remove(&node);
+            let is_voter = status.voters().contains(&status.node);
+            self.is_copy &= self.sharing(&theirs, status).count() + usize::from(is_voter)
+                < status.voters().len();
+            if status.is_majority(
+                self.votes_for(&theirs, status) + usize::from(is_voter && !self.is_copy),
+            ) {
+                self.confirmed = self.confirmed.max(index);
+            }
+            return;
+        }
+        let parts = (own.parts)(PARTS_MAX);
+        if informed.insert(node) {
+            let parts = Some(parts.iter().flat_map(|(_, digest)| digest.to_le_bytes()).collect());
+            sends.extend(
+                Notice::Digest(Digest { total: own.total, is_copy: self.is_copy, parts, ..theirs })
+                    .to([node]),
+            );
+        }
+        let name = theirs.parts.as_ref().map(|theirs| {
+            let theirs: BTreeSet<_> =
+                theirs.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect();
+            let lacking = parts.into_iter().find(|(_, digest)| !theirs.contains(digest));
+            lacking.map_or_else(|| "a value".into(), |(name, _)| name)
+        });
+        if let Some(name) = &name
+            && status.is_majority(self.votes_for(&theirs, status))
+        {
+            self.outvoted =
+                Some((index, format!("at index {index}, {name} differs from the majority's")));
+        }
+        self.differing.insert(node, (index, name));
+    }
+
+    /// Says which members differ from this node, if any do.
+    pub(crate) fn difference(&self, status: &Status) -> Option<String> {
+        self.differing.first_key_value()?;
+        let differing = status.others().filter_map(|node| {
+            let (index, name) = self.differing.get(&node)?;
+            let name = name.as_deref().unwrap_or("the state");
+            Some(format!("at index {index}, {name} differs between {} and {node}", status.node))
+        });
+        let is_copy = |node: &&NodeId| match self.peers.get(node).and_then(VecDeque::front) {
+            Some(digest) => digest.is_copy,
+            None => **node == status.node && self.is_copy,
+        };
+        let all = differing.reduce(|all, next| format!("{all}; {next}"))?;
+        Some(status.voters().iter().filter(is_copy).fold(all, |all, node| {
+            format!("{all}; {node} has only copied its state, and counts for no majority")
+        }))
+    }
+
+    /// Returns whether the callers need an attempt now. The pauses double.
+    pub(crate) fn is_attempt_due(&mut self, now: Now, is_storing: bool) -> bool {
+        let (first, due) = self.attempts.get_or_insert((now, now));
+        let is_due = *due <= now;
+        if is_due || is_storing {
+            *due = now + (now - *first).max(REPEAT_AFTER);
+        }
+        is_due && !is_storing
+    }
+
+    /// Answers the callers whose comparison is complete, or whose time is up.
+    #[cold]
+    pub(crate) fn answer(&mut self, now: Now, status: &Status, completed: &mut Vec<Completion>) {
+        for request @ (responder, first, deadline) in std::mem::take(&mut self.requests) {
+            let attempts = self.own.iter().map(|own| own.0).filter(|index| *index >= first);
+            let reports =
+                |at: &Index| status.others().filter_map(|it| self.of_peer(it, *at)).count();
+            let index = attempts.rev().max_by_key(reports).unwrap_or(first);
+            let own = self.own.iter().find(|own| own.0 == index).map(|own| &own.1);
+            let digests = || status.others().map(|node| (node, self.of_peer(node, index)));
+            let silent = digests().find(|(_, digest)| digest.is_none()).map(|(node, _)| node);
+            let silent = own.map_or(Some(status.node), |_| silent);
+            let is_unnamed = self.differing.values().any(|it| *it == (index, None));
+            if (silent.is_some() || is_unnamed) && now < deadline {
+                self.requests.push(request);
+                continue;
+            }
+            let other =
+                digests().find(|(_, it)| it.map(|it| it.program) != own.map(|it| it.program));
+            let answer = match (self.difference(status), silent, other) {
+                (Some(reason), ..) => Err(AdminError::Refused { reason }),
+                (_, Some(node), _) => Err(not_compared(&format!("{node} is down or busy"))),
+                (.., Some((node, _))) => {
+                    Err(not_compared(&format!("{node} runs another build of the program")))
+                }
+                _ => Ok(()),
+            };
+            completed.push(Completion::Admin(responder, answer));
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Now> {
+        let deadline = self.requests.iter().map(|(.., deadline)| *deadline).min()?;
+        Some(self.attempts.map_or(deadline, |(_, due)| due.min(deadline)))
+    }
+}
+
+pub(crate) fn not_compared(reason: &str) -> AdminError {
+    AdminError::Unfinished { reason: format!("not compared: {reason}") }
+}
+
+/// Returns an export that puts the digest of its bytes into `review`.
+pub(crate) fn digesting(export: Export, review: Review) -> Export {
+    Box::new(move |writer| {
+        let mut writer = Hashing(writer, blake3::Hasher::new());
+        export(&mut writer)?;
+        let total = u64::from_le_bytes(writer.1.finalize().as_bytes().as_chunks().0[0]);
+        let parts = Arc::new(move |_| vec![("the database".into(), total)]);
+        review.get_or_init(|| Ok(Digests { program: 0, total, parts }));
+        Ok(())
+    })
+}
+
+struct Hashing<'a>(&'a mut dyn Write, blake3::Hasher);
+
+impl Write for Hashing<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.0.write(bytes)?;
+        self.1.write(&bytes[..written])
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}

@@ -1,0 +1,83 @@
+//! What the host cores of a group report to each other about their states.
+//!
+//! A notice travels as a message between engines with a reserved head, so [`Packet`] needs no new
+//! variant. The names of variants are sent, and must not change.
+
+use bytes::Bytes;
+use quorate_driver_api::{Message, StateHash, msgpack};
+use quorate_replicator::NodeId;
+use quorate_storage::Index;
+use serde::{Deserialize, Serialize};
+
+use crate::effects::Sent;
+use crate::integrity::note::Skip;
+use crate::peers::wire::Packet;
+
+const HEAD: &[u8] = b"\xffnotice";
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Notice {
+    /// The sender's history hash. With `asks`, it waits for the receiver's at that index.
+    History {
+        index: Index,
+        #[serde(with = "serde_bytes")]
+        hash: StateHash,
+        asks: bool,
+    },
+    /// The sender has no state, and waits for a snapshot.
+    Stateless,
+    /// The leader's answer to `Stateless` while one of its values cannot be stored.
+    NoSnapshot,
+    /// Asks for a digest at an index that lies ahead.
+    CompareAt(Index),
+    Digest(Digest),
+    /// Where the sender stands at a step that panics, and whether its operator wants it skipped.
+    Halt {
+        skip: Skip,
+        standing: Standing,
+        is_approved: bool,
+    },
+}
+
+/// The digest of the sender's values or database at a checkpoint.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Digest {
+    pub(crate) index: Index,
+    pub(crate) program: u64,
+    pub(crate) total: u64,
+    /// See [`Note::is_copy`](crate::integrity::note::Note::is_copy).
+    pub(crate) is_copy: bool,
+    /// The digests of its first values, eight bytes each, once it knows that the receiver differs.
+    pub(crate) parts: Option<Bytes>,
+}
+
+/// What a member knows about its own attempts at a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Standing {
+    /// It panics now, but an earlier process may have completed it.
+    Unsure,
+    NeverCompleted,
+    /// It has never completed the step, and no later program will try.
+    Promised,
+    Skipped,
+    Completed,
+}
+
+impl Notice {
+    /// Addresses the notice, unless it has no recipients.
+    pub(crate) fn to(&self, nodes: impl IntoIterator<Item = NodeId>) -> Option<Sent> {
+        let to = Some(Vec::from_iter(nodes)).filter(|to| !to.is_empty())?;
+        let message =
+            Message { head: Bytes::from_static(HEAD), bodies: vec![msgpack::encode(self).into()] };
+        Some(Sent { to, urgent: !matches!(self, Self::Digest(_)), packet: Packet::Engine(message) })
+    }
+
+    #[inline]
+    pub(crate) fn is_carried_by(message: &Message) -> bool {
+        message.head == HEAD
+    }
+
+    pub(crate) fn decode(message: &Message) -> Option<Self> {
+        msgpack::decode_all(message.bodies.first()?).ok()
+    }
+}

@@ -1,0 +1,57 @@
+//! Rebuilds the state from before a batch that has panicked, out of the checkpoint and the log.
+
+use std::fmt;
+use std::ops::Range;
+
+use bytes::Bytes;
+use quorate_driver_api::{BatchDecoder, HistoryHash};
+use quorate_storage::{Entry, Index};
+
+use crate::checkpoints::recovered::RecoveredCheckpoint;
+use crate::database::{Stamp, last_commit};
+use crate::state::GroupState;
+use crate::state::apply::Unanswered;
+
+/// Returns the first entries of a range of the log.
+pub type ReadLog = Box<dyn FnMut(Range<Index>) -> Result<Vec<Entry>, String> + Send>;
+
+pub(crate) struct Rewind {
+    pub(crate) checkpoint: Option<RecoveredCheckpoint>,
+    pub(crate) read: ReadLog,
+    /// The last applied entries, which the log may not have yet.
+    pub(crate) recent: Vec<Entry>,
+    /// The last applied batch, and its mark.
+    pub(crate) target: (HistoryHash, Bytes),
+}
+
+impl Rewind {
+    pub(crate) fn run(self, state: &mut GroupState, stamp: Stamp) -> Result<(), String> {
+        let Self { mut checkpoint, mut read, recent, target: (target, mark) } = self;
+        if state.has_database() {
+            checkpoint = last_commit(state.database().reopen()?)?;
+        }
+        let mut checkpoint = checkpoint.unwrap_or_else(|| state.origin());
+        state.restore(checkpoint.stored()).map_err(|error| error.to_string())?;
+        let (from, mut decoder) = (state.applied(), BatchDecoder::default());
+        let end_of_log = recent.first().map_or(target.index + 1, |entry| entry.index);
+        let mut apply = |state: &mut GroupState, entries: Vec<Entry>| {
+            let mut entries = entries.into_iter().filter(|entry| entry.index > from);
+            entries.try_for_each(|entry| Unanswered::apply(&entry, &mut decoder, state).map(drop))
+        };
+        while state.applied() + 1 < end_of_log {
+            let entries = Some(read(state.applied() + 1..end_of_log)?).filter(|it| !it.is_empty());
+            apply(state, entries.ok_or("the log has a gap")?)?;
+        }
+        apply(state, recent)?;
+        if state.history_hash() != target {
+            return Err("the log gives another history the second time".into());
+        }
+        if state.has_database() && from < target.index { state.commit(stamp, mark) } else { Ok(()) }
+    }
+}
+
+impl fmt::Debug for Rewind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Rewind").field("target", &self.target.0).finish_non_exhaustive()
+    }
+}

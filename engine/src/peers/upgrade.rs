@@ -1,0 +1,237 @@
+//! Decides when a group may rise to a newer protocol version.
+//!
+//! ```text
+//!   all members support a version  ->  this node accepts it, and would vote for it
+//!   all members accept it          ->  this node proposes it
+//! ```
+//!
+//! 1. Every node gathers the announcements itself, so a lying proposer cannot raise the version.
+//! 2. A proposer waits until all members accept. Otherwise a liar could announce its support only
+//!    to honest proposers, and make them propose batches that get no votes.
+//! 3. A running node never withdraws its acceptance because of an announcement, for the same
+//!    reason.
+//! 4. Nodes announce when a peer connects, so a new cluster has the newest version from its first
+//!    batch on. They repeat that only while batches are applied, so an idle group stays silent.
+//!
+//! None of this is stored. The version itself is part of the replicated state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_driver_api::{Engine, Now, ProtocolVersion};
+use quorate_replicator::NodeId;
+
+use crate::effects::Sent;
+use crate::peers::announcement::Announcement;
+
+/// How often a busy node repeats its announcement, which may get lost.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) struct Upgrade {
+    node: NodeId,
+    /// See [`CoreConfig::protocol_max`](crate::CoreConfig::protocol_max).
+    supported: ProtocolVersion,
+    /// For each member, the highest support and the latest acceptance that it has announced.
+    announced: BTreeMap<NodeId, Announcement>,
+    /// When to repeat this node's announcement.
+    repeat_at: Now,
+    /// Whether a peer has connected since the last announcement.
+    has_new_peer: bool,
+}
+
+impl Upgrade {
+    pub(crate) const fn new(node: NodeId, supported: ProtocolVersion) -> Self {
+        Self {
+            node,
+            supported,
+            announced: BTreeMap::new(),
+            repeat_at: Now::ZERO,
+            has_new_peer: false,
+        }
+    }
+
+    /// Returns the version of this node's next batch, in a group that is at version `current`.
+    pub(crate) fn proposed(
+        &self,
+        current: ProtocolVersion,
+        engine: &dyn Engine,
+    ) -> ProtocolVersion {
+        if current >= self.supported {
+            return current;
+        }
+        current.max(self.lowest(&members(engine), |it| it.accepted.min(it.supported)))
+    }
+
+    /// Returns the newest version that all members are known to support.
+    pub(crate) fn accepted(&self, engine: &dyn Engine) -> ProtocolVersion {
+        self.lowest(&members(engine), |it| it.supported)
+    }
+
+    /// Returns the announcement that is due in this turn, if any.
+    pub(crate) fn due(
+        &mut self,
+        now: Now,
+        has_applied: bool,
+        current: ProtocolVersion,
+        engine: &dyn Engine,
+    ) -> Option<Sent> {
+        let is_due = self.has_new_peer || has_applied && now >= self.repeat_at;
+        // A node that is held back announces too, which replaces its earlier acceptance.
+        if current == ProtocolVersion::NEWEST || !is_due {
+            return None;
+        }
+        // A founder or a joining node meets its peers before it knows the members.
+        let members = Some(members(engine)).filter(|members| !members.is_empty())?;
+        (self.has_new_peer, self.repeat_at) = (false, now + REPEAT_INTERVAL);
+        self.announce(members)
+    }
+
+    /// Records an announcement. Returns this node's own, if it now accepts a newer version, or if
+    /// the sender is new and may have missed it.
+    pub(crate) fn receive(
+        &mut self,
+        from: NodeId,
+        announcement: Announcement,
+        engine: &dyn Engine,
+    ) -> Option<Sent> {
+        let members = members(engine);
+        let before = self.lowest(&members, |it| it.supported);
+        let is_new = members.contains(&from) && !self.announced.contains_key(&from);
+        let known = self.announced.entry(from).or_insert(Announcement::SILENT);
+        known.supported = known.supported.max(announcement.supported);
+        known.accepted = announcement.accepted;
+        self.announced.retain(|node, _| members.contains(node));
+        let has_risen = self.lowest(&members, |it| it.supported) > before;
+        if has_risen || is_new { self.announce(members) } else { None }
+    }
+
+    /// Makes an announcement due, because a peer has connected.
+    pub(crate) const fn peer_up(&mut self) {
+        self.has_new_peer = true;
+    }
+
+    /// Forgets the acceptance of a member that is down. It may return with an older program.
+    pub(crate) fn peer_down(&mut self, node: NodeId) {
+        if let Some(known) = self.announced.get_mut(&node) {
+            known.accepted = Announcement::SILENT.accepted;
+        }
+    }
+
+    fn announce(&self, members: BTreeSet<NodeId>) -> Option<Sent> {
+        let accepted = self.lowest(&members, |it| it.supported).number();
+        let packet = Announcement { supported: self.supported.number(), accepted }.packet();
+        let to: Vec<_> = members.into_iter().filter(|node| *node != self.node).collect();
+        (!to.is_empty()).then_some(Sent { to, urgent: false, packet })
+    }
+
+    /// Returns the lowest version that the other members have announced and this node supports.
+    fn lowest(
+        &self,
+        members: &BTreeSet<NodeId>,
+        version: impl Fn(&Announcement) -> u8,
+    ) -> ProtocolVersion {
+        // A joining node may not know the members yet.
+        if members.is_empty() {
+            return ProtocolVersion::V1;
+        }
+        let others = members.iter().filter(|node| **node != self.node);
+        let lowest = others
+            .map(|node| version(self.announced.get(node).unwrap_or(&Announcement::SILENT)))
+            .fold(self.supported.number(), u8::min);
+        ProtocolVersion::from_number(lowest).unwrap_or(ProtocolVersion::V1)
+    }
+}
+
+/// Returns the voters, the learners, and the peers that are about to become members.
+fn members(engine: &dyn Engine) -> BTreeSet<NodeId> {
+    let status = engine.status();
+    let peers = status.peers.iter().map(|peer| peer.node);
+    status.members.into_iter().chain(status.learners).chain(peers).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use ProtocolVersion::{V1, V2};
+
+    use super::*;
+    use crate::testing::{Recorder, node};
+
+    const SUPPORTS: Announcement = Announcement { supported: 2, accepted: 1 };
+    const ACCEPTS: Announcement = Announcement { supported: 2, accepted: 2 };
+
+    /// Returns node 1 of a group with the voters 1 and 2, and the learner 3.
+    fn first_of_three(supported: ProtocolVersion) -> (Upgrade, Recorder) {
+        let (mut engine, _) = Recorder::new();
+        (engine.status.members, engine.status.learners) = (vec![node(1), node(2)], vec![node(3)]);
+        (Upgrade::new(node(1), supported), engine)
+    }
+
+    fn versions(upgrade: &Upgrade, engine: &Recorder) -> (ProtocolVersion, ProtocolVersion) {
+        (upgrade.accepted(engine), upgrade.proposed(V1, engine))
+    }
+
+    #[test]
+    fn version_is_accepted_when_all_support_it_and_proposed_when_all_accept_it() {
+        let (mut upgrade, engine) = first_of_three(V2);
+        let reply = upgrade.receive(node(2), ACCEPTS, &engine).unwrap();
+        assert_eq!(reply.packet, SUPPORTS.packet());
+        for from in [2, 4] {
+            assert_eq!(upgrade.receive(node(from), ACCEPTS, &engine), None);
+        }
+        assert_eq!((versions(&upgrade, &engine), upgrade.announced.len()), ((V1, V1), 1));
+        let sent = upgrade.receive(node(3), SUPPORTS, &engine).unwrap();
+        assert_eq!((sent.to, sent.packet), (vec![node(2), node(3)], ACCEPTS.packet()));
+        assert_eq!(versions(&upgrade, &engine), (V2, V1));
+        let newer = Announcement { supported: 9, accepted: 9 };
+        assert_eq!(upgrade.receive(node(3), newer, &engine), None);
+        assert_eq!(versions(&upgrade, &engine), (V2, V2));
+    }
+
+    #[test]
+    fn member_that_goes_down_or_is_held_back_stops_proposals_but_not_votes() {
+        let (mut upgrade, engine) = first_of_three(V2);
+        for from in [2, 3] {
+            upgrade.receive(node(from), ACCEPTS, &engine);
+        }
+        upgrade.peer_down(node(2));
+        assert_eq!(versions(&upgrade, &engine), (V2, V1));
+        upgrade.receive(node(2), ACCEPTS, &engine);
+        upgrade.receive(node(3), Announcement::SILENT, &engine);
+        assert_eq!(versions(&upgrade, &engine), (V2, V1));
+    }
+
+    #[test]
+    fn node_that_is_held_back_raises_nothing_but_follows_the_group() {
+        let (mut upgrade, engine) = first_of_three(V1);
+        for from in [2, 3] {
+            upgrade.receive(node(from), ACCEPTS, &engine);
+        }
+        assert_eq!(versions(&upgrade, &engine), (V1, V1));
+        assert_eq!(upgrade.proposed(V2, &engine), V2);
+    }
+
+    #[test]
+    fn announcement_is_repeated_until_the_group_has_the_newest_version() {
+        let (mut upgrade, engine) = first_of_three(V2);
+        let mut announces = |ms, current| {
+            upgrade.due(Duration::from_millis(ms), true, current, &engine).map(|sent| sent.packet)
+        };
+        assert_eq!(announces(0, V1), Some(SUPPORTS.packet()));
+        assert_eq!(announces(999, V1), None);
+        assert_eq!(announces(1000, V1), Some(SUPPORTS.packet()));
+        assert_eq!(announces(5000, ProtocolVersion::NEWEST), None);
+    }
+
+    #[test]
+    fn idle_node_announces_once_when_a_peer_has_connected_and_the_members_are_known() {
+        let (mut upgrade, engine) = first_of_three(V2);
+        assert_eq!(upgrade.due(Now::ZERO, false, V1, &engine), None);
+        upgrade.peer_up();
+        let (mut founding, _) = Recorder::new();
+        founding.status.members.clear();
+        assert_eq!(upgrade.due(Now::ZERO, false, V1, &founding), None);
+        assert_eq!(upgrade.due(Now::ZERO, false, V1, &engine).unwrap().packet, SUPPORTS.packet());
+        assert_eq!(upgrade.due(REPEAT_INTERVAL, false, V1, &engine), None);
+    }
+}

@@ -1,0 +1,239 @@
+//! Applies a decided batch to the group state, and answers the callers that wait for its frames.
+
+use bytes::Bytes;
+use quorate_driver_api::{
+    BatchDecoder, DecodedBatch, HISTORY_ADVICE, Placed, StateHash, batch_protocol,
+};
+use quorate_replicator::{BatchFrame, Decision, LogTime, Position, ProposeError};
+use quorate_storage::{Body, Entry, Index};
+use tracing::{Level, enabled, trace, trace_span};
+
+use crate::calls::completion::Completion;
+use crate::checkpoints::compaction::Extent;
+use crate::frames::hashed_frame::HashedFrame;
+use crate::frames::pool::{Pending, Pool};
+use crate::frames::preview::Preview;
+use crate::state::{AppliedBatch, GroupState};
+
+/// A summary of an applied batch.
+#[derive(Debug)]
+pub(crate) struct Applied {
+    /// The number of frames in the batch.
+    pub(crate) frames: usize,
+    /// The accepted mutations.
+    pub(crate) accepted: Vec<BatchFrame>,
+    /// Their replies, if the caller asked for them.
+    pub(crate) replies: Vec<Bytes>,
+    /// The number of rejected frames.
+    pub(crate) rejected: u64,
+    /// Whether the batch has a timestamp and was not placed by this node.
+    pub(crate) is_remote: bool,
+    /// The extent of the group before the batch.
+    pub(crate) before: Extent,
+    /// The extent, position and history hash after it.
+    pub(crate) after: Extent,
+    pub(crate) position: Position,
+    pub(crate) history: StateHash,
+}
+
+impl Applied {
+    /// Summarizes the batch that has just advanced `state` from the extent `before`.
+    fn new(batch: AppliedBatch, before: Extent, state: &GroupState, replies: Vec<Bytes>) -> Self {
+        if enabled!(target: "quorate::frame", Level::TRACE) {
+            trace_frames(&batch);
+        }
+        let (AppliedBatch { accepted, skipped, rejected }, after) = (batch, state.extent());
+        Self {
+            frames: accepted.len() + skipped.len(),
+            accepted,
+            replies,
+            rejected,
+            is_remote: false,
+            before,
+            after,
+            position: state.position(),
+            history: state.history_hash().history,
+        }
+    }
+}
+
+/// A batch that a job has applied, and whose callers have no answer yet.
+#[derive(Debug)]
+pub(crate) struct Unanswered {
+    pub(crate) batch: Applied,
+    /// The frame in each slot, and its decision.
+    decisions: Vec<(HashedFrame, Result<Decision, ProposeError>)>,
+}
+
+impl Unanswered {
+    /// Like [`apply`], on a thread that has no pool. Does not commit.
+    pub(crate) fn apply(
+        entry: &Entry,
+        decoder: &mut BatchDecoder,
+        state: &mut GroupState,
+    ) -> Result<Self, String> {
+        let _span = trace_span!(target: "quorate::frame", "apply", index = entry.index).entered();
+        let before = state.extent();
+        let applied = apply_encoded(entry, decoder, state)?;
+        let (replies, mut decisions) = (state.replies().to_vec(), Vec::new());
+        state.decisions(&applied, |content, decision| decisions.push((content.into(), decision)));
+        Ok(Self { batch: Applied::new(applied, before, state, replies), decisions })
+    }
+
+    /// Answers the callers that wait for the frames of `entry`, which is this batch.
+    pub(crate) fn answer(
+        self,
+        entry: &Entry,
+        pool: &mut Pool,
+        completed: &mut Vec<Completion>,
+    ) -> Applied {
+        let placed_here = pool.deliver(Placed { index: entry.index, tag: entry.tag });
+        let is_remote = placed_here.is_none() && matches!(entry.body, Body::Frames(_));
+        let had_released = pool.has_released();
+        let mut placed = placed_here.into_iter().flat_map(|(_, frames)| frames);
+        for (frame, decision) in self.decisions {
+            match placed.next() {
+                Some(pending) => pool.answer(pending.waiter, frame.content(), decision, completed),
+                None => pool.answer_released(frame.content(), &decision, completed),
+            }
+        }
+        if had_released {
+            pool.drop_unwanted();
+        }
+        Applied { is_remote, ..self.batch }
+    }
+}
+
+/// Applies the entry at the next index.
+///
+/// # Errors
+///
+/// This node cannot apply the batch as the others do. The caller must stop the group.
+pub(crate) fn apply(
+    entry: &Entry,
+    decoder: &mut BatchDecoder,
+    state: &mut GroupState,
+    pool: &mut Pool,
+    completed: &mut Vec<Completion>,
+    wants_replies: bool,
+) -> Result<Applied, String> {
+    let index = entry.index;
+    let _span = trace_span!(target: "quorate::frame", "apply", index).entered();
+    let placed_here = pool.deliver(Placed { index, tag: entry.tag });
+    let is_remote = placed_here.is_none() && matches!(entry.body, Body::Frames(_));
+    let before = state.extent();
+    let (applied, waiters) = match (placed_here, &entry.body) {
+        // This node placed the batch, so it already has the frames and their waiters.
+        (Some((stamped, frames)), Body::Frames(bytes)) => {
+            let waiters: Vec<_> = frames.iter().map(|pending| pending.waiter).collect();
+            state.prefetch(frames.iter().map(Pending::frame));
+            let frames = frames.into_iter().map(|pending| pending.hashed);
+            state.raise_protocol(batch_protocol(bytes).expect("this node encoded the batch"));
+            state.grow(bytes.len());
+            (state.apply(index, stamped, frames), waiters)
+        }
+        _ => (apply_encoded(entry, decoder, state)?, Vec::new()),
+    };
+    state.commit_copy()?;
+    let replies = if wants_replies { state.replies().to_vec() } else { Vec::new() };
+    let had_released = pool.has_released();
+    if !waiters.is_empty() {
+        let mut waiters = waiters.into_iter();
+        state.decisions(&applied, |content, decision| {
+            let waiter = waiters.next().expect("each placed frame has a waiter");
+            pool.answer(waiter, content, decision, completed);
+        });
+    } else if had_released {
+        state.decisions(&applied, |content, decision| {
+            pool.answer_released(content, &decision, completed);
+        });
+    }
+    if had_released {
+        pool.drop_unwanted();
+    }
+    Ok(Applied { is_remote, ..Applied::new(applied, before, state, replies) })
+}
+
+/// Decodes and applies an entry. After an error, the state is unchanged.
+fn apply_encoded(
+    entry: &Entry,
+    decoder: &mut BatchDecoder,
+    state: &mut GroupState,
+) -> Result<AppliedBatch, String> {
+    let Body::Frames(bytes) = &entry.body else {
+        return Ok(state.apply(entry.index, LogTime::ZERO, std::iter::empty()));
+    };
+    let DecodedBatch { head, frames } = decode(entry.index, bytes, decoder, state)?;
+    state.prefetch(frames.iter());
+    state.raise_protocol(batch_protocol(bytes).expect("the batch was decoded"));
+    state.grow(bytes.len());
+    Ok(state.apply(entry.index, head.log_time, frames.into_iter().map(HashedFrame::lazy)))
+}
+
+#[cold]
+fn trace_frames(batch: &AppliedBatch) {
+    for BatchFrame { slot, frame } in &batch.accepted {
+        trace!(target: "quorate::frame", frame = %frame.id, slot, "applied");
+    }
+    for frame in &batch.skipped {
+        trace!(target: "quorate::frame", frame = %frame.id, "skipped");
+    }
+}
+
+/// Decodes a batch, and checks that this node would apply it as its proposer does.
+fn decode(
+    index: Index,
+    bytes: &Bytes,
+    decoder: &mut BatchDecoder,
+    state: &mut GroupState,
+) -> Result<DecodedBatch, String> {
+    let batch = decoder.decode(bytes).map_err(|error| {
+        format!(
+            "entry {index} of the log cannot be read: {error}; it may have been written by a newer \
+             version"
+        )
+    })?;
+    if !state.check_witness(&batch.head.witness) {
+        return Err(format!(
+            "this node's history at index {} differs from that of the proposer of index {index}: \
+             {HISTORY_ADVICE}",
+            batch.head.witness.index
+        ));
+    }
+    let mut preview = Preview::new(state);
+    if let Some(reason) = batch.frames.iter().find_map(|frame| preview.unknown(frame)) {
+        return Err(format!(
+            "index {index} contains a frame that this version does not support: {reason}; upgrade \
+             this node to continue"
+        ));
+    }
+    Ok(batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_driver_api::HistoryHash;
+
+    use super::*;
+    use crate::testing::{batch, entry, pool_with, state_at};
+
+    #[test]
+    fn forwarded_frame_is_answered_by_a_batch_with_a_matching_history() {
+        let (mut state, mut pool, mut completed) = (state_at(1), pool_with(1..=1), Vec::new());
+        let frames = pool.take_batch(|_, _| false);
+        pool.forward(frames);
+        let decoder = &mut BatchDecoder::default();
+
+        let other = entry(2, batch(HistoryHash { index: 1, history: [7; 32] }));
+        let cause =
+            apply(&other, decoder, &mut state, &mut pool, &mut completed, false).unwrap_err();
+        assert!(cause.contains("differs") && cause.contains("program version"), "{cause}");
+        assert_eq!((state.applied(), completed.len()), (1, 0));
+
+        let same = entry(2, batch(state.history_hash()));
+        assert!(
+            apply(&same, decoder, &mut state, &mut pool, &mut completed, false).unwrap().is_remote
+        );
+        assert_eq!((state.applied(), completed.len(), pool.frames()), (2, 1, 0));
+    }
+}
