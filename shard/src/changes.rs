@@ -1,12 +1,19 @@
 //! The change list: a shard's latest changes in revision order, which watches read.
 
+pub(crate) mod chunked;
+pub(crate) mod histories;
+pub(crate) mod history_budget;
+pub(crate) mod retained;
+pub(crate) mod retention;
+pub(crate) mod waiters;
+
 use std::collections::VecDeque;
 
 use crate::Table;
-use crate::key::Key;
+use crate::checkpoint::mark::Mark;
 use crate::limits::CHANGE_BYTES;
-use crate::mark::Mark;
-use crate::row::{Row, RowView};
+use crate::rows::key::Key;
+use crate::rows::row::{Row, RowView};
 
 /// What a write left at its key.
 #[derive(Clone, Debug, PartialEq, Eq)]

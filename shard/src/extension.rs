@@ -1,5 +1,13 @@
 //! The extension point through which services plug into a shard.
 
+pub(crate) mod answer;
+pub(crate) mod context;
+pub(crate) mod deadline;
+pub(crate) mod extensions;
+pub(crate) mod fingerprint;
+pub(crate) mod refusal;
+pub(crate) mod transact;
+
 use std::fmt;
 use std::ops::RangeInclusive;
 

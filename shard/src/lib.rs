@@ -138,75 +138,44 @@ pub mod limits;
 pub mod moves;
 pub mod state;
 
-mod answer;
 mod builder;
 mod changes;
-mod chunked;
+mod checkpoint;
 mod cold;
-mod context;
-mod core;
-mod deadline;
 mod extension;
-mod extensions;
-mod fingerprint;
-mod fork;
-mod group_query;
-mod histories;
-mod history_budget;
+mod group;
 mod idempotency;
-mod image;
-mod journal;
-mod jumps;
-mod key;
-mod layout;
 mod machine;
-mod mark;
-mod occupancy;
-mod placement;
-mod placements;
-mod protocol_probe;
-mod refusal;
-mod removal;
-mod restore;
-mod retained;
-mod retention;
-mod route;
-mod row;
+mod revisions;
+mod routing;
 mod rows;
 mod rules;
-mod rules_version;
 mod shard;
-mod shard_loader;
 mod shards;
-mod state_limit;
-mod table;
-mod transact;
-mod waiters;
-mod world;
 
 pub use builder::ShardsBuilder;
 pub use changes::ChangeView;
 pub use cold::file::ColdFile;
 pub use cold::limits::ColdLimits;
 pub use cold::status::ColdStatus;
-pub use context::{NewRow, ShardContext, Update};
+pub use extension::context::{NewRow, ShardContext, Update};
+pub use extension::refusal::Refusal;
 pub use extension::{Awaited, Extension, KINDS_FREE_FROM, TABLES_FREE_FROM};
+pub use group::state_limit::StateLimit;
 pub use idempotency::IdempotencyKey;
 pub use kv::Kv;
 pub use limits::Limits;
 pub use machine::ShardMachine;
 #[doc(hidden)]
 pub use machine::guards::Guards;
-pub use refusal::Refusal;
-pub use row::RowView;
+pub use rows::row::RowView;
+pub use rows::table::Table;
 pub use rules::Rules;
 pub use shard::ShardView;
 pub use shards::Shards;
-pub use state_limit::StateLimit;
-pub use table::Table;
 #[doc(hidden)]
 pub use {
-    group_query::KIND as GROUP_QUERY,
-    jumps::JumpClock,
-    occupancy::{Occupancy, Occupied},
+    group::group_query::KIND as GROUP_QUERY,
+    group::occupancy::{Occupancy, Occupied},
+    revisions::jumps::JumpClock,
 };

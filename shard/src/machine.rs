@@ -16,24 +16,26 @@ use quorate_replicator::{
 };
 
 use crate::access::{self, AccessState, Admission, Permission, Totals, footprint};
-use crate::answer::AnswerBuffer;
-use crate::context::{ShardContext, WRITES_KEPT};
-use crate::core::Core;
-use crate::deadline::Deadline;
+use crate::changes::retention::Retention;
+use crate::checkpoint::layout::{ACCESS_KEY, floor_pair};
+use crate::checkpoint::restore::restore;
 use crate::envelope;
-use crate::extensions::Extensions;
-use crate::fork;
+use crate::extension::answer::AnswerBuffer;
+use crate::extension::context::{ShardContext, WRITES_KEPT};
+use crate::extension::deadline::Deadline;
+use crate::extension::extensions::Extensions;
+use crate::extension::transact::transact;
+use crate::group::core::Core;
+use crate::group::world::World;
 use crate::idempotency::replies::Once;
 use crate::kv::prefetch::prefetch;
-use crate::layout::{ACCESS_KEY, floor_pair};
 use crate::limits::{BATCH_REMOVALS_MAX, BATCH_REPLY_BYTES_MAX, DUE_MAX, Limits};
 use crate::moves::apply::{MoveBatch, MoveContext, not_serving};
 use crate::moves::router::ShardRouter;
 use crate::moves::step::is_step;
-use crate::placement::Phase;
-use crate::removal::{Removal, is_removal};
-use crate::restore::restore;
-use crate::retention::Retention;
+use crate::revisions::fork;
+use crate::revisions::removal::{Removal, is_removal};
+use crate::routing::placement::Phase;
 use crate::rows::PREFETCH_KEYS;
 use crate::rules::RuleBook;
 use crate::shard::{Shard, ShardView, State};
@@ -41,8 +43,6 @@ use crate::state::apply::TypeOperation;
 use crate::state::extension::validate as validate_command;
 use crate::state::wire::{COMMAND, KINDS as TYPE_KINDS, is_command};
 use crate::state::{admission, migration};
-use crate::transact::transact;
-use crate::world::World;
 use crate::{Refusal, Shards};
 
 /// The state machine that applies frames to shards.

@@ -3,17 +3,20 @@
 //! A `BTreeMap` would hold a second copy of each key, leave a third of each node unused, and miss
 //! the cache several times on each of its many levels. See decision 0050.
 
+pub(crate) mod key;
 mod node;
 mod path;
 mod prefetch;
+pub(crate) mod row;
 mod sorted;
+pub(crate) mod table;
 
 use std::ops::Bound;
 
 pub(crate) use node::Cell;
 pub(crate) use prefetch::PREFETCH_KEYS;
 
-use crate::row::Row;
+use crate::rows::row::Row;
 use node::{NODE_MAX, Node};
 use path::Path;
 use sorted::Sorted;
@@ -166,8 +169,8 @@ mod tests {
     use proptest::sample::select;
 
     use super::*;
-    use crate::mark::Mark;
-    use crate::row::HEADER_BYTES;
+    use crate::checkpoint::mark::Mark;
+    use crate::rows::row::HEADER_BYTES;
 
     fn cell(key: &[u8]) -> Cell {
         Cell { row: Row::new(key, &[0; HEADER_BYTES]), mark: Mark::NEW }

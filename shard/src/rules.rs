@@ -1,5 +1,7 @@
 //! Application-defined validation of a namespace's frames, on top of the operations' own checks.
 
+pub(crate) mod rules_version;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -9,7 +11,7 @@ use bytes::Bytes;
 use quorate_replicator::Frame;
 
 use crate::access::Permission;
-use crate::rules_version::{self, KEY, TABLE};
+use crate::rules::rules_version::{KEY, TABLE};
 use crate::{Extension, Refusal, ShardContext, ShardView, Table, envelope};
 
 /// Rules for the frames of a namespace: a schema, a policy, a quota.

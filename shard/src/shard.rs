@@ -7,18 +7,18 @@ use std::sync::{Arc, RwLock};
 
 use quorate_replicator::{LogTime, ShardKey};
 
+use crate::changes::retained::Retained;
 use crate::changes::{ChangeList, ChangeView};
+use crate::checkpoint::mark::Mark;
 use crate::cold::stub::Stub;
-use crate::jumps::Jumps;
 use crate::limits::{DEADLINE_BYTES, NAMESPACE_BYTES, ROW_BYTES};
-use crate::mark::Mark;
-use crate::placement::{Phase, Placement};
-use crate::retained::Retained;
-use crate::row::{Row, RowView};
+use crate::revisions::jumps::Jumps;
+use crate::routing::placement::{Phase, Placement};
 use crate::rows::Rows;
-use crate::rules_version;
+use crate::rows::row::{Row, RowView};
+use crate::rows::table::KV_TABLE;
+use crate::rules::rules_version;
 use crate::state::value::Values;
-use crate::table::KV_TABLE;
 
 /// One namespace's state behind a lock. A shard has no task, file or timer of its own.
 pub(crate) struct Shard {

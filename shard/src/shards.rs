@@ -14,19 +14,19 @@ use crate::cold::status::ColdStatus;
 use crate::effort::{Accountant, SLOW_ROWS};
 use crate::envelope;
 use crate::extension::Awaited;
-use crate::extensions::Extensions;
+use crate::extension::extensions::Extensions;
+use crate::extension::refusal::Refusal;
+use crate::group::occupancy::Occupancy;
+use crate::group::state_limit::StateLimit;
+use crate::group::world::{World, moving};
 use crate::limits::PAGE_KEYS_MAX;
-use crate::occupancy::Occupancy;
-use crate::placement::{Placement, Role};
-use crate::refusal::Refusal;
-use crate::route::route;
+use crate::routing::placement::{Placement, Role};
+use crate::routing::route::route;
 use crate::shard::ShardView;
 use crate::state::guard::catching;
 use crate::state::status::of_group;
 use crate::state::{Codecs, Replicated, TypeStatus, wire};
 use crate::state::{reads, troubles};
-use crate::state_limit::StateLimit;
-use crate::world::{World, moving};
 
 /// A read handle to the shards of a machine. Clones refer to the same shards.
 ///

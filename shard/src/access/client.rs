@@ -14,9 +14,9 @@ use super::principal::ROOT;
 use super::principal_key::PrincipalKey;
 use super::right::Right;
 use super::wire::READ_POLICY;
+use crate::group::protocol_probe::PROBES_MAX;
 use crate::idempotency::IdempotencyKey;
 use crate::kv::{KvError, KvReadError, ReadOptions};
-use crate::protocol_probe::PROBES_MAX;
 use crate::{Kv, Refusal};
 
 /// How often a change starts over after a concurrent one.

@@ -12,9 +12,9 @@ use super::denial::{Denial, DenialKind};
 use super::limit::Limit;
 use super::pattern::Pattern;
 use super::policy::Policy;
+use crate::group::world::World;
 use crate::limits::NAMESPACE_BYTES;
 use crate::shard::State;
-use crate::world::World;
 use crate::{Refusal, ShardContext};
 
 /// Returns what a namespace adds to a total. The group evicts its history to make room for others,

@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use quorate_replicator::{ShardKey, planted};
 
+use crate::checkpoint::image;
+use crate::checkpoint::journal::FIRST_GENERATION;
 use crate::cold::file::ColdFile;
 use crate::cold::limits::ColdLimits;
 use crate::cold::status::ColdStatus;
 use crate::cold::store::{Record, Store};
 use crate::cold::stub::Stub;
-use crate::extensions::Extensions;
-use crate::image;
-use crate::journal::FIRST_GENERATION;
+use crate::extension::extensions::Extensions;
 use crate::shard::{Shard, ShardView, State};
 use crate::state::row as value_row;
 

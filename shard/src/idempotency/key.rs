@@ -7,8 +7,8 @@ use quorate_replicator::{Commit, ProposeError, Reply, Session, SessionError, Sha
 
 use super::replies::{self, Stored};
 use super::wire::{self, KEYS_FROM_PROTOCOL, KIND, Keyed};
-use crate::group_query::protocol;
-use crate::protocol_probe::{PROBES_MAX, probe};
+use crate::group::group_query::protocol;
+use crate::group::protocol_probe::{PROBES_MAX, probe};
 use crate::{Refusal, envelope};
 
 /// One attempt of a request that must take effect at most once, whichever node receives it.

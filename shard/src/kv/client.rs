@@ -11,8 +11,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::access::ROOT;
+use crate::group::group_query;
+use crate::group::protocol_probe::{PROBES_MAX, probe};
+use crate::group::state_limit;
 use crate::idempotency::IdempotencyKey;
-use crate::jumps::JUMPS_FROM_PROTOCOL;
 use crate::kv::reads::{Applied, KvReadError, OrgReadOptions, ReadOptions, Reads};
 use crate::kv::results::{
     Answered, Committed, DeleteDone, DeletePrefixDone, PutDone, RulesDone, TransactionDone,
@@ -23,9 +25,10 @@ use crate::kv::{
     PutOptions, Reply, Scan, Transaction, WaitingQuery,
 };
 use crate::limits::DELETE_PREFIX_MAX;
-use crate::protocol_probe::{PROBES_MAX, probe};
+use crate::revisions::jumps::JUMPS_FROM_PROTOCOL;
+use crate::revisions::removal;
 use crate::state::{TypeStatus, wire};
-use crate::{Refusal, Shards, StateLimit, envelope, group_query, removal, rules, state_limit};
+use crate::{Refusal, Shards, StateLimit, envelope, rules};
 
 /// A client for the keys of all namespaces. Clones share its session.
 ///

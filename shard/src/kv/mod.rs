@@ -72,4 +72,4 @@ pub(crate) mod kind {
 }
 
 /// The table that stores the KV's keys.
-pub(crate) const TABLE: u8 = crate::table::KV_TABLE;
+pub(crate) const TABLE: u8 = crate::rows::table::KV_TABLE;

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use quorate_replicator::{LogTime, ShardKey};
 use serde::{Deserialize, Serialize};
 
-use crate::key::prefix_end;
 use crate::kv::row::KvRow;
 use crate::limits::PAGE_KEYS_MAX;
-use crate::row::RowView;
+use crate::rows::key::prefix_end;
+use crate::rows::row::RowView;
 
 /// One key with its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

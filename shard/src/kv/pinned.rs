@@ -7,15 +7,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_replicator::{GroupId, Pinned, Position, ReadError, ShardKey};
 
+use crate::checkpoint::layout::{self, CheckpointKey, Part};
 use crate::kv::TABLE;
 use crate::kv::local::Budget;
 use crate::kv::page::{
     Entry, Got, Namespace, NamespacePage, OrgPage, OrgPart, OrgStart, Page, PageToken, Scan,
 };
 use crate::kv::row::KvRow;
-use crate::layout::{self, CheckpointKey, Part};
 use crate::limits::{PAGE_KEYS_MAX, PAGE_NAMESPACES_MAX};
-use crate::row::{HEADER_BYTES, Row};
+use crate::rows::row::{HEADER_BYTES, Row};
 use crate::shard::Head;
 
 /// A read-only view of the keys in one checkpoint. All pages, across all namespaces of the group,

@@ -3,8 +3,8 @@
 use quorate_replicator::BatchFrame;
 
 use crate::access::operation_of;
+use crate::checkpoint::journal::Journal;
 use crate::envelope;
-use crate::journal::Journal;
 use crate::kv::{TABLE, kind, plain_put};
 use crate::rows::PREFETCH_KEYS;
 use crate::shard::State;

@@ -14,11 +14,12 @@ use quorate_replicator::{Consistency, ReadError, Replicator, ReplicatorExt, Shar
 use serde::{Deserialize, Serialize};
 
 use crate::access::Denial;
+use crate::group::group_query;
 use crate::kv::joined::Joined;
 use crate::kv::{Changes, Got, Local, LongPoll, NamespacePage, OrgPage, Page, Scan, WaitingQuery};
 use crate::limits::PAGE_KEYS_MAX;
 use crate::state::reads::reads_value;
-use crate::{Refusal, Shards, group_query};
+use crate::{Refusal, Shards};
 
 /// Maximum number of concurrent barriers in a read across groups.
 const BARRIERS_MAX: usize = 64;

@@ -6,7 +6,7 @@
 
 use bytes::{Buf as _, Bytes};
 
-use crate::row::RowView;
+use crate::rows::row::RowView;
 
 const HEAD_BYTES: usize = 16;
 

@@ -16,13 +16,15 @@ use quorate_replicator::{
 
 use super::ShardMachine;
 use crate::access::{self, Permission, SizeLimits, Verifier, operation_of};
+use crate::group::group_query;
+use crate::group::protocol_probe;
 use crate::state::apply::TypeOperation;
 use crate::state::catalog::NOT_ACTIVE;
 use crate::state::registry::Type;
 use crate::state::request::check_protocol;
 use crate::state::wire::{ANNOUNCE, ANNOUNCE_SHAPES, DEFINE, MARKED_FROM_PROTOCOL, TYPES};
 use crate::state::{Context, Replicated, admission};
-use crate::{Refusal, Shards, envelope, group_query, protocol_probe};
+use crate::{Refusal, Shards, envelope};
 
 /// Runs a command of the database, and returns its reply, which is empty if it is lost.
 type Run<'a> = &'a mut dyn FnMut(&BatchFrame, &[u8], &Context) -> Vec<u8>;

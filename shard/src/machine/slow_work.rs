@@ -9,8 +9,8 @@ use super::ShardMachine;
 use crate::ShardView;
 use crate::access::{Attributed, Right, operation_of};
 use crate::effort::SLOW_ROWS;
+use crate::group::occupancy::Occupied;
 use crate::limits::DUE_MAX;
-use crate::occupancy::Occupied;
 
 /// An operation with a larger reply is charged, like one that takes from the batch's bulk budget.
 const REPLY_BYTES_FREE: usize = 256 << 10;

@@ -12,20 +12,21 @@ use quorate_replicator::{GroupId, LogTime, Outcomes, planted};
 
 use super::pages::{self, Contents};
 use super::step::{Cursor, Holding, KIND, PAGE_BYTES_MAX, Page, Report, Step};
+use crate::Refusal;
 use crate::changes::{ChangeList, Written};
-use crate::core::Core;
-use crate::deadline::Deadline;
+use crate::checkpoint::layout;
+use crate::checkpoint::mark::Mark;
 use crate::envelope::{self, Bounded, encode_answer};
-use crate::extensions::Extensions;
-use crate::jumps::Jumps;
-use crate::key::Key;
+use crate::extension::deadline::Deadline;
+use crate::extension::extensions::Extensions;
+use crate::group::core::Core;
+use crate::group::world::World;
 use crate::limits::{BATCH_REPLY_BYTES_MAX, DELETE_PREFIX_MAX, NAMESPACE_BYTES};
-use crate::mark::Mark;
-use crate::placement::{Phase, Placement, Role};
+use crate::revisions::jumps::Jumps;
+use crate::routing::placement::{Phase, Placement, Role};
 use crate::rows::Cell;
+use crate::rows::key::Key;
 use crate::shard::{Shard, State, row_cost};
-use crate::world::World;
-use crate::{Refusal, layout};
 
 /// The most names in a listing.
 pub(super) const LISTING_MAX: usize = 1000;

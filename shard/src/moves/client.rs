@@ -14,7 +14,7 @@ use super::rebalance;
 use super::step::{Listing, PAGE_BYTES_MAX, Step};
 use crate::kv::{KvReadError, OrgReadOptions, ReadOptions};
 use crate::limits::PAGE_KEYS_MAX;
-use crate::placement::Role;
+use crate::routing::placement::Role;
 use crate::state::wire::HAS_VALUES;
 use crate::{Kv, Refusal};
 

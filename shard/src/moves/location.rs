@@ -2,7 +2,7 @@
 
 use quorate_replicator::{GroupId, ShardKey};
 
-use crate::placement::{Phase, Role};
+use crate::routing::placement::{Phase, Role};
 
 /// The group of a namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use super::error::MoveError;
 use super::step::{Holding, KIND, Page, Report, Step};
 use crate::access::Access;
 use crate::kv::KvError;
-use crate::placement::{Phase, Role};
+use crate::routing::placement::{Phase, Role};
 use crate::{Kv, Refusal};
 
 /// How many groups a search visits beyond twice their number. Only concurrent moves lengthen it.

@@ -5,17 +5,18 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::step::{Cursor, PAGE_PIECES_MAX, Page, Piece};
+use crate::Refusal;
 use crate::changes::{Change, ChangeList, Written};
-use crate::extensions::Extensions;
-use crate::jumps::{JUMPS_FROM_PROTOCOL, Jumps};
-use crate::layout::{self, CHANGES, Part, StoredChange, TABLE_MAX};
+use crate::checkpoint::layout::{self, CHANGES, Part, StoredChange, TABLE_MAX};
+use crate::checkpoint::mark::Mark;
+use crate::extension::extensions::Extensions;
 use crate::limits::KEY_BYTES_MAX;
-use crate::mark::Mark;
-use crate::placement::Placement;
-use crate::row::{HEADER_BYTES, Row};
+use crate::revisions::jumps::{JUMPS_FROM_PROTOCOL, Jumps};
+use crate::routing::placement::Placement;
+use crate::rows::row::{HEADER_BYTES, Row};
+use crate::rules::rules_version;
 use crate::shard::{State, row_cost};
 use crate::state::row as value_row;
-use crate::{Refusal, rules_version};
 
 /// The highest counter or time in a page. No valid one is close to overflowing.
 const NUMBER_MAX: u64 = u64::MAX / 4;

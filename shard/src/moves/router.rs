@@ -6,7 +6,7 @@ use quorate_replicator::{Frame, FrameRole, GroupId, Route, Router, ShardKey};
 use super::step::{is_release, is_step};
 use crate::Shards;
 use crate::access::without_principal;
-use crate::route::is_whole;
+use crate::routing::route::is_whole;
 
 #[derive(Debug)]
 pub(crate) struct ShardRouter(pub(crate) Shards);

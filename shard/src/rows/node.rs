@@ -4,9 +4,9 @@ use std::ops::Bound;
 
 use super::path::Path;
 use super::sorted::{Keyed, Sorted, common_length};
-use crate::key::Key;
-use crate::mark::Mark;
-use crate::row::Row;
+use crate::checkpoint::mark::Mark;
+use crate::rows::key::Key;
+use crate::rows::row::Row;
 
 /// A node with more rows or children is split. The hints of a full node take four cache lines.
 /// Unit tests use small nodes, so that few rows make a deep tree.

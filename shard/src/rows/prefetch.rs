@@ -37,8 +37,8 @@ impl Rows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mark::Mark;
-    use crate::row::{HEADER_BYTES, Row};
+    use crate::checkpoint::mark::Mark;
+    use crate::rows::row::{HEADER_BYTES, Row};
 
     #[test]
     fn prefetch_reaches_the_row_of_each_key_at_any_height() {

@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::hint::black_box;
 use std::ops::Range;
 
-use crate::key::Key;
+use crate::rows::key::Key;
 
 /// A list grows by at most this many items at a time. Doubling would leave a third of the memory of
 /// a large table unused.

@@ -20,11 +20,11 @@ use super::wire::{
 };
 use super::{change, outbox};
 use crate::access::{Admission, Permission, SizeLimits};
-use crate::core::Core;
 use crate::envelope::{self, decode_body, write_body};
+use crate::extension::transact::transact;
+use crate::group::core::Core;
 use crate::idempotency::replies::Once;
 use crate::shard::{Shard, ShardView, State};
-use crate::transact::transact;
 use crate::{Refusal, ShardContext};
 
 /// One operation on one shard.

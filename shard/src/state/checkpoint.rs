@@ -11,8 +11,9 @@ use super::guard::{catching, on_deep_stack};
 use super::image::Image;
 use super::steps::Steps;
 use super::stored::{self, Stored};
+use crate::checkpoint::layout;
+use crate::envelope;
 use crate::shard::Shard;
-use crate::{envelope, layout};
 
 /// What the apply thread keeps about the types of its group.
 #[derive(Debug)]

@@ -12,9 +12,9 @@ use super::registry::{ADD_DEFAULTS, Registry, Type};
 use super::row::{self, TABLE};
 use super::stored_map::Pairs;
 use super::wire::CATALOG_DEPTH_MAX;
+use crate::checkpoint::shard_loader::damaged;
 use crate::envelope;
 use crate::shard::{Shard, ShardView};
-use crate::shard_loader::damaged;
 
 /// Decoding takes a thread, so small values wait until they have this size together.
 const PENDING_BYTES: usize = 1 << 20;

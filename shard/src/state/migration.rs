@@ -7,10 +7,10 @@ use quorate_replicator::{Batch, Outcomes, Position};
 use super::change;
 use super::registry::Registry;
 use super::row::TABLES;
-use crate::core::Core;
+use crate::extension::transact::transact;
+use crate::group::core::Core;
+use crate::group::world::World;
 use crate::shard::{Shard, State};
-use crate::transact::transact;
-use crate::world::World;
 
 /// The migration of one value.
 pub(crate) struct Migration {

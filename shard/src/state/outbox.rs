@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use super::catalog::GroupTypes;
 use super::context::Context;
 use super::row::OUTBOX as TABLE;
+use crate::extension::refusal::{OUTBOX_FULL_CODE, Refusal};
 use crate::limits::{EMITTED_BYTES_MAX, OUTBOX_EFFECTS_MAX};
-use crate::refusal::{OUTBOX_FULL_CODE, Refusal};
 use crate::shard::ShardView;
 use crate::{RowView, ShardContext};
 

@@ -10,7 +10,7 @@ use super::row::{self, TABLE};
 use super::value::Value;
 use super::wire::{MARKED_VALUE, POSITIONED, QUERY, VALUE};
 use crate::envelope::{self, decode_body, write_body};
-use crate::refusal::Refusal;
+use crate::extension::refusal::Refusal;
 use crate::shard::ShardView;
 
 type Read<'a> = &'a dyn Fn(&dyn Value) -> Result<Vec<u8>, String>;

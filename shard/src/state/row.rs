@@ -9,8 +9,8 @@
 //! row must not grow.
 
 use crate::limits::DEADLINE_BYTES;
-use crate::row::RowView;
-use crate::table::Table;
+use crate::rows::row::RowView;
+use crate::rows::table::Table;
 
 /// Stored in the data directory; must not change.
 pub(crate) const TABLE: u8 = 4;

@@ -11,7 +11,7 @@ use super::encoding::Encoding;
 use super::image::Image;
 use super::map::Map;
 use super::stored_map::{Encoded, Pairs};
-use crate::layout;
+use crate::checkpoint::layout;
 
 /// A smaller value is not held against the size limit of its namespace.
 const LARGE_BYTES: u64 = 4 << 10;

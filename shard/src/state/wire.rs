@@ -18,8 +18,8 @@ use super::replicated::Replicated;
 pub use super::request::{Request, check_received};
 use super::status::TypeStatus;
 use crate::envelope::{self, Bounded};
+use crate::extension::refusal::Refusal;
 use crate::limits::{MEMBERS_MAX, TYPES_MAX};
-use crate::refusal::Refusal;
 
 /// Every program with this protocol version knows these kinds, even if it has no types.
 pub const FROM_PROTOCOL: u8 = 4;

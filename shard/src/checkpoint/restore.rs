@@ -7,16 +7,16 @@ use quorate_replicator::{CheckpointReader, RestoreError};
 
 use crate::Limits;
 use crate::access::AccessState;
+use crate::changes::histories::Histories;
+use crate::checkpoint::layout::{self, CheckpointKey, Part};
+use crate::checkpoint::shard_loader::{ShardLoader, damaged};
 use crate::cold::cooling::GroupCooling;
-use crate::core::Core;
-use crate::deadline::Deadline;
-use crate::extensions::Extensions;
-use crate::histories::Histories;
-use crate::layout::{self, CheckpointKey, Part};
+use crate::extension::deadline::Deadline;
+use crate::extension::extensions::Extensions;
+use crate::group::core::Core;
+use crate::group::world::World;
 use crate::shard::Shard;
-use crate::shard_loader::{ShardLoader, damaged};
 use crate::state::loader::ValueLoader;
-use crate::world::World;
 
 /// Rebuilds the state from a checkpoint, validating all data before relying on it.
 pub(crate) fn restore(

@@ -3,12 +3,12 @@
 use quorate_replicator::{RestoreError, ShardKey};
 
 use crate::changes::{Change, ChangeList, Written};
-use crate::deadline::Deadline;
-use crate::extensions::Extensions;
-use crate::layout::{self, StoredChange};
+use crate::checkpoint::layout::{self, StoredChange};
+use crate::checkpoint::mark::Mark;
+use crate::extension::deadline::Deadline;
+use crate::extension::extensions::Extensions;
 use crate::limits::KEY_BYTES_MAX;
-use crate::mark::Mark;
-use crate::row::{HEADER_BYTES, Row};
+use crate::rows::row::{HEADER_BYTES, Row};
 use crate::rows::{Cell, RowsLoader};
 use crate::shard::{ShardView, State, row_cost};
 

@@ -1,6 +1,6 @@
 //! The row that stores a namespace's active version of the [rules](crate::Rules).
 
-use crate::row::RowView;
+use crate::rows::row::RowView;
 
 // Stored in the data directory; must not change.
 pub(crate) const TABLE: u8 = 2;

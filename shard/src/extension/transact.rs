@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_replicator::{LogTime, Outcomes, planted};
 
-use crate::core::Core;
+use crate::group::core::Core;
 use crate::shard::{Shard, State};
 use crate::{Refusal, ShardContext, Table};
 

@@ -1,9 +1,9 @@
 //! The changes of one shard that this node retains for watches, beyond the replicated change list.
 
 use crate::changes::Written;
-use crate::chunked::Chunked;
+use crate::changes::chunked::Chunked;
 use crate::limits::CHANGE_BYTES;
-use crate::row::Row;
+use crate::rows::row::Row;
 
 /// One write to a watched table, with the row that it replaced.
 #[derive(Debug)]

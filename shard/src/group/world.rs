@@ -10,12 +10,12 @@ use quorate_replicator::application::ReadGate;
 use quorate_replicator::limits::NAMESPACE_BYTES_MAX;
 use quorate_replicator::{GroupId, NameError, Position, ReadError, ShardKey};
 
+use crate::changes::waiters::Waiters;
 use crate::cold::cooling::GroupCooling;
-use crate::group_query::LastBatch;
-use crate::placements::Placements;
+use crate::group::group_query::LastBatch;
+use crate::routing::placements::Placements;
 use crate::shard::{Shard, ShardView, State};
 use crate::state::catalog::GroupTypes;
-use crate::waiters::Waiters;
 
 /// The shards of one machine. Each restore creates a new `World`.
 pub(crate) struct World {

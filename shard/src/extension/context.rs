@@ -6,14 +6,14 @@ use std::sync::Arc;
 use quorate_replicator::{LogTime, Outcomes, ShardKey};
 
 use crate::changes::{Change, Write, Written};
-use crate::core::Core;
-use crate::deadline::Deadline;
-use crate::fingerprint::Fingerprint;
-use crate::key::{Key, prefix_end};
+use crate::checkpoint::mark::Mark;
+use crate::extension::deadline::Deadline;
+use crate::extension::fingerprint::Fingerprint;
+use crate::group::core::Core;
 use crate::limits::{ANSWER_BYTES_FREE, BATCH_REPLY_BYTES_MAX, KEY_BYTES_MAX, NAMESPACE_BYTES};
-use crate::mark::Mark;
-use crate::row::{HEADER_BYTES, Row, RowView};
 use crate::rows::Cell;
+use crate::rows::key::{Key, prefix_end};
+use crate::rows::row::{HEADER_BYTES, Row, RowView};
 use crate::shard::{Shard, ShardView, State, row_cost};
 use crate::{Refusal, Table};
 

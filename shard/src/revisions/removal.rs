@@ -8,12 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_replicator::Outcomes;
 
-use crate::core::Core;
-use crate::deadline::Deadline;
-use crate::extensions::Extensions;
-use crate::jumps::JUMPS_FROM_PROTOCOL;
+use crate::extension::deadline::Deadline;
+use crate::extension::extensions::Extensions;
+use crate::group::core::Core;
+use crate::group::world::World;
+use crate::revisions::jumps::JUMPS_FROM_PROTOCOL;
 use crate::shard::{Shard, State};
-use crate::world::World;
 use crate::{Refusal, envelope};
 
 /// The kind of the operation, and the code of its refusals.

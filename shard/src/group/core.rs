@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use crate::Limits;
 use crate::access::AccessState;
+use crate::changes::histories::Histories;
+use crate::changes::retention::Retention;
 use crate::changes::{Write, Written};
-use crate::deadline::Deadline;
-use crate::histories::Histories;
-use crate::journal::Journal;
-use crate::retention::Retention;
+use crate::checkpoint::journal::Journal;
+use crate::extension::deadline::Deadline;
 use crate::state::checkpoint::TypesState;
 
 /// State that spans all shards of a machine, owned by the apply thread.

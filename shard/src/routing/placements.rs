@@ -7,7 +7,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use quorate_replicator::ShardKey;
 
-use crate::placement::{Phase, Placement, Role};
+use crate::routing::placement::{Phase, Placement, Role};
 
 type ByName = BTreeMap<ShardKey, Arc<Placement>>;
 

@@ -1,4 +1,4 @@
-//! Divides the memory for [retained changes](crate::retained) among the groups of a node.
+//! Divides the memory for [retained changes](crate::changes::retained) among the groups of a node.
 //!
 //! All groups together keep at most four times the limit of one. Half of that is divided evenly.
 //! The other half is a pool, from which a busy group borrows up to its limit.

@@ -7,11 +7,11 @@
 
 use quorate_replicator::{RestoreError, ShardKey};
 
-use crate::deadline::Deadline;
-use crate::extensions::Extensions;
-use crate::layout::{self, CHANGES, HEAD, Part};
+use crate::checkpoint::layout::{self, CHANGES, HEAD, Part};
+use crate::checkpoint::shard_loader::{ShardLoader, damaged};
+use crate::extension::deadline::Deadline;
+use crate::extension::extensions::Extensions;
 use crate::shard::State;
-use crate::shard_loader::{ShardLoader, damaged};
 
 /// Encodes a warm state. Equal states give equal bytes on all nodes.
 pub(crate) fn encode(state: &State) -> Vec<u8> {
@@ -74,13 +74,13 @@ mod tests {
 
     use super::*;
     use crate::changes::{Change, Written};
+    use crate::checkpoint::mark::Mark;
     use crate::kv::KvExtension;
-    use crate::mark::Mark;
-    use crate::row::Row;
     use crate::rows::Cell;
+    use crate::rows::row::Row;
+    use crate::rows::table::KV_TABLE;
     use crate::rules::RuleBook;
     use crate::shard::row_cost;
-    use crate::table::KV_TABLE;
 
     #[test]
     fn image_round_trips_and_no_corruption_panics() {

@@ -2,7 +2,7 @@
 
 use quorate_replicator::{LogTime, ShardKey};
 
-use crate::key::Key;
+use crate::rows::key::Key;
 
 /// A row's deadline. All nodes handle due rows in the sort order of this type.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

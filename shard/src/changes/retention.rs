@@ -1,13 +1,13 @@
-//! The bound on the [retained changes](crate::retained) of a group, which drops the oldest first.
+//! The bound on the [retained changes](crate::changes::retained) of a group, which drops the oldest first.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 
 use crate::Table;
 use crate::changes::Write;
-use crate::history_budget::HistoryBudget;
-use crate::retained::{Retained, Version};
-use crate::row::Row;
+use crate::changes::history_budget::HistoryBudget;
+use crate::changes::retained::{Retained, Version};
+use crate::rows::row::Row;
 use crate::shard::{Shard, State};
 
 /// The rows that one operation replaces may take `1 / REPLACED_PART` of the limit. A bulk delete of

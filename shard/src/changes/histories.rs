@@ -4,8 +4,8 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeSet, BinaryHeap};
 use std::sync::{Arc, PoisonError};
 
-use crate::journal::Journal;
-use crate::placement::Phase;
+use crate::checkpoint::journal::Journal;
+use crate::routing::placement::Phase;
 use crate::shard::Shard;
 
 /// An eviction drops at least `1 / DROPPED_PART` of all history, to amortize scanning the lists.

@@ -5,10 +5,10 @@ use std::time::UNIX_EPOCH;
 
 use quorate_replicator::Timeline;
 
-use crate::fingerprint::Fingerprint;
-use crate::journal::Journal;
-use crate::jumps::JumpClock;
-use crate::world::World;
+use crate::checkpoint::journal::Journal;
+use crate::extension::fingerprint::Fingerprint;
+use crate::group::world::World;
+use crate::revisions::jumps::JumpClock;
 
 /// A clock beyond this many microseconds, in the year 2183, is wrong. The limit leaves 2^51
 /// revisions below 2^53, up to which JSON numbers are exact.

@@ -2,7 +2,7 @@
 
 use quorate_replicator::{GroupId, Route};
 
-use crate::placement::{Phase, Role};
+use crate::routing::placement::{Phase, Role};
 
 /// Returns where a namespace is, or `None` if its home group knows of no move.
 ///

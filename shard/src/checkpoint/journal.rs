@@ -13,10 +13,10 @@ use quorate_replicator::planted;
 use quorate_replicator::{CheckpointPairs, Pair};
 
 use crate::changes::Change;
-use crate::key::Key;
-use crate::layout;
-use crate::mark::Mark;
-use crate::row::Row;
+use crate::checkpoint::layout;
+use crate::checkpoint::mark::Mark;
+use crate::rows::key::Key;
+use crate::rows::row::Row;
 use crate::shard::{Head, Shard};
 
 /// The first generation after those of [`Mark::NEW`] and [`Mark::RESTORED`].

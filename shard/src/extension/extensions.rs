@@ -5,10 +5,10 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::access::Permission;
+use crate::checkpoint::layout::TABLE_MAX;
 use crate::idempotency::replies::Replies;
-use crate::jumps::JumpClock;
-use crate::layout::TABLE_MAX;
 use crate::moves::step::is_step;
+use crate::revisions::jumps::JumpClock;
 use crate::rules::RuleBook;
 use crate::state::extension::TypesExtension;
 use crate::{Extension, KINDS_FREE_FROM, Refusal, TABLES_FREE_FROM, envelope};

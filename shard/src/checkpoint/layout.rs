@@ -28,8 +28,8 @@ use quorate_replicator::{Pair, RestoreError, ShardKey};
 
 use crate::changes::Change;
 use crate::envelope;
-use crate::jumps::Jumps;
-use crate::row::HEADER_BYTES;
+use crate::revisions::jumps::Jumps;
+use crate::rows::row::HEADER_BYTES;
 use crate::shard::Head;
 
 /// The format version that this crate writes, and the newest that it reads.
@@ -293,8 +293,8 @@ pub(crate) fn decode_change(value: &[u8]) -> Option<StoredChange<'_>> {
 mod tests {
     use super::*;
     use crate::changes::Written;
-    use crate::mark::Mark;
-    use crate::row::Row;
+    use crate::checkpoint::mark::Mark;
+    use crate::rows::row::Row;
 
     #[test]
     fn keys_round_trip_and_sort_by_shard_table_and_key() {
