@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use self::in_timeline::InTimeline;
 use crate::checkpoints::compaction::{Extent, Piece};
-use crate::checkpoints::local_metadata::{LocalMetadata, decode_skips};
+use crate::checkpoints::local_metadata::{LocalMetadata, decode_omissions};
 use crate::frames::content::{Content, PayloadHash};
 use crate::frames::hashed_frame::HashedFrame;
 use crate::integrity::note::{SKIPPED, Skip};
@@ -73,15 +73,15 @@ pub(crate) struct GroupState {
     /// The index and slot of the last accepted frame; zeros before the first.
     accepted: (Index, u32),
     /// Slots of retained batches whose frames were not accepted in that slot. Subscribers that read
-    /// the log skip them, and so see each accepted frame once. Most batches have none. Like log
+    /// the log omit them, and so see each accepted frame once. Most batches have none. Like log
     /// retention, this is node-local.
-    skips: BTreeMap<Index, Vec<u32>>,
+    omissions: BTreeMap<Index, Vec<u32>>,
     outcomes: Outcomes,
     frame_outcomes: Vec<(FrameId, PayloadHash, FrameOutcome)>,
     /// The empty buffer for the accepted frames of the next batch.
     spare: Vec<BatchFrame>,
-    /// If the machine has a database: the trimmed batches whose skips are still recorded there.
-    stale_skips: Option<Vec<Index>>,
+    /// If the machine has a database: the trimmed batches whose omissions are still recorded there.
+    stale_omissions: Option<Vec<Index>>,
     /// While a job has the machine and the sessions: the number of sessions that it took.
     lent_sessions: Option<usize>,
     /// The last index at which a batch has shown that its proposer has this history.
@@ -100,7 +100,7 @@ pub(crate) struct AppliedBatch {
     /// The accepted mutations.
     pub(crate) accepted: Vec<BatchFrame>,
     /// The other frames, in order.
-    pub(crate) skipped: Vec<Frame>,
+    pub(crate) omitted: Vec<Frame>,
     /// The number of rejected frames.
     pub(crate) rejected: u64,
 }
@@ -200,7 +200,7 @@ impl GroupState {
         limits: SessionLimits,
     ) -> Self {
         Self {
-            stale_skips: machine.own_disk().map(|_| Vec::new()),
+            stale_omissions: machine.own_disk().map(|_| Vec::new()),
             lent_sessions: None,
             witnessed: 0,
             has_diverged: false,
@@ -218,7 +218,7 @@ impl GroupState {
             bytes: 0,
             history: History::new(0, [0; 32]),
             accepted: (0, 0),
-            skips: BTreeMap::new(),
+            omissions: BTreeMap::new(),
             outcomes: Outcomes::default(),
             frame_outcomes: Vec::new(),
             spare: Vec::new(),
@@ -234,7 +234,7 @@ impl GroupState {
         let StoredCheckpoint { index, state: history, words, own, machine, host, .. } = stored;
         let own = LocalMetadata::decode(&own)?;
         let (protocol, metadata) = decode_metadata(&words)?;
-        let skips = decode_skips(&own.state)?;
+        let omissions = decode_omissions(&own.state)?;
         let timeline = metadata.timeline.unwrap_or(Timeline::FIRST);
         self.machine.restore(&mut InTimeline { pairs: machine, timeline: timeline.id })?;
         let mut sessions = Sessions::new(self.sessions.limits());
@@ -252,7 +252,7 @@ impl GroupState {
         (self.accepted, self.bytes) = (metadata.accepted, metadata.bytes);
         self.history = History::new(index, history);
         self.sessions = sessions;
-        self.skips = skips;
+        self.omissions = omissions;
         self.doubt_voids();
         let position = self.position_of(index, u32::MAX);
         self.application().into_iter().for_each(|it| it.restored_at(position));
@@ -293,7 +293,7 @@ impl GroupState {
         self.log_time = before.max(stamped);
         self.sessions.expire(self.log_time);
         self.frame_outcomes.clear();
-        let (mut fresh, mut skipped) = (std::mem::take(&mut self.spare), Vec::new());
+        let (mut fresh, mut omitted) = (std::mem::take(&mut self.spare), Vec::new());
         fresh.reserve(frames.size_hint().0);
         let mut rejected = 0;
         let left_out =
@@ -308,13 +308,13 @@ impl GroupState {
             let frame_outcome = self.sessions.evaluate(content, position, self.log_time, validate);
             match frame_outcome {
                 FrameOutcome::Fresh => fresh.push(BatchFrame { slot, frame }),
-                _ => skipped.push(frame),
+                _ => omitted.push(frame),
             }
             rejected += u64::from(matches!(frame_outcome, FrameOutcome::Rejected(_)));
             self.frame_outcomes.push((id, hash, frame_outcome));
         }
         self.apply_fresh(index, &fresh);
-        self.note_skips(index, &fresh);
+        self.record_omissions(index, &fresh);
         if let Some(last) = fresh.last() {
             self.accepted = (index, last.slot);
         }
@@ -329,7 +329,7 @@ impl GroupState {
         {
             self.history_id = self.history.hash().first_chunk().copied().map(HistoryId::new);
         }
-        AppliedBatch { accepted: fresh, skipped, rejected }
+        AppliedBatch { accepted: fresh, omitted, rejected }
     }
 
     fn apply_fresh(&mut self, index: Index, fresh: &[BatchFrame]) {
@@ -382,12 +382,12 @@ impl GroupState {
         let accept = |position, reply| {
             Ok(Decision::Accept(Commit { position, reply: Reply::Known(reply), proof: None }))
         };
-        let (mut accepted, mut skipped) = (batch.accepted.iter(), batch.skipped.iter());
+        let (mut accepted, mut omitted) = (batch.accepted.iter(), batch.omitted.iter());
         let mut replies = self.outcomes.drain_replies();
         for (slot, (id, hash, frame_outcome)) in (0..).zip(&self.frame_outcomes) {
             let frame = match frame_outcome {
                 FrameOutcome::Fresh => accepted.next().map(|accepted| &accepted.frame),
-                _ => skipped.next(),
+                _ => omitted.next(),
             };
             let content = Content::new(frame.expect("each slot has a frame"), *hash);
             let decision = match frame_outcome {
@@ -512,7 +512,7 @@ impl GroupState {
 
     /// Encodes the node-local metadata of a checkpoint, with the pieces of the `log`.
     pub(crate) fn local_metadata(&self, log: Vec<Piece>) -> Vec<u8> {
-        LocalMetadata { state: msgpack::encode(&self.skips), log }.encode()
+        LocalMetadata { state: msgpack::encode(&self.omissions), log }.encode()
     }
 
     /// Encodes the replicated metadata of a checkpoint.

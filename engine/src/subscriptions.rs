@@ -65,7 +65,7 @@ struct Cached {
     /// One for each accepted frame.
     replies: Vec<Bytes>,
     /// See [`is_void`].
-    skipped: Vec<u32>,
+    omitted: Vec<u32>,
     bytes: usize,
 }
 
@@ -149,7 +149,7 @@ impl Subscriptions {
             position: Position { slot, ..end },
             frame,
         });
-        self.cache(end.index, accepted.collect(), replies, state.skipped(end.index).to_vec());
+        self.cache(end.index, accepted.collect(), replies, state.omitted(end.index).to_vec());
     }
 
     fn cache(
@@ -157,14 +157,14 @@ impl Subscriptions {
         index: Index,
         accepted: Vec<Accepted>,
         replies: Vec<Bytes>,
-        skipped: Vec<u32>,
+        omitted: Vec<u32>,
     ) {
         let frames = accepted.iter().map(|accepted| cost(&accepted.frame));
         let reply_bytes = replies.iter().map(|reply| size_of::<Bytes>() + reply.len());
         let bytes =
-            BATCH_BYTES + size_of_val(&skipped[..]) + frames.chain(reply_bytes).sum::<usize>();
+            BATCH_BYTES + size_of_val(&omitted[..]) + frames.chain(reply_bytes).sum::<usize>();
         self.recent_bytes += bytes;
-        self.recent.push_back(Cached { index, accepted, replies, skipped, bytes });
+        self.recent.push_back(Cached { index, accepted, replies, omitted, bytes });
         while self.recent_bytes > RECENT_BYTES_MAX && self.recent.len() > 1 {
             self.recent_bytes -= self.recent.pop_front().expect("the cache is not empty").bytes;
         }
@@ -240,7 +240,7 @@ impl Subscriptions {
             };
             let skip = usize::try_from(from - first).expect("recent batches are in memory");
             let batches =
-                recent.iter().skip(skip).map(|it| (it.index, &it.accepted[..], &it.skipped[..]));
+                recent.iter().skip(skip).map(|it| (it.index, &it.accepted[..], &it.omitted[..]));
             chunks.extend(subscriber.take(*id, group, epoch, batches));
         }
     }
@@ -258,7 +258,7 @@ impl Subscriptions {
         chunks: &mut Vec<Chunk>,
         ended: &mut Vec<(SubscriptionId, SubscriptionEndReason)>,
     ) -> Result<(), String> {
-        // The skipped slots of an entry are forgotten once the entry is trimmed.
+        // The omitted slots of an entry are forgotten once the entry is trimmed.
         let is_retained = |(entry, _): &(Entry, _)| entry.index >= retained.log.first();
         let batches = match fetched {
             Fetched::Entries(entries) if entries.first().is_none_or(is_retained) => {
@@ -280,7 +280,7 @@ impl Subscriptions {
             subscriber.state = State::Ready;
             let batches = batches
                 .iter()
-                .map(|(index, batch)| (*index, &batch[..], retained.state.skipped(*index)));
+                .map(|(index, batch)| (*index, &batch[..], retained.state.omitted(*index)));
             chunks.extend(subscriber.take(
                 id,
                 self.group,
@@ -310,7 +310,7 @@ impl Subscriber {
     ) -> Option<Chunk> {
         let mut frames = Vec::new();
         let before = self.cursor;
-        for (index, batch, skipped) in batches {
+        for (index, batch, omitted) in batches {
             // Never split a batch. A single batch always fits in a chunk.
             if frames.len() + batch.len() > CHUNK_FRAMES_MAX && !frames.is_empty() {
                 break;
@@ -318,7 +318,7 @@ impl Subscriber {
             let wanted = batch.iter().filter(|accepted| {
                 (index, accepted.position.slot) > before
                     && self.scope.holds(group, &accepted.frame.shard)
-                    && !(self.omits_voids && is_void(skipped, accepted.position.slot))
+                    && !(self.omits_voids && is_void(omitted, accepted.position.slot))
             });
             frames.extend(wanted.cloned());
             self.cursor = (index, u32::MAX);

@@ -36,7 +36,7 @@ impl LocalMetadata {
 }
 
 /// Decodes [`LocalMetadata::state`]: the slots of each batch whose frames were not accepted.
-pub(crate) fn decode_skips(state: &[u8]) -> Result<BTreeMap<Index, Vec<u32>>, RestoreError> {
+pub(crate) fn decode_omissions(state: &[u8]) -> Result<BTreeMap<Index, Vec<u32>>, RestoreError> {
     match state {
         // The checkpoint came from another node, so it has no data about the local log.
         [] => Ok(BTreeMap::new()),
@@ -51,8 +51,9 @@ mod tests {
     #[test]
     fn old_format_with_only_state_metadata_is_decoded() {
         for count in [0, 1, 100, 70_000] {
-            let skips: BTreeMap<u64, Vec<u32>> = (0..count).map(|index| (index, vec![1])).collect();
-            let metadata = LocalMetadata { state: msgpack::encode(&skips), log: Vec::new() };
+            let omissions: BTreeMap<u64, Vec<u32>> =
+                (0..count).map(|index| (index, vec![1])).collect();
+            let metadata = LocalMetadata { state: msgpack::encode(&omissions), log: Vec::new() };
             assert_eq!(LocalMetadata::decode(&metadata.state).unwrap(), metadata);
             assert_eq!(LocalMetadata::decode(&metadata.encode()).unwrap(), metadata);
         }

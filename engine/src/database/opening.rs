@@ -170,7 +170,9 @@ impl OpenDatabase {
         &mut self,
         store: &CheckpointStore,
     ) -> Result<Option<(CheckpointMeta, Vec<(Bytes, Bytes)>)>, OpenError> {
-        let Some(Records { head, skips, sessions }) = self.records.take() else { return Ok(None) };
+        let Some(Records { head, omissions, sessions }) = self.records.take() else {
+            return Ok(None);
+        };
         // Only checkpoints record the size of the log.
         let log = match store.latest().filter(|stored| stored.index <= head.index) {
             Some(stored) => {
@@ -181,7 +183,7 @@ impl OpenDatabase {
             }
             None => Vec::new(),
         };
-        Ok(Some((meta_of(head, &skips, log), sessions)))
+        Ok(Some((meta_of(head, &omissions, log), sessions)))
     }
 
     /// Calls the database, and reports its error or panic.
@@ -204,11 +206,11 @@ impl OpenDatabase {
     }
 }
 
-fn meta_of(head: Head, skips: &BTreeMap<Index, Vec<u32>>, log: Vec<Piece>) -> CheckpointMeta {
+fn meta_of(head: Head, omissions: &BTreeMap<Index, Vec<u32>>, log: Vec<Piece>) -> CheckpointMeta {
     CheckpointMeta {
         index: head.index,
         position: head.metadata,
-        own: LocalMetadata { state: msgpack::encode(skips), log }.encode().into(),
+        own: LocalMetadata { state: msgpack::encode(omissions), log }.encode().into(),
         mark: head.mark,
         state: head.history,
         log_watermark: head.stamp.log_watermark,
@@ -219,7 +221,7 @@ fn meta_of(head: Head, skips: &BTreeMap<Index, Vec<u32>>, log: Vec<Piece>) -> Ch
 pub(crate) fn last_commit(
     records: Vec<(Bytes, Bytes)>,
 ) -> Result<Option<RecoveredCheckpoint>, String> {
-    Ok(Records::decode(records)?.map(|Records { head, skips, sessions }| {
-        RecoveredCheckpoint::of_database(meta_of(head, &skips, Vec::new()), sessions)
+    Ok(Records::decode(records)?.map(|Records { head, omissions, sessions }| {
+        RecoveredCheckpoint::of_database(meta_of(head, &omissions, Vec::new()), sessions)
     }))
 }

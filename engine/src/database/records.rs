@@ -16,7 +16,7 @@ use quorate_storage::{DataDir, Index};
 use serde::{Deserialize, Serialize};
 
 const HEAD_KEY: u8 = b'h';
-const SKIP_KEY: u8 = b'k';
+const OMISSION_KEY: u8 = b'k';
 
 /// The first byte of the head.
 const FORMAT: u8 = 1;
@@ -56,9 +56,9 @@ impl Head {
     }
 }
 
-/// Returns the record that stores the skipped slots of a batch, or removes them.
-pub(crate) fn skip_record(index: Index, slots: Option<&[u32]>) -> Pair {
-    let key = [&[SKIP_KEY][..], &index.to_be_bytes()].concat();
+/// Returns the record that stores the omitted slots of a batch, or removes them.
+pub(crate) fn omission_record(index: Index, slots: Option<&[u32]>) -> Pair {
+    let key = [&[OMISSION_KEY][..], &index.to_be_bytes()].concat();
     Pair { key: key.into(), value: slots.map(|slots| msgpack::encode(&slots).into()) }
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn skip_record(index: Index, slots: Option<&[u32]>) -> Pair {
 #[derive(Debug)]
 pub(super) struct Records {
     pub(super) head: Head,
-    pub(super) skips: BTreeMap<Index, Vec<u32>>,
+    pub(super) omissions: BTreeMap<Index, Vec<u32>>,
     /// In key order, after the pairs of the state machine.
     pub(super) sessions: Vec<(Bytes, Bytes)>,
 }
@@ -77,21 +77,21 @@ impl Records {
         if pairs.is_empty() {
             return Ok(None);
         }
-        let (mut head, mut skips, mut sessions) = (None, BTreeMap::new(), Vec::new());
+        let (mut head, mut omissions, mut sessions) = (None, BTreeMap::new(), Vec::new());
         for (key, value) in pairs {
             match (&key[..], &value[..]) {
                 ([HEAD_KEY], [FORMAT, encoded @ ..]) => head = Some(msgpack::decode_all(encoded)?),
                 ([HEAD_KEY], _) => return Err("a newer version may have written them".into()),
-                ([SKIP_KEY, index @ ..], slots) => {
+                ([OMISSION_KEY, index @ ..], slots) => {
                     let index = index.try_into().map_err(|_| "a key has the wrong length")?;
-                    skips.insert(Index::from_be_bytes(index), msgpack::decode_all(slots)?);
+                    omissions.insert(Index::from_be_bytes(index), msgpack::decode_all(slots)?);
                 }
                 // The session table checks these keys.
                 _ => sessions.push((key, value)),
             }
         }
         sessions.sort_unstable();
-        Ok(Some(Self { head: head.ok_or("the position is missing")?, skips, sessions }))
+        Ok(Some(Self { head: head.ok_or("the position is missing")?, omissions, sessions }))
     }
 }
 
@@ -104,11 +104,11 @@ mod tests {
         let (mark, metadata) = ("mark".into(), "metadata".into());
         let head =
             Head { stamp: Stamp::default(), group: 2, index: 7, history: [3; 32], mark, metadata };
-        let pairs = [head.record(), skip_record(5, Some(&[0, 4])), Pair::put("s1", "session")];
+        let pairs = [head.record(), omission_record(5, Some(&[0, 4])), Pair::put("s1", "session")];
         let pairs = pairs.map(|pair| (pair.key, pair.value.unwrap())).to_vec();
         let records = Records::decode(pairs.clone()).unwrap().unwrap();
         assert_eq!((records.head.index, records.sessions.len()), (7, 1));
-        assert_eq!(records.skips, [(5, vec![0, 4])].into());
+        assert_eq!(records.omissions, [(5, vec![0, 4])].into());
 
         assert!(Records::decode(pairs[1..].to_vec()).is_err(), "without a head");
         for damaged in 0..2 {

@@ -7,8 +7,8 @@ use quorate_replicator::{GroupId, Pair, planted};
 use quorate_storage::{Changes, CheckpointError, CheckpointStore, CheckpointWrite, Summary};
 
 use super::chunks::{ChunkReader, ChunkWriter};
-use super::records::{Head, Stamp, skip_record};
-use crate::checkpoints::local_metadata::{LocalMetadata, decode_skips};
+use super::records::{Head, Stamp, omission_record};
+use crate::checkpoints::local_metadata::{LocalMetadata, decode_omissions};
 use crate::checkpoints::recovered::RecoveredCheckpoint;
 
 /// Returns whether the checkpoint of a database is an export, and not only a position.
@@ -76,12 +76,12 @@ pub fn install_export(
     while let Some(pair) = stored.host.next().map_err(|error| error.problem)? {
         sessions.push(pair);
     }
-    let own = LocalMetadata::decode(&meta.own).and_then(|own| decode_skips(&own.state));
-    let skips = own.map_err(|error| error.problem)?;
+    let own = LocalMetadata::decode(&meta.own).and_then(|own| decode_omissions(&own.state));
+    let omissions = own.map_err(|error| error.problem)?;
     let (index, history, mark, metadata) = (meta.index, meta.state, stored.mark, stored.words);
     let head = Head { stamp, group: group.number(), index, history, mark, metadata };
-    let skips = skips.iter().map(|(index, slots)| skip_record(*index, Some(slots)));
-    let mut records: Vec<_> = [head.record()].into_iter().chain(skips).collect();
+    let omissions = omissions.iter().map(|(index, slots)| omission_record(*index, Some(slots)));
+    let mut records: Vec<_> = [head.record()].into_iter().chain(omissions).collect();
     records.extend(sessions.iter().map(|(key, value)| Pair::put(key.clone(), value.clone())));
     planted!(SessionsNotInstalled, records.truncate(1));
     database.install(&mut ChunkReader::new(stored.machine), &records)?;

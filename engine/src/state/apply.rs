@@ -42,9 +42,9 @@ impl Applied {
         if enabled!(target: "quorate::frame", Level::TRACE) {
             trace_frames(&batch);
         }
-        let (AppliedBatch { accepted, skipped, rejected }, after) = (batch, state.extent());
+        let (AppliedBatch { accepted, omitted, rejected }, after) = (batch, state.extent());
         Self {
-            frames: accepted.len() + skipped.len(),
+            frames: accepted.len() + omitted.len(),
             accepted,
             replies,
             rejected,
@@ -175,7 +175,7 @@ fn trace_frames(batch: &AppliedBatch) {
     for BatchFrame { slot, frame } in &batch.accepted {
         trace!(target: "quorate::frame", frame = %frame.id, slot, "applied");
     }
-    for frame in &batch.skipped {
+    for frame in &batch.omitted {
         trace!(target: "quorate::frame", frame = %frame.id, "skipped");
     }
 }

@@ -5,7 +5,7 @@ use quorate_replicator::own_disk::{Export, OwnDisk};
 use quorate_replicator::{GroupId, planted};
 
 use super::{GroupState, SESSION_KEY, StateCheckpoint};
-use crate::database::{Head, Stamp, skip_record};
+use crate::database::{Head, Stamp, omission_record};
 
 impl GroupState {
     pub(crate) const fn group(&self) -> GroupId {
@@ -13,7 +13,7 @@ impl GroupState {
     }
 
     pub(crate) const fn has_database(&self) -> bool {
-        self.stale_skips.is_some()
+        self.stale_omissions.is_some()
     }
 
     /// # Panics
@@ -29,9 +29,11 @@ impl GroupState {
         let (group, index, history) = (self.group.number(), self.applied(), self.history.hash());
         let head = Head { stamp, group, index, history, mark, metadata: self.metadata().into() };
         let mut records = vec![head.record()];
-        let stale = self.stale_skips.iter_mut().flat_map(std::mem::take);
-        records.extend(stale.map(|index| skip_record(index, None)));
-        records.extend(self.skips.iter().map(|(index, slots)| skip_record(*index, Some(slots))));
+        let stale = self.stale_omissions.iter_mut().flat_map(std::mem::take);
+        records.extend(stale.map(|index| omission_record(index, None)));
+        records.extend(
+            self.omissions.iter().map(|(index, slots)| omission_record(*index, Some(slots))),
+        );
         planted!(SkipsNotCommitted, records.truncate(1));
         let sessions = self.sessions.begin_checkpoint();
         planted!(SessionsNotCommitted, sessions = self.sessions.begin_checkpoint());

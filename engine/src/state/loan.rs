@@ -1,6 +1,6 @@
 //! Lends the state machine and the sessions to a job on another thread.
 //!
-//! The lender keeps the position, the history hash and the skipped slots. With them, it goes on
+//! The lender keeps the position, the history hash and the omitted slots. With them, it goes on
 //! serving status, read barriers and subscribers as of the last batch before the job.
 
 use std::fmt::Debug;
@@ -45,7 +45,7 @@ impl GroupState {
         self.machine.reserve(&batch.frames, batch.head.log_time)
     }
 
-    /// Returns the state for a job. It has only the skipped slots that the job adds.
+    /// Returns the state for a job. It has only the omitted slots that the job adds.
     pub(crate) fn lend(&mut self) -> Box<Self> {
         assert!(!self.is_lent(), "one job at a time");
         let absent = self.stand_in();
@@ -59,8 +59,8 @@ impl GroupState {
             witnessed: self.witnessed,
             history: History::new(self.applied(), self.history.hash()),
             accepted: self.accepted,
-            skips: std::mem::take(&mut self.skips),
-            stale_skips: self.stale_skips.as_ref().map(|_| Vec::new()),
+            omissions: std::mem::take(&mut self.omissions),
+            stale_omissions: self.stale_omissions.as_ref().map(|_| Vec::new()),
             lent_sessions: Some(self.sessions.len()),
             ..Self::new(self.group, self.epoch, absent, self.sessions.limits())
         };
@@ -75,10 +75,10 @@ impl GroupState {
     pub(crate) fn take_back(&mut self, lent: Self) {
         let lender = std::mem::replace(self, lent);
         // `append` would take time for each of the lender's entries.
-        let added = std::mem::replace(&mut self.skips, lender.skips);
-        self.skips.extend(added);
-        if let Some(stale) = &mut self.stale_skips {
-            stale.extend(lender.stale_skips.into_iter().flatten());
+        let added = std::mem::replace(&mut self.omissions, lender.omissions);
+        self.omissions.extend(added);
+        if let Some(stale) = &mut self.stale_omissions {
+            stale.extend(lender.stale_omissions.into_iter().flatten());
         }
     }
 }

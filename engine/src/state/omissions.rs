@@ -17,21 +17,21 @@ const VOID: u32 = 1 << 31;
 const VOIDS_UNKNOWN: u32 = u32::MAX;
 
 /// Returns whether `slot` is void, by the list of its batch.
-pub(crate) fn is_void(skipped: &[u32], slot: u32) -> bool {
-    skipped.binary_search(&(slot | VOID)).is_ok()
+pub(crate) fn is_void(omitted: &[u32], slot: u32) -> bool {
+    omitted.binary_search(&(slot | VOID)).is_ok()
 }
 
 impl GroupState {
-    pub(super) fn note_skips(&mut self, index: Index, fresh: &[BatchFrame]) {
+    pub(super) fn record_omissions(&mut self, index: Index, fresh: &[BatchFrame]) {
         planted!(SkipsForgotten, return);
         if fresh.len() == self.frame_outcomes.len() && self.outcomes.voids().is_empty() {
             return;
         }
-        let skipped = (0..)
+        let omitted = (0..)
             .zip(&self.frame_outcomes)
             .filter(|(_, (.., frame_outcome))| *frame_outcome != FrameOutcome::Fresh);
         let voids = self.outcomes.voids().iter().map(|number| fresh[*number].slot | VOID);
-        self.skips.insert(index, skipped.map(|(slot, _)| slot).chain(voids).collect());
+        self.omissions.insert(index, omitted.map(|(slot, _)| slot).chain(voids).collect());
     }
 
     /// After a restore, notes that the checkpoint may be from a program that had types, but marked
@@ -42,25 +42,25 @@ impl GroupState {
             && self.application().is_some()
             && self.knows_voids_from(self.applied())
         {
-            self.skips.entry(self.applied()).or_default().push(VOIDS_UNKNOWN);
+            self.omissions.entry(self.applied()).or_default().push(VOIDS_UNKNOWN);
         }
     }
 
     /// Returns whether all void frames from `index` on are marked.
     pub(crate) fn knows_voids_from(&self, index: Index) -> bool {
-        self.skips.range(index..).all(|(_, slots)| slots.last() != Some(&VOIDS_UNKNOWN))
+        self.omissions.range(index..).all(|(_, slots)| slots.last() != Some(&VOIDS_UNKNOWN))
     }
 
     /// Returns the list of a retained batch.
-    pub(crate) fn skipped(&self, index: Index) -> &[u32] {
-        self.skips.get(&index).map_or(&[], Vec::as_slice)
+    pub(crate) fn omitted(&self, index: Index) -> &[u32] {
+        self.omissions.get(&index).map_or(&[], Vec::as_slice)
     }
 
     /// Forgets the lists of entries below `below`, which were trimmed from the log.
     pub(crate) fn trim(&mut self, below: Index) {
-        let retained = self.skips.split_off(&below);
-        let trimmed = std::mem::replace(&mut self.skips, retained);
-        if let Some(stale) = &mut self.stale_skips {
+        let retained = self.omissions.split_off(&below);
+        let trimmed = std::mem::replace(&mut self.omissions, retained);
+        if let Some(stale) = &mut self.stale_omissions {
             stale.extend(trimmed.into_keys());
         }
     }

@@ -75,9 +75,9 @@ impl Retained<'_> {
         let Body::Frames(bytes) = &entry.body else { return Ok(Vec::new()) };
         let batch = DecodedBatch::decode(bytes)
             .map_err(|error| format!("entry {} of the log cannot be read: {error}", entry.index))?;
-        let skipped = self.state.skipped(entry.index);
+        let omitted = self.state.omitted(entry.index);
         let frames =
-            (0..).zip(batch.frames).filter(|(slot, _)| skipped.binary_search(slot).is_err());
+            (0..).zip(batch.frames).filter(|(slot, _)| omitted.binary_search(slot).is_err());
         Ok(frames
             .map(|(slot, frame)| Accepted {
                 position: self.state.position_of(entry.index, slot),
