@@ -22,11 +22,11 @@
 //! This file runs a turn and passes data between the parts, which hold the state and the rules. The
 //! input methods are in the child modules.
 
-mod agreement;
 mod backup;
-mod halts;
+mod duties;
 mod inheritance;
 mod jobs;
+mod mistakes;
 mod open;
 mod queries;
 mod reports;
@@ -35,10 +35,11 @@ mod requests;
 use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, Deliver, Demand, Input, Now, Placed};
 use quorate_replicator::application::Review;
-use quorate_replicator::{CalendarTime, Event, LogTime};
+use quorate_replicator::{CalendarTime, Event as Published, LogTime};
 use quorate_storage::{Entry, Seq};
 use tracing::trace_span;
 
+pub use self::duties::Duties;
 use crate::admin::{Administration, Command};
 use crate::calls::admission::Admission;
 use crate::calls::reads::Reads;
@@ -50,16 +51,13 @@ use crate::frames::batcher::Batcher;
 use crate::frames::candidate;
 use crate::frames::forwarding::Forwarder;
 use crate::frames::pool::Pool;
-use crate::integrity::agreement::Agreement;
-use crate::integrity::attempts::Halts;
-use crate::integrity::comparison::digesting;
-use crate::integrity::stopped::{FaultKind, Stopped};
+use crate::integrity::{Condition, Event, FaultKind, Integrity, Stopped, digesting};
 use crate::job::{Jobs, Work};
 use crate::log::progress::LogProgress;
 use crate::meter::Meter;
 use crate::panics::{catch_panic, panic_at};
 use crate::peers::peer_set::MemberList;
-use crate::state::apply::{Applied, apply};
+use crate::state::apply::{Applied, ApplyError, apply};
 use crate::state::{GroupState, StateCheckpoint};
 use crate::status::Status;
 use crate::subscriptions::Subscriptions;
@@ -69,10 +67,6 @@ use crate::time::group_clock::GroupClock;
 
 /// Maximum number of frames applied in one turn, before the shell handles messages again.
 const APPLY_FRAMES_PER_TURN: usize = 8192;
-
-/// Why a replica [awaits a snapshot](HostCore::awaits_snapshot).
-const STATE_LOST: &str =
-    "the state was set aside or is behind the start of the log, and waits for a snapshot";
 
 /// The replica of one group on one node.
 #[derive(Debug)]
@@ -97,12 +91,13 @@ pub struct HostCore<C: Responders> {
     state: GroupState,
     /// Passes the state machine to the shell, for work that may block.
     jobs: Jobs,
-    /// Whether the state is lost, so that only a snapshot can be applied.
-    awaits_snapshot: bool,
-    /// Compares the state with that of the other members.
-    agreement: Agreement,
-    /// Handles the panics of the application.
-    halts: Halts,
+    /// Decides whether the replica may serve.
+    integrity: Integrity,
+    /// Two [`Duties`] that the shell has not taken yet.
+    wants_approval: bool,
+    wants_rewind: bool,
+    /// The kind of the fault that the shell reports with [`fail`](Self::fail).
+    shell_fault: FaultKind,
     /// Estimates log time.
     clock: GroupClock,
     /// Delays reads until the state is fresh enough.
@@ -113,7 +108,7 @@ pub struct HostCore<C: Responders> {
     checkpoints: Checkpoints,
     /// Routes admin requests, and knows the members.
     admin: Administration,
-    /// Knows the proposer, and whether the replica is ready or has stopped.
+    /// Knows the proposer, and whether the replica has caught up.
     status: Status,
     /// Counts and times batches.
     meter: Meter,
@@ -128,7 +123,7 @@ impl<C: Responders> HostCore<C> {
     /// Performs the pending work. Returns `true` if another turn should follow immediately.
     pub fn turn(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
         self.meter.begin_turn(self.jobs.has_applied);
-        if self.status.is_stopped() {
+        if self.is_stopped() {
             return false;
         }
         // A turn serves all callers, so it is no child of the caller whose thread runs it.
@@ -137,7 +132,8 @@ impl<C: Responders> HostCore<C> {
             trace_span!(target: "quorate::frame", parent: None, "turn", %node, %group).entered();
         // A panic in the state machine or the engine stops only this group, and fails its callers.
         let again = catch_panic(|| self.run(now, effects)).unwrap_or_else(|message| {
-            self.fail_as(FaultKind::Panic, panic_at(self.state.applied() + 1, &message), effects);
+            let cause = panic_at(self.state.applied() + 1, &message);
+            self.react(Event::Failed(FaultKind::Panic, cause), effects);
             false
         });
         self.responders.flush(&mut effects.answers);
@@ -146,18 +142,14 @@ impl<C: Responders> HostCore<C> {
 
     /// The order of a turn.
     fn run(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
-        if let Some(verdict) = self.agreement.verdict.take() {
-            self.step_aside(verdict, effects);
+        self.react_in_turn(Integrity::turn_began, now, effects);
+        if self.is_stopped() {
             return false;
         }
-        self.compare_histories(effects);
         self.expire_calls(now);
         self.engine.run_timers(now);
         if self.admin.has_requests() {
             self.route_admin_requests(now, effects);
-        }
-        if !self.agreement.comparison.requests.is_empty() {
-            self.attempt_comparison(now, effects);
         }
         let mut frames_left = APPLY_FRAMES_PER_TURN;
         loop {
@@ -167,13 +159,13 @@ impl<C: Responders> HostCore<C> {
             let offered = self.offer(now, effects);
             let applied = self.deliver(now, &mut frames_left, effects);
             if applied {
-                self.compare_histories(effects);
+                self.react_in_turn(Integrity::batches_applied, now, effects);
             }
-            if !self.agreement.confirmation.is_in_dispute() && self.halts.current.is_none() {
+            if self.condition().passes_barriers() {
                 self.reads.serve(&self.state, &mut self.responders.completed);
             }
             let checked = self.check_candidates(now);
-            if self.status.is_stopped() {
+            if self.is_stopped() {
                 return false;
             }
             // Reads that arrived during a read index request start the next one without delay.
@@ -190,23 +182,20 @@ impl<C: Responders> HostCore<C> {
         }
         effects.discard = self.log.take_discarded().or(effects.discard);
         if let Some(index) =
-            self.halts.skip_in_log(self.log.first()).filter(|it| *it <= self.state.applied())
+            self.integrity.skip_in_log(&self.log).filter(|it| *it <= self.state.applied())
         {
             // No replay, new member or backup may meet the skipped step.
             self.checkpoints.schedule.reclaim_through(index);
         }
         self.checkpoint(now, effects);
         self.seal(effects);
-        self.tend_agreement(now, effects);
-        if self.halts.current.is_some() {
-            self.tend_halt(now, effects);
-        }
+        self.react_in_turn(Integrity::turn_ending, now, effects);
         if self.jobs.applies || self.jobs.takes_next_batch {
             self.lend_for_batches();
         }
         self.report(now, effects);
         self.meter.end_turn(now, &mut self.pool);
-        frames_left == 0 || self.engine.has_inputs() || self.agreement.verdict.is_some()
+        frames_left == 0 || self.engine.has_inputs() || self.condition().is_outvoted()
     }
 
     fn expire_calls(&mut self, now: Now) {
@@ -252,7 +241,7 @@ impl<C: Responders> HostCore<C> {
     fn settle(&mut self, now: Now, effects: &mut Effects<C>) {
         self.collect_output(now, effects);
         let issued = self.engine.last_seq();
-        if self.log.is_volatile() && self.log.durable() < issued && !self.status.is_stopped() {
+        if self.log.is_volatile() && self.log.durable() < issued && !self.is_stopped() {
             self.made_durable(issued);
             self.engine.step(now, Input::Durable(issued));
             self.collect_output(now, effects);
@@ -277,7 +266,12 @@ impl<C: Responders> HostCore<C> {
     /// Hands out the kinds of output that plain writes and reads do not cause.
     #[cold]
     fn collect_rare_output(&mut self, now: Now, effects: &mut Effects<C>) {
-        self.withhold_tied_snapshots();
+        if self.integrity.withholds_snapshots(&self.status) {
+            // The engine tries again.
+            for (to, ..) in std::mem::take(&mut self.engine.output().snapshots) {
+                self.engine.queue(Input::SnapshotSent { to, arrived: false });
+            }
+        }
         let out = self.engine.output();
         if let Some(log_time) = out.clock.take() {
             self.clock.correct(log_time, now);
@@ -308,16 +302,18 @@ impl<C: Responders> HostCore<C> {
             let list = MemberList { since, members: members.clone() };
             self.admin.set_members(list.clone());
             effects.members = Some(list);
-            effects.events.push(Event::Members { group: self.status.group, members });
+            effects.events.push(Published::Members { group: self.status.group, members });
         }
         effects.evidence.append(&mut out.evidence);
-        if out.has_lost_entries && out.fault.is_some() {
-            self.halts.change_note().lost_entries.clone_from(&out.fault);
+        let Some(cause) = out.fault.take() else { return };
+        let has_diverged = out.has_diverged;
+        if out.has_lost_entries {
+            self.notify(Event::EntriesLost(cause.clone()));
         }
-        match out.fault.take() {
-            Some(cause) if !out.has_diverged => self.fail_as(FaultKind::Other, cause, effects),
-            Some(cause) if self.state.forked_at.is_none() => self.diverged(cause, effects),
-            _ => {}
+        if !has_diverged {
+            self.react(Event::Failed(FaultKind::Other, cause), effects);
+        } else if self.state.forked_at.is_none() {
+            self.react(Event::Diverged(cause), effects);
         }
     }
 
@@ -328,7 +324,7 @@ impl<C: Responders> HostCore<C> {
     }
 
     fn forward(&mut self, now: Now, effects: &mut Effects<C>) {
-        if !Forwarder::has_work(&self.pool) || self.status.is_stopped() || self.state.is_lent() {
+        if !Forwarder::has_work(&self.pool) || self.is_stopped() || self.state.is_lent() {
             return;
         }
         let (demand, completed) = (self.engine.get().demand(), &mut self.responders.completed);
@@ -342,10 +338,10 @@ impl<C: Responders> HostCore<C> {
 
     /// Offers batches to the engine. Returns whether it accepted any.
     fn offer(&mut self, now: Now, effects: &mut Effects<C>) -> bool {
-        if !self.can_advance() || self.awaits_snapshot {
+        if !self.can_advance() || self.condition().awaits_snapshot() {
             return false;
         }
-        self.batcher.allowance = self.allowance();
+        self.batcher.allowance = self.integrity.allowance(&self.state);
         let Self { batcher, engine, log, pool, reads, state, clock, .. } = self;
         batcher.durable(now, log.durable(), engine);
         let offered = batcher.offer(now, engine, pool, &mut reads.markers, state, clock);
@@ -366,7 +362,7 @@ impl<C: Responders> HostCore<C> {
             && let Some(next) = self.engine.next_delivery(self.log.durable())
         {
             match next {
-                Deliver::Batch { .. } if self.awaits_snapshot => {}
+                Deliver::Batch { .. } if self.integrity.condition().awaits_snapshot() => {}
                 Deliver::Batch { entry, mark, proof } => {
                     let closed = self.jobs.read_gate.as_ref().map(|gate| gate.try_close());
                     if self.jobs.are_run {
@@ -387,26 +383,22 @@ impl<C: Responders> HostCore<C> {
                             *frames_left = frames_left.saturating_sub(batch.frames);
                             applied = true;
                         }
-                        Ok(Err(cause)) if self.state.has_diverged => self.diverged(cause, effects),
-                        Ok(Err(cause)) => self.fail_as(FaultKind::Diverged, cause, effects),
+                        Ok(Err(error)) => self.react(error.into(), effects),
                         Err(message) => {
-                            let (broken, panic) = (self.state.lend(), (entry.index, message));
+                            let (broken, index) = (self.state.lend(), entry.index);
                             self.engine.put_back(Deliver::Batch { entry, mark, proof });
-                            self.panicked(broken, panic, effects);
+                            self.panicked(broken, index, message, effects);
                         }
                     }
                 }
                 Deliver::Install { index, mark } => {
-                    self.drop_held_checkpoint();
-                    if self.agreement.trusts_peers && self.agreement.not_comparable.is_none() {
-                        self.agreement.comparison.become_copy();
-                    }
+                    self.react(Event::Installing, effects);
                     self.log.begin_install(index, mark);
                     effects.install = Some(index);
                 }
             }
         }
-        if !self.status.is_stopped() {
+        if !self.is_stopped() {
             let (upgrade, current) = (&mut self.batcher.upgrade, self.state.protocol());
             let has_news = applied | std::mem::take(&mut self.jobs.has_applied);
             effects.sends.extend(upgrade.due(now, has_news, current, self.engine.get()));
@@ -414,7 +406,7 @@ impl<C: Responders> HostCore<C> {
         applied
     }
 
-    fn apply(&mut self, entry: &Entry) -> Result<Applied, String> {
+    fn apply(&mut self, entry: &Entry) -> Result<Applied, ApplyError> {
         let has_subscribers = !self.subscriptions.is_empty();
         let Self { decoder, state, pool, responders, .. } = self;
         let completed = &mut responders.completed;
@@ -440,9 +432,17 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
+    const fn condition(&self) -> &Condition {
+        self.integrity.condition()
+    }
+
+    const fn is_stopped(&self) -> bool {
+        self.condition().is_stopped()
+    }
+
     /// Returns whether batches may be offered and applied.
     const fn can_advance(&self) -> bool {
-        !self.status.is_stopped() && !self.log.is_installing() && !self.state.is_lent()
+        !self.is_stopped() && !self.log.is_installing() && !self.state.is_lent()
     }
 
     /// Checks the candidates that are ready for it. Returns whether there were any.
@@ -458,9 +458,8 @@ impl<C: Responders> HostCore<C> {
 
     fn checkpoint(&mut self, now: Now, effects: &mut Effects<C>) {
         let applied = self.state.applied();
-        if self.agreement.comparison.target.take_if(|target| *target <= applied) == Some(applied) {
+        if self.integrity.reaches_comparison(applied) {
             self.checkpoints.want_whole(applied);
-            self.agreement.comparison.asked_at = applied;
         }
         if self.checkpoints.is_due(now, applied) && self.can_advance() {
             self.begin_checkpoint(now, effects);
@@ -478,20 +477,19 @@ impl<C: Responders> HostCore<C> {
     }
 
     fn store_checkpoint(&mut self, now: Now, taken: StateCheckpoint, effects: &mut Effects<C>) {
-        self.agreement.held = self.checkpoints.job(taken, &self.state).map(Box::new);
-        if self.agreement.held.is_none() {
+        let Some(job) = self.checkpoints.job(taken, &self.state) else {
             return self.engine.queue(self.checkpoints.finish(now, self.state.applied()));
-        }
-        let application = self.state.application().filter(|_| self.halts.are_enabled);
-        self.agreement.review = application.and_then(|application| application.review());
+        };
+        let application = self.state.application().filter(|_| self.integrity.keeps_notes());
+        let mut review = application.and_then(|application| application.review());
         // A database has no version that would say whether two programs write the same snapshots,
         // so only the operator can ask for their comparison.
-        let is_asked_for = self.agreement.comparison.asked_at == self.state.applied();
+        let is_asked_for = self.integrity.is_compared_at(job.index);
         if let Some(export) = self.jobs.export.take_if(|_| is_asked_for) {
-            let review = self.agreement.review.insert(Review::default());
+            let review = review.insert(Review::default());
             self.jobs.export = Some(digesting(export, Review::clone(review)));
         }
-        self.release_checkpoint(effects);
+        self.react(Event::CheckpointTaken(Box::new(job), review), effects);
     }
 
     /// Requests the seal that the engine wants to compare with those of other nodes.
@@ -520,14 +518,17 @@ impl<C: Responders> HostCore<C> {
             }
             self.engine.oversized.take_if(|oversized| oversized.until <= now);
         }
-        if !self.engine.has_deliveries() && !self.log.is_installing() && !self.awaits_snapshot {
+        if !self.engine.has_deliveries()
+            && !self.log.is_installing()
+            && !self.condition().awaits_snapshot()
+        {
             self.status.check_ready(self.state.applied(), &mut effects.events);
         }
     }
 
     /// Returns when the next turn is due if no input arrives earlier.
     pub fn wake_at(&self, now: Now) -> Option<Now> {
-        if self.status.is_stopped() {
+        if self.is_stopped() {
             return None;
         }
         // Only frames and deadlines depend on the demand, which an engine may allocate.
@@ -537,8 +538,7 @@ impl<C: Responders> HostCore<C> {
         at = sooner(at, self.pool.wake_at());
         at = sooner(at, self.reads.wake_at());
         at = sooner(at, self.checkpoints.deadline());
-        at = sooner(at, self.agreement.deadline());
-        at = sooner(at, self.halts.current.as_ref().map(|halt| halt.repeat_at));
+        at = sooner(at, self.integrity.wake_at(self.can_advance()));
         if let Some(oversized) = &self.engine.oversized {
             at = sooner(at, Some(oversized.until));
         }
@@ -550,7 +550,6 @@ impl<C: Responders> HostCore<C> {
         }
         if self.can_advance() {
             at = sooner(at, self.checkpoints.wake_at(self.state.applied()));
-            at = sooner(at, self.agreement.confirmation.wake_at());
         }
         if self.admin.has_requests() {
             at = sooner(at, self.admin.wake_at());
@@ -572,27 +571,16 @@ impl<C: Responders> HostCore<C> {
 
     /// Stops the group permanently after a failure, such as a failed write, sync or thread.
     pub fn fail(&mut self, cause: impl Into<String>, effects: &mut Effects<C>) {
-        self.stop(Stopped::Faulted(cause.into()), effects);
-    }
-
-    #[cold]
-    fn fail_as(&mut self, kind: FaultKind, cause: String, effects: &mut Effects<C>) {
-        if !self.status.is_stopped() {
-            self.status.fault_kind = kind;
-            self.fail(cause, effects);
-        }
+        self.react(Event::Failed(self.shell_fault, cause.into()), effects);
     }
 
     /// Stops the group gracefully and fails all pending calls. Durable state is always consistent,
     /// so nothing needs to be written.
     pub fn close(&mut self, effects: &mut Effects<C>) {
-        self.stop(Stopped::Closed, effects);
+        self.react(Event::Closed, effects);
     }
 
-    fn stop(&mut self, stopped: Stopped, effects: &mut Effects<C>) {
-        if self.status.is_stopped() {
-            return;
-        }
+    fn stop(&mut self, stopped: &Stopped, effects: &mut Effects<C>) {
         // Cancel the engine's output of this turn.
         effects.writes.clear();
         effects.sends.clear();
@@ -600,19 +588,16 @@ impl<C: Responders> HostCore<C> {
         effects.install = None;
         self.engine.cancel();
         self.jobs.reservation = None;
-        let completed = &mut self.responders.completed;
-        self.pool.end(|submitted| stopped.propose_error(submitted), completed);
-        self.reads.end(&stopped.read_error(), completed);
-        self.admin.end(&stopped.admin_error(), completed);
-        self.agreement.end(&stopped.admin_error(), completed);
-        self.checkpoints.end(&stopped.admin_error(), completed);
+        self.fail_calls(stopped);
+        self.admin.end(&stopped.admin_error(), &mut self.responders.completed);
         self.responders.flush(&mut effects.answers);
         let subscriptions = self.subscriptions.end();
-        if let Stopped::Faulted(cause) = &stopped {
-            effects.events.push(Event::Faulted { group: self.status.group, cause: cause.clone() });
+        if let Stopped::Faulted(cause) = stopped {
+            effects
+                .events
+                .push(Published::Faulted { group: self.status.group, cause: cause.clone() });
             let reason = SubscriptionEndReason::Faulted { cause: cause.clone() };
             effects.over.extend(subscriptions.into_iter().map(|id| (id, reason.clone())));
         }
-        self.status.stop(stopped);
     }
 }

@@ -17,10 +17,10 @@ use quorate_storage::{Entry, Index};
 use crate::checkpoints::compaction::Boundaries;
 use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::database::{Stamp, install_export};
-use crate::integrity::stopped::FaultKind;
+use crate::integrity::FaultKind;
 use crate::job::rewind::Rewind;
 use crate::panics::{catch_panic, panic_at};
-use crate::state::apply::Unanswered;
+use crate::state::apply::{ApplyError, Unanswered};
 use crate::state::{GroupState, StateCheckpoint};
 
 /// Whether the shell runs jobs, and what waits for it.
@@ -41,8 +41,8 @@ pub(crate) struct Jobs {
     pub(crate) next: Option<MachineJob>,
     /// The export of the checkpoint that the shell has not taken yet.
     pub(crate) export: Option<Export>,
-    /// The state of a job that ended after a fault. A machine lives as long as its core.
-    pub(crate) stopped: Option<Box<GroupState>>,
+    /// The state after a panic or a fault. A machine lives as long as its core.
+    pub(crate) broken: Option<Box<GroupState>>,
 }
 
 impl Jobs {
@@ -82,10 +82,8 @@ pub struct FinishedJob {
     pub(crate) state: Box<GroupState>,
     /// `None` if the state is unusable.
     pub(crate) done: Option<Done>,
-    /// Why the group must stop.
+    /// Why the group must halt or stop.
     pub(crate) fault: Option<Fault>,
-    /// The index and the message, if the fault is a panic in a batch.
-    pub(crate) panic: Option<(Index, String)>,
 }
 
 pub(crate) enum Done {
@@ -96,7 +94,13 @@ pub(crate) enum Done {
     Rewound,
 }
 
-pub(crate) type Fault = (FaultKind, String);
+#[derive(Debug)]
+pub(crate) enum Fault {
+    /// The batch at this index has panicked, with this message.
+    BatchPanic(Index, String),
+    NotApplied(ApplyError),
+    Other(FaultKind, String),
+}
 
 impl fmt::Debug for FinishedJob {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -118,12 +122,12 @@ impl MachineJob {
         let (index, mut fault) = (state.applied(), None);
         let changes_in_place = matches!(work, Work::Apply(..) | Work::Rewind(_));
         let gate = state.application().and_then(|application| application.read_gate());
-        let (_closed, mut panic) = (gate.filter(|_| changes_in_place).map(ReadGate::close), None);
+        let _closed = gate.filter(|_| changes_in_place).map(ReadGate::close);
         let done = catch_panic(|| match work {
             Work::Apply(batches, boundaries) => {
                 let applied;
-                (applied, fault) = apply(&mut state, &batches, boundaries, has_time, &mut panic);
-                commit(&mut state, &batches[..applied.len()], &fault, stamp)?;
+                (applied, fault) = apply(&mut state, &batches, boundaries, has_time);
+                commit(&mut state, &batches[..applied.len()], &mut fault, stamp)?;
                 Ok(Done::Applied(applied))
             }
             Work::Checkpoint { exports } => checkpoint(&mut state, exports),
@@ -131,17 +135,17 @@ impl MachineJob {
             Work::Rewind(rewind) => {
                 rewind.run(&mut state, stamp).map(|()| Done::Rewound).map_err(|problem| {
                     let cause = format!(
-                        "cannot return to the state before the skipped step: \
-                 {problem}; restart the node"
+                        "cannot return to the state before the skipped step: {problem}; restart \
+                         the node"
                     );
-                    (FaultKind::Other, cause)
+                    Fault::Other(FaultKind::Other, cause)
                 })
             }
         });
-        let panicked = |panic: String| (FaultKind::Panic, panic_at(index + 1, &panic));
+        let panicked = |panic: String| Fault::Other(FaultKind::Panic, panic_at(index + 1, &panic));
         match done.map_err(panicked).flatten() {
-            Ok(done) => FinishedJob { state, done: Some(done), fault, panic },
-            Err(fault) => FinishedJob { state, done: None, fault: Some(fault), panic },
+            Ok(done) => FinishedJob { state, done: Some(done), fault },
+            Err(fault) => FinishedJob { state, done: None, fault: Some(fault) },
         }
     }
 }
@@ -152,17 +156,13 @@ fn apply(
     batches: &[(Entry, Bytes)],
     boundaries: Boundaries,
     has_time: &mut dyn FnMut() -> bool,
-    panicked: &mut Option<(Index, String)>,
 ) -> (Vec<Unanswered>, Option<Fault>) {
     let (mut applied, mut decoder) = (Vec::new(), BatchDecoder::default());
     for (entry, _) in batches {
         let next = match catch_panic(|| Unanswered::apply(entry, &mut decoder, state)) {
             Ok(Ok(next)) => next,
-            Ok(Err(cause)) => return (applied, Some((FaultKind::Diverged, cause))),
-            Err(panic) => {
-                *panicked = Some((entry.index, panic.clone()));
-                return (applied, Some((FaultKind::Panic, panic_at(entry.index, &panic))));
-            }
+            Ok(Err(error)) => return (applied, Some(Fault::NotApplied(error))),
+            Err(message) => return (applied, Some(Fault::BatchPanic(entry.index, message))),
         };
         let is_boundary = boundaries.is_crossed(entry.index, next.batch.before, next.batch.after);
         applied.push(next);
@@ -177,13 +177,15 @@ fn apply(
 fn commit(
     state: &mut GroupState,
     batches: &[(Entry, Bytes)],
-    fault: &Option<Fault>,
+    fault: &mut Option<Fault>,
     stamp: Stamp,
 ) -> Result<(), Fault> {
-    match (fault, batches.last()) {
-        _ if !state.has_database() => Ok(()),
+    if !state.has_database() {
+        return Ok(());
+    }
+    match (fault.take_if(|fault| matches!(fault, Fault::BatchPanic(..))), batches.last()) {
         // The transaction holds a part of a batch.
-        (Some(panic @ (FaultKind::Panic, _)), _) => Err(panic.clone()),
+        (Some(panic), _) => Err(panic),
         (_, Some((_, mark))) => state.commit(stamp, mark.clone()).map_err(database_failed),
         (_, None) => Ok(()),
     }
@@ -211,14 +213,18 @@ fn restore(
             let installed = install_export(state.group(), state.database(), snapshot, stamp);
             snapshot = installed.map_err(database_failed)?;
         }
-        state.restore(snapshot.stored()).map_err(|error| (FaultKind::Other, error.to_string()))
+        state
+            .restore(snapshot.stored())
+            .map_err(|error| Fault::Other(FaultKind::Other, error.to_string()))
     });
-    restored.map_err(|panic| (FaultKind::Panic, format!("panic during restore: {panic}")))??;
+    restored.map_err(|panic| {
+        Fault::Other(FaultKind::Panic, format!("panic during restore: {panic}"))
+    })??;
     tracing::info!("{} has installed a snapshot at index {}", state.group(), state.applied());
     Ok(Done::Restored)
 }
 
 fn database_failed(cause: String) -> Fault {
     let advice = "remove the cause, and restart the node, which continues from the last commit";
-    (FaultKind::Other, format!("the database has failed: {cause}; {advice}"))
+    Fault::Other(FaultKind::Other, format!("the database has failed: {cause}; {advice}"))
 }

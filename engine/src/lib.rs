@@ -60,13 +60,11 @@ pub use effects::{CheckpointJob, Effects, Fetch, FetchFor, Fetched, Sent};
 pub use frames::content::PayloadHash;
 pub use frames::hashed_frame::HashedFrame;
 pub use hand_over::{HandOver, HandOverError, Inheritance};
+pub use integrity::FaultKind;
 #[doc(hidden)]
-pub use integrity::note::{Note, Obstacle, Panic, Skip};
-pub use integrity::stopped::FaultKind;
+pub use integrity::{Note, Obstacle, Panic, Skip};
 #[doc(hidden)]
 pub use job::rewind::ReadLog;
-#[doc(hidden)]
-pub use job::{FinishedJob, MachineJob};
 pub use log::backlog::Backlog;
 pub use log::proved::ProvedBatch;
 pub use meter::TurnTimes;
@@ -92,3 +90,8 @@ pub use state::checkpoint_position;
 pub use state::sessions::SessionLimits;
 pub use stores::{GroupStores, Stores, StoresConfig};
 pub use subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};
+#[doc(hidden)]
+pub use {
+    core::Duties,
+    job::{FinishedJob, MachineJob},
+};

@@ -32,7 +32,7 @@ use crate::checkpoints::compaction::{Extent, Piece};
 use crate::checkpoints::local_metadata::{LocalMetadata, decode_omissions};
 use crate::frames::content::{Content, PayloadHash};
 use crate::frames::hashed_frame::HashedFrame;
-use crate::integrity::note::{SKIPPED, Skip};
+use crate::integrity::{SKIPPED, Skip};
 use crate::panics::catch_panic;
 use crate::start::StoredCheckpoint;
 use crate::state::frame_outcome::FrameOutcome;
@@ -86,8 +86,6 @@ pub(crate) struct GroupState {
     lent_sessions: Option<usize>,
     /// The last index at which a batch has shown that its proposer has this history.
     witnessed: Index,
-    /// Whether a batch has shown that it has another.
-    pub(crate) has_diverged: bool,
     /// The steps to leave out.
     pub(crate) skipped_steps: Vec<Skip>,
     /// From this index on, a recovery leaves the recorded history.
@@ -203,7 +201,6 @@ impl GroupState {
             stale_omissions: machine.own_disk().map(|_| Vec::new()),
             lent_sessions: None,
             witnessed: 0,
-            has_diverged: false,
             skipped_steps: Vec::new(),
             forked_at: None,
             group,
@@ -627,7 +624,6 @@ impl GroupState {
                 self.witnessed = self.witnessed.max(witness.index)
             }
             Some(_) if self.forked_at.is_none_or(|index| witness.index < index) => {
-                self.has_diverged = true;
                 return false;
             }
             _ => {}

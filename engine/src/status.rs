@@ -1,4 +1,4 @@
-//! The status of a replica: its proposer, its counters, and whether it is ready or has stopped.
+//! The status of a replica: its proposer, its counters, and whether it has caught up.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,7 +8,6 @@ use quorate_driver_api::{Engine, EngineStatus, Now};
 use quorate_replicator::{Event, GroupId, GroupStatus, Membership, NodeId, Role, Voting};
 use quorate_storage::Index;
 
-use crate::integrity::stopped::{FaultKind, Stopped};
 use crate::state::GroupState;
 
 /// How often the core refreshes the status of a busy engine.
@@ -32,11 +31,6 @@ pub(crate) struct Status {
     read_at: Now,
     is_stale: bool,
     has_been_ready: bool,
-    stopped: Option<Stopped>,
-    /// The error of calls while the group is halted or tied.
-    pub(crate) paused: Option<Stopped>,
-    /// Set where a fault is found, which can be before the shell stops the core.
-    pub(crate) fault_kind: FaultKind,
     accepted: u64,
     rejected: u64,
     timeouts: u64,
@@ -63,9 +57,6 @@ impl Status {
             read_at: now,
             is_stale: false,
             has_been_ready: false,
-            stopped: None,
-            paused: None,
-            fault_kind: FaultKind::Other,
             accepted: 0,
             rejected: 0,
             timeouts: 0,
@@ -95,22 +86,8 @@ impl Status {
             && peer.is_some_and(|it| it.note.is_empty() && it.lag.is_some_and(|lag| lag <= LAG_MAX))
     }
 
-    pub(crate) const fn is_ready(&self) -> bool {
-        self.has_been_ready && !self.is_stopped()
-    }
-
-    pub(crate) const fn is_stopped(&self) -> bool {
-        self.stopped.is_some()
-    }
-
-    pub(crate) const fn stopped(&self) -> Option<&Stopped> {
-        self.stopped.as_ref()
-    }
-
-    /// Returns why the group serves no calls, for good or for now.
-    #[inline]
-    pub(crate) fn out_of_service(&self) -> Option<&Stopped> {
-        self.stopped.as_ref().or(self.paused.as_ref())
+    pub(crate) const fn has_been_ready(&self) -> bool {
+        self.has_been_ready
     }
 
     pub(crate) fn voters(&self) -> &[NodeId] {
@@ -132,10 +109,6 @@ impl Status {
         let EngineStatus { members, learners, .. } = &self.engine;
         members.len() + learners.len() > 1
             && members.iter().chain(learners).any(|it| *it == self.node)
-    }
-
-    pub(crate) fn stop(&mut self, stopped: Stopped) {
-        self.stopped = Some(stopped);
     }
 
     pub(crate) const fn count_decided(&mut self, accepted: u64, rejected: u64) {
@@ -248,7 +221,7 @@ mod tests {
         assert!(status.refresh(Now::ZERO, &engine, &mut events));
         for (applied, is_ready) in [(2, false), (3, true), (4, true)] {
             status.check_ready(applied, &mut events);
-            assert_eq!(status.is_ready(), is_ready);
+            assert_eq!(status.has_been_ready(), is_ready);
         }
         assert_eq!(
             events,

@@ -3,15 +3,15 @@
 use quorate_driver_api::{Deliver, Now};
 use quorate_replicator::AdminError;
 use quorate_replicator::application::{Read, RunningRead};
-use quorate_replicator::own_disk::Export;
 use quorate_storage::Index;
 
-use super::{HostCore, STATE_LOST};
+use super::HostCore;
 use crate::calls::responders::{Answer, Responder, Responders};
 use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::effects::Effects;
 use crate::frames::pool::Pending;
-use crate::job::{Done, FinishedJob, MachineJob, Work};
+use crate::integrity::{Event, STATE_LOST};
+use crate::job::{Done, Fault, FinishedJob, MachineJob, Work};
 use crate::state::apply::Unanswered;
 
 /// The most batches that one job gets. Those for which it has no time go into the next one.
@@ -19,7 +19,7 @@ const JOB_BATCHES_MAX: usize = 256;
 
 #[doc(hidden)]
 impl<C: Responders> HostCore<C> {
-    /// Declares, before the first turn, that the shell calls [`take_job`](Self::take_job) after
+    /// Declares, before the first turn, that the shell performs the [duties](Self::take_duties) of
     /// each one. Otherwise the state machine does all its work in turns.
     pub fn enable_jobs(&mut self) {
         self.jobs.are_run = true;
@@ -34,9 +34,8 @@ impl<C: Responders> HostCore<C> {
         self.jobs.read_gate.iter().for_each(|gate| gate.run_with(run));
     }
 
-    /// Returns the job to run. Report its result with [`job_finished`](Self::job_finished).
-    pub fn take_job(&mut self) -> Option<MachineJob> {
-        let mut job = self.jobs.next.take_if(|_| !self.status.is_stopped())?;
+    pub(super) fn next_job(&mut self) -> Option<MachineJob> {
+        let mut job = self.jobs.next.take_if(|_| !self.integrity.condition().is_stopped())?;
         job.reservation = self.jobs.reservation.take();
         Some(job)
     }
@@ -44,7 +43,7 @@ impl<C: Responders> HostCore<C> {
     /// Returns whether a job has the state machine, so that [`admits`](Self::admits) checks only
     /// the limits.
     pub const fn is_in_job(&self) -> bool {
-        self.state.is_lent() && self.halts.current.is_none()
+        self.state.is_lent() && self.jobs.broken.is_none()
     }
 
     /// Returns whether a job would first wait for a read of the application.
@@ -55,13 +54,13 @@ impl<C: Responders> HostCore<C> {
     /// Returns whether the state is lost, so that the group needs a snapshot even at the index of
     /// its newest checkpoint.
     pub const fn awaits_snapshot(&self) -> bool {
-        self.awaits_snapshot
+        self.condition().before_stop().awaits_snapshot()
     }
 
     /// Takes the state machine back. A turn must follow.
     pub fn job_finished(&mut self, now: Now, job: FinishedJob, effects: &mut Effects<C>) {
-        let FinishedJob { state, done, fault, panic } = job;
-        match done.filter(|_| !self.status.is_stopped()) {
+        let FinishedJob { state, done, fault } = job;
+        match done.filter(|_| !self.is_stopped()) {
             Some(Done::Applied(batches)) => {
                 self.state.take_back(*state);
                 batches.into_iter().for_each(|batch| self.applied_in_job(now, batch));
@@ -80,20 +79,22 @@ impl<C: Responders> HostCore<C> {
                 self.state.take_back(*state);
                 self.restored(now);
             }
-            Some(Done::Rewound) => self.state.take_back(*state),
-            None => self.jobs.stopped = Some(state),
-        }
-        match (fault, panic) {
-            _ if self.status.is_stopped() => {}
-            (_, Some(panic)) => {
-                let broken = self.jobs.stopped.take().unwrap_or_else(|| self.state.lend());
-                self.panicked(broken, panic, effects);
+            Some(Done::Rewound) => {
+                self.state.take_back(*state);
+                self.react(Event::Rewound, effects);
             }
-            (Some((_, cause)), _) if self.state.has_diverged => self.diverged(cause, effects),
-            (Some((kind, cause)), _) => self.fail_as(kind, cause, effects),
-            (None, None) => {}
+            None => self.jobs.broken = Some(state),
         }
-        if !self.status.is_stopped() {
+        match fault.filter(|_| !self.is_stopped()) {
+            Some(Fault::BatchPanic(index, message)) => {
+                let broken = self.jobs.broken.take().unwrap_or_else(|| self.state.lend());
+                self.panicked(broken, index, message, effects);
+            }
+            Some(Fault::NotApplied(error)) => self.react(error.into(), effects),
+            Some(Fault::Other(kind, cause)) => self.react(Event::Failed(kind, cause), effects),
+            None => {}
+        }
+        if !self.is_stopped() {
             let agreed = self.agreed_protocol();
             let Self { pool, admission, state, responders, .. } = self;
             let check = |frames: &[Pending]| {
@@ -130,11 +131,6 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// Returns the export that belongs to [`Effects::checkpoint`], if that has one.
-    pub fn take_export(&mut self) -> Option<Export> {
-        self.jobs.export.take()
-    }
-
     /// Reports that the running checkpoint lacks its export. It must still be stored.
     pub fn export_failed(&mut self, now: Now, cause: String) {
         let group = self.status.group;
@@ -148,9 +144,11 @@ impl<C: Responders> HostCore<C> {
     pub fn request_export(&mut self, responder: C::Admin, effects: &mut Effects<C>) {
         let must_wait = self.checkpoints.lacks_export();
         let exports = self.checkpoints.exports.as_mut().filter(|_| must_wait);
-        let answer = match (self.status.out_of_service(), exports) {
+        let answer = match (self.integrity.refusal(), exports) {
             (Some(stopped), _) => Err(stopped.admin_error()),
-            _ if self.awaits_snapshot => Err(AdminError::Refused { reason: STATE_LOST.into() }),
+            _ if self.integrity.condition().awaits_snapshot() => {
+                Err(AdminError::Refused { reason: STATE_LOST.into() })
+            }
             (None, Some(exports)) if self.state.applied() > 0 => {
                 return exports.add_backup(self.responders.insert(Responder::Admin(responder)));
             }
@@ -163,7 +161,7 @@ impl<C: Responders> HostCore<C> {
     #[inline]
     pub(super) fn is_next_for_job(&self) -> bool {
         (self.jobs.applies || self.jobs.takes_next_batch)
-            && !self.awaits_snapshot
+            && !self.condition().awaits_snapshot()
             && self.engine.next_batches(self.log.durable()).next().is_some()
     }
 
@@ -173,7 +171,7 @@ impl<C: Responders> HostCore<C> {
         if self.can_advance() && self.is_next_for_job() {
             let count = if self.jobs.reservation.is_some() { 1 } else { JOB_BATCHES_MAX };
             let batches = self.engine.next_batches(self.log.durable()).take(count);
-            let last = self.agreement.comparison.target.filter(|it| *it > self.state.applied());
+            let last = self.integrity.comparison_target().filter(|it| *it > self.state.applied());
             let batches = batches.take_while(|(entry, _)| last.is_none_or(|it| entry.index <= it));
             let batches = batches.map(|(entry, mark)| (entry.clone(), mark.clone())).collect();
             let work = Work::Apply(batches, self.checkpoints.schedule.boundaries());

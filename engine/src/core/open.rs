@@ -16,8 +16,7 @@ use crate::engine_loop::EngineLoop;
 use crate::frames::batcher::Batcher;
 use crate::frames::forwarding::Forwarder;
 use crate::frames::pool::Pool;
-use crate::integrity::agreement::Agreement;
-use crate::integrity::attempts::Halts;
+use crate::integrity::{Attempts, FaultKind, Integrity, Setup};
 use crate::job::Jobs;
 use crate::log::progress::LogProgress;
 use crate::meter::Meter;
@@ -49,11 +48,11 @@ impl<C: Responders> HostCore<C> {
         let CoreConfig { group, node, .. } = config;
         let mut state = GroupState::new(group, FIRST_EPOCH, machine, config.sessions);
         let (mut known, mut pieces) = (None, Vec::new());
-        let awaits_snapshot = checkpoint.as_ref().is_some_and(|it| it.words.is_empty());
-        if let Some(stored) = checkpoint.filter(|it| it.index > 0 || !awaits_snapshot) {
+        let is_state_lost = checkpoint.as_ref().is_some_and(|it| it.words.is_empty());
+        if let Some(stored) = checkpoint.filter(|it| it.index > 0 || !is_state_lost) {
             let (index, mark) = (stored.index, stored.mark.clone());
             known = Some(Checkpointed { index, mark, state: stored.state });
-            if !awaits_snapshot {
+            if !is_state_lost {
                 pieces = state.restore(stored)?;
             }
         }
@@ -66,7 +65,7 @@ impl<C: Responders> HostCore<C> {
             Compaction::new(config.checkpoint, config.retain, state.applied(), pieces, now)
                 .growing_to(config.checkpoint_log_bytes_max);
 
-        let halts = Halts::new(state.applied(), &log.entries);
+        let attempts = Attempts::new(state.applied(), &log.entries);
         let mut out = Output::default();
         let opening = Opening { group, node, members, incarnation, seed, checkpoint: known, log };
         let refused = |problem| OpenError::Driver { driver: D::NAME.into(), problem };
@@ -77,7 +76,7 @@ impl<C: Responders> HostCore<C> {
         {
             return Err(refused(NOT_CANONICAL.into()));
         }
-        if awaits_snapshot {
+        if is_state_lost {
             engine.request_snapshot().map_err(|why| OpenError::Corrupt {
                 problem: format!(
                     "the state of {group} was set aside, or its database has lost commits that the \
@@ -97,8 +96,8 @@ impl<C: Responders> HostCore<C> {
             (!is_canonical).then_some("the snapshots of the database are not canonical")
         };
         let stated = D::CAPABILITIES.map(|it| it.tolerance() == Tolerance::Crashes);
-        let agreement =
-            Agreement::new(stated.unwrap_or_else(|| engine.trusts_majority()), not_comparable);
+        let trusts_peers = stated.unwrap_or_else(|| engine.trusts_majority());
+        let setup = Setup { group, trusts_peers, not_comparable, is_state_lost, attempts };
         let mut engine = EngineLoop::new(engine, out);
         engine.may_members_lie |= Capabilities::members_may_lie(D::CAPABILITIES, D::NAME);
         // The clock reading must be the engine's first input.
@@ -116,9 +115,10 @@ impl<C: Responders> HostCore<C> {
             decoder: BatchDecoder::default(),
             state,
             jobs: Jobs::default(),
-            awaits_snapshot,
-            agreement,
-            halts,
+            integrity: Integrity::new(setup),
+            wants_approval: false,
+            wants_rewind: false,
+            shell_fault: FaultKind::Other,
             clock,
             reads: Reads::new(seed),
             subscriptions: Subscriptions::new(group),

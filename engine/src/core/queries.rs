@@ -8,9 +8,9 @@ use quorate_replicator::{
 };
 use quorate_storage::Index;
 
-use super::{HostCore, STATE_LOST};
+use super::HostCore;
 use crate::calls::responders::Responders;
-use crate::integrity::stopped::{FaultKind, Stopped};
+use crate::integrity::{FaultKind, STATE_LOST};
 use crate::log::proved::ProvedBatch;
 use crate::meter::TurnTimes;
 
@@ -22,7 +22,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Returns whether the group has replayed its log and found a proposer.
     pub const fn is_ready(&self) -> bool {
-        self.status.is_ready()
+        self.status.has_been_ready() && !self.is_stopped()
     }
 
     /// Returns whether no frame waits, and the engine has no timer.
@@ -73,12 +73,12 @@ impl<C: Responders> HostCore<C> {
         if let Some(oversized) = &self.engine.oversized {
             oversized.show(self.status.driver, self.engine.may_members_lie, status);
         }
-        status.halt = self.halts.describe().or_else(|| self.agreement.tie.clone());
-        status.difference = self.difference();
+        status.halt = self.integrity.describe_halt();
+        status.difference = self.integrity.difference(&self.status);
         if let Some(reason) = &status.halt {
             status.reason = Some(reason.clone());
         }
-        if self.awaits_snapshot {
+        if self.awaits_snapshot() {
             status.reason = Some(STATE_LOST.into());
         }
     }
@@ -103,9 +103,7 @@ impl<C: Responders> HostCore<C> {
         metrics.unapplied_batches = self.status.decided().saturating_sub(self.state.applied());
         metrics.pending_reads = self.reads.count() as u64;
         metrics.subscriptions = self.subscriptions.len() as u64;
-        metrics.is_faulted = self.faulted().is_some()
-            || self.halts.current.is_some()
-            || self.agreement.tie.is_some();
+        metrics.is_faulted = self.condition().needs_operator();
     }
 
     /// Returns the durations of the stages that ended in the last turn.
@@ -115,15 +113,12 @@ impl<C: Responders> HostCore<C> {
 
     /// Returns the cause if a fault has stopped the group.
     pub fn faulted(&self) -> Option<&str> {
-        match self.status.stopped() {
-            Some(Stopped::Faulted(cause)) => Some(cause),
-            Some(Stopped::Closed) | None => None,
-        }
+        self.condition().fault().map(|(_, cause)| cause)
     }
 
     /// Returns the kind of the fault, if one has stopped the group.
     pub fn fault_kind(&self) -> Option<FaultKind> {
-        self.faulted().map(|_| self.status.fault_kind)
+        self.condition().fault().map(|(kind, _)| kind)
     }
 
     /// Looks up the batch decided at `index`, with its proof.

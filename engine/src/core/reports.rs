@@ -1,15 +1,14 @@
 //! Reports from the shell: packets, durable writes, log reads, checkpoints, snapshots, disk space.
 
-use quorate_driver_api::{Admin, Input, Now, ProtocolVersion};
-use quorate_replicator::{Event, NodeId, RestoreError};
+use quorate_driver_api::{Admin, Input, Now};
+use quorate_replicator::{Event as Published, NodeId, RestoreError};
 use quorate_storage::{Index, Seq};
 
 use super::HostCore;
 use crate::admin::{Administration, Command};
 use crate::calls::responders::Responders;
 use crate::effects::{Effects, FetchFor, Fetched};
-use crate::integrity::peer_message::Notice;
-use crate::integrity::stopped::FaultKind;
+use crate::integrity::{Event, FaultKind, PeerMessage};
 use crate::panics::catch_panic;
 use crate::peers::announcement::Announcement;
 use crate::peers::wire::Packet;
@@ -19,7 +18,7 @@ use crate::subscriptions::Retained;
 impl<C: Responders> HostCore<C> {
     /// Handles a packet from the authenticated node `from`.
     pub fn packet(&mut self, now: Now, from: NodeId, packet: Packet, effects: &mut Effects<C>) {
-        if self.status.is_stopped() {
+        if self.is_stopped() {
             return;
         }
         let (proposer, completed) = (self.status.proposer(), &mut self.responders.completed);
@@ -27,8 +26,8 @@ impl<C: Responders> HostCore<C> {
             // Heartbeats concern the whole process, so the shell handles them.
             Packet::Alive(_) => {}
             Packet::Stopped => self.engine.peer_stopped(from),
-            Packet::Engine(message) if Notice::is_carried_by(&message) => {
-                self.receive_notice(now, from, &message, effects)
+            Packet::Engine(message) if PeerMessage::is_carried_by(&message) => {
+                self.react(Event::Received { now, from, message }, effects);
             }
             Packet::Engine(message) => self.engine.queue_message(from, message),
             Packet::Forward(forward) => {
@@ -64,7 +63,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Reports that every write up to `seq` is on stable storage.
     pub fn durable(&mut self, seq: Seq) {
-        if !self.status.is_stopped() && seq > self.log.durable() {
+        if !self.is_stopped() && seq > self.log.durable() {
             assert!(seq <= self.engine.last_seq(), "only issued writes can become durable");
             self.made_durable(seq);
             self.engine.queue(Input::Durable(seq));
@@ -73,11 +72,9 @@ impl<C: Responders> HostCore<C> {
 
     /// Queues an engine input, such as a message, a snapshot event or an admin request.
     pub fn input(&mut self, input: Input) {
-        if !self.status.is_stopped() {
-            if let Input::Peer { node, alive } = input
-                && self.agreement.trusts_peers
-            {
-                self.agreement.confirmation.set_up(node, alive);
+        if !self.is_stopped() {
+            if let Input::Peer { node, alive } = input {
+                self.notify(Event::Peer { node, is_up: alive });
             }
             match input {
                 Input::SnapshotStaged { index, .. } => self.log.staged(index),
@@ -92,7 +89,7 @@ impl<C: Responders> HostCore<C> {
     /// Queues the transport's hint that the process of `node` has died.
     #[doc(hidden)]
     pub fn peer_gone(&mut self, node: NodeId) {
-        if !self.status.is_stopped() {
+        if !self.is_stopped() {
             self.engine.queue_hint(node);
         }
     }
@@ -113,7 +110,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Reports the result of a fetch.
     pub fn fetched(&mut self, reader: FetchFor, fetched: Fetched, effects: &mut Effects<C>) {
-        if self.status.is_stopped() {
+        if self.is_stopped() {
             return;
         }
         match (reader, fetched) {
@@ -137,23 +134,17 @@ impl<C: Responders> HostCore<C> {
 
     /// Reports that the checkpoint at `index` is stored.
     pub fn checkpointed(&mut self, now: Now, index: Index, effects: &mut Effects<C>) {
-        if self.status.is_stopped() {
+        if self.is_stopped() {
             return;
         }
         self.engine.queue(self.checkpoints.finish(now, index));
-        self.agreement.rejection = None;
-        if let Some(Ok(digests)) =
-            self.agreement.review.take().and_then(|review| review.get().cloned())
-            && self.state.protocol() >= ProtocolVersion::V5
-        {
-            self.agreement.comparison.add_own(index, digests, &self.status, &mut effects.sends);
-        }
+        self.react(Event::CheckpointStored(index), effects);
         if let Some(exports) = &mut self.checkpoints.exports {
             let inputs = exports.finish(now, index, &mut self.responders.completed);
             inputs.into_iter().for_each(|input| self.engine.queue(input));
         }
         if self.checkpoints.schedule.stores() {
-            effects.events.push(Event::Checkpoint { group: self.status.group, index });
+            effects.events.push(Published::Checkpoint { group: self.status.group, index });
         }
     }
 
@@ -169,7 +160,7 @@ impl<C: Responders> HostCore<C> {
         stored: StoredCheckpoint<'_>,
     ) -> Result<(), RestoreError> {
         catch_panic(|| self.state.restore(stored)).unwrap_or_else(|panic| {
-            self.status.fault_kind = FaultKind::Panic;
+            self.shell_fault = FaultKind::Panic;
             Err(RestoreError::new(format!("panic during restore: {panic}")))
         })?;
         self.restored(now);
@@ -180,12 +171,6 @@ impl<C: Responders> HostCore<C> {
     pub(super) fn restored(&mut self, now: Now) {
         let index = self.state.applied();
         let mark = self.log.take_install(index);
-        self.awaits_snapshot = false;
-        self.agreement.confirmation.installed();
-        self.agreement.rejection = None;
-        if self.halts.note.is_state_lost {
-            self.halts.change_note().is_state_lost = false;
-        }
         self.observe_log_time(now, self.state.log_time(), true);
         self.log.installed(index);
         self.checkpoints.installed(now, index, mark);
@@ -193,13 +178,15 @@ impl<C: Responders> HostCore<C> {
         self.reads.markers.release(|marker| marker.index <= index);
         self.subscriptions.gap();
         self.engine.queue(Input::Applied { index, state: self.state.history_hash().history });
+        self.notify(Event::Installed);
+        self.set_aside_if_halted();
     }
 
     /// Reports whether the disk is too full to accept more frames.
     pub fn storage_full(&mut self, full: bool, effects: &mut Effects<C>) {
         if self.admission.set_storage_full(full) {
             self.admin.reset_step_down();
-            effects.events.push(Event::Storage { full });
+            effects.events.push(Published::Storage { full });
         }
     }
 

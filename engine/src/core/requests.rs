@@ -61,7 +61,7 @@ impl<C: Responders> HostCore<C> {
     ///
     /// Returns the error that proposing the frames would produce.
     pub fn admits(&self, frames: &[HashedFrame]) -> Result<(), ProposeError> {
-        match self.status.out_of_service() {
+        match self.integrity.refusal() {
             Some(stopped) => Err(stopped.propose_error(false)),
             None => self.admission.check_local(
                 frames,
@@ -95,26 +95,11 @@ impl<C: Responders> HostCore<C> {
     }
 
     fn check_admin(&self, admin: &Admin) -> Result<(), AdminError> {
-        if let Some(stopped) = self.status.stopped() {
+        if let Some(stopped) = self.condition().stopped() {
             return Err(stopped.admin_error());
         }
-        if self.halts.current.is_some() && matches!(admin, Admin::Change(_)) {
-            let reason = "the members cannot change while a panic has halted the group".into();
-            return Err(AdminError::Refused { reason });
-        }
-        let adds = matches!(
-            admin,
-            Admin::Change(
-                MemberChange::Add { .. }
-                    | MemberChange::Replace { .. }
-                    | MemberChange::Approve { .. }
-            )
-        );
-        if adds && self.halts.skip_in_log(self.log.first()).is_some() {
-            let reason = "a new member would run a skipped step that is still in the log; try \
-                          again after the next checkpoint, and see the status if none comes"
-                .into();
-            return Err(AdminError::Refused { reason });
+        if let Admin::Change(change) = admin {
+            self.integrity.check_member_change(change, &self.log)?;
         }
         // An older member would ignore the change, and then have another member list.
         let supported = self.state.protocol().max(self.batcher.upgrade.accepted(self.engine.get()));
@@ -137,7 +122,7 @@ impl<C: Responders> HostCore<C> {
         responder: C::Admin,
         effects: &mut Effects<C>,
     ) {
-        let error = if let Some(stopped) = self.status.out_of_service() {
+        let error = if let Some(stopped) = self.integrity.refusal() {
             stopped.admin_error()
         } else if !self.checkpoints.schedule.stores() {
             let reason = "durability is memory, so this node stores no checkpoints".into();
@@ -190,7 +175,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Checks that the group is running, and that a waiting read stays within the limit.
     fn admit_read(&self, waits: bool) -> Result<(), ReadError> {
-        match self.status.out_of_service() {
+        match self.integrity.refusal() {
             Some(stopped) => Err(stopped.read_error()),
             None if waits => self.admission.check_read(self.reads.count()),
             None => Ok(()),
@@ -231,7 +216,7 @@ impl<C: Responders> HostCore<C> {
         wanted: (Scope, bool),
         from: &Cursor,
     ) -> Result<SubscriptionId, SubscribeError> {
-        if let Some(stopped) = self.status.stopped() {
+        if let Some(stopped) = self.condition().stopped() {
             return Err(stopped.subscribe_error());
         }
         self.admission.check_subscription(self.subscriptions.len())?;

@@ -8,24 +8,27 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_driver_api::Now;
+use quorate_driver_api::{Now, ProtocolVersion};
 use quorate_replicator::application::{Digests, Review};
 use quorate_replicator::own_disk::Export;
 use quorate_replicator::{AdminError, NodeId, planted};
 use quorate_storage::Index;
 
-use crate::calls::completion::{Completion, ResponderId};
-use crate::effects::Sent;
-use crate::integrity::note::Note;
-use crate::integrity::peer_message::{Digest, Notice};
+use super::Action;
+use super::note::Note;
+use super::peer_message::{Digest, PeerMessage};
+use crate::calls::completion::ResponderId;
 use crate::status::Status;
 
 /// How far ahead a comparison on demand lies, so that every member learns of it in time.
-pub(crate) const BATCHES_AHEAD: Index = 64;
+const BATCHES_AHEAD: Index = 64;
 
 /// The shortest time after which a comparison on demand begins again. A member misses one if the
-/// notice is lost, or if it still stores an earlier checkpoint at that index.
+/// message is lost, or if it still stores an earlier checkpoint at that index.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
+
+/// A validator begins no comparison sooner after the last, because a peer may ask out of malice.
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// How many digests of each member are kept, because members store checkpoints at their own pace.
 const KEPT: usize = 4;
@@ -34,9 +37,11 @@ const KEPT: usize = 4;
 const PARTS_MAX: usize = 64 << 10;
 
 #[derive(Debug, Default)]
-pub(crate) struct Comparison {
+pub(super) struct Comparison {
+    /// Why the state has no digests, if it has none.
+    not_comparable: Option<&'static str>,
     /// The id of the executable.
-    pub(crate) build: u64,
+    build: u64,
     /// Each with the peers that have got its parts.
     own: VecDeque<(Index, Digests, BTreeSet<NodeId>)>,
     peers: BTreeMap<NodeId, VecDeque<Digest>>,
@@ -45,45 +50,65 @@ pub(crate) struct Comparison {
     /// The last index at which a majority had the values of this node.
     confirmed: Index,
     /// See [`Note::is_copy`].
-    pub(crate) is_copy: bool,
+    is_copy: bool,
     /// The index of the comparison on demand, until this node has reached it.
-    pub(crate) target: Option<Index>,
+    target: Option<Index>,
     /// The last such index that it has reached.
-    pub(crate) asked_at: Index,
+    asked_at: Index,
+    /// When a peer that may lie can set the next target.
+    paused_until: Now,
     /// The callers, each with the first index that counts for it, and its deadline.
-    pub(crate) requests: Vec<(ResponderId, Index, Now)>,
+    calls: Vec<(ResponderId, Index, Now)>,
     /// When the first attempt for the last caller began, and when the next is due.
-    pub(crate) attempts: Option<(Now, Now)>,
+    attempts: Option<(Now, Now)>,
     /// Where and how this node differs from a majority.
-    pub(crate) outvoted: Option<(Index, String)>,
+    minority: Option<(Index, String)>,
 }
 
 impl Comparison {
+    pub(super) fn new(not_comparable: Option<&'static str>) -> Self {
+        Self { not_comparable, ..Self::default() }
+    }
+
+    pub(super) const fn set_build(&mut self, build: u64) {
+        self.build = build;
+    }
+
+    pub(super) const fn minority(&self) -> Option<&(Index, String)> {
+        self.minority.as_ref()
+    }
+
     /// Adds the digests of this node's checkpoint at `index`.
-    pub(crate) fn add_own(
+    pub(super) fn add_own(
         &mut self,
         index: Index,
         mut digests: Digests,
         status: &Status,
-        sends: &mut Vec<Sent>,
+        actions: &mut Vec<Action>,
     ) {
         digests.program ^= self.build;
         let Digests { program, total, .. } = digests;
-        sends.extend(
-            Notice::Digest(Digest { index, program, total, is_copy: self.is_copy, parts: None })
-                .to(status.others()),
+        actions.extend(
+            PeerMessage::Digest(Digest {
+                index,
+                program,
+                total,
+                is_copy: self.is_copy,
+                parts: None,
+            })
+            .to(status.others()),
         );
         self.own.truncate(KEPT - 1);
         self.own.push_front((index, digests, BTreeSet::new()));
-        status.others().for_each(|peer| self.compare(peer, index, status, sends));
+        status.others().for_each(|peer| self.compare(peer, index, status, actions));
     }
 
-    pub(crate) fn receive(
+    pub(super) fn receive(
         &mut self,
         from: NodeId,
         digest: Digest,
         status: &Status,
-        sends: &mut Vec<Sent>,
+        actions: &mut Vec<Action>,
     ) {
         self.peers.retain(|node, _| status.others().any(|it| it == *node));
         let (index, kept) = (digest.index, self.peers.entry(from).or_default());
@@ -91,12 +116,12 @@ impl Comparison {
         if !is_repeat && digest.parts.as_ref().is_none_or(|parts| parts.len() <= 8 * PARTS_MAX) {
             kept.truncate(KEPT - 1);
             kept.push_front(digest);
-            self.compare(from, index, status, sends);
+            self.compare(from, index, status, actions);
         }
     }
 
     /// Forgets a peer that has given up its state.
-    pub(crate) fn forget(&mut self, node: NodeId) {
+    pub(super) fn forget(&mut self, node: NodeId) {
         self.peers.remove(&node);
         self.differing.remove(&node);
     }
@@ -117,25 +142,37 @@ impl Comparison {
     }
 
     /// Returns the voters with other values, unless a majority has had those of this node since.
-    pub(crate) fn ties(&self, status: &Status) -> impl Iterator<Item = (NodeId, Index)> {
+    pub(super) fn ties(&self, status: &Status) -> impl Iterator<Item = (NodeId, Index)> {
         let differing = self.differing.iter().map(|(node, (index, _))| (*node, *index));
         differing
             .filter(|(_, index)| *index > self.confirmed)
-            .filter(|(node, _)| !status.is_ready() || status.voters().contains(node))
+            .filter(|(node, _)| !status.has_been_ready() || status.voters().contains(node))
     }
 
     /// Takes over what an earlier process has noted.
-    pub(crate) fn resume(&mut self, note: &Note) {
+    pub(super) fn resume(&mut self, note: &Note) {
         self.is_copy = note.is_copy;
         self.differing = note.ties.iter().map(|(node, index)| (*node, (*index, None))).collect();
     }
 
-    /// Forgets the comparisons of the state that a snapshot replaces.
-    pub(crate) fn become_copy(&mut self) {
-        (self.own, self.differing, self.is_copy) = (VecDeque::new(), BTreeMap::new(), true);
+    /// Writes what a later process must know. Returns whether that has changed `note`.
+    pub(super) fn update_note(&self, note: &mut Note, status: &Status) -> bool {
+        let is_new =
+            note.is_copy != self.is_copy || self.ties(status).ne(note.ties.iter().copied());
+        if is_new {
+            (note.is_copy, note.ties) = (self.is_copy, self.ties(status).collect());
+        }
+        is_new
     }
 
-    fn compare(&mut self, node: NodeId, index: Index, status: &Status, sends: &mut Vec<Sent>) {
+    /// Forgets the comparisons of the state that a snapshot replaces.
+    pub(super) fn become_copy(&mut self) {
+        if self.not_comparable.is_none() {
+            (self.own, self.differing, self.is_copy) = (VecDeque::new(), BTreeMap::new(), true);
+        }
+    }
+
+    fn compare(&mut self, node: NodeId, index: Index, status: &Status, actions: &mut Vec<Action>) {
         let Some(theirs) = self.of_peer(node, index).cloned() else { return };
         let is_comparable =
             |(at, own, _): &&mut (_, Digests, _)| *at == index && own.program == theirs.program;
@@ -155,9 +192,14 @@ impl Comparison {
         let parts = (own.parts)(PARTS_MAX);
         if informed.insert(node) {
             let parts = Some(parts.iter().flat_map(|(_, digest)| digest.to_le_bytes()).collect());
-            sends.extend(
-                Notice::Digest(Digest { total: own.total, is_copy: self.is_copy, parts, ..theirs })
-                    .to([node]),
+            actions.extend(
+                PeerMessage::Digest(Digest {
+                    total: own.total,
+                    is_copy: self.is_copy,
+                    parts,
+                    ..theirs
+                })
+                .to([node]),
             );
         }
         let name = theirs.parts.as_ref().map(|theirs| {
@@ -169,14 +211,14 @@ impl Comparison {
         if let Some(name) = &name
             && status.is_majority(self.votes_for(&theirs, status))
         {
-            self.outvoted =
+            self.minority =
                 Some((index, format!("at index {index}, {name} differs from the majority's")));
         }
         self.differing.insert(node, (index, name));
     }
 
     /// Says which members differ from this node, if any do.
-    pub(crate) fn difference(&self, status: &Status) -> Option<String> {
+    pub(super) fn difference(&self, status: &Status) -> Option<String> {
         self.differing.first_key_value()?;
         let differing = status.others().filter_map(|node| {
             let (index, name) = self.differing.get(&node)?;
@@ -193,20 +235,78 @@ impl Comparison {
         }))
     }
 
-    /// Returns whether the callers need an attempt now. The pauses double.
-    pub(crate) fn is_attempt_due(&mut self, now: Now, is_storing: bool) -> bool {
+    /// Checks that a comparison on demand is possible.
+    pub(super) fn check(
+        &self,
+        status: &Status,
+        protocol: ProtocolVersion,
+    ) -> Result<(), AdminError> {
+        Err(not_compared(match self.not_comparable {
+            Some(reason) => reason,
+            None if !status.has_others() => "the group has no other member",
+            None if protocol < ProtocolVersion::V5 => "it needs protocol version 5",
+            None => return Ok(()),
+        }))
+    }
+
+    pub(super) fn add_call(&mut self, responder: ResponderId, first: Index, deadline: Now) {
+        self.attempts = None;
+        self.calls.push((responder, first, deadline));
+    }
+
+    pub(super) const fn has_calls(&self) -> bool {
+        !self.calls.is_empty()
+    }
+
+    pub(super) fn fail_calls(&mut self, error: &AdminError, actions: &mut Vec<Action>) {
+        actions.extend(self.calls.drain(..).map(|call| Action::Answer(call.0, Err(error.clone()))));
+    }
+
+    pub(super) const fn target(&self) -> Option<Index> {
+        self.target
+    }
+
+    pub(super) fn receive_target(
+        &mut self,
+        now: Now,
+        index: Index,
+        applied: Index,
+        is_trusted: bool,
+    ) {
+        let is_modest = index <= applied + 8 * BATCHES_AHEAD && self.paused_until <= now;
+        if self.not_comparable.is_none() && (is_trusted || is_modest) {
+            (self.target, self.paused_until) = (Some(index), now + PAUSE);
+        }
+    }
+
+    /// Drops a target up to `applied`. Returns whether it was exactly there.
+    #[inline]
+    pub(super) fn reach(&mut self, applied: Index) -> bool {
+        let is_reached = self.target.take_if(|target| *target <= applied) == Some(applied);
+        if is_reached {
+            self.asked_at = applied;
+        }
+        is_reached
+    }
+
+    pub(super) const fn is_asked_at(&self, index: Index) -> bool {
+        self.asked_at == index
+    }
+
+    /// Returns the target, if the callers need an attempt now. The pauses double.
+    pub(super) fn attempt(&mut self, now: Now, is_storing: bool, decided: Index) -> Option<Index> {
         let (first, due) = self.attempts.get_or_insert((now, now));
         let is_due = *due <= now;
         if is_due || is_storing {
             *due = now + (now - *first).max(REPEAT_AFTER);
         }
-        is_due && !is_storing
+        (is_due && !is_storing).then(|| *self.target.get_or_insert(decided + BATCHES_AHEAD))
     }
 
     /// Answers the callers whose comparison is complete, or whose time is up.
     #[cold]
-    pub(crate) fn answer(&mut self, now: Now, status: &Status, completed: &mut Vec<Completion>) {
-        for request @ (responder, first, deadline) in std::mem::take(&mut self.requests) {
+    pub(super) fn answer(&mut self, now: Now, status: &Status, actions: &mut Vec<Action>) {
+        for call @ (responder, first, deadline) in std::mem::take(&mut self.calls) {
             let attempts = self.own.iter().map(|own| own.0).filter(|index| *index >= first);
             let reports =
                 |at: &Index| status.others().filter_map(|it| self.of_peer(it, *at)).count();
@@ -217,7 +317,7 @@ impl Comparison {
             let silent = own.map_or(Some(status.node), |_| silent);
             let is_unnamed = self.differing.values().any(|it| *it == (index, None));
             if (silent.is_some() || is_unnamed) && now < deadline {
-                self.requests.push(request);
+                self.calls.push(call);
                 continue;
             }
             let other =
@@ -230,17 +330,17 @@ impl Comparison {
                 }
                 _ => Ok(()),
             };
-            completed.push(Completion::Admin(responder, answer));
+            actions.push(Action::Answer(responder, answer));
         }
     }
 
-    pub(crate) fn deadline(&self) -> Option<Now> {
-        let deadline = self.requests.iter().map(|(.., deadline)| *deadline).min()?;
+    pub(super) fn deadline(&self) -> Option<Now> {
+        let deadline = self.calls.iter().map(|(.., deadline)| *deadline).min()?;
         Some(self.attempts.map_or(deadline, |(_, due)| due.min(deadline)))
     }
 }
 
-pub(crate) fn not_compared(reason: &str) -> AdminError {
+pub(super) fn not_compared(reason: &str) -> AdminError {
     AdminError::Unfinished { reason: format!("not compared: {reason}") }
 }
 

@@ -16,8 +16,8 @@ use quorate_driver_api::{HistoryHash, Now};
 use quorate_replicator::{NodeId, planted};
 use quorate_storage::Index;
 
-use crate::effects::Sent;
-use crate::integrity::peer_message::Notice;
+use super::Action;
+use super::peer_message::PeerMessage;
 use crate::state::GroupState;
 use crate::state::history::RECENT_MAX;
 use crate::status::Status;
@@ -43,7 +43,7 @@ const UNCONFIRMED_MAX: usize = RECENT_MAX * 3 / 4;
 const PENDING_MAX: usize = 8;
 
 #[derive(Debug)]
-pub(crate) struct Confirmation {
+pub(super) struct Confirmation {
     confirmed: HistoryHash,
     peers: BTreeMap<NodeId, Peer>,
     /// The last index that this node has reported to all.
@@ -72,7 +72,7 @@ struct Peer {
 }
 
 impl Confirmation {
-    pub(crate) const fn new() -> Self {
+    pub(super) const fn new() -> Self {
         Self {
             confirmed: HistoryHash { index: 0, history: [0; 32] },
             peers: BTreeMap::new(),
@@ -84,43 +84,43 @@ impl Confirmation {
         }
     }
 
-    pub(crate) const fn confirmed(&self) -> HistoryHash {
+    pub(super) const fn confirmed(&self) -> HistoryHash {
         self.confirmed
     }
 
     /// Returns how many batches may follow the one at `applied`.
-    pub(crate) fn room(&self, applied: Index) -> usize {
+    pub(super) fn room(&self, applied: Index) -> usize {
         let ahead =
             usize::try_from(applied.saturating_sub(self.confirmed.index)).unwrap_or(usize::MAX);
         if self.is_in_dispute() { 0 } else { UNCONFIRMED_MAX.saturating_sub(ahead) }
     }
 
     #[inline]
-    pub(crate) fn is_in_dispute(&self) -> bool {
+    pub(super) fn is_in_dispute(&self) -> bool {
         planted!(TieIgnored, return false);
         self.differs_at.is_some_and(|index| index > self.confirmed.index)
     }
 
-    pub(crate) fn receive(&mut self, from: NodeId, report: HistoryHash, asks: bool) {
+    pub(super) fn receive(&mut self, from: NodeId, report: HistoryHash, asks: bool) {
         let peer = self.peers.entry(from).or_default();
         peer.pending.truncate(PENDING_MAX - 1);
         peer.pending.push_back((report, asks));
         (peer.is_stateless, peer.unanswered, self.compare_at) = (false, 0, Some(0));
     }
 
-    pub(crate) fn set_stateless(&mut self, node: NodeId) {
+    pub(super) fn set_stateless(&mut self, node: NodeId) {
         self.peers.insert(node, Peer { is_stateless: true, is_up: true, ..Peer::default() });
         self.compare_at = Some(0);
     }
 
-    pub(crate) fn set_up(&mut self, node: NodeId, is_up: bool) {
+    pub(super) fn set_up(&mut self, node: NodeId, is_up: bool) {
         let peer = self.peers.entry(node).or_default();
         (peer.is_up, peer.unanswered) = (is_up, 0);
         self.compare_at = Some(0);
     }
 
     /// Forgets the comparisons of the state that a snapshot has replaced.
-    pub(crate) fn installed(&mut self) {
+    pub(super) fn installed(&mut self) {
         self.peers.values_mut().for_each(|peer| (peer.agrees_up_to, peer.differs) = (0, None));
         (self.reported, self.report_at, self.differs_at) = (0, None, None);
     }
@@ -128,18 +128,18 @@ impl Confirmation {
     /// Compares the reports that have become due. The state must not be lent. The `receivers` wait
     /// for an export of it.
     #[inline]
-    pub(crate) fn compare(
+    pub(super) fn compare(
         &mut self,
         state: &GroupState,
         status: &Status,
         receivers: &[NodeId],
-        sends: &mut Vec<Sent>,
+        actions: &mut Vec<Action>,
     ) {
         let is_alone = status.voters() == [status.node];
         planted!(OwnHashConfirmed, is_alone = true);
         self.confirm(if is_alone { state.applied() } else { state.witnessed() }, state);
         if self.compare_at.is_some_and(|index| index <= state.applied()) {
-            self.compare_reports(state, status, sends);
+            self.compare_reports(state, status, actions);
             self.confirm(self.agreed(state.applied(), status, receivers), state);
         }
     }
@@ -154,7 +154,7 @@ impl Confirmation {
     }
 
     #[cold]
-    fn compare_reports(&mut self, state: &GroupState, status: &Status, sends: &mut Vec<Sent>) {
+    fn compare_reports(&mut self, state: &GroupState, status: &Status, actions: &mut Vec<Action>) {
         for (node, peer) in &mut self.peers {
             for (report, asks) in std::mem::take(&mut peer.pending) {
                 if report.index > state.applied() {
@@ -164,8 +164,8 @@ impl Confirmation {
                 let own = state.history_at(report.index);
                 own.into_iter().for_each(|own| peer.compare(report, own));
                 if asks {
-                    sends.extend(
-                        notice(own.unwrap_or_else(|| state.history_hash()), false).to([*node]),
+                    actions.extend(
+                        message(own.unwrap_or_else(|| state.history_hash()), false).to([*node]),
                     );
                 }
             }
@@ -205,13 +205,13 @@ impl Confirmation {
 
     /// Sends the report that is due. Something waits for the confirmation if it `is_needed`.
     #[inline]
-    pub(crate) fn report(
+    pub(super) fn report(
         &mut self,
         now: Now,
         is_needed: bool,
         state: &GroupState,
         status: &Status,
-    ) -> Option<Sent> {
+    ) -> Option<Action> {
         let applied = state.applied();
         let is_open = self.confirmed.index < applied;
         if !is_open && self.reported == applied || !status.has_others() {
@@ -233,24 +233,24 @@ impl Confirmation {
             self.peers.values_mut().for_each(|it| it.unanswered = it.unanswered.saturating_add(1));
         }
         (self.reported, self.report_at) = (index, Some(now + REPORT_DELAY));
-        notice(state.history_at(index)?, asks).to(status.others())
+        message(state.history_at(index)?, asks).to(status.others())
     }
 
     /// Like [`report`](Self::report), for a node that waits for a snapshot.
-    pub(crate) fn report_stateless(&mut self, now: Now, status: &Status) -> Option<Sent> {
+    pub(super) fn report_stateless(&mut self, now: Now, status: &Status) -> Option<Action> {
         if self.report_at.is_some_and(|at| now < at) {
             return None;
         }
         self.report_at = Some(now + ASK_INTERVAL);
-        Notice::Stateless.to(status.others())
+        PeerMessage::Stateless.to(status.others())
     }
 
-    pub(crate) const fn wake_at(&self) -> Option<Now> {
+    pub(super) const fn wake_at(&self) -> Option<Now> {
         self.report_at
     }
 
     /// Returns an index at which a majority of the voters shares another hash.
-    pub(crate) fn outvoted_at(&self, status: &Status) -> Option<Index> {
+    pub(super) fn outvoted_at(&self, status: &Status) -> Option<Index> {
         let reports = self.voters(status).filter_map(|(_, peer)| Some(peer.differs?.1));
         let is_shared =
             |one: &HistoryHash| status.is_majority(reports.clone().filter(|it| it == one).count());
@@ -258,12 +258,12 @@ impl Confirmation {
     }
 
     /// Returns the peers that differ, each with its last report.
-    pub(crate) fn differing(&self) -> impl Iterator<Item = (NodeId, HistoryHash)> {
+    pub(super) fn differing(&self) -> impl Iterator<Item = (NodeId, HistoryHash)> {
         self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.differs?.1)))
     }
 
     /// Says which voter has which hash.
-    pub(crate) fn describe(&self, state: &GroupState, status: &Status) -> String {
+    pub(super) fn describe(&self, state: &GroupState, status: &Status) -> String {
         let own = state.history_hash();
         let of_voter = |node: &NodeId| {
             let hash = match self.peers.get(node) {
@@ -299,8 +299,8 @@ impl Peer {
     }
 }
 
-const fn notice(HistoryHash { index, history }: HistoryHash, asks: bool) -> Notice {
-    Notice::History { index, hash: history, asks }
+const fn message(HistoryHash { index, history }: HistoryHash, asks: bool) -> PeerMessage {
+    PeerMessage::History { index, hash: history, asks }
 }
 
 #[cfg(test)]

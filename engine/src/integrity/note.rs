@@ -19,15 +19,15 @@ pub struct Note {
     /// The panic that has halted the group.
     pub panic: Option<Panic>,
     /// This node has never completed the batch at this index.
-    pub(crate) incomplete: Option<Index>,
+    pub(super) incomplete: Option<Index>,
     /// The last steps that all members leave out.
     pub skipped: Vec<Skip>,
     /// Whether the state is known to differ from that of another member.
     pub differs: bool,
     /// The index at which the state differs from the majority's, and the cause of the stop.
-    pub(crate) outvoted: Option<(Index, String)>,
+    pub(super) outvoted: Option<(Index, String)>,
     /// The voters whose values differ without a majority for either side, each with the index.
-    pub(crate) ties: Vec<(NodeId, Index)>,
+    pub(super) ties: Vec<(NodeId, Index)>,
     /// Whether the operator has set the state aside, so that the node waits for a snapshot.
     pub is_state_lost: bool,
     /// Whether the values have come in a snapshot, and have not equalled those of all voters since.
@@ -55,8 +55,8 @@ pub struct Panic {
     /// Why it cannot be skipped now.
     pub obstacle: Option<Obstacle>,
     /// The members at the first panic, any of which may have completed the step.
-    pub(crate) members: Vec<NodeId>,
-    pub(crate) is_promised: bool,
+    pub(super) members: Vec<NodeId>,
+    pub(super) is_promised: bool,
 }
 
 /// Why a step cannot be skipped.
@@ -71,6 +71,17 @@ pub enum Obstacle {
     /// Each validator needs the approval of its own operator.
     #[error("{0} has not agreed yet; under driver quorum, run the same command on each node")]
     NotApproved(NodeId),
+}
+
+impl Panic {
+    /// Describes the panic and the way out, for the operator.
+    pub(super) fn describe(&self) -> String {
+        let Self { skip, description, .. } = self;
+        match self.obstacle {
+            Some(obstacle) => format!("{description}; it cannot be skipped now: {obstacle}"),
+            None => format!("{description}; `quorate skip {}` goes on without it", skip.position),
+        }
+    }
 }
 
 impl Note {

@@ -1,7 +1,7 @@
 //! What the host cores of a group report to each other about their states.
 //!
-//! A notice travels as a message between engines with a reserved head, so [`Packet`] needs no new
-//! variant. The names of variants are sent, and must not change.
+//! These travel as messages between engines with a reserved head, so [`Packet`] needs no new
+//! variant. The head and the names of variants are sent, and must not change.
 
 use bytes::Bytes;
 use quorate_driver_api::{Message, StateHash, msgpack};
@@ -9,14 +9,15 @@ use quorate_replicator::NodeId;
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
+use super::Action;
+use super::note::Skip;
 use crate::effects::Sent;
-use crate::integrity::note::Skip;
 use crate::peers::wire::Packet;
 
 const HEAD: &[u8] = b"\xffnotice";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Notice {
+pub(crate) enum PeerMessage {
     /// The sender's history hash. With `asks`, it waits for the receiver's at that index.
     History {
         index: Index,
@@ -45,7 +46,7 @@ pub(crate) struct Digest {
     pub(crate) index: Index,
     pub(crate) program: u64,
     pub(crate) total: u64,
-    /// See [`Note::is_copy`](crate::integrity::note::Note::is_copy).
+    /// See [`Note::is_copy`](super::Note::is_copy).
     pub(crate) is_copy: bool,
     /// The digests of its first values, eight bytes each, once it knows that the receiver differs.
     pub(crate) parts: Option<Bytes>,
@@ -63,18 +64,21 @@ pub(crate) enum Standing {
     Completed,
 }
 
-impl Notice {
-    /// Addresses the notice, unless it has no recipients.
-    pub(crate) fn to(&self, nodes: impl IntoIterator<Item = NodeId>) -> Option<Sent> {
+impl PeerMessage {
+    /// Addresses the message, unless it has no recipients.
+    pub(crate) fn to(&self, nodes: impl IntoIterator<Item = NodeId>) -> Option<Action> {
         let to = Some(Vec::from_iter(nodes)).filter(|to| !to.is_empty())?;
-        let message =
-            Message { head: Bytes::from_static(HEAD), bodies: vec![msgpack::encode(self).into()] };
-        Some(Sent { to, urgent: !matches!(self, Self::Digest(_)), packet: Packet::Engine(message) })
+        let urgent = !matches!(self, Self::Digest(_));
+        Some(Action::Send(Sent { to, urgent, packet: Packet::Engine(self.encode()) }))
     }
 
     #[inline]
     pub(crate) fn is_carried_by(message: &Message) -> bool {
         message.head == HEAD
+    }
+
+    pub(super) fn encode(&self) -> Message {
+        Message { head: Bytes::from_static(HEAD), bodies: vec![msgpack::encode(self).into()] }
     }
 
     pub(crate) fn decode(message: &Message) -> Option<Self> {

@@ -13,31 +13,26 @@ use std::time::Duration;
 use quorate_driver_api::Now;
 use quorate_replicator::{NodeId, planted};
 
-use crate::integrity::note::{Obstacle, Panic};
-use crate::integrity::peer_message::Standing;
-use crate::state::GroupState;
+use super::note::{Obstacle, Panic};
+use super::peer_message::Standing;
 
 /// How often a halted node repeats its standing, and lets the shell look for an approval.
-pub(crate) const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
+const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A standing counts for this long. Its member may have been restarted with another program since.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 
-/// A group that applies nothing, while consensus goes on.
-#[derive(Debug)]
-pub(crate) struct Halt {
-    /// The state that the panic has left in the middle of a batch.
-    pub(crate) broken: Box<GroupState>,
-    pub(crate) repeat_at: Now,
-    /// Whether the shell has been asked for the last checkpoint and the log behind it.
-    pub(crate) has_asked_to_rewind: bool,
+/// What a halted node has heard from its peers.
+#[derive(Debug, Default)]
+pub(super) struct SkipVote {
+    repeat_at: Now,
     /// The last standing of each peer, when it came, and whether it had an approval.
     peers: BTreeMap<NodeId, (Standing, Now, bool)>,
 }
 
 /// What a halted node does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(super) enum Next {
     Wait(Option<Obstacle>),
     Promise,
     Skip,
@@ -45,12 +40,21 @@ pub(crate) enum Next {
     Stop(NodeId),
 }
 
-impl Halt {
-    pub(crate) const fn new(broken: Box<GroupState>) -> Self {
-        Self { broken, repeat_at: Now::ZERO, has_asked_to_rewind: false, peers: BTreeMap::new() }
+impl SkipVote {
+    pub(super) const fn repeat_at(&self) -> Now {
+        self.repeat_at
     }
 
-    pub(crate) fn receive(
+    /// Returns whether a repeat is due, and then schedules the next.
+    pub(super) fn take_repeat(&mut self, now: Now) -> bool {
+        let is_due = self.repeat_at <= now;
+        if is_due {
+            self.repeat_at = now + REPEAT_INTERVAL;
+        }
+        is_due
+    }
+
+    pub(super) fn receive(
         &mut self,
         now: Now,
         from: NodeId,
@@ -61,11 +65,11 @@ impl Halt {
     }
 
     /// Returns whether the operator of a peer has approved the skip.
-    pub(crate) fn is_approved_elsewhere(&self, now: Now) -> bool {
+    pub(super) fn is_approved_elsewhere(&self, now: Now) -> bool {
         self.peers.values().any(|(_, at, is_approved)| *is_approved && now < *at + FRESH_FOR)
     }
 
-    pub(crate) fn next(
+    pub(super) fn next(
         &self,
         now: Now,
         panic: &Panic,

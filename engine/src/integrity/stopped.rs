@@ -1,6 +1,6 @@
-//! Why a core has stopped, and the error that each kind of call gets for it.
+//! Why a core serves no calls, and the error that each kind of call gets for it.
 
-use quorate_replicator::{AdminError, ProposeError, ReadError, SubscribeError};
+use quorate_replicator::{AdminError, GroupId, ProposeError, ReadError, SubscribeError};
 
 /// The kind of fault that has stopped a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +14,7 @@ pub enum FaultKind {
     Other,
 }
 
-/// Why a core has stopped.
+/// Why a core serves no calls, for good or for now.
 #[derive(Clone, Debug)]
 pub(crate) enum Stopped {
     Closed,
@@ -22,6 +22,14 @@ pub(crate) enum Stopped {
 }
 
 impl Stopped {
+    /// Callers do not get the message of the panic, which may quote the data of another tenant.
+    pub(super) fn halted(group: GroupId) -> Self {
+        Self::Faulted(format!(
+            "{group} has halted at a panic of the application; its status names the cause and the \
+             way out"
+        ))
+    }
+
     /// Returns the error of a proposal. `submitted` is whether the frame may have been handed out.
     pub(crate) fn propose_error(&self, submitted: bool) -> ProposeError {
         match self {

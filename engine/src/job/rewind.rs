@@ -36,7 +36,9 @@ impl Rewind {
         let end_of_log = recent.first().map_or(target.index + 1, |entry| entry.index);
         let mut apply = |state: &mut GroupState, entries: Vec<Entry>| {
             let mut entries = entries.into_iter().filter(|entry| entry.index > from);
-            entries.try_for_each(|entry| Unanswered::apply(&entry, &mut decoder, state).map(drop))
+            entries
+                .try_for_each(|entry| Unanswered::apply(&entry, &mut decoder, state).map(drop))
+                .map_err(|error| error.to_string())
         };
         while state.applied() + 1 < end_of_log {
             let entries = Some(read(state.applied() + 1..end_of_log)?).filter(|it| !it.is_empty());

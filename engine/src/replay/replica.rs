@@ -79,7 +79,8 @@ impl ReplayReplica {
         catch_panic(|| {
             apply(entry, &mut decoder, &mut self.state, &mut pool, &mut Vec::new(), false)
         })
-        .map_err(|message| panic_at(entry.index, &message))??;
+        .map_err(|message| panic_at(entry.index, &message))?
+        .map_err(|error| error.to_string())?;
         // No subscriber reads this log.
         self.state.trim(entry.index);
         Ok(())

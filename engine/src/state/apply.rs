@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_driver_api::{
-    BatchDecoder, DecodedBatch, HISTORY_ADVICE, Placed, StateHash, batch_protocol,
+    BatchDecoder, BatchError, DecodedBatch, HISTORY_ADVICE, Placed, StateHash, batch_protocol,
 };
 use quorate_replicator::{BatchFrame, Decision, LogTime, Position, ProposeError};
 use quorate_storage::{Body, Entry, Index};
@@ -14,6 +14,28 @@ use crate::frames::hashed_frame::HashedFrame;
 use crate::frames::pool::{Pending, Pool};
 use crate::frames::preview::Preview;
 use crate::state::{AppliedBatch, GroupState};
+
+/// Why this node cannot apply a batch as the others do.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ApplyError {
+    #[error(
+        "this node's history at index {at} differs from that of the proposer of index {index}: \
+         {HISTORY_ADVICE}"
+    )]
+    OtherHistory { index: Index, at: Index },
+    #[error(
+        "entry {index} of the log cannot be read: {error}; it may have been written by a newer \
+         version"
+    )]
+    Unreadable { index: Index, error: BatchError },
+    #[error(
+        "index {index} contains a frame that this version does not support: {reason}; upgrade \
+         this node to continue"
+    )]
+    Unsupported { index: Index, reason: String },
+    #[error("{0}")]
+    NotCommitted(String),
+}
 
 /// A summary of an applied batch.
 #[derive(Debug)]
@@ -71,7 +93,7 @@ impl Unanswered {
         entry: &Entry,
         decoder: &mut BatchDecoder,
         state: &mut GroupState,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ApplyError> {
         let _span = trace_span!(target: "quorate::frame", "apply", index = entry.index).entered();
         let before = state.extent();
         let applied = apply_encoded(entry, decoder, state)?;
@@ -116,7 +138,7 @@ pub(crate) fn apply(
     pool: &mut Pool,
     completed: &mut Vec<Completion>,
     wants_replies: bool,
-) -> Result<Applied, String> {
+) -> Result<Applied, ApplyError> {
     let index = entry.index;
     let _span = trace_span!(target: "quorate::frame", "apply", index).entered();
     let placed_here = pool.deliver(Placed { index, tag: entry.tag });
@@ -134,7 +156,7 @@ pub(crate) fn apply(
         }
         _ => (apply_encoded(entry, decoder, state)?, Vec::new()),
     };
-    state.commit_copy()?;
+    state.commit_copy().map_err(ApplyError::NotCommitted)?;
     let replies = if wants_replies { state.replies().to_vec() } else { Vec::new() };
     let had_released = pool.has_released();
     if !waiters.is_empty() {
@@ -159,7 +181,7 @@ fn apply_encoded(
     entry: &Entry,
     decoder: &mut BatchDecoder,
     state: &mut GroupState,
-) -> Result<AppliedBatch, String> {
+) -> Result<AppliedBatch, ApplyError> {
     let Body::Frames(bytes) = &entry.body else {
         return Ok(state.apply(entry.index, LogTime::ZERO, std::iter::empty()));
     };
@@ -186,26 +208,14 @@ fn decode(
     bytes: &Bytes,
     decoder: &mut BatchDecoder,
     state: &mut GroupState,
-) -> Result<DecodedBatch, String> {
-    let batch = decoder.decode(bytes).map_err(|error| {
-        format!(
-            "entry {index} of the log cannot be read: {error}; it may have been written by a newer \
-             version"
-        )
-    })?;
+) -> Result<DecodedBatch, ApplyError> {
+    let batch = decoder.decode(bytes).map_err(|error| ApplyError::Unreadable { index, error })?;
     if !state.check_witness(&batch.head.witness) {
-        return Err(format!(
-            "this node's history at index {} differs from that of the proposer of index {index}: \
-             {HISTORY_ADVICE}",
-            batch.head.witness.index
-        ));
+        return Err(ApplyError::OtherHistory { index, at: batch.head.witness.index });
     }
     let mut preview = Preview::new(state);
     if let Some(reason) = batch.frames.iter().find_map(|frame| preview.unknown(frame)) {
-        return Err(format!(
-            "index {index} contains a frame that this version does not support: {reason}; upgrade \
-             this node to continue"
-        ));
+        return Err(ApplyError::Unsupported { index, reason });
     }
     Ok(batch)
 }
@@ -225,8 +235,9 @@ mod tests {
         let decoder = &mut BatchDecoder::default();
 
         let other = entry(2, batch(HistoryHash { index: 1, history: [7; 32] }));
-        let cause =
-            apply(&other, decoder, &mut state, &mut pool, &mut completed, false).unwrap_err();
+        let cause = apply(&other, decoder, &mut state, &mut pool, &mut completed, false)
+            .unwrap_err()
+            .to_string();
         assert!(cause.contains("differs") && cause.contains("program version"), "{cause}");
         assert_eq!((state.applied(), completed.len()), (1, 0));
 

@@ -1,11 +1,11 @@
-//! Leaves out the steps that the members have agreed to [skip](crate::integrity::skip_vote).
+//! Leaves out the steps that the members have agreed to [skip](crate::integrity).
 
 use quorate_replicator::application::{Application, Step};
 use quorate_storage::{CheckpointMeta, Index};
 
 use super::{FIRST_EPOCH, GroupState};
 use crate::checkpoints::recovered::RecoveredCheckpoint;
-use crate::integrity::note::Skip;
+use crate::integrity::Skip;
 
 impl GroupState {
     pub(crate) fn application(&mut self) -> Option<&mut dyn Application> {

@@ -1,0 +1,30 @@
+//! What the core does for [`Integrity`](super::Integrity).
+
+use quorate_replicator::AdminError;
+
+use super::Stopped;
+use crate::calls::completion::ResponderId;
+use crate::effects::{CheckpointJob, Sent};
+
+/// The core performs actions in their order.
+#[derive(Debug)]
+pub(crate) enum Action {
+    Send(Sent),
+    Answer(ResponderId, Result<(), AdminError>),
+    /// Fail the pending proposals.
+    FailProposals(Stopped),
+    /// Fail the pending proposals, reads and requests for checkpoints.
+    FailCalls(Stopped),
+    /// Fail all calls and subscriptions, and cancel the output of this turn.
+    Stop(Stopped),
+    /// Pass this confirmed checkpoint to the shell.
+    StoreCheckpoint(Box<CheckpointJob>),
+    /// Give up the running checkpoint, which the shell has not got.
+    AbandonCheckpoint,
+    /// Let the engine go on without the snapshot that its leader cannot make.
+    PostponeSnapshot,
+    /// Ask the shell whether the operator has approved a skip.
+    ReadApproval,
+    /// Ask the shell for the last checkpoint and the log behind it.
+    Rewind,
+}

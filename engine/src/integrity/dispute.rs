@@ -1,0 +1,195 @@
+//! Acts on whether the members have the same state: the replica goes on, waits, or steps aside.
+
+use std::time::Duration;
+
+use quorate_driver_api::{HISTORY_ADVICE, HistoryHash, Now, ProtocolVersion};
+use quorate_replicator::AdminError;
+use quorate_storage::Index;
+
+use super::condition::{Change, Dispute};
+use super::{Condition, FaultKind, Integrity, PeerMessage, Replica};
+use crate::frames::batcher::Allowance;
+use crate::state::GroupState;
+use crate::status::Status;
+
+/// Calls wait this long for the report that ends a dispute. After that, it counts as a tie.
+const TIE_AFTER: Duration = Duration::from_secs(1);
+
+const REPAIR: &str = "`quorate repair` on this node gives it the state of the others";
+
+impl Replica<'_> {
+    pub(super) fn last_decided(self) -> Index {
+        self.state.applied().max(self.engine.get().status().decided)
+    }
+}
+
+impl Integrity {
+    /// Sets the id of the executable. Nodes with different ones do not compare their values.
+    pub(crate) const fn set_build(&mut self, build: u64) {
+        self.comparison.set_build(build);
+    }
+
+    #[inline]
+    pub(crate) fn allowance(&self, state: &GroupState) -> Allowance {
+        Allowance {
+            confirmed: self.trusts_peers.then(|| self.confirmation.confirmed()),
+            batches: match self.needs_confirmation(state) {
+                true => self.confirmation.room(state.applied()),
+                false => usize::MAX,
+            },
+            must_advance: self.comparison.target().is_some(),
+        }
+    }
+
+    /// Returns why the values cannot be compared on demand under the version `protocol`.
+    pub(crate) fn check_comparison(
+        &self,
+        status: &Status,
+        protocol: ProtocolVersion,
+    ) -> Result<(), AdminError> {
+        match self.refusal() {
+            Some(refusal) => Err(refusal.admin_error()),
+            None => self.comparison.check(status, protocol),
+        }
+    }
+
+    /// Returns the index of the next comparison on demand. A job must not apply beyond it.
+    pub(crate) const fn comparison_target(&self) -> Option<Index> {
+        self.comparison.target()
+    }
+
+    /// Returns `true` once, if a comparison on demand needs a checkpoint at the index `applied`.
+    #[inline]
+    pub(crate) fn reaches_comparison(&mut self, applied: Index) -> bool {
+        self.comparison.reach(applied)
+    }
+
+    pub(crate) const fn is_compared_at(&self, index: Index) -> bool {
+        self.comparison.is_asked_at(index)
+    }
+
+    /// Describes the peers whose state differs from this node's, if any do.
+    pub(crate) fn difference(&self, status: &Status) -> Option<String> {
+        let mut differing = self.confirmation.differing();
+        let member = differing.find(|(node, _)| status.others().any(|it| it == *node));
+        let history = member.map(|(node, HistoryHash { index, .. })| {
+            format!("at index {index}, the history differs between {} and {node}", status.node)
+        });
+        history.or_else(|| self.comparison.difference(status))
+    }
+
+    /// Returns whether the history counts only once a majority has confirmed it.
+    #[inline]
+    pub(super) fn needs_confirmation(&self, state: &GroupState) -> bool {
+        self.trusts_peers && state.protocol() >= ProtocolVersion::V5
+    }
+
+    /// A lent state lacks the recent hashes, and a snapshot replaces them.
+    #[inline]
+    fn can_compare(&self, Replica { state, log, .. }: Replica<'_>) -> bool {
+        self.needs_confirmation(state) && !state.is_lent() && !log.is_installing()
+    }
+
+    #[inline]
+    pub(super) fn compare_histories(&mut self, now: Now, replica: Replica<'_>) {
+        if !self.can_compare(replica) {
+            return;
+        }
+        let receivers = replica.checkpoints.exports.as_ref().map_or(&[][..], |it| it.receivers());
+        self.confirmation.compare(replica.state, replica.status, receivers, &mut self.actions);
+        if self.confirmation.is_in_dispute() {
+            self.change(Change::Differs(now));
+        } else if !self.condition.is_serving() {
+            self.end_dispute();
+        }
+    }
+
+    #[cold]
+    pub(super) fn end_dispute(&mut self) {
+        if self.condition.tie().is_some() {
+            self.change_note().differs = false;
+        }
+        self.change(Change::Agrees);
+    }
+
+    /// Asks all members for their digests at an index that lies ahead, if an attempt is due.
+    #[cold]
+    pub(super) fn attempt_comparison(&mut self, now: Now, replica: Replica<'_>) {
+        let is_storing = replica.checkpoints.schedule.running().is_some();
+        if let Some(index) = self.comparison.attempt(now, is_storing, replica.last_decided()) {
+            self.actions.extend(PeerMessage::CompareAt(index).to(replica.status.others()));
+        }
+    }
+
+    /// Reports to the peers, and only then concludes from their reports.
+    #[inline]
+    pub(super) fn report_history(&mut self, now: Now, replica: Replica<'_>) {
+        if !self.can_compare(replica) {
+            return;
+        }
+        let Replica { state, status, .. } = replica;
+        let is_needed = self.gate.is_waiting() || self.confirmation.room(state.applied()) == 0;
+        if let Some(report) = self.confirmation.report(now, is_needed, state, status) {
+            self.actions.push(report);
+        }
+        if !self.condition.is_serving() || self.comparison.minority().is_some() {
+            self.judge(now, state, status);
+        }
+    }
+
+    #[cold]
+    fn judge(&mut self, now: Now, state: &GroupState, status: &Status) {
+        let hashes = self.confirmation.describe(state, status);
+        let is_overdue = match &self.condition {
+            Condition::Disputed(Dispute::Open { since }) => *since + TIE_AFTER <= now,
+            condition => condition.tie().is_some(),
+        };
+        if self.condition.dispute().is_some()
+            && let Some(index) = self.confirmation.outvoted_at(status)
+        {
+            let cause = format!(
+                "this node's history at index {index} differs from the majority's ({hashes}): \
+                 {HISTORY_ADVICE}"
+            );
+            self.change(Change::Outvote(index, self.with_consequences(&cause, state)));
+        } else if let Some((index, difference)) = self.comparison.minority() {
+            self.change(Change::Outvote(*index, format!("{difference}; {REPAIR}")));
+        } else if is_overdue {
+            if !self.note.differs {
+                self.change_note().differs = true;
+            }
+            self.change(Change::Tie(format!(
+                "the histories of {} differ, and none has a majority: {hashes}; start the other \
+                 voters, or stop the node that is wrong, and run `quorate repair` on it",
+                self.group
+            )));
+        }
+    }
+
+    /// Stops the replica, because its history differs from the recorded one.
+    pub(super) fn diverged(&mut self, cause: String, Replica { state, status, .. }: Replica<'_>) {
+        if self.keeps_notes && status.has_others() {
+            self.step_aside(state.applied(), self.with_consequences(&cause, state));
+        } else {
+            self.fail(FaultKind::Diverged, cause);
+        }
+    }
+
+    /// Stops the replica, and keeps a restart from serving the state at `index`.
+    #[cold]
+    pub(super) fn step_aside(&mut self, index: Index, cause: String) {
+        let note = self.change_note();
+        (note.differs, note.outvoted) = (true, Some((index, cause.clone())));
+        self.fail(FaultKind::Diverged, cause);
+    }
+
+    /// Adds to the cause of a differing history which answers it may have affected.
+    fn with_consequences(&self, cause: &str, state: &GroupState) -> String {
+        let first = self.confirmation.confirmed().index.max(state.witnessed()) + 1;
+        let (first, last) = (state.position_of(first, 0), state.applied());
+        format!(
+            "{cause}. Its answers from {first} to the end of batch {last} may have been wrong; \
+             {REPAIR}"
+        )
+    }
+}
