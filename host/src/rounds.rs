@@ -160,11 +160,14 @@ impl Rounds {
         let slot = &mut self.groups[group];
         slot.core.set_calendar(self.clock.calendar().into());
         let id = slot.core.position().group;
-        if slot.core.wants_approval(now) {
-            slot.core.set_approval(self.notes.approval(id));
+        let mut again = slot.core.turn(now, &mut slot.effects);
+        let duties = slot.core.take_duties(&slot.effects);
+        if duties.reads_approval {
+            let approval = self.notes.approval(id);
+            slot.core.set_approval(approval);
+            again |= approval.is_some();
         }
-        let again = slot.core.turn(now, &mut slot.effects);
-        let note = slot.core.take_note();
+        let note = duties.note.as_deref();
         // All groups share the disk.
         let lost_entries = note.and_then(|note| note.lost_entries.clone());
         if let Some(Err(error)) = note.map(|note| self.notes.write(id, note)) {
@@ -179,7 +182,7 @@ impl Rounds {
         status_cache.publish(group, &slot.core);
         self.meter.turn(now, group, slot, &mut status_cache.metrics);
         drop(status_cache);
-        if let Some(cause) = self.perform(now, group).err().or(lost_entries) {
+        if let Some(cause) = self.perform(now, group, duties).err().or(lost_entries) {
             self.fail_all(&cause);
         } else if again {
             self.schedule.wake(group);

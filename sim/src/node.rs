@@ -417,6 +417,7 @@ impl Node {
 
     fn perform(&mut self) {
         let effects = std::mem::take(&mut self.effects);
+        let duties = self.core.take_duties(&effects);
         if !effects.writes.is_empty() {
             self.copies.written(&effects.writes);
             self.backlog.push_back(effects.writes);
@@ -440,9 +441,9 @@ impl Node {
         self.node_events.extend(effects.over.into_iter().map(|(_, over)| NodeEvent::Over(over)));
         self.fetches.extend(effects.fetches);
         if let Some(job) = effects.checkpoint {
-            self.job = Some((job, self.core.take_export()));
+            self.job = Some((job, duties.export));
         }
-        if let Some(job) = self.core.take_job() {
+        if let Some(job) = duties.job {
             self.machine_job = Some(job);
         }
         self.seal = effects.seal.or(self.seal);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_engine::MachineJob;
+use quorate_engine::{Duties, MachineJob};
 use quorate_replicator::Event;
 
 use super::Rounds;
@@ -15,7 +15,12 @@ const QUERY_GRACE: Duration = Duration::from_secs(60);
 
 impl Rounds {
     /// Performs the core's effects. An error means that the log failed, which stops every group.
-    pub(super) fn perform(&mut self, now: Duration, group: usize) -> Result<(), String> {
+    pub(super) fn perform(
+        &mut self,
+        now: Duration,
+        group: usize,
+        duties: Duties,
+    ) -> Result<(), String> {
         let slot = &mut self.groups[group];
         let (core, effects) = (&mut slot.core, &mut slot.effects);
         match &mut self.network {
@@ -46,7 +51,7 @@ impl Rounds {
             }
             None => {}
         }
-        if let Some(job) = core.take_job() {
+        if let Some(job) = duties.job {
             self.start_job(now, group, job);
         }
         let GroupSlot { core, effects, .. } = &mut self.groups[group];
@@ -81,14 +86,9 @@ impl Rounds {
         }
         // Store before installing: a checkpoint from this turn is older than the snapshot.
         if let (Some(job), Some(worker)) = (slot.effects.checkpoint.take(), &mut self.checkpoints) {
-            worker.submit(CheckpointWork::Store(
-                group,
-                job,
-                slot.core.take_export(),
-                slot.core.review(),
-            ));
+            worker.submit(CheckpointWork::Store(group, job, duties.export, duties.review));
         }
-        if let (true, Some(worker)) = (slot.core.wants_rewind(), &mut self.checkpoints) {
+        if let (true, Some(worker)) = (duties.rewinds, &mut self.checkpoints) {
             worker.submit(CheckpointWork::Rewind(group));
         }
         if let (Some(index), Some(worker)) = (slot.effects.install.take(), &mut self.checkpoints) {
