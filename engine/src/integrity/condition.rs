@@ -16,11 +16,13 @@
 //! | condition | applies batches | new calls | votes |
 //! |---|---|---|---|
 //! | `Serving` | yes | are served | yes |
-//! | `AwaitingSnapshot` | no | wait, except local reads | as the driver decides |
-//! | `Disputed(Open)` | yes, but proposes none | wait, except local reads | yes |
+//! | `AwaitingSnapshot` | no | wait | as the driver decides |
+//! | `Disputed(Open)` | yes, but proposes none | wait | yes |
 //! | `Disputed(Tied)` | yes, but proposes none | fail | yes |
 //! | `Halted` | no | fail while `Refusing` or tied, and otherwise wait | yes |
 //! | `Outvoted`, `Stopped` | no | fail | no |
+//!
+//! A local read never waits. A bounded read that is fresh enough waits only during a halt.
 
 use quorate_driver_api::Now;
 use quorate_replicator::GroupId;

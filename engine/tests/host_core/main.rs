@@ -2,6 +2,7 @@
 
 mod epochs;
 mod exactly_once;
+mod halts;
 mod harness;
 mod order;
 mod oversized;
