@@ -137,14 +137,18 @@ impl Notes {
     }
 
     fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        replace_file(&*self.root, name, content)?;
         #[cfg(unix)]
         if let Some(path) = &self.path {
             use std::os::unix::fs::{MetadataExt as _, lchown};
-            // The node could not read a file of root.
-            lchown(path.join(name), Some(path.join("MANIFEST").metadata()?.uid()), None)?;
+            // The node could not read a file of root. It may remove the file as soon as that has
+            // its name, so the owner changes first.
+            let staged = format!("{name}.tmp");
+            replace_file(&*self.root, &staged, content)?;
+            lchown(path.join(&staged), Some(path.join("MANIFEST").metadata()?.uid()), None)?;
+            self.root.rename(&staged, name)?;
+            return self.root.sync_dir("");
         }
-        Ok(())
+        replace_file(&*self.root, name, content)
     }
 
     fn file(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
@@ -154,5 +158,28 @@ impl Notes {
         };
         let mut bytes = vec![0; file.len()?.min(FILE_BYTES_MAX) as usize];
         file.read_at(0, &mut bytes).map(|_| Some(bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn approval_succeeds_although_the_node_takes_it_at_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let (path, position) = (directory.path(), Position::from_text("g0/1/2.0").unwrap());
+        std::fs::write(path.join("MANIFEST"), "").unwrap();
+        let root = Arc::new(RealDisk::new(path));
+        let notes = Notes { root, store: [0; 16], path: Some(path.into()) };
+        std::thread::scope(|scope| {
+            let operator = scope.spawn(|| (0..20).try_for_each(|_| notes.approve(position)));
+            while !operator.is_finished() {
+                notes.withdraw(position.group).unwrap();
+            }
+            operator.join().unwrap().unwrap();
+        });
+        notes.approve(position).unwrap();
+        assert_eq!(notes.approval(position.group), Some(position));
     }
 }
