@@ -1,6 +1,8 @@
-//! Moves a node through its [stages](Stage), and remembers them.
+//! The task that observes a node for its [`Stages`], and publishes and stores their result.
 
-use std::sync::{Arc, OnceLock, Weak};
+mod stages;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate_client::{LifeCycle, Stage};
@@ -13,6 +15,8 @@ use quorate_shard::access::{Access, Caller, Policy, Right};
 use quorate_shard::kv::Kv;
 use tokio::time::{sleep, timeout};
 
+pub(crate) use self::stages::End;
+use self::stages::{Event, Observation, Stages};
 use crate::network::Network;
 use crate::note_file::DataNote;
 use crate::problems::Reports;
@@ -25,18 +29,11 @@ const INTERVALS: [Duration; 2] = [Duration::from_millis(50), Duration::from_mill
 /// The timeout of one attempt to confirm that the node has caught up.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-// The file `STAGE` stores these words. The version of the access policy follows the second.
-const NEW: &str = "new";
-const CAUGHT_UP: &str = "caught-up ";
-const REMOVED: &str = "removed";
-const DAMAGED: &str = "damaged";
-
 /// The only writer of a node's stage.
 #[derive(Debug)]
 pub(crate) struct Life {
     pub(crate) cycle: LifeCycle,
-    /// The last stage, once the engine or a peer has shown that the node is in it.
-    pub(crate) end: OnceLock<Stage>,
+    stages: Mutex<Stages>,
     /// Weak, so that a dropped node stops.
     replicator: Weak<dyn Replicator>,
     /// Knows the addresses of the members, if the transport is `quic` or `tcp`.
@@ -49,8 +46,6 @@ pub(crate) struct Life {
     role: Option<ClusterRole>,
     admin: String,
     home_groups: usize,
-    /// The version of the policy in the last process that had caught up, if any had.
-    known_policy: Option<u64>,
 }
 
 impl Life {
@@ -65,20 +60,11 @@ impl Life {
         tasks: &Tasks,
     ) -> Arc<Self> {
         let (note, status) = (DataNote::new(config, "STAGE"), replicator.status());
-        let known_policy = match note.read() {
-            Some(text) => text.strip_prefix(CAUGHT_UP).and_then(|version| version.parse().ok()),
-            // An earlier release or a restore has written the directory.
-            None => (had_data && is_listed(&status)).then_some(0),
-        };
         let is_joiner =
             config.cluster.has_secret() && !config.node.founders.contains(&config.node.id);
         let life = Arc::new(Self {
             cycle: LifeCycle::new(Stage::CatchingUp),
-            end: match note.read() {
-                Some(REMOVED) => Stage::Removed.into(),
-                Some(DAMAGED) => Stage::Damaged.into(),
-                _ => OnceLock::new(),
-            },
+            stages: Mutex::new(Stages::new(note.read(), had_data && is_listed(&status))),
             replicator: Arc::downgrade(replicator),
             network: transport.and_then(crate::network::transport).as_ref().map(Arc::downgrade),
             has_transport: transport.is_some(),
@@ -87,14 +73,13 @@ impl Life {
             role: is_joiner.then_some(config.cluster.role),
             admin: config.cluster.admin.clone(),
             home_groups: status.home_groups().len(),
-            known_policy,
         });
         let own = Arc::clone(&life);
         if !life.has_transport {
             tasks.spawn(async move { own.catch_up_alone(Duration::MAX).await });
             return life;
         }
-        life.enter(life.early_stage(&status));
+        life.handle(Event::Observed(life.observation_of(&status)));
         let has_disk = config.node.durability == Durability::Disk;
         tasks.spawn(async move {
             tokio::select! {
@@ -104,6 +89,15 @@ impl Life {
             }
         });
         life
+    }
+
+    /// Ends the service for good, because of what a peer has shown.
+    pub(crate) fn end(&self, end: End) {
+        self.handle(Event::Ended(end));
+    }
+
+    pub(crate) fn has_ended(&self) -> bool {
+        self.stages().has_ended()
     }
 
     /// Gives a node that has caught up some time to become ready, too.
@@ -131,60 +125,55 @@ impl Life {
                 return;
             }
         }
-        self.enter(Stage::Serving { awaits_vote: false });
+        self.handle(Event::CaughtUp(Observation::default()));
     }
 
     /// Runs until the replicator is gone.
     async fn live(&self) -> Option<()> {
         let mut catching_up = std::pin::pin!(self.catch_up());
         while timeout(INTERVALS[0], &mut catching_up).await.is_err() {
-            self.enter(self.early_stage(&self.status()?));
+            self.handle(Event::Observed(self.observe()?));
         }
-        while self.awaits_vote(&self.status()?) {
-            self.enter(Stage::Serving { awaits_vote: true });
-            sleep(INTERVALS[0]).await;
-        }
+        self.handle(Event::CaughtUp(self.observe()?));
         loop {
-            // The health is cheaper than the status of all groups. A validator can be added again.
-            let is_member = self.replicator.upgrade()?.health() == Health::Ready
-                || !is_outsider(&self.status()?);
-            self.enter(if is_member {
-                Stage::Serving { awaits_vote: false }
-            } else {
-                Stage::Removed
-            });
-            sleep(INTERVALS[1]).await;
+            let is_settled = self.stages().is_settled();
+            sleep(INTERVALS[usize::from(is_settled || self.has_ended())]).await;
+            // The health is cheaper than the status of all groups.
+            let is_usual = is_settled && self.replicator.upgrade()?.health() == Health::Ready;
+            let seen = if is_usual { Observation::default() } else { self.observe()? };
+            self.handle(Event::Observed(seen));
         }
     }
 
-    fn enter(&self, stage: Stage) {
-        self.cycle.enter(self.end.get().copied().unwrap_or(stage));
+    fn stages(&self) -> MutexGuard<'_, Stages> {
+        self.stages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn status(&self) -> Option<Status> {
-        let status = self.replicator.upgrade()?.status();
-        if status.groups.first()?.membership.is_removed {
-            self.end.get_or_init(|| Stage::Removed);
+    fn handle(&self, event: Event) {
+        // The lock keeps an older stage from being published after a newer one.
+        let mut stages = self.stages();
+        self.cycle.enter(stages.handle(event));
+    }
+
+    fn observe(&self) -> Option<Observation> {
+        Some(self.observation_of(&self.replicator.upgrade()?.status()))
+    }
+
+    fn observation_of(&self, status: &Status) -> Observation {
+        let first = status.groups.first();
+        Observation {
+            policy_version: self.policy_version(),
+            lacks_first_rule: self.lacks_first_rule(),
+            awaits_addition: self.role.is_some()
+                && status.groups.iter().all(|it| it.members.is_empty()),
+            is_halted: status.active_groups().all(|group| group.halt.is_some()),
+            lacks_vote: self.lacks_vote(status),
+            // A driver need not report any member.
+            is_outsider: first.is_some_and(|it| !it.members.is_empty()) && !is_listed(status),
+            is_removed: first.is_some_and(|it| it.membership.is_removed),
         }
-        Some(status)
     }
 
-    /// Returns the stage of a process that has not caught up yet.
-    fn early_stage(&self, status: &Status) -> Stage {
-        if self.known_policy.is_none_or(|known| self.policy_version() < known)
-            || self.lacks_first_rule()
-        {
-            let waits = self.role.is_some() && status.groups.iter().all(|it| it.members.is_empty());
-            if waits { Stage::Waiting } else { Stage::CatchingUp }
-        } else if status.active_groups().all(|group| group.halt.is_some()) {
-            // Writes fail at once, and should say why.
-            Stage::Serving { awaits_vote: false }
-        } else {
-            Stage::Resuming
-        }
-    }
-
-    /// Returns a number that grows with each change of any group's policy.
     fn policy_version(&self) -> u64 {
         self.shards.iter().flat_map(Shards::policies).map(|policy| policy.version()).sum()
     }
@@ -213,7 +202,6 @@ impl Life {
         }
     }
 
-    /// Returns whether `cluster.admin` is set, but some group allows everyone everything.
     fn lacks_first_rule(&self) -> bool {
         // An added group may not be founded yet.
         let policies = self.shards.iter().flat_map(Shards::policies);
@@ -235,7 +223,7 @@ impl Life {
         Ok(())
     }
 
-    fn awaits_vote(&self, status: &Status) -> bool {
+    fn lacks_vote(&self, status: &Status) -> bool {
         let network = self.network.as_ref().and_then(Weak::upgrade);
         let addresses = network.map(|it| it.addresses()).unwrap_or_default();
         let has_own_address = |it: &NodeId| addresses.get(it) == addresses.get(&status.node);
@@ -244,23 +232,16 @@ impl Life {
             Some(ClusterRole::Spare) => group.members.iter().any(has_own_address),
             _ => false,
         };
-        is_outsider(status)
-            || status.active_groups().any(|it| {
-                it.membership.is_pending || is_to_vote(it) && !it.members.contains(&status.node)
-            })
+        status.active_groups().any(|it| {
+            it.membership.is_pending || is_to_vote(it) && !it.members.contains(&status.node)
+        })
     }
 
     async fn keep_stored(&self, mut note: DataNote) {
         loop {
             let stage = self.cycle.stage();
-            let text = match (self.end.get(), stage, self.known_policy) {
-                (Some(Stage::Damaged), ..) => Some(DAMAGED.into()),
-                (Some(_), ..) => Some(REMOVED.into()),
-                (_, Stage::Serving { .. }, _) => {
-                    Some(format!("{CAUGHT_UP}{}", self.policy_version()))
-                }
-                (.., known) => known.is_none().then(|| NEW.into()),
-            };
+            let policy_version = self.policy_version();
+            let text = self.stages().text(stage, policy_version);
             if let Some(text) = text {
                 self.reports.set(ProblemKind::StageNotStored, note.write(&text).await.err());
             }
@@ -272,11 +253,6 @@ impl Life {
 /// Returns whether a group has caught up, or has stopped and so serves nothing.
 fn has_answered(barrier: &Result<Position, ReadError>) -> bool {
     matches!(barrier, Ok(_) | Err(ReadError::Faulted { .. }))
-}
-
-/// Returns whether the node knows the members, and is none of them. A driver need not report any.
-fn is_outsider(status: &Status) -> bool {
-    status.groups.first().is_some_and(|it| !it.members.is_empty()) && !is_listed(status)
 }
 
 /// Returns whether the node counts itself among the members.

@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep};
 
 use super::settings::{Answers, Settings, introduce};
 use super::troubles::{self, GRACE_PERIOD, Troubles};
-use crate::life::Life;
+use crate::ProblemKind;
+use crate::life::{End, Life};
 use crate::network::Network;
 use crate::note_file::{DataNote, NoteFile};
 use crate::problems::Reports;
-use crate::{ProblemKind, Stage};
 
 const TICK: Duration = Duration::from_secs(1);
 const SETTLED_INTERVAL: Duration = Duration::from_secs(30);
@@ -275,7 +275,7 @@ impl Tender {
         let own =
             Introduction { node: Some(self.node), dialled, founding, ..self.settings.own.clone() };
         let own = own.with_state(&observed.groups, observed.connected.clone(), &self.state().book);
-        if self.life.end.get().is_some() {
+        if self.life.has_ended() {
             // Its list of members is outdated, and it takes over no address.
             return own.probe();
         }
@@ -301,7 +301,7 @@ impl Tender {
         if own.is_foreign_to(theirs) {
             return self.hear_foreigner(&own, theirs);
         } else if own.is_removed_according_to(theirs) {
-            self.life.end.get_or_init(|| Stage::Removed);
+            self.life.end(End::Removed);
         } else if !own.believes(theirs) {
             return;
         }
@@ -331,7 +331,7 @@ impl Tender {
         let may_have_founded =
             self.settings.secret.founders().len() == 1 && (own.is_new || self.settings.may_found());
         if may_have_founded && own.is_in_place_of_member(theirs) {
-            self.life.end.get_or_init(|| Stage::Damaged);
+            self.life.end(End::Damaged);
         }
     }
 

@@ -1,0 +1,223 @@
+//! The transitions between the [stages](Stage) of a node, without clocks, tasks or files.
+//!
+//! ```text
+//!   progress:  Behind --CaughtUp--> CaughtUp --has its vote--> Settled        any --> Ended
+//!   stage:     Waiting              Serving, but not ready     Serving        Removed
+//!              CatchingUp                                      Removed        Damaged
+//!              Resuming
+//! ```
+//!
+//! Progress never goes back. The stage follows from it and from the last [`Observation`].
+
+use quorate_client::Stage;
+
+// The file `STAGE` stores these words. The version of the access policy follows the second.
+const NEW: &str = "new";
+const CAUGHT_UP: &str = "caught-up ";
+const REMOVED: &str = "removed";
+const DAMAGED: &str = "damaged";
+
+const READY: Stage = Stage::Serving { awaits_vote: false };
+
+#[derive(Debug)]
+pub(super) struct Stages {
+    progress: Progress,
+    /// The version of the policy in the last process that had caught up, if any had.
+    known_policy: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    /// The node may lack rules and revocations from before its start.
+    Behind,
+    CaughtUp,
+    /// It has also had the vote that it is meant to have.
+    Settled,
+    Ended(End),
+}
+
+/// Why a node never serves again with its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    Removed,
+    /// It has founded a second cluster.
+    Damaged,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Event {
+    Observed(Observation),
+    /// The node has the rules and revocations from before its start.
+    CaughtUp(Observation),
+    Ended(End),
+}
+
+/// What a node sees in its groups. The default is that of a healthy member.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Observation {
+    /// Grows with each change of any group's access policy.
+    pub(super) policy_version: u64,
+    /// Whether `cluster.admin` is set, but some group allows everyone everything.
+    pub(super) lacks_first_rule: bool,
+    /// Whether the node has asked to join, and knows no member yet.
+    pub(super) awaits_addition: bool,
+    /// Whether all groups have halted.
+    pub(super) is_halted: bool,
+    /// Whether it is meant to vote in a group, but does not yet.
+    pub(super) lacks_vote: bool,
+    /// Whether it knows the members, and is none of them. A validator can be added again.
+    pub(super) is_outsider: bool,
+    /// Whether the engine knows that the node was removed for good.
+    pub(super) is_removed: bool,
+}
+
+impl Stages {
+    /// Resumes from the `stored` text. Earlier releases and restores store none, so data that
+    /// `lists_node` as a member counts as caught up.
+    pub(super) fn new(stored: Option<&str>, lists_node: bool) -> Self {
+        Self {
+            progress: match stored {
+                Some(REMOVED) => Progress::Ended(End::Removed),
+                Some(DAMAGED) => Progress::Ended(End::Damaged),
+                _ => Progress::Behind,
+            },
+            known_policy: match stored {
+                Some(text) => text.strip_prefix(CAUGHT_UP).and_then(|it| it.parse().ok()),
+                None => lists_node.then_some(0),
+            },
+        }
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.progress == Progress::Settled
+    }
+
+    pub(super) const fn has_ended(&self) -> bool {
+        matches!(self.progress, Progress::Ended(_))
+    }
+
+    /// Returns the stage after `event`.
+    pub(super) fn handle(&mut self, event: Event) -> Stage {
+        let seen = match event {
+            Event::Observed(seen) | Event::CaughtUp(seen) => seen,
+            Event::Ended(_) => Observation::default(),
+        };
+        self.progress = match (self.progress, event) {
+            (Progress::Ended(end), _) | (_, Event::Ended(end)) => Progress::Ended(end),
+            _ if seen.is_removed => Progress::Ended(End::Removed),
+            (Progress::Behind, Event::Observed(_)) | (Progress::Settled, _) => self.progress,
+            _ if seen.lacks_vote || seen.is_outsider => Progress::CaughtUp,
+            _ => Progress::Settled,
+        };
+        let lacks_rules = seen.lacks_first_rule
+            || self.known_policy.is_none_or(|known| seen.policy_version < known);
+        match self.progress {
+            Progress::Behind if lacks_rules && seen.awaits_addition => Stage::Waiting,
+            Progress::Behind if lacks_rules => Stage::CatchingUp,
+            // Writes fail at once, and should say why.
+            Progress::Behind if seen.is_halted => READY,
+            Progress::Behind => Stage::Resuming,
+            Progress::CaughtUp => Stage::Serving { awaits_vote: true },
+            Progress::Settled if !seen.is_outsider => READY,
+            Progress::Settled | Progress::Ended(End::Removed) => Stage::Removed,
+            Progress::Ended(End::Damaged) => Stage::Damaged,
+        }
+    }
+
+    /// Returns the text to store in `stage`, or `None` if the stored one must stay.
+    pub(super) fn text(&self, stage: Stage, policy_version: u64) -> Option<String> {
+        match (self.progress, stage) {
+            (Progress::Ended(End::Damaged), _) => Some(DAMAGED.into()),
+            (Progress::Ended(End::Removed), _) => Some(REMOVED.into()),
+            (_, Stage::Serving { .. }) => Some(format!("{CAUGHT_UP}{policy_version}")),
+            _ => self.known_policy.is_none().then(|| NEW.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Event::{CaughtUp, Ended, Observed};
+    use super::*;
+
+    const UNREADY: Stage = Stage::Serving { awaits_vote: true };
+
+    fn usual() -> Observation {
+        Observation { policy_version: 3, ..Observation::default() }
+    }
+
+    /// Each step has an event, the stage after it, and the text to store.
+    #[track_caller]
+    fn play(stored: Option<&str>, steps: &[(Event, Stage, Option<&str>)]) {
+        let mut stages = Stages::new(stored, false);
+        for (event, stage, text) in steps {
+            assert_eq!(stages.handle(*event), *stage, "{event:?}");
+            assert_eq!(stages.text(*stage, 3).as_deref(), *text, "{event:?}");
+        }
+    }
+
+    #[test]
+    fn joiner_serves_after_catching_up_and_is_ready_with_its_vote() {
+        let learner = Observation { lacks_vote: true, ..usual() };
+        let steps = [
+            (
+                Observed(Observation { awaits_addition: true, ..learner }),
+                Stage::Waiting,
+                Some("new"),
+            ),
+            (Observed(learner), Stage::CatchingUp, Some("new")),
+            (CaughtUp(learner), UNREADY, Some("caught-up 3")),
+            (Observed(usual()), READY, Some("caught-up 3")),
+            (Observed(learner), READY, Some("caught-up 3")),
+        ];
+        play(None, &steps);
+    }
+
+    #[test]
+    fn restarted_node_reads_once_it_has_the_rules_that_it_had() {
+        let halted = Observation { is_halted: true, ..usual() };
+        let steps = [
+            (Observed(Observation { policy_version: 2, ..halted }), Stage::CatchingUp, None),
+            (Observed(Observation { lacks_first_rule: true, ..usual() }), Stage::CatchingUp, None),
+            (Observed(halted), READY, Some("caught-up 3")),
+            (Observed(usual()), Stage::Resuming, None),
+            (CaughtUp(usual()), READY, Some("caught-up 3")),
+        ];
+        play(Some("caught-up 3"), &steps);
+    }
+
+    #[test]
+    fn listed_member_resumes_only_if_no_text_is_stored() {
+        assert_eq!(Stages::new(None, true).handle(Observed(usual())), Stage::Resuming);
+        for text in ["new", "caught-up x", ""] {
+            assert_eq!(Stages::new(Some(text), true).handle(Observed(usual())), Stage::CatchingUp);
+        }
+    }
+
+    #[test]
+    fn validator_can_leave_and_return() {
+        let outsider = Observation { is_outsider: true, ..usual() };
+        let steps = [
+            (CaughtUp(outsider), UNREADY, Some("caught-up 3")),
+            (Observed(usual()), READY, Some("caught-up 3")),
+            (Observed(outsider), Stage::Removed, None),
+            (Observed(usual()), READY, Some("caught-up 3")),
+        ];
+        play(Some("caught-up 0"), &steps);
+    }
+
+    #[test]
+    fn first_end_outlasts_all_events_and_a_restart() {
+        for (end, stage, text) in [
+            (Observed(Observation { is_removed: true, ..usual() }), Stage::Removed, "removed"),
+            (Ended(End::Removed), Stage::Removed, "removed"),
+            (Ended(End::Damaged), Stage::Damaged, "damaged"),
+        ] {
+            let events = [end, CaughtUp(usual()), Ended(End::Damaged), Ended(End::Removed)];
+            let steps = events.map(|event| (event, stage, Some(text)));
+            play(None, &steps);
+            play(None, &[(CaughtUp(usual()), READY, Some("caught-up 3")), steps[0]]);
+            play(Some(text), &steps[1..]);
+        }
+    }
+}
