@@ -19,6 +19,7 @@ mod config;
 mod etcd;
 mod genesis;
 mod input;
+mod integrity;
 mod lines;
 mod log;
 // A symbolic link to the file in `node/src`, which `cargo package` can follow.
@@ -71,6 +72,18 @@ pub const TARGETS: &[Target] = &[
         fixed_bytes: LISTS_BYTES,
         check: packet::batch,
         seeds: packet::batches,
+    },
+    Target {
+        name: "note",
+        fixed_bytes: LISTS_BYTES,
+        check: integrity::note,
+        seeds: integrity::notes,
+    },
+    Target {
+        name: "peer-message",
+        fixed_bytes: LISTS_BYTES,
+        check: integrity::messages,
+        seeds: integrity::conversations,
     },
     Target { name: "raft", fixed_bytes: 1 << 16, check: raft::check, seeds: raft::seeds },
     Target { name: "quorum", fixed_bytes: 1 << 18, check: quorum::check, seeds: quorum::seeds },
