@@ -123,38 +123,35 @@ impl Relay {
     }
 
     fn open(&mut self, seed: u64, from: u64, to: u64, address: SocketAddr) {
-        let bind = || Arc::new(UdpSocket::bind("127.0.0.1:0").unwrap());
-        let (near, far) = (bind(), bind());
+        let (near, shared) = (bind(), Arc::clone(&self.shared));
         self.doors.insert((from, to), near.local_addr().unwrap());
-        // The dialler's address, learned from incoming datagrams.
-        let dialler: Arc<Mutex<Option<SocketAddr>>> = Arc::default();
-        for (socket, through, link, is_near) in
-            [(&near, &far, (from, to), true), (&far, &near, (to, from), false)]
-        {
-            let (socket, through) = (Arc::clone(socket), Arc::clone(through));
-            let (shared, dialler) = (Arc::clone(&self.shared), Arc::clone(&dialler));
-            let random =
-                Rng::with_seed(seed << 16 | link.0 << 8 | link.1 << 1 | u64::from(is_near));
-            self.sockets.push(Arc::clone(&socket));
-            self.threads.push(std::thread::spawn(move || {
-                let mut link = Link { shared, link, through, random, number: 0 };
-                let mut bytes = vec![0; DATAGRAM_BYTES_MAX];
-                while let Ok((length, source)) = socket.recv_from(&mut bytes) {
-                    if link.shared.over.load(Ordering::Relaxed) {
-                        break;
-                    }
-                    let to = if is_near {
-                        *dialler.lock().unwrap() = Some(source);
-                        Some(address)
-                    } else {
-                        *dialler.lock().unwrap()
-                    };
-                    if let Some(to) = to {
-                        link.pass(&bytes[..length], to);
-                    }
-                }
-            }));
-        }
+        self.sockets.push(Arc::clone(&near));
+        let mut random = Rng::with_seed(seed << 16 | from << 8 | to);
+        self.threads.push(std::thread::spawn(move || {
+            let mut new_link = |link, through: &Arc<UdpSocket>| Link {
+                shared: Arc::clone(&shared),
+                link,
+                through: Arc::clone(through),
+                random: random.fork(),
+                number: 0,
+            };
+            std::thread::scope(|scope| {
+                // All clients share a door. Like a NAT, it gives each dialler a socket of its own,
+                // so that the replies reach the right one.
+                let mut links = BTreeMap::new();
+                shared.receive(&near, |bytes, dialler| {
+                    let link = links.entry(dialler).or_insert_with(|| {
+                        let (far, shared) = (bind(), &shared);
+                        let (forth, mut back) =
+                            (new_link((from, to), &far), new_link((to, from), &near));
+                        scope.spawn(move || shared.receive(&far, |it, _| back.pass(it, dialler)));
+                        forth
+                    });
+                    link.pass(bytes, address);
+                });
+                links.values().for_each(|link| wake(&link.through));
+            });
+        }));
     }
 
     /// Returns the address that `from` dials to reach `to`.
@@ -179,12 +176,30 @@ impl Drop for Relay {
             let _under_way = self.shared.under_way.lock().unwrap();
             self.shared.sooner.notify_one();
         }
-        // Wake the threads that wait for a datagram.
-        for socket in &self.sockets {
-            let _ = socket.send_to(&[], socket.local_addr().unwrap());
-        }
+        self.sockets.iter().for_each(|socket| wake(socket));
         self.threads.drain(..).for_each(|thread| thread.join().unwrap());
     }
+}
+
+impl Shared {
+    /// Passes each datagram and its source to `handle`, until the relay is dropped.
+    fn receive(&self, socket: &UdpSocket, mut handle: impl FnMut(&[u8], SocketAddr)) {
+        let mut bytes = vec![0; DATAGRAM_BYTES_MAX];
+        while let Ok((length, source)) = socket.recv_from(&mut bytes)
+            && !self.over.load(Ordering::Relaxed)
+        {
+            handle(&bytes[..length], source);
+        }
+    }
+}
+
+fn bind() -> Arc<UdpSocket> {
+    Arc::new(UdpSocket::bind("127.0.0.1:0").unwrap())
+}
+
+/// Wakes the thread that waits for a datagram.
+fn wake(socket: &UdpSocket) {
+    let _ = socket.send_to(&[], socket.local_addr().unwrap());
 }
 
 /// One direction.

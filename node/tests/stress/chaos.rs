@@ -15,7 +15,7 @@ use quorate_conformance::budget;
 use rustix::process::Signal;
 
 use crate::common::load::Load;
-use crate::common::process::{Cluster, Process};
+use crate::common::process::{Cluster, Process, wait_until};
 use crate::common::relay::{NetworkFaults, Relay};
 use crate::common::writer::{Observer, Writer};
 
@@ -184,16 +184,18 @@ fn a_bad_network(cluster: Cluster) {
         let doubled = NetworkFaults { doubled: 0.5, late: 0.2, later: ms(20), ..healthy };
         let mixed = NetworkFaults { late: 0.5, later: ms(80), ..healthy };
         let damaged = NetworkFaults { damaged: 0.1, ..healthy };
-        for (name, faults) in [
-            ("slow", slow),
-            ("lossy", lossy),
-            ("doubled", doubled),
-            ("out of order", mixed),
-            ("damaged", damaged),
+        let fates = relay.fates();
+        for (name, faults, injected) in [
+            ("slow", slow, &fates.passed),
+            ("lossy", lossy, &fates.lost),
+            ("doubled", doubled, &fates.doubled),
+            ("out of order", mixed, &fates.late),
+            ("damaged", damaged, &fates.damaged),
         ] {
             relay.set(everywhere(faults));
             fixture.load.wait_for(CALLS);
-            println!("{name}: {:?}", relay.fates());
+            wait_until(|| injected.load(Ordering::Relaxed) > 20);
+            println!("{name}: {fates:?}");
             relay.set([]);
             fixture.whole();
         }
@@ -221,10 +223,6 @@ fn a_bad_network(cluster: Cluster) {
             relay.set([]);
             fixture.load.wait_for(CALLS);
         }
-    }
-    let fates = relay.fates();
-    for fate in [&fates.passed, &fates.lost, &fates.doubled, &fates.damaged, &fates.late] {
-        assert!(fate.load(Ordering::Relaxed) > 20, "too few faults were injected: {fates:?}");
     }
     fixture.end();
 }
