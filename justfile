@@ -20,6 +20,10 @@ fix:
 seeds count="1000" from="0" driver="local":
     cargo run --profile sim -p quorate-sim -- --driver {{driver}} --seeds {{count}} --from {{from}}
 
+# Search all simulations with fresh seeds.
+search time="10m":
+    cargo run --profile sim -p quorate-sim -- --search {{time}} --jobs {{num_cpus()}}
+
 # Replay one seed and print what happens.
 seed number driver="local":
     cargo run --profile sim -p quorate-sim -- --driver {{driver}} --seed {{number}} --trace

@@ -15,6 +15,9 @@ jobs:
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v5
+        with:
+          # The rolling upgrades build the previous release.
+          fetch-depth: 0
       - run: rustup default 1.95 && rustup component add clippy rustfmt
       - run: sudo apt-get update && sudo apt-get install -y strace valgrind prometheus
       - run: .ci/run

@@ -1,6 +1,6 @@
 //! A reader, a writer and a revoked client through an upgrade, lost disks and a restore.
 //!
-//! `QUORATE_TEST_OLD_BINARY` names the `shop` of release 0.1.1. Without it, this program plays
+//! `QUORATE_TEST_OLD_BINARY` names the `shop` of an older release. Without it, this program plays
 //! that part with `node.protocol_max = 4`.
 
 use std::process::Command as Program;
