@@ -1,28 +1,35 @@
-//! `quorate-sim`: simulates a range of seeds, or replays one.
+//! `quorate-sim`: simulates a range of seeds, replays one, or searches for a given time.
 
 mod driver_name;
+mod kind;
 #[cfg(quorate_planted)]
 mod planted;
 mod run_times;
+mod search;
 mod total;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate_engine::catch_panic;
 use quorate_sim::{Scenario, Violation, Workload};
 
 use driver_name::DriverName;
+use kind::Kind;
 use run_times::RunTimes;
 use total::Total;
 
 /// Uses mimalloc, because the system allocator would take a fifth of the run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// A search begins below this seed. Searches then hardly ever overlap, and seeds stay readable.
+const FRESH_SEEDS: u64 = 1_000_000_000_000;
 
 /// Simulates nodes, clients and disks deterministically, with injected faults.
 #[derive(Debug, Parser)]
@@ -46,9 +53,14 @@ struct Arguments {
     /// The number of seeds to run.
     #[arg(long, default_value_t = 1000)]
     seeds: u64,
-    /// The first seed.
-    #[arg(long, default_value_t = 0)]
-    from: u64,
+    /// The first seed: by default 0, or a random one with --search.
+    #[arg(long)]
+    from: Option<u64>,
+    /// Run all drivers, scenarios and workloads in turn for this time, such as `1h` or `90s`.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(conflicts_with_all = ["driver", "workload", "mistakes", "scenario", "each_scenario"])]
+    #[arg(conflicts_with_all = ["seeds", "seed", "trace", "planted"])]
+    search: Option<Duration>,
     /// Run only this seed.
     #[arg(long, conflicts_with_all = ["seeds", "from"])]
     seed: Option<u64>,
@@ -76,6 +88,13 @@ struct Arguments {
     bug: Option<String>,
 }
 
+impl Arguments {
+    const fn kind(&self) -> Kind {
+        let Self { driver, scenario, workload, mistakes, .. } = *self;
+        Kind { driver, scenario, workload, has_mistakes: mistakes }
+    }
+}
+
 /// Parses a scenario name.
 fn scenario(name: &str) -> Result<Scenario, String> {
     let found = Scenario::ALL.iter().find(|known| known.name() == name);
@@ -94,17 +113,16 @@ fn workload(name: &str) -> Result<Workload, String> {
     })
 }
 
+/// Turns a panic of `run` into a violation, so that its seed is reported.
+fn caught<T>(run: impl FnOnce() -> Result<T, Violation>) -> Result<T, Violation> {
+    catch_panic(run).map_err(|panic| Violation { what: format!("a panic: {panic}") })?
+}
+
 /// Runs one seed, and repeats it if `--twice` is set.
-fn run_seed(
-    arguments: &Arguments,
-    scenario: Option<Scenario>,
-    seed: u64,
-) -> Result<Total, Violation> {
+fn run_seed(arguments: &Arguments, kind: Kind, seed: u64) -> Result<Total, Violation> {
     #[cfg(quorate_planted)]
     let _planted = planted::plant(arguments.bug.as_deref())?;
-    let run = |trace| {
-        Total::of(arguments.driver, scenario, arguments.workload, arguments.mistakes, seed, trace)
-    };
+    let run = |trace| caught(|| Total::of(kind, seed, trace));
     let total = run(arguments.trace)?;
     if arguments.twice && !total.is_random() && run(false)? != total {
         return Err(Violation { what: "two runs of the same seed differ".into() });
@@ -131,30 +149,30 @@ fn main() -> ExitCode {
         eprintln!("this build has no planted bugs: run `sim/planted/run` with the same arguments");
         return ExitCode::FAILURE;
     }
-    let (from, seeds) = arguments.seed.map_or((arguments.from, arguments.seeds), |seed| (seed, 1));
+    if let Some(time) = arguments.search {
+        let from = arguments.from.unwrap_or_else(|| fastrand::u64(..FRESH_SEEDS));
+        let began = Instant::now();
+        return exit_code(search::search(
+            from,
+            arguments.jobs,
+            || began.elapsed() < time,
+            |kind, seed| run_seed(&arguments, kind, seed).err(),
+            |line| println!("{line}"),
+        ));
+    }
+    let range = (arguments.from.unwrap_or(0), arguments.seeds);
+    let (from, seeds) = arguments.seed.map_or(range, |seed| (seed, 1));
     if arguments.driver != DriverName::Quorum
         && (arguments.each_scenario || arguments.scenario.is_some())
     {
         eprintln!("`--scenario` and `--each-scenario` require `--driver quorum`");
         return ExitCode::FAILURE;
     }
-    let scenarios: Vec<_> = match arguments.each_scenario {
-        true => Scenario::ALL.iter().copied().map(Some).collect(),
-        false => vec![arguments.scenario],
+    let kinds = match arguments.each_scenario {
+        true => arguments.kind().with_each_scenario().collect(),
+        false => vec![arguments.kind()],
     };
-    let name = match arguments.driver {
-        DriverName::Local => "local",
-        DriverName::Raft => "raft",
-        DriverName::Quorum => "quorum",
-        DriverName::Moves => "moves",
-        DriverName::Replacements => "replacements",
-    };
-    let workload = match arguments.workload {
-        _ if arguments.mistakes => "--mistakes ".into(),
-        Workload::Keys => String::new(),
-        other => format!("--workload {} ", other.name()),
-    };
-    let all = seeds * scenarios.len() as u64;
+    let all = seeds * kinds.len() as u64;
     let bar = ProgressBar::new(all);
     let style = ProgressStyle::with_template("{bar:32} {pos}/{len} seeds, {msg}, {eta} left");
     bar.set_style(style.expect("the template is valid"));
@@ -170,25 +188,17 @@ fn main() -> ExitCode {
                 return;
             }
             // Interleave the scenarios, so that they are covered evenly even after an early stop.
-            let seed = from + index / scenarios.len() as u64;
-            let scenario = scenarios[(index % scenarios.len() as u64) as usize];
-            let special = scenario.map(|it| format!("--scenario {} ", it.name()));
-            let replay_args = format!("{workload}{}--seed {seed}", special.unwrap_or_default());
+            let seed = from + index / kinds.len() as u64;
+            let kind = kinds[(index % kinds.len() as u64) as usize];
             let started = Instant::now();
-            let outcome = run_seed(&arguments, scenario, seed);
+            let outcome = run_seed(&arguments, kind, seed);
             let mut progress = progress.lock().unwrap_or_else(PoisonError::into_inner);
-            progress.run_times.add(started.elapsed(), &replay_args);
+            progress.run_times.add(started.elapsed(), &format!("{kind} --seed {seed}"));
             match outcome {
                 Ok(total) => progress.total.add(&total),
                 Err(violation) => {
                     progress.violations += 1;
-                    bar.suspend(|| {
-                        println!("{replay_args}: VIOLATION: {violation}");
-                        println!(
-                            "replay it: cargo run --profile sim -p quorate-sim -- --driver {name} \
-                             {replay_args} --trace"
-                        );
-                    });
+                    bar.suspend(|| println!("{}", kind.failure(seed, &violation)));
                     if !arguments.keep_going {
                         next.store(all, Ordering::Relaxed);
                     }
@@ -214,6 +224,10 @@ fn main() -> ExitCode {
     let (frames, faults, summary) = total.summary();
     println!("{completed} seeds, {violations} with a violation: {summary}");
     println!("{seconds:.1} s: {}; {}", pace(completed, frames, faults, began), run_times.summary());
+    exit_code(violations)
+}
+
+const fn exit_code(violations: u64) -> ExitCode {
     if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

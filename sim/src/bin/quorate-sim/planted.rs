@@ -1,6 +1,5 @@
 //! Searches for each planted bug, and writes to docs/planted-bugs.md how many seeds it took.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,6 +11,8 @@ use quorate_sim::{
     Driver, QuorumSubject, RaftSubject, Scenario, Violation, Workload, run, run_cluster,
     run_cluster_with, run_mistakes, run_with,
 };
+
+use crate::caught;
 
 /// Each bug must be found within this many seeds.
 const SEEDS_MAX: u64 = 500;
@@ -111,10 +112,8 @@ fn find(bug: Bug, subject: Subject) -> Found {
                 run_cluster(&QuorumSubject::new(Some(scenario_of(scenario))), seed, None).err()
             }
         };
-        match catch_unwind(AssertUnwindSafe(run_seed)) {
-            Ok(violation) => violation.map(|violation| (seed, violation.what)),
-            Err(_) => Some((seed, "a panic".to_owned())),
-        }
+        let violation = caught(|| run_seed().map_or(Ok(()), Err)).err()?;
+        Some((seed, violation.what))
     })
 }
 

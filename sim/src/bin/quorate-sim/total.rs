@@ -2,11 +2,11 @@
 
 use quorate_sim::{
     Changed, ClusterReport, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject, Report,
-    Scenario, Subject, Violation, Workload, run_cluster_with, run_groups, run_mistakes,
-    run_replacements, run_with,
+    Subject, Violation, run_cluster_with, run_groups, run_mistakes, run_replacements, run_with,
 };
 
 use crate::driver_name::DriverName;
+use crate::kind::Kind;
 
 /// The sum of the reports of one or more runs.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,14 +30,8 @@ impl Total {
     }
 
     /// Runs one seed and returns its statistics.
-    pub(crate) fn of(
-        driver: DriverName,
-        scenario: Option<Scenario>,
-        workload: Workload,
-        has_mistakes: bool,
-        seed: u64,
-        trace: bool,
-    ) -> Result<Self, Violation> {
+    pub(crate) fn of(kind: Kind, seed: u64, trace: bool) -> Result<Self, Violation> {
+        let Kind { driver, scenario, workload, has_mistakes } = kind;
         let mut print_line = |line: &str| {
             if trace {
                 println!("{line}");
