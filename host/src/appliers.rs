@@ -6,11 +6,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_engine::{MachineJob, Stamp};
+use quorate_engine::{FinishedJob, MachineJob, Stamp, catch_panic};
 use quorate_storage::LogReader;
 
 use crate::command::{Command, ForGroup};
 use crate::inbox::Inbox;
+use crate::stepped_jobs::SteppedJobs;
 use crate::workers::Worker;
 
 /// A node with more groups shares the threads among them. A group always uses the same one.
@@ -23,18 +24,30 @@ const JOB_TIME: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub(crate) struct Appliers {
     threads: BTreeMap<usize, Worker<(usize, MachineJob)>>,
+    /// Replaces the threads of a node in lockstep.
+    stepped: Option<SteppedJobs>,
     inbox: Arc<Inbox<Command>>,
     log: LogReader,
     stamp: Stamp,
 }
 
 impl Appliers {
-    pub(crate) const fn new(inbox: Arc<Inbox<Command>>, log: LogReader, stamp: Stamp) -> Self {
-        Self { threads: BTreeMap::new(), inbox, log, stamp }
+    pub(crate) fn new(inbox: Arc<Inbox<Command>>, log: LogReader, stamp: Stamp, seed: u64) -> Self {
+        let stepped = inbox.is_lockstep().then(|| SteppedJobs::new(seed));
+        Self { threads: BTreeMap::new(), stepped, inbox, log, stamp }
     }
 
     /// Queues a job. A group has at most one at a time.
-    pub(crate) fn submit(&mut self, group: usize, job: MachineJob) -> io::Result<()> {
+    pub(crate) fn submit(
+        &mut self,
+        now: Duration,
+        group: usize,
+        job: MachineJob,
+    ) -> io::Result<()> {
+        if let Some(stepped) = &mut self.stepped {
+            stepped.submit(now, group, job);
+            return Ok(());
+        }
         let thread = match self.threads.entry(group % THREADS_MAX) {
             Entry::Occupied(thread) => thread.into_mut(),
             Entry::Vacant(vacant) => {
@@ -55,8 +68,25 @@ impl Appliers {
         Ok(())
     }
 
-    /// Waits for the queued jobs. Returns `false` if a thread panicked.
+    /// In lockstep, returns when the next [step](Self::step) is due.
+    pub(crate) fn wake_at(&self) -> Option<Duration> {
+        self.stepped.as_ref()?.wake_at()
+    }
+
+    /// In lockstep, runs the jobs that are due, and returns the next result with its group.
+    pub(crate) fn step(
+        &mut self,
+        now: Duration,
+        is_being_read: impl Fn(usize) -> bool,
+    ) -> Option<(usize, Box<FinishedJob>)> {
+        let stepped = self.stepped.as_mut()?;
+        self.stamp.log_watermark = self.log.durable_lsn();
+        stepped.step(now, self.stamp, is_being_read)
+    }
+
+    /// Waits for the queued jobs, or drops them in lockstep. Returns `false` after a panic.
     pub(crate) fn join(self) -> bool {
-        self.threads.into_values().map(Worker::join).filter(|has_ended| !has_ended).count() == 0
+        let panics = self.threads.into_values().map(Worker::join).filter(|has_ended| !has_ended);
+        panics.count() == 0 && catch_panic(|| drop(self.stepped)).is_ok()
     }
 }

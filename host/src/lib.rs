@@ -56,6 +56,7 @@ mod shared;
 mod snapshots;
 mod spreads;
 mod start;
+mod stepped_jobs;
 mod subscriber;
 mod subscription_control;
 mod switch;

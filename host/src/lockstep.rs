@@ -2,7 +2,7 @@
 //!
 //! A node is in *lockstep* if its clock follows a single-threaded runtime and its transport has a
 //! seed. All its work then happens on the runtime's thread, in an order that only the seed decides:
-//! rounds, flushes, checkpoints, log reads, snapshots, and the shutdown.
+//! rounds, jobs, flushes, checkpoints, log reads, snapshots, and the shutdown.
 
 use std::time::Duration;
 

@@ -102,6 +102,7 @@ impl Rounds {
         for command in commands.drain(..) {
             self.handle(now, command);
         }
+        self.step_jobs(now);
         let Self { groups, schedule, shared, .. } = self;
         self.spreads.advance(now, Groups { slots: groups, schedule, shared });
         self.flush_stepped_log(now);
@@ -134,11 +135,12 @@ impl Rounds {
             LogSide::Stepped(log) => log.schedule(now),
             _ => None,
         };
-        let reports = self.peer_reports.wake_at();
-        let wake = [self.schedule.wake_at(), network, flush, self.spreads.deadline(), reports]
-            .into_iter()
-            .flatten()
-            .min();
+        let (reports, jobs) = (self.peer_reports.wake_at(), self.appliers.wake_at());
+        let wake =
+            [self.schedule.wake_at(), network, flush, self.spreads.deadline(), reports, jobs]
+                .into_iter()
+                .flatten()
+                .min();
         let wake = match &self.runtime_time {
             Some(time) => {
                 time.wake_at(wake, self.full);
@@ -205,6 +207,14 @@ impl Rounds {
         self.schedule.wake_all();
         for slot in &mut self.groups {
             slot.core.fail(cause, &mut slot.effects);
+        }
+    }
+
+    fn step_jobs(&mut self, now: Duration) {
+        while let Some((group, job)) =
+            self.appliers.step(now, |group| self.groups[group].core.is_being_read())
+        {
+            self.handle(now, Command::Group(group, ForGroup::JobFinished(job)));
         }
     }
 

@@ -65,7 +65,10 @@ pub(crate) fn start(
     let (mut databases, reader) = (databases.into_iter(), opened.log.reader());
     let stamp = Stamp::new(&opened.directory, reader.durable_lsn());
     let may_inline = config.inline_rounds && !machines.iter().any(|machine| machine.may_block());
-    let lockstep_seed = lockstep::seed(config, &env, &runtime).filter(|_| may_inline);
+    // A database on a simulated disk has nothing to wait for.
+    let never_blocks =
+        may_inline || config.inline_rounds && are_durable && config.is_disk_simulated;
+    let lockstep_seed = lockstep::seed(config, &env, &runtime).filter(|_| never_blocks);
     // A program may pass the same seed at each start. Peers could then answer a new request with
     // their reply to one from before the restart.
     let seed = lockstep_seed.unwrap_or_else(|| match env.transport {
@@ -108,8 +111,8 @@ pub(crate) fn start(
         let mut core = config.core(group, env.node, env.durability == Durability::Memory);
         core.checkpoint.stored = keeps_checkpoints;
         let mut core = driver.open(core, start, env.clock.now())?;
+        core.enable_jobs();
         if !inbox.is_lockstep() {
-            core.enable_jobs();
             core.set_build(*crate::build_id::BUILD);
             core.run_reads_with(crate::read_threads::run);
         }
@@ -183,7 +186,7 @@ pub(crate) fn start(
         checkpoints: writer,
         close_deadline,
         fetches,
-        appliers: Appliers::new(Arc::clone(&inbox), proofs.clone(), stamp),
+        appliers: Appliers::new(Arc::clone(&inbox), proofs.clone(), stamp, seed),
         spreads: Spreads::new(config.requests_max),
         watchdog: Arc::clone(&watchdog),
         network,

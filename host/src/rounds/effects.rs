@@ -102,14 +102,17 @@ impl Rounds {
     }
 
     fn start_job(&mut self, now: Duration, group: usize, job: MachineJob) {
-        if let Err(error) = self.appliers.submit(group, job) {
+        if let Err(error) = self.appliers.submit(now, group, job) {
             let GroupSlot { core, effects, .. } = &mut self.groups[group];
             core.fail(format!("the thread of the state machine could not start: {error}"), effects);
             return self.schedule.wake(group);
         }
-        let grace =
-            if self.groups[group].core.is_being_read() { QUERY_GRACE } else { Duration::ZERO };
-        self.shared.status_cache().jobs.insert(group, Instant::now() + grace);
+        // The health of a node in lockstep must not depend on real time.
+        if !self.shared.inbox.is_lockstep() {
+            let grace =
+                if self.groups[group].core.is_being_read() { QUERY_GRACE } else { Duration::ZERO };
+            self.shared.status_cache().jobs.insert(group, Instant::now() + grace);
+        }
         self.meter.job_started(now, group);
         if let Some(time) = &mut self.runtime_time {
             time.job_started(group);
