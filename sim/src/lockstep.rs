@@ -35,21 +35,26 @@ impl Clock for ProcessClock {
     }
 }
 
-/// Returns the driver of all validators. Fewer than four can tolerate only crashes.
-pub(crate) fn validators(ids: &[NodeId]) -> QuorumDriver {
+pub(crate) fn key(id: NodeId) -> SigningKey {
     const ED25519: u8 = 1;
-    let key = |id: &NodeId| {
-        let bytes = [vec![ED25519], id.number().to_le_bytes().repeat(4)].concat();
-        SigningKey::from_bytes(&bytes).expect("any 32 bytes are a secret key")
-    };
+    let bytes = [vec![ED25519], id.number().to_le_bytes().repeat(4)].concat();
+    SigningKey::from_bytes(&bytes).expect("any 32 bytes are a secret key")
+}
+
+/// Returns the genesis of these validators. Fewer than four can tolerate only crashes.
+pub(crate) fn genesis(founders: &[NodeId]) -> Genesis {
     let validator =
-        |id: &NodeId| Validator { key: key(id).public().clone(), node: id.number(), power: 1 };
-    let model = if ids.len() < 4 { FaultModel::Crash } else { FaultModel::Byzantine };
-    let validators = ids.iter().map(validator).collect();
-    let genesis = Genesis::new(CLUSTER, model, Scheme::Ed25519, DRIFT_MS, validators);
-    let (genesis, signatures) = (genesis.expect("the genesis is valid"), Signatures::default());
+        |id: &NodeId| Validator { key: key(*id).public().clone(), node: id.number(), power: 1 };
+    let model = if founders.len() < 4 { FaultModel::Crash } else { FaultModel::Byzantine };
+    let validators = founders.iter().map(validator).collect();
+    Genesis::new(CLUSTER, model, Scheme::Ed25519, DRIFT_MS, validators).expect("it is valid")
+}
+
+/// Returns the driver of the founders, and of the nodes that may join them.
+pub(crate) fn validators(founders: &[NodeId], spares: &[NodeId]) -> QuorumDriver {
+    let (genesis, signatures) = (genesis(founders), Signatures::default());
     let setup = |id| signatures.of(Setup::new(genesis.clone(), Arc::new(key(id))));
-    QuorumDriver::with_setups(ids.iter().map(|id| (*id, setup(id))))
+    QuorumDriver::with_setups(founders.iter().chain(spares).map(|id| (*id, setup(*id))))
 }
 
 /// Runs a future on a runtime of its own, with one thread and paused time.

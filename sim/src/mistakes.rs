@@ -1,18 +1,18 @@
 //! Simulates whole nodes whose application panics or differs, and an operator who responds.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replicator::NodeId;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
 use crate::coverage::Coverage;
 use crate::lockstep::in_paused_time;
 use crate::simulation::Driver;
 use crate::violation::{Checked, Violation, violation};
 use crate::whole_nodes::ledger::{Command, Program, TRIGGER};
-use crate::whole_nodes::{Cluster, GROUP, PATIENCE};
-
-/// The number of mistakes in a run.
-const EPISODES: usize = 2;
+use crate::whole_nodes::{Cluster, PATIENCE, SPARES};
 
 /// Runs one seed, and passes a description of each fault to `trace`.
 ///
@@ -26,42 +26,47 @@ pub fn run_mistakes(
 ) -> Result<Coverage, Violation> {
     TRIGGER.set(0);
     in_paused_time(async {
-        let mut cluster = Cluster::draw(driver, seed, trace);
+        let mut cluster = Cluster::draw(driver, &[1, 1, 2, 3], seed, trace);
         let outcome = episodes(&mut cluster).await;
         cluster.end(outcome).await
     })
 }
 
 async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
-    start_all(cluster, Program::Usual).await?;
+    cluster.start_all(Program::Usual).await?;
     let has_risen = |it: &Cluster<'_>| it.ids.iter().all(|id| it.status(*id).protocol >= Some(5));
     cluster.until("the protocol version never rises", has_risen).await?;
-    for _ in 0..EPISODES {
+    for spare in SPARES {
         let ms = cluster.rng.u64(..1500);
         cluster.run_for(ms).await?;
         cluster.check_ledgers().await?;
         match cluster.rng.u8(..if cluster.driver == Driver::Local { 3 } else { 7 }) {
             0 => panic(cluster, Command::Panic).await,
+            // A database has no deadlines.
+            1 if cluster.has_databases => panic(cluster, Command::Panic).await,
             1 => panic(cluster, Command::LightFuse).await,
             2 => panic_in_replay(cluster).await,
             3 => odd_value(cluster).await,
-            4 if cluster.ids.len() == 3 => copied_odd_value(cluster).await,
+            4 if cluster.ids.len() == 3 && !cluster.has_databases => {
+                copied_odd_value(cluster).await
+            }
             _ => odd_reply(cluster).await,
         }?;
         cluster.may_stop.clear();
         cluster.serves("the cluster does not go on").await?;
-        if cluster.rng.bool() {
-            start_all(cluster, Program::Usual).await?;
+        let any = cluster.any_running();
+        match cluster.rng.u8(..6) {
+            0 | 1 => cluster.start_all(Program::Usual).await?,
+            2 => cluster.interrupt(any).await?,
+            3 => {
+                // A machine may be lost only once the repaired ones have their state again.
+                cluster.check_ledgers().await?;
+                cluster.join(spare).await?;
+            }
+            _ => {}
         }
     }
     cluster.check_ledgers().await
-}
-
-async fn start_all(cluster: &mut Cluster<'_>, program: Program) -> Checked {
-    for id in cluster.ids.clone() {
-        cluster.start(id, program).await?;
-    }
-    Ok(())
 }
 
 /// Returns how many steps the nodes have skipped, all together.
@@ -98,9 +103,13 @@ async fn panic(cluster: &mut Cluster<'_>, command: Command) -> Checked {
     if is_absent {
         cluster.crash(absent).await;
     }
-    cluster.send(command, PATIENCE);
+    cluster.send(cluster.group, command, PATIENCE);
     let all_halt = |it: &Cluster<'_>| it.running.keys().all(|id| it.status(*id).halt.is_some());
     cluster.until("a node never halts", all_halt).await?;
+    if let Some(other) = cluster.groups().find(|it| *it != cluster.group) {
+        cluster.record("halts beside other groups");
+        cluster.serves_in("a halt stops another group", other).await?;
+    }
     let first = cluster.any_running();
     if cluster.rng.bool() {
         cluster.start(first, Program::Usual).await?;
@@ -120,17 +129,33 @@ async fn panic(cluster: &mut Cluster<'_>, command: Command) -> Checked {
         cluster.start(first, Program::Corrected).await?;
         cluster.ids.iter().for_each(|id| approve(cluster, *id));
     }
-    let ms = cluster.rng.u64(..400);
-    cluster.run_for(ms).await?;
+    if cluster.rng.bool() {
+        let ms = cluster.rng.u64(..400);
+        cluster.run_for(ms).await?;
+    } else {
+        await_rewind(cluster, first).await;
+    }
     cluster.start(first, Program::Usual).await?;
     cluster.until("the step is never skipped", |it| skipped(it) == before + it.ids.len()).await
+}
+
+/// Waits, for a second at most, until a node has agreed to a skip but has not yet passed the step.
+async fn await_rewind(cluster: &mut Cluster<'_>, id: NodeId) {
+    for _ in 0..1000 {
+        let Some(panic) = cluster.note(id).panic else { return };
+        sleep(Duration::from_millis(1)).await;
+        let has_agreed = cluster.note(id).skipped.contains(&panic.skip);
+        if has_agreed && cluster.status(id).applied < panic.skip.position.index {
+            return cluster.record("power cuts during rewinds");
+        }
+    }
 }
 
 /// Adds the entry at which the faulty programs go wrong.
 fn trigger(cluster: &mut Cluster<'_>) -> u64 {
     cluster.last_entry += 1;
     TRIGGER.set(cluster.last_entry);
-    cluster.send(Command::Add(cluster.last_entry), PATIENCE);
+    cluster.send(cluster.group, Command::Add(cluster.last_entry), PATIENCE);
     cluster.last_entry
 }
 
@@ -138,13 +163,15 @@ fn trigger(cluster: &mut Cluster<'_>) -> u64 {
 async fn panic_in_replay(cluster: &mut Cluster<'_>) -> Checked {
     cluster.record("panics in a replay");
     let entry = trigger(cluster);
-    cluster.until("a write is never acknowledged", |it| it.acknowledged.contains(&entry)).await?;
+    cluster
+        .until("a write is never acknowledged", |it| it.acknowledged.contains_key(&entry))
+        .await?;
     cluster.may_stop.extend(cluster.ids.clone());
-    start_all(cluster, Program::Broken).await?;
+    cluster.start_all(Program::Broken).await?;
     cluster.run_for(1000).await?;
     cluster.ids.iter().for_each(|id| approve(cluster, *id));
     skips_nothing(cluster, "although it was acknowledged").await?;
-    start_all(cluster, Program::Usual).await
+    cluster.start_all(Program::Usual).await
 }
 
 /// Starts a faulty program on one node, which often leads.
@@ -154,7 +181,12 @@ async fn start_odd(cluster: &mut Cluster<'_>, program: Program) -> Checked<NodeI
     cluster.may_stop.insert(odd);
     cluster.start(odd, program).await?;
     cluster.serves("a restart stops the cluster").await?;
-    if cluster.running[&odd].replicator.campaign(GROUP, Duration::from_secs(1)).await.is_ok() {
+    if cluster.running[&odd]
+        .replicator
+        .campaign(cluster.group, Duration::from_secs(1))
+        .await
+        .is_ok()
+    {
         cluster.record("odd leaders");
     }
     Ok(odd)
@@ -163,7 +195,7 @@ async fn start_odd(cluster: &mut Cluster<'_>, program: Program) -> Checked<NodeI
 async fn repair(cluster: &mut Cluster<'_>, id: NodeId) -> Checked {
     cluster.record("repairs");
     cluster.crash(id).await;
-    cluster.notes(id).give_up_state(GROUP).expect("the disk works");
+    cluster.give_up_state(id);
     cluster.start(id, Program::Usual).await
 }
 
@@ -177,7 +209,9 @@ async fn odd_reply(cluster: &mut Cluster<'_>) -> Checked {
     trigger(cluster);
     cluster.until("the odd node never stops", |it| it.has_stopped(odd)).await?;
     cluster.serves("the majority does not go on").await?;
-    repair(cluster, odd).await
+    repair(cluster, odd).await?;
+    // The power may fail around the restore.
+    if cluster.rng.bool() { cluster.interrupt(odd).await } else { Ok(()) }
 }
 
 async fn tie(cluster: &mut Cluster<'_>, odd: NodeId) -> Checked {
@@ -214,13 +248,35 @@ async fn tie(cluster: &mut Cluster<'_>, odd: NodeId) -> Checked {
     repair(cluster, odd).await
 }
 
+/// Like [`Cluster::until`]. Databases are compared only on demand, so the operator asks meanwhile.
+async fn compare_until(
+    cluster: &mut Cluster<'_>,
+    failure: &str,
+    is_done: impl Fn(&Cluster<'_>) -> bool,
+) -> Checked {
+    let mut operator = JoinSet::<()>::new();
+    if cluster.has_databases {
+        let (id, group) = (cluster.any_running(), cluster.group);
+        let node = Arc::clone(&cluster.running[&id].replicator);
+        operator.spawn(async move {
+            loop {
+                sleep(Duration::from_millis(500)).await;
+                // The status of each node shows the result.
+                let _ = node.compare_state(group, PATIENCE).await;
+            }
+        });
+    }
+    cluster.until(failure, is_done).await
+}
+
 /// Starts a node that will compute another value, once each node has values of its own.
 async fn start_odd_value(cluster: &mut Cluster<'_>) -> Checked<NodeId> {
     let odd = start_odd(cluster, Program::OddValue).await?;
     let applied = cluster.ids.iter().map(|id| cluster.status(*id).applied).max();
     let is_own =
         |it: &Cluster<'_>, id| Some(it.status(id).applied) >= applied && !it.note(id).is_copy;
-    cluster.until("a node never catches up", |it| it.ids.iter().all(|id| is_own(it, *id))).await?;
+    compare_until(cluster, "a node never catches up", |it| it.ids.iter().all(|id| is_own(it, *id)))
+        .await?;
     Ok(odd)
 }
 
@@ -231,7 +287,9 @@ async fn copied_odd_value(cluster: &mut Cluster<'_>) -> Checked {
     let receiver = cluster.ids[usize::from(cluster.ids[0] == odd)];
     cluster.crash(receiver).await;
     let entry = trigger(cluster);
-    cluster.until("a write is never acknowledged", |it| it.acknowledged.contains(&entry)).await?;
+    cluster
+        .until("a write is never acknowledged", |it| it.acknowledged.contains_key(&entry))
+        .await?;
     let both_know = |it: &Cluster<'_>| {
         it.ids.iter().all(|id| *id == receiver || it.status(*id).difference.is_some())
     };
@@ -256,11 +314,11 @@ async fn odd_value(cluster: &mut Cluster<'_>) -> Checked {
     cluster.record("odd values");
     let odd = start_odd_value(cluster).await?;
     trigger(cluster);
-    let is_named =
-        |it: &Cluster<'_>| it.status(odd).difference.is_some_and(|it| it.contains("acme/books"));
-    cluster.until("the value is never named", is_named).await?;
+    let name = if cluster.has_databases { "the database" } else { "acme/books" };
+    let is_named = |it: &Cluster<'_>| it.status(odd).difference.is_some_and(|it| it.contains(name));
+    compare_until(cluster, "the value is never named", is_named).await?;
     if cluster.driver == Driver::Raft && cluster.ids.len() > 2 {
-        cluster.until("the odd node never stops", |it| it.has_stopped(odd)).await?;
+        compare_until(cluster, "the odd node never stops", |it| it.has_stopped(odd)).await?;
         cluster.start(odd, Program::Usual).await?;
         cluster.run_for(1).await?;
         if !cluster.has_stopped(odd) {

@@ -1,6 +1,14 @@
 //! Whole nodes under a steady load, and the checks that hold at all times.
+//!
+//! Each group has one ledger. A node has one state machine, so the seed decides whether the ledgers
+//! are values of a type with effects, or databases.
 
+mod client;
+mod database;
+mod effects;
+mod healing;
 pub(crate) mod ledger;
+mod validators;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,62 +17,87 @@ use std::time::{Duration, UNIX_EPOCH};
 use fastrand::Rng;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver};
+use quorate_driver_raft::forming::AddressBook;
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_engine::Note;
 use quorate_host::{HostConfig, Hosted, LogConfig, Notes, Retain};
 use quorate_replicator::{
     ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, Replicator, Session,
-    ShardKey, Transport as _,
+    StateMachine, Transport as _,
 };
 use quorate_shard::{Kv, Shards};
-use quorate_state::{Activator, State};
+use quorate_state::Activator;
+use quorate_state::database::Machine;
 use quorate_storage::{Keep, SimDisk};
 use quorate_transport_memory::{LinkFaults, MemoryHub, MemoryTransport};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use self::ledger::{Command, Ledger, Program};
+use self::client::Client;
+use self::database::Volumes;
+use self::effects::Effects;
+use self::ledger::{Command, Program};
 use crate::coverage::Coverage;
 use crate::lockstep::{ProcessClock, validators};
 use crate::node::CLUSTER;
 use crate::simulation::Driver;
 use crate::violation::{Checked, violation};
 
-pub(crate) const GROUP: GroupId = GroupId::new(0);
+/// The nodes that may join the founders.
+pub(crate) const SPARES: [NodeId; 2] = [NodeId::new(101), NodeId::new(102)];
 
 /// How long the cluster may take for anything that must happen.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
 pub(crate) struct Node {
     pub(crate) replicator: Arc<dyn Replicator>,
-    pub(crate) ledger: State<Ledger>,
+    /// By group.
+    clients: Vec<Client>,
     transport: Arc<MemoryTransport>,
     _activator: Activator,
 }
 
 pub(crate) struct Cluster<'a> {
     pub(crate) driver: Driver,
+    pub(crate) has_databases: bool,
+    /// The group that gets the mistakes, and most of the load.
+    pub(crate) group: GroupId,
     pub(crate) rng: Rng,
     pub(crate) ids: Vec<NodeId>,
     pub(crate) running: BTreeMap<NodeId, Node>,
-    /// The nodes with a faulty program or state. No other may stop.
+    /// The nodes with a faulty program or state in `group`. Nothing else may stop.
     pub(crate) may_stop: BTreeSet<NodeId>,
-    pub(crate) acknowledged: BTreeSet<u64>,
+    /// The node whose power is failing.
+    doomed: Option<NodeId>,
+    /// The acknowledged entries, each with its group.
+    pub(crate) acknowledged: BTreeMap<u64, GroupId>,
     pub(crate) last_entry: u64,
-    pub(crate) cases: Coverage,
-    writes: JoinSet<Option<u64>>,
+    cases: Coverage,
+    writes: JoinSet<Option<(u64, GroupId)>>,
+    /// At how many of eight commands a node begins a slow read.
+    slow_read_rate: u8,
+    slow_reads: JoinSet<bool>,
+    effects: BTreeMap<GroupId, Effects>,
     disks: BTreeMap<NodeId, SimDisk>,
+    volumes: BTreeMap<NodeId, Volumes>,
+    book: AddressBook,
     seed: u64,
     founders: Vec<NodeId>,
     pub(crate) hub: MemoryHub,
-    pub(crate) host: HostConfig,
+    host: HostConfig,
     quorum: Option<QuorumDriver>,
-    pub(crate) began: Instant,
+    began: Instant,
     trace: &'a mut dyn FnMut(&str),
 }
 
 impl<'a> Cluster<'a> {
-    pub(crate) fn draw(driver: Driver, seed: u64, trace: &'a mut dyn FnMut(&str)) -> Self {
+    /// Draws a cluster with one of these numbers of `groups`.
+    pub(crate) fn draw(
+        driver: Driver,
+        groups: &[u32],
+        seed: u64,
+        trace: &'a mut dyn FnMut(&str),
+    ) -> Self {
         let mut rng = Rng::with_seed(seed);
         let size = match driver {
             Driver::Local => 1,
@@ -82,16 +115,33 @@ impl<'a> Cluster<'a> {
             (MemoryHub::new(seed), Duration::from_millis(1)..=Duration::from_millis(5));
         let faults = LinkFaults::none().delay(delay).loss(if rng.bool() { 0.0 } else { 0.02 });
         hub.set_faults(&faults).expect("the faults are valid");
+        host.groups = groups[rng.usize(..groups.len())];
+        let (has_databases, mut book) = (rng.u8(..3) == 0, AddressBook::default());
+        for id in &ids {
+            book.assume(*id, &format!("{id}:1"));
+        }
+        let application = if has_databases { "runs with databases" } else { "runs with types" };
+        let cases = [(application, 1), ("runs with several groups", u64::from(host.groups > 1))];
+        let group = GroupId::new(rng.u32(..host.groups));
+        trace(&format!("the cluster {application} in {} groups, mostly in {group}", host.groups));
         Self {
+            has_databases,
+            group,
+            book,
+            doomed: None,
+            slow_read_rate: if has_databases { 0 } else { rng.u8(..5) },
+            slow_reads: JoinSet::new(),
+            effects: BTreeMap::new(),
+            volumes: BTreeMap::new(),
             disks: BTreeMap::new(),
             seed,
-            quorum: (driver == Driver::Quorum).then(|| validators(&ids)),
+            quorum: (driver == Driver::Quorum).then(|| validators(&ids, &SPARES)),
             founders: ids.clone(),
             running: BTreeMap::new(),
             may_stop: BTreeSet::new(),
-            acknowledged: BTreeSet::new(),
+            acknowledged: BTreeMap::new(),
             last_entry: 0,
-            cases: Coverage::default(),
+            cases: Coverage::default().with(cases),
             writes: JoinSet::new(),
             began: Instant::now(),
             driver,
@@ -111,7 +161,7 @@ impl<'a> Cluster<'a> {
     /// Starts a node, after cutting its power if it runs.
     pub(crate) async fn start(&mut self, id: NodeId, program: Program) -> Checked {
         self.crash(id).await;
-        (self.trace)(&format!("{id} starts as {program:?}"));
+        (self.trace)(&format!("{:?}: {id} starts as {program:?}", self.began.elapsed()));
         let clock =
             ProcessClock { began: Instant::now(), calendar: UNIX_EPOCH + self.began.elapsed() };
         let (mut env, transport) = (Env::new(id, "sim", Arc::new(clock), 0), self.hub.connect(id));
@@ -121,8 +171,15 @@ impl<'a> Cluster<'a> {
             Some(Arc::new(self.disks.entry(id).or_insert_with(|| SimDisk::new(self.seed)).clone()));
         (raft.election_timeout, raft.heartbeat_interval) =
             (Duration::from_millis(200), Duration::from_millis(50));
-        let (machine, shards) = program.register(Shards::builder()).build();
-        let machine = Box::new(machine);
+        let volumes = self.volumes.entry(id).or_default().clone();
+        let mut machine: Box<dyn StateMachine> = match self.has_databases {
+            true => Box::new(Machine::new(move |directory| volumes.open(directory, program))),
+            false => Box::new(program.register(Shards::builder()).build().0),
+        };
+        let readers = machine.own_disk().and_then(|it| it.readers());
+        let shards = readers.as_ref().map_or_else(|| machine.access_rules(), |it| it.guards());
+        let shards: Shards =
+            shards.and_then(|it| it.downcast_ref()).cloned().expect("both machines have shards");
         let opened = match (self.quorum.clone(), self.driver) {
             (Some(it), _) => {
                 Hosted::new(it, host).open(QuorumConfig::default(), env, machine).await
@@ -134,12 +191,49 @@ impl<'a> Cluster<'a> {
             opened.or_else(|error| violation(format!("{id} cannot start: {error}")))?;
         let session = Session::new(Arc::clone(&replicator)).expect("the system has random numbers");
         let kv = Kv::new(Arc::new(session), &shards);
-        let ledger = State::new(kv.clone(), &ShardKey::new("acme", "books").expect("it is valid"));
-        self.running.insert(
-            id,
-            Node { replicator, ledger, transport, _activator: Activator::start(kv, drop) },
-        );
+        let clients =
+            self.groups().map(|it| Client::new(kv.clone(), it, readers.clone())).collect();
+        let _activator = match self.has_databases {
+            true => Activator::start_later(kv, drop),
+            false => Activator::start(kv, drop),
+        };
+        self.running.insert(id, Node { replicator, clients, transport, _activator });
         Ok(())
+    }
+
+    pub(crate) async fn start_all(&mut self, program: Program) -> Checked {
+        for id in self.ids.clone() {
+            self.start(id, program).await?;
+        }
+        Ok(())
+    }
+
+    /// Restarts a node after a power cut under load, which hits a database in the middle of a job.
+    pub(crate) async fn interrupt(&mut self, id: NodeId) -> Checked {
+        if self.has_databases {
+            self.doomed = Some(id);
+            self.volumes[&id].cut_after(self.rng.u32(..6), self.disks[&id].clone());
+            self.until("a database is never called", |it| !it.volumes[&id].awaits_cut()).await?;
+            self.doomed = None;
+        } else {
+            self.step().await?;
+        }
+        self.start(id, Program::Usual).await
+    }
+
+    /// Makes `new` a voter of all groups, if the driver has members.
+    pub(crate) async fn join(&mut self, new: NodeId) -> Checked {
+        match self.driver {
+            Driver::Local => Ok(()),
+            Driver::Raft => healing::join(self, new).await,
+            Driver::Quorum => validators::add(self, new).await,
+        }
+    }
+
+    /// Makes a stopped node get the state of `group` from its peers.
+    pub(crate) fn give_up_state(&self, id: NodeId) {
+        self.volumes[&id].remove(self.group);
+        self.notes(id).give_up_state(self.group).expect("the disk works");
     }
 
     pub(crate) async fn crash(&mut self, id: NodeId) {
@@ -149,6 +243,7 @@ impl<'a> Cluster<'a> {
         let kept = self.disks[&id].fork(Keep::Random);
         // The node winds down on a dead disk and network, so it cannot accept anything more.
         self.disks.insert(id, kept).into_iter().for_each(|dead| dead.cut_at(dead.ops()));
+        self.cases.add(&self.volumes[&id].lose_power());
         node.transport.close().await;
         let _ = node.replicator.close().await;
     }
@@ -158,7 +253,22 @@ impl<'a> Cluster<'a> {
         for id in self.ids.clone() {
             self.crash(id).await;
         }
-        outcome.map(|()| self.cases.with([("writes", self.acknowledged.len() as u64)]))
+        let totals = [
+            ("writes", self.acknowledged.len() as u64),
+            ("effects", self.effects.values().map(Effects::count).sum()),
+            ("ms of virtual time", self.began.elapsed().as_millis() as u64),
+        ];
+        outcome.map(|()| self.cases.with(totals))
+    }
+
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
+        (0..self.host.groups).map(GroupId::new)
+    }
+
+    /// Returns the status of a replica whose members are not just the cluster's nodes, as voters.
+    fn group_with_other_members(&self) -> Option<GroupStatus> {
+        let mut groups = self.running.values().flat_map(|it| it.replicator.status().groups);
+        groups.find(|it| it.members != self.ids || !it.learners.is_empty())
     }
 
     pub(crate) fn any_running(&mut self) -> NodeId {
@@ -170,34 +280,57 @@ impl<'a> Cluster<'a> {
     }
 
     pub(crate) fn note(&self, id: NodeId) -> Note {
-        self.notes(id).read(GROUP).expect("a note is replaced atomically")
+        self.notes(id).read(self.group).expect("a note is replaced atomically")
     }
 
     pub(crate) fn status(&self, id: NodeId) -> GroupStatus {
-        self.running[&id].replicator.status().groups.remove(0)
+        self.running[&id].replicator.status().groups.swap_remove(self.group.number() as usize)
     }
 
     pub(crate) fn has_stopped(&self, id: NodeId) -> bool {
-        matches!(self.running[&id].replicator.health(), Health::Faulted { .. })
+        self.has_stopped_in(id, self.group)
+    }
+
+    fn has_stopped_in(&self, id: NodeId, group: GroupId) -> bool {
+        match self.running[&id].replicator.health() {
+            Health::Waiting { reason } => reason.starts_with(&format!("{group} has stopped")),
+            health => matches!(health, Health::Faulted { .. }),
+        }
     }
 
     /// Proposes a command at any node.
-    pub(crate) fn send(&mut self, command: Command, within: Duration) {
+    pub(crate) fn send(&mut self, group: GroupId, command: Command, within: Duration) {
+        let client = |node: &Node| node.clients[group.number() as usize].clone();
+        for node in self.running.values().filter(|_| self.rng.u8(..8) < self.slow_read_rate) {
+            self.slow_reads.spawn(client(node).read_slowly());
+        }
         let id = self.any_running();
-        let ledger = self.running[&id].ledger.within(within);
-        let entry = if let Command::Add(entry) = command { Some(entry) } else { None };
-        self.writes.spawn(async move { ledger.propose(command).await.ok().and(entry) });
+        let reply = client(&self.running[&id]).propose(command, within);
+        let entry = if let Command::Add(entry) = command { Some((entry, group)) } else { None };
+        self.writes.spawn(async move { reply.await.ok().and(entry) });
     }
 
     /// Adds an entry, and lets some time pass.
     async fn step(&mut self) -> Checked {
         self.last_entry += 1;
-        self.send(Command::Add(self.last_entry), Duration::from_secs(2));
+        let any = GroupId::new(self.rng.u32(..self.host.groups));
+        let group = if self.rng.bool() { any } else { self.group };
+        self.send(group, Command::Add(self.last_entry), Duration::from_secs(2));
         sleep(Duration::from_millis(1 << self.rng.u32(..9))).await;
         while let Some(written) = self.writes.try_join_next() {
             self.acknowledged.extend(written.or_else(|error| violation(error.to_string()))?);
         }
-        match self.running.keys().find(|id| !self.may_stop.contains(id) && self.has_stopped(**id)) {
+        while let Some(has_held_up) = self.slow_reads.try_join_next() {
+            if has_held_up.or_else(|error| violation(error.to_string()))? {
+                self.cases.count("jobs behind slow reads");
+            }
+        }
+        let may_stop = |id, group| {
+            self.doomed == Some(id) || group == self.group && self.may_stop.contains(&id)
+        };
+        let is_wrong =
+            |id| self.groups().any(|it| !may_stop(id, it) && self.has_stopped_in(id, it));
+        match self.running.keys().find(|id| is_wrong(**id)) {
             Some(id) => violation(format!(
                 "{id} is correct, but is {}",
                 self.running[id].replicator.health()
@@ -235,8 +368,12 @@ impl<'a> Cluster<'a> {
 
     /// Waits until a new write is acknowledged.
     pub(crate) async fn serves(&mut self, failure: &str) -> Checked {
-        let before = self.last_entry;
-        self.until(failure, |it| it.acknowledged.last() > Some(&before)).await
+        self.serves_in(failure, self.group).await
+    }
+
+    pub(crate) async fn serves_in(&mut self, failure: &str, group: GroupId) -> Checked {
+        let next = self.last_entry + 1;
+        self.until(failure, |it| it.acknowledged.range(next..).any(|(_, of)| *of == group)).await
     }
 
     /// Checks that each node has every acknowledged entry once, and no trace of a panic.
@@ -244,17 +381,37 @@ impl<'a> Cluster<'a> {
         self.serves("the cluster takes no writes").await?;
         let is_ready = |node: &Node| node.replicator.health() == Health::Ready;
         self.until("a node is never ready", |it| it.running.values().all(is_ready)).await?;
+        for group in BTreeSet::from_iter(self.acknowledged.values().copied()) {
+            self.check_ledger(group).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_ledger(&mut self, group: GroupId) -> Checked {
+        let (handler, index) = (self.any_running(), group.number() as usize);
+        let effects = self.effects.entry(group).or_default();
         for (id, node) in &self.running {
-            let ledger = node.ledger.within(PATIENCE).read(Ledger::clone).await;
+            let ledger = node.clients[index].read().await;
             let ledger =
                 ledger.or_else(|error| violation(format!("{id} serves no read: {error}")))?;
-            if let Some(lost) = self.acknowledged.iter().find(|it| !ledger.entries.contains_key(it))
-            {
-                return violation(format!("{id} lacks the acknowledged entry {lost}"));
+            for (entry, of) in &self.acknowledged {
+                match (*of == group, ledger.entries.contains_key(entry)) {
+                    (true, false) => {
+                        violation(format!("{id} lacks the acknowledged entry {entry}"))
+                    }
+                    (false, true) => violation(format!("{id} has an entry of {of} in {group}")),
+                    _ => Ok(()),
+                }?;
             }
             if ledger.is_half_changed || ledger.entries.values().any(|count| *count != 1) {
                 return violation(format!("{id} serves a wrong value"));
             }
+            if !ledger.emitted.is_empty() {
+                effects.check(*id, &node.clients[index], &ledger.emitted).await?;
+            }
+        }
+        if self.rng.bool() {
+            effects.handle(&self.running[&handler].clients[index]).await;
         }
         Ok(())
     }

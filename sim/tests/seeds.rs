@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use quorate_sim::{
-    Changed, ClusterReport, Control, Coverage, MovesReport, QuorumSubject, RaftSubject, Scenario,
-    Subject, Violation, Workload, run, run_cluster, run_cluster_with, run_groups, run_with, sweep,
-    sweep_validators,
+    Changed, ClusterReport, Control, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject,
+    Scenario, Subject, Violation, Workload, run, run_cluster, run_cluster_with, run_groups,
+    run_mistakes, run_replacements, run_with, sweep, sweep_validators,
 };
 
 fn budget(short: u64) -> u64 {
@@ -155,6 +155,46 @@ fn runs_with_moves_repeat_their_whole_trace() {
     // Seed 7 has validators.
     for seed in 6..6 + budget(2) {
         assert!(run_sharded(seed) == run_sharded(seed), "seed {seed}");
+    }
+}
+
+/// Runs whole nodes twice, and checks that their traces are equal.
+fn run_whole_nodes(
+    arguments: &str,
+    run: impl Fn(&mut dyn FnMut(&str)) -> Result<Coverage, Violation>,
+) -> Coverage {
+    let [first, second] = [(); 2].map(|()| {
+        let mut trace = Vec::new();
+        let outcome = run(&mut |line| trace.push(line.to_owned()));
+        (outcome.unwrap_or_else(|violation| panic!("{arguments}: {violation}")), trace)
+    });
+    assert_eq!(first, second, "{arguments}");
+    first.0
+}
+
+#[test]
+fn whole_nodes_reach_each_case_and_repeat_their_trace() {
+    let mut reached = run_whole_nodes("replacements, seed 0", |trace| run_replacements(0, trace));
+    for (driver, seeds) in [(Driver::Local, 20), (Driver::Raft, 12), (Driver::Quorum, 3)] {
+        for seed in 0..budget(seeds) {
+            let name = format!("mistakes with {driver:?}, seed {seed}");
+            reached.add(&run_whole_nodes(&name, |trace| run_mistakes(driver, seed, trace)));
+        }
+    }
+    for name in [
+        "effects",
+        "jobs behind slow reads",
+        "panics in database jobs",
+        "rewinds in database jobs",
+        "exports in database jobs",
+        "restores of databases",
+        "power cuts inside database jobs",
+        "power cuts during rewinds",
+        "halts beside other groups",
+        "changes",
+        "further validators",
+    ] {
+        assert!(reached.cases().any(|(case, _)| case == name), "no {name} in {reached}");
     }
 }
 

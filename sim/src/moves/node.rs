@@ -48,7 +48,7 @@ impl Settings {
         raft.election_timeout = Duration::from_millis(100);
         raft.heartbeat_interval = Duration::from_millis(25);
         raft.catch_up_bytes = if rng.bool() { 0 } else { 8 << 10 };
-        let quorum = has_validators.then(|| validators(&ids));
+        let quorum = has_validators.then(|| validators(&ids, &[]));
         Self { ids, host, raft, quorum }
     }
 }

@@ -1,7 +1,7 @@
 //! Checks a replicated type. Its model is one more value of the same type, which never restarts.
 
 pub(crate) mod jobs;
-mod outbox;
+pub(crate) mod outbox;
 pub(crate) mod step;
 pub(crate) mod view;
 

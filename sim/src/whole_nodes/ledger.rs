@@ -5,7 +5,7 @@ use std::panic::resume_unwind;
 
 use quorate_replicator::LogTime;
 use quorate_shard::ShardsBuilder;
-use quorate_shard::state::{Context, Map, Replicated};
+use quorate_shard::state::{Context, Emits, Map, Replicated};
 use serde::{Deserialize, Serialize};
 
 thread_local! {
@@ -40,6 +40,8 @@ impl Program {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ledger<const PROGRAM: u8 = 0> {
     pub(crate) entries: Map<u64, u8>,
+    /// The entries that have emitted an effect.
+    pub(crate) emitted: Vec<u64>,
     /// Set by a step just before it panics.
     pub(crate) is_half_changed: bool,
     fuse: Option<LogTime>,
@@ -53,14 +55,30 @@ pub(crate) enum Command {
     LightFuse,
 }
 
+impl Command {
+    pub(super) fn is_trigger(self) -> bool {
+        matches!(self, Self::Add(entry) if entry == TRIGGER.get())
+    }
+}
+
+/// Unlike `panic!`, this prints nothing.
+pub(super) fn planned_panic() -> ! {
+    resume_unwind(Box::new("a planned panic"))
+}
+
 impl<const PROGRAM: u8> Ledger<PROGRAM> {
-    fn panic(&mut self) {
+    fn panic(&mut self, context: &Context) {
         if PROGRAM != Program::Corrected as u8 {
             self.is_half_changed = true;
-            // Unlike `panic!`, this prints nothing.
-            resume_unwind(Box::new("a planned panic"));
+            context.emit::<Self>(&None).expect("the outbox has room");
+            planned_panic();
         }
     }
+}
+
+impl<const PROGRAM: u8> Emits for Ledger<PROGRAM> {
+    /// The added entry, or `None` from a step just before it panics.
+    type Effect = Option<u64>;
 }
 
 impl<const PROGRAM: u8> Replicated for Ledger<PROGRAM> {
@@ -69,15 +87,18 @@ impl<const PROGRAM: u8> Replicated for Ledger<PROGRAM> {
     type Reply = bool;
 
     fn apply(&mut self, command: Command, context: &Context) -> bool {
-        let is_triggered = matches!(command, Command::Add(id) if id == TRIGGER.get());
-        let goes_wrong = |program: Program| is_triggered && PROGRAM == program as u8;
+        let goes_wrong = |program: Program| command.is_trigger() && PROGRAM == program as u8;
         // A skipped deadline must not come again.
         self.fuse.take_if(|fuse| *fuse <= context.log_time());
         match command {
             Command::Add(id) if !goes_wrong(Program::Broken) => {
                 *self.entries.entry(id).or_default() += 1 + u8::from(goes_wrong(Program::OddValue));
+                // Early protocol versions have no effects.
+                if id.is_multiple_of(3) && context.emit::<Self>(&Some(id)).is_ok() {
+                    self.emitted.push(id);
+                }
             }
-            Command::Add(_) | Command::Panic => self.panic(),
+            Command::Add(_) | Command::Panic => self.panic(context),
             Command::LightFuse => self.fuse = Some(context.log_time().plus_ms(50)),
         }
         goes_wrong(Program::OddReply)
@@ -87,8 +108,8 @@ impl<const PROGRAM: u8> Replicated for Ledger<PROGRAM> {
         self.fuse
     }
 
-    fn on_deadline(&mut self, _: &Context) {
+    fn on_deadline(&mut self, context: &Context) {
         self.fuse = None;
-        self.panic();
+        self.panic(context);
     }
 }

@@ -12,7 +12,7 @@ use crate::services::wire::ask;
 use crate::violation::{Checked, violation};
 
 /// The most effects that a node lists or removes at once.
-const PAGE_MAX: usize = 256;
+pub(crate) const PAGE_MAX: usize = 256;
 
 type Page = Vec<(EffectId, Bytes)>;
 
