@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, HistoryHash};
+use quorate_replicator::planted;
 use quorate_storage::{Entry, Index};
 
 use crate::checkpoints::recovered::RecoveredCheckpoint;
@@ -28,6 +29,7 @@ impl Rewind {
     pub(crate) fn run(self, state: &mut GroupState, stamp: Stamp) -> Result<(), String> {
         let Self { mut checkpoint, mut read, recent, target: (target, mark) } = self;
         if state.has_database() {
+            planted!(RewindKeepsWrites, state.database().commit(&[])?);
             checkpoint = last_commit(state.database().reopen()?)?;
         }
         let mut checkpoint = checkpoint.unwrap_or_else(|| state.origin());

@@ -248,6 +248,8 @@ bugs! {
         "an acknowledged command is skipped, because its replay panics";
     PromiseForgotten, "promise-forgotten", ValidatorMistakes,
         "a corrected program runs a command that its node has promised to skip";
+    RewindKeepsWrites, "rewind-keeps-writes", Mistakes | ValidatorMistakes,
+        "a rewind keeps what the job that panicked has written to the database";
     // Watches.
     ExpiryWakesNobody, "expiry-wakes-nobody", Cluster, "an expiring key does not wake its watchers";
     RestOfRevisionSkipped, "rest-of-revision-skipped", Cluster,
