@@ -239,7 +239,11 @@ impl<'a> Cluster<'a> {
     pub(crate) async fn crash(&mut self, id: NodeId) {
         let Some(node) = self.running.remove(&id) else { return };
         self.cases.count("power cuts");
-        (self.trace)(&format!("{id} loses power; it was {}", node.replicator.health()));
+        let applied = Vec::from_iter(node.replicator.status().groups.iter().map(|it| it.applied));
+        // The details can name hashes, which depend on the random ids of sessions.
+        let health = node.replicator.health().to_string();
+        let health = health.split(':').next().unwrap_or_default();
+        (self.trace)(&format!("{id} loses power at the indexes {applied:?}; it was {health}"));
         let kept = self.disks[&id].fork(Keep::Random);
         // The node winds down on a dead disk and network, so it cannot accept anything more.
         self.disks.insert(id, kept).into_iter().for_each(|dead| dead.cut_at(dead.ops()));
