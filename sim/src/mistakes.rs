@@ -12,7 +12,7 @@ use crate::lockstep::in_paused_time;
 use crate::simulation::Driver;
 use crate::violation::{Checked, Violation, violation};
 use crate::whole_nodes::ledger::{Command, Program, TRIGGER};
-use crate::whole_nodes::{Cluster, PATIENCE, SPARES};
+use crate::whole_nodes::{Cluster, PATIENCE, SPARES, approvals, healing};
 
 /// Runs one seed, and passes a description of each fault to `trace`.
 ///
@@ -61,7 +61,11 @@ async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
             3 => {
                 // A machine may be lost only once the repaired ones have their state again.
                 cluster.check_ledgers().await?;
-                cluster.join(spare).await?;
+                match cluster.driver {
+                    Driver::Local => {}
+                    Driver::Raft => healing::join(cluster, spare).await?,
+                    Driver::Quorum => approvals::add_validator(cluster, spare).await?,
+                }
             }
             _ => {}
         }

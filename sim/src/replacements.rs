@@ -9,7 +9,7 @@ use crate::lockstep::in_paused_time;
 use crate::simulation::Driver;
 use crate::violation::{Checked, Violation};
 use crate::whole_nodes::ledger::Program;
-use crate::whole_nodes::{Cluster, SPARES};
+use crate::whole_nodes::{Cluster, SPARES, healing};
 
 /// Runs one seed, and passes a description of each fault to `trace`.
 ///
@@ -32,7 +32,7 @@ async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
     cluster.start_all(Program::Usual).await?;
     for new in SPARES {
         cluster.check_ledgers().await?;
-        cluster.join(new).await?;
+        healing::join(cluster, new).await?;
     }
     cluster.check_ledgers().await
 }

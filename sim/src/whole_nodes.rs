@@ -3,12 +3,12 @@
 //! Each group has one ledger. A node has one state machine, so the seed decides whether the ledgers
 //! are values of a type with effects, or databases.
 
+pub(crate) mod approvals;
 mod client;
 mod database;
 mod effects;
-mod healing;
+pub(crate) mod healing;
 pub(crate) mod ledger;
-mod validators;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,6 +34,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use self::client::Client;
+pub(crate) use self::client::PATIENCE;
 use self::database::Volumes;
 use self::effects::Effects;
 use self::ledger::{Command, Program};
@@ -45,9 +46,6 @@ use crate::violation::{Checked, violation};
 
 /// The nodes that may join the founders.
 pub(crate) const SPARES: [NodeId; 2] = [NodeId::new(101), NodeId::new(102)];
-
-/// How long the cluster may take for anything that must happen.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
 pub(crate) struct Node {
     pub(crate) replicator: Arc<dyn Replicator>,
@@ -219,15 +217,6 @@ impl<'a> Cluster<'a> {
             self.step().await?;
         }
         self.start(id, Program::Usual).await
-    }
-
-    /// Makes `new` a voter of all groups, if the driver has members.
-    pub(crate) async fn join(&mut self, new: NodeId) -> Checked {
-        match self.driver {
-            Driver::Local => Ok(()),
-            Driver::Raft => healing::join(self, new).await,
-            Driver::Quorum => validators::add(self, new).await,
-        }
     }
 
     /// Makes a stopped node get the state of `group` from its peers.

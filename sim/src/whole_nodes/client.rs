@@ -13,9 +13,11 @@ use quorate_state::State;
 use quorate_state::database::{Handle, Link, Queries};
 use tokio::time::sleep;
 
-use super::PATIENCE;
 use super::database::{LedgerDatabase, ledger_of};
 use super::ledger::{Command, Ledger};
+
+/// How long the cluster may take for anything that must happen.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Long enough for a command to be decided meanwhile.
 const SLOW_READ: Duration = Duration::from_millis(30);

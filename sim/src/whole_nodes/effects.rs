@@ -8,8 +8,7 @@ use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::Replicated as _;
 use quorate_shard::state::wire::{self, EffectId};
 
-use super::PATIENCE;
-use super::client::Client;
+use super::client::{Client, PATIENCE};
 use super::ledger::Ledger;
 use crate::services::types::outbox::PAGE_MAX;
 use crate::violation::{Checked, violation};

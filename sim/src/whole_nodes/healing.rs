@@ -20,7 +20,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 const CHANGE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Starts the node `new`, beside the others or in place of one, and waits until it votes.
-pub(super) async fn join(cluster: &mut Cluster<'_>, new: NodeId) -> Checked {
+pub(crate) async fn join(cluster: &mut Cluster<'_>, new: NodeId) -> Checked {
     let old = cluster.any_running();
     let kind = cluster.rng.usize(..if cluster.ids.len() > 2 { 3 } else { 1 });
     cluster.record(["further machines", "lost machines", "lost disks"][kind]);

@@ -15,7 +15,7 @@ use crate::violation::{Checked, violation};
 /// How long operators wait before they repeat their approvals.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn add(cluster: &mut Cluster<'_>, new: NodeId) -> Checked {
+pub(crate) async fn add_validator(cluster: &mut Cluster<'_>, new: NodeId) -> Checked {
     cluster.record("further validators");
     let (chain, address) = (genesis(&cluster.founders).key_chain(), format!("{new}:1"));
     let add = ValidatorChange::add(&chain, new.number(), 1, &key(new)).expect("the key can sign");
