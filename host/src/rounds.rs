@@ -173,7 +173,8 @@ impl Rounds {
         // All groups share the disk.
         let lost_entries = note.and_then(|note| note.lost_entries.clone());
         if let Some(Err(error)) = note.map(|note| self.notes.write(id, note)) {
-            // The stored note may still deny what these would acknowledge.
+            // The stored note may still deny what these would acknowledge. A job of this turn still
+            // runs, but the stopped core discards its result.
             slot.effects.answers.clear();
             slot.effects.chunks.clear();
             slot.core.fail(format!("{id}.note cannot be written: {error}"), &mut slot.effects);

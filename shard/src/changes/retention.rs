@@ -1,4 +1,4 @@
-//! The bound on the [retained changes](crate::changes::retained) of a group, which drops the oldest first.
+//! The bound on the [retained changes](super::retained) of a group, which drops the oldest first.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
