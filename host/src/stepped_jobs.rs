@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use fastrand::Rng;
 use quorate_engine::{FinishedJob, MachineJob, Stamp};
 
 /// Each of the two waits is one of these. Few are long, so that the node keeps up with its load.
@@ -17,7 +16,7 @@ const READ_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
 pub(crate) struct SteppedJobs {
-    rng: Rng,
+    random: u64,
     /// The jobs, by the end of their wait and their group.
     waiting: BTreeMap<(Duration, usize), Stage>,
 }
@@ -30,7 +29,7 @@ enum Stage {
 
 impl SteppedJobs {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { rng: Rng::with_seed(seed), waiting: BTreeMap::new() }
+        Self { random: seed, waiting: BTreeMap::new() }
     }
 
     pub(crate) fn submit(&mut self, now: Duration, group: usize, job: MachineJob) {
@@ -57,15 +56,21 @@ impl SteppedJobs {
                     self.waiting.insert((now + READ_POLL_INTERVAL, group), queued);
                 }
                 ((_, group), Stage::Queued(job)) => {
-                    let finished = job.run(stamp, &mut || self.rng.u8(..4) > 0);
+                    let finished = job.run(stamp, &mut || self.draw(4) > 0);
                     self.wait(now, group, Stage::Finished(Box::new(finished)));
                 }
             }
         }
     }
 
+    /// A linear congruential generator, which spares the smallest build a crate.
+    const fn draw(&mut self, below: usize) -> usize {
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (self.random >> 40) as usize % below
+    }
+
     fn wait(&mut self, now: Duration, group: usize, stage: Stage) {
-        let wait = Duration::from_millis(WAITS_MS[self.rng.usize(..WAITS_MS.len())]);
+        let wait = Duration::from_millis(WAITS_MS[self.draw(WAITS_MS.len())]);
         self.waiting.insert((now + wait, group), stage);
     }
 }
