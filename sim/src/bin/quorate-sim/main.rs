@@ -2,6 +2,7 @@
 
 mod driver_name;
 mod kind;
+mod panics;
 #[cfg(quorate_planted)]
 mod planted;
 mod run_times;
@@ -16,11 +17,11 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_engine::catch_panic;
 use quorate_sim::{Scenario, Violation, Workload};
 
 use driver_name::DriverName;
 use kind::Kind;
+use panics::caught;
 use run_times::RunTimes;
 use total::Total;
 
@@ -111,11 +112,6 @@ fn workload(name: &str) -> Result<Workload, String> {
         let known: Vec<_> = Workload::ALL.iter().map(|known| known.name()).collect();
         format!("unknown workload; available workloads: {}", known.join(", "))
     })
-}
-
-/// Turns a panic of `run` into a violation, so that its seed is reported.
-fn caught<T>(run: impl FnOnce() -> Result<T, Violation>) -> Result<T, Violation> {
-    catch_panic(run).map_err(|panic| Violation { what: format!("a panic: {panic}") })?
 }
 
 /// Runs one seed, and repeats it if `--twice` is set.

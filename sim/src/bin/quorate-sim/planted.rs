@@ -12,7 +12,7 @@ use quorate_sim::{
     run_cluster_with, run_mistakes, run_with,
 };
 
-use crate::caught;
+use crate::panics::caught;
 
 /// Each bug must be found within this many seeds.
 const SEEDS_MAX: u64 = 500;

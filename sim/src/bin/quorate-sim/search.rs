@@ -108,7 +108,7 @@ fn sum(tallies: &[Tally]) -> (u64, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::caught;
+    use crate::panics::caught;
 
     #[test]
     fn search_runs_each_kind_and_goes_on_after_violations_and_panics() {
