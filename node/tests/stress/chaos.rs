@@ -15,8 +15,9 @@ use quorate_conformance::budget;
 use rustix::process::Signal;
 
 use crate::common::load::Load;
-use crate::common::process::{Cluster, Process, wait_until};
+use crate::common::process::{Cluster, Process};
 use crate::common::relay::{NetworkFaults, Relay};
+use crate::common::wait::wait_until;
 use crate::common::writer::{Observer, Writer};
 
 /// The relay treats all clients as node 0.
