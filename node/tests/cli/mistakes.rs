@@ -448,13 +448,11 @@ fn mistakes_with_nodes_and_directories_are_reported() {
     nodes[1].kill();
     let reason =
         "leaderless: no leader is known: 2 of 3 voters are needed; no contact with n2 and n3";
-    let alone = cluster.run_until(&["status"], |status| status.out.contains(reason)).out;
-    mistakes.logged(
-        "a majority that is away",
-        &alone,
-        reason,
-        &format!("n2 at {} does not answer", cluster.addresses[1]),
-    );
+    // It names the address once an attempt to connect has timed out.
+    let silence = format!("n2 at {} does not answer", cluster.addresses[1]);
+    let has_both = |status: &Ended| status.out.contains(reason) && status.out.contains(&silence);
+    let alone = cluster.run_until(&["status"], has_both).out;
+    mistakes.logged("a majority that is away", &alone, reason, &silence);
 
     nodes[1] = cluster.serve(2);
     nodes[1].wait_for("is ready");
