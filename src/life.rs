@@ -92,6 +92,7 @@ impl Life {
     }
 
     /// Ends the service for good, because of what a peer has shown.
+    #[cfg_attr(not(feature = "raft"), allow(dead_code, reason = "only forming calls it"))]
     pub(crate) fn end(&self, end: End) {
         self.handle(Event::Ended(end));
     }
