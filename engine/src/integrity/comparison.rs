@@ -27,6 +27,9 @@ const BATCHES_AHEAD: Index = 64;
 /// message is lost, or if it still stores an earlier checkpoint at that index.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
 
+/// How often an attempt that is due looks whether a regular checkpoint has ended.
+const STORING_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// A validator begins no comparison sooner after the last, because a peer may ask out of malice.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -293,14 +296,22 @@ impl Comparison {
         self.asked_at == index
     }
 
-    /// Returns the target, if the callers need an attempt now. The pauses double.
-    pub(super) fn attempt(&mut self, now: Now, is_storing: bool, decided: Index) -> Option<Index> {
+    /// Returns the target, if the callers need an attempt now. `storing` is the index of the
+    /// running checkpoint. The pauses double, and count from the end of the attempt's checkpoint.
+    pub(super) fn attempt(
+        &mut self,
+        now: Now,
+        storing: Option<Index>,
+        decided: Index,
+    ) -> Option<Index> {
         let (first, due) = self.attempts.get_or_insert((now, now));
-        let is_due = *due <= now;
-        if is_due || is_storing {
+        let begins = *due <= now && storing.is_none();
+        if begins || storing == Some(self.asked_at) {
             *due = now + (now - *first).max(REPEAT_AFTER);
+        } else if *due <= now {
+            *due = now + STORING_POLL_INTERVAL;
         }
-        (is_due && !is_storing).then(|| *self.target.get_or_insert(decided + BATCHES_AHEAD))
+        begins.then(|| *self.target.get_or_insert(decided + BATCHES_AHEAD))
     }
 
     /// Answers the callers whose comparison is complete, or whose time is up.

@@ -115,8 +115,8 @@ impl Integrity {
     /// Asks all members for their digests at an index that lies ahead, if an attempt is due.
     #[cold]
     pub(super) fn attempt_comparison(&mut self, now: Now, replica: Replica<'_>) {
-        let is_storing = replica.checkpoints.schedule.running().is_some();
-        if let Some(index) = self.comparison.attempt(now, is_storing, replica.last_decided()) {
+        let storing = replica.checkpoints.schedule.running().map(|running| running.index);
+        if let Some(index) = self.comparison.attempt(now, storing, replica.last_decided()) {
             self.actions.extend(PeerMessage::CompareAt(index).to(replica.status.others()));
         }
     }

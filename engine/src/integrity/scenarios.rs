@@ -131,6 +131,7 @@ impl Script {
                 self.checkpoints.finish(self.now, index);
                 self.handle(Event::CheckpointStored(index));
             }
+            ["compare"] => self.handle(Event::ComparisonRequested(ResponderId(0), LATER)),
             ["backup"] => self.handle(Event::ConfirmationRequested(ResponderId(0), LATER)),
             ["panic", "in", code] => {
                 let entry = entry(PANICS_AT, Body::Empty);
