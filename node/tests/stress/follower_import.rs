@@ -11,6 +11,7 @@ use quorate_conformance::budget;
 use serde_json::Value;
 
 use crate::common::process::{Cluster, Process};
+use crate::common::wait::poll;
 use crate::common::writer::Observer;
 use crate::common::{Ended, UNICODE, frames_answered};
 
@@ -23,12 +24,15 @@ fn answered(import: &mut Process, lines: usize) {
 
 /// Kills the leader, never `follower`, and restarts it after the election.
 fn lose_leader(cluster: &Cluster, nodes: &mut [Process], observer: &Observer, follower: u64) {
-    let mut leader = observer.leader();
-    while leader == follower {
+    let leader = poll(|| {
+        let leader = observer.leader();
+        if leader != follower {
+            return Ok(leader);
+        }
         // The import must keep going through a follower.
         cluster.ok(&["member", "transfer", &format!("n{}", follower % 3 + 1)]);
-        leader = observer.leader();
-    }
+        Err(format!("n{follower} keeps taking the lead back"))
+    });
     let at = usize::try_from(leader - 1).unwrap();
     nodes[at].kill();
     observer.wait_for("led by another one", |statuses| {
