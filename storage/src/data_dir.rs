@@ -6,6 +6,8 @@
 //! log/         segments
 //! checkpoint/  a file for each group
 //! database/    a directory for each group, if the state machine has databases of its own
+//! inventory/   what must exist, so that a loss is noticed
+//! damaged-N/   files that were set aside because of damage
 //! ```
 //!
 //! After a driver switch the data are in `switched-N/log/` and `switched-N/checkpoint/`.
@@ -13,10 +15,14 @@
 //! Opening a directory verifies that it belongs to this node before any data is touched. Each kind
 //! of mismatch has its own error, which names the remedy.
 
+mod coverage;
+mod emptying;
 mod error;
 mod files;
 mod manifest;
+mod mending;
 mod restore;
+mod scrubber;
 mod switch;
 
 use std::collections::BTreeMap;
@@ -28,8 +34,11 @@ pub use error::{DataDirError, Hex};
 pub use files::CHECKPOINT_DIR;
 pub use manifest::Identity;
 pub use restore::EmptyDir;
+pub use scrubber::{Findings, Scrubber};
 
 use crate::disk::{Fence, Fenced, SubdirDisk};
+use crate::inventory::{GUARD_DIR, Inventory};
+use crate::set_aside::SetAside;
 use crate::{Disk, Group, Index, LOG_DIR, Log, LogConfig, LogMode, Opening, Recovered};
 use error::disk_error;
 use files::{SWITCHED, data_path};
@@ -64,6 +73,8 @@ pub struct DataDir {
     mode: DataMode,
     /// Whether this is an uncommitted switch or restore, whose data the MANIFEST does not name yet.
     is_pending: bool,
+    /// The inventory's watermark from before the log was read, which a running node may raise.
+    watermark: Option<u64>,
     // Dropped before the lock, so that no file is still writable when another node locks.
     _fence: Option<Fence>,
     _lock: Option<Box<dyn Debug + Send + Sync>>,
@@ -134,8 +145,17 @@ impl DataDir {
         if manifest.has_log && !has_log(&*data)? {
             return Err(DataDirError::NoLog);
         }
-        let opened =
-            Self { disk, data, manifest, mode, is_pending: false, _fence: fence, _lock: lock };
+        let watermark = Inventory::new(Arc::clone(&disk), manifest.store).watermark().ok();
+        let opened = Self {
+            disk,
+            data,
+            manifest,
+            mode,
+            watermark,
+            is_pending: false,
+            _fence: fence,
+            _lock: lock,
+        };
         if mode != DataMode::ReadOnly {
             opened.remove_others()?;
         }
@@ -171,6 +191,14 @@ impl DataDir {
             }
         }
         Ok(opened)
+    }
+
+    fn inventory(&self) -> Inventory {
+        Inventory::new(self.root(), self.store())
+    }
+
+    fn set_aside(&self) -> SetAside {
+        SetAside { root: self.root(), data: files::in_data(&data_path(self.manifest.switched), "") }
     }
 
     /// Returns the disk of the whole directory.
@@ -313,7 +341,9 @@ fn check_empty(disk: &dyn Disk, names: &[String]) -> Result<(), DataDirError> {
             found.extend(inside.into_iter().map(|name| format!("{dir}/{name}")).take(1));
         }
     }
-    found.extend(names.iter().filter(|name| name.starts_with(SWITCHED)).cloned());
+    found.extend(
+        names.iter().filter(|name| name.starts_with(SWITCHED) && *name != GUARD_DIR).cloned(),
+    );
     if found.is_empty() {
         Ok(())
     } else {

@@ -27,6 +27,7 @@ use std::io;
 pub(crate) use fenced::{Fence, Fenced};
 pub use memory_disk::MemoryDisk;
 pub use real_disk::RealDisk;
+use rustix::io::Errno;
 #[cfg(feature = "sim-disk")]
 pub use sim_disk::{Fault, Keep, SimDisk, is_power_cut};
 pub(crate) use subdir_disk::SubdirDisk;
@@ -171,6 +172,10 @@ pub trait DiskFile: Debug + Send + Sync {
     ///
     /// [`io::ErrorKind::StorageFull`] if the disk is full.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
+
+    /// Asks that the next reads come from the device, and not from a cache. The default does
+    /// nothing.
+    fn evict_cache(&self) {}
 }
 
 /// Removes a file, and succeeds if there is none.
@@ -179,6 +184,32 @@ pub(crate) fn remove_if_exists(disk: &dyn Disk, path: &str) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
+}
+
+/// Lists a directory, and succeeds if there is none.
+pub(crate) fn list_if_exists(disk: &dyn Disk, dir: &str) -> io::Result<Vec<String>> {
+    match disk.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        listed => listed,
+    }
+}
+
+/// Opens a file, or returns `None` if there is none.
+pub(crate) fn open_if_exists(
+    disk: &dyn Disk,
+    path: &str,
+    mode: OpenMode,
+) -> io::Result<Option<Box<dyn DiskFile>>> {
+    match disk.open(path, mode) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
+/// Whether a read has failed because the bytes are lost, and not for lack of a right or a resource.
+pub(crate) fn is_lost(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::UnexpectedEof
+        || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
 }
 
 /// Whether an error reports a shortage that may pass: of disk space, quota or file descriptors.

@@ -1,7 +1,7 @@
 //! A durable segmented log shared by all groups, checkpoints, and the `Disk` abstraction.
 //!
 //! ```text
-//!             DataDir                 ownership: LOCK, MANIFEST
+//!             DataDir                 ownership: LOCK, MANIFEST; damage: Inventory, Scrubber
 //!            /       \
 //!   Log, LogReader   CheckpointStore
 //!            \       /
@@ -20,9 +20,11 @@ mod data_dir;
 mod deprecated;
 mod disk;
 mod hash;
+mod inventory;
 mod log;
 mod record;
 mod replace;
+mod set_aside;
 mod shell;
 
 #[doc(hidden)]
@@ -31,12 +33,15 @@ pub use checkpoint::{
     Changes, CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite,
     PairReader, Pin, Seal, Stage, Staged, Summary, Tally,
 };
-pub use data_dir::{CHECKPOINT_DIR, DataDir, DataDirError, DataMode, EmptyDir, Hex, Identity};
+pub use data_dir::{
+    CHECKPOINT_DIR, DataDir, DataDirError, DataMode, EmptyDir, Findings, Hex, Identity, Scrubber,
+};
 pub use disk::{Disk, DiskFile, MemoryDisk, OpenMode, RealDisk, SECTOR_BYTES};
 #[cfg(feature = "sim-disk")]
 pub use disk::{Fault, Keep, SimDisk, is_power_cut};
 #[doc(hidden)]
 pub use hash::hash_joined;
+pub use inventory::Inventory;
 #[doc(hidden)]
 pub use log::fuzzing;
 pub use log::{

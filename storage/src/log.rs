@@ -20,7 +20,9 @@
 
 mod cache;
 mod config;
+mod coverage;
 mod error;
+mod evacuation;
 mod format;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -30,6 +32,8 @@ mod paths;
 mod queue;
 mod reader;
 mod recovery;
+mod salvage;
+mod scrub;
 mod shared;
 mod spares;
 mod stall;
@@ -41,11 +45,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub use config::LogConfig;
+pub(crate) use coverage::LogCoverage;
 pub use error::LogError;
 pub use opening::{LogMode, Opening};
 pub use paths::LOG_DIR;
 pub use queue::{LogFeed, LogQueue};
 pub use reader::LogReader;
+pub(crate) use salvage::ExaminedLog;
+pub(crate) use scrub::{LogScrub, SegmentScan};
 pub use stall::StallDetector;
 pub use thread::{LogThread, OnDurable, OnFlush};
 
@@ -56,7 +63,7 @@ use format::{
 };
 use group_log::{GAP_MAX, GroupLog};
 use paths::segment_name;
-use recovery::recover;
+use recovery::{Recovery, recover};
 use shared::{Shared, State};
 use spares::{Spare, Spares};
 
@@ -116,6 +123,8 @@ pub struct Log {
     oldest: u64,
     /// The oldest segment that the last durable block needs. Older ones may be released.
     recorded_oldest: u64,
+    /// Whether the index in memory has trims that no block has, so that `oldest` must not advance.
+    has_unwritten_trims: bool,
     pending: VecDeque<Pending>,
     pending_bytes: usize,
     wants_flush: bool,
@@ -184,6 +193,15 @@ impl Log {
     ) -> Result<(Self, BTreeMap<Group, Recovered>), LogError> {
         config.check().map_err(|what| LogError::Config { what })?;
         let found = recover(&*disk, &config, opening)?;
+        Self::resume(disk, config, opening, found)
+    }
+
+    fn resume(
+        disk: Arc<dyn Disk>,
+        config: LogConfig,
+        opening: &Opening,
+        found: Recovery,
+    ) -> Result<(Self, BTreeMap<Group, Recovered>), LogError> {
         let read_only = opening.mode == LogMode::ReadOnly;
         if !read_only && found.end.is_none() {
             disk.create_dir_all(LOG_DIR)
@@ -196,6 +214,8 @@ impl Log {
             files: found.files,
             cache: found.cache,
             durable_lsn: next_lsn - 1,
+            first_lsns: found.first_lsns,
+            damage: None,
         };
         let shared = Arc::new(Shared::new(opening.store, state));
         let (mut ready, mut leftovers) = (Vec::new(), found.leftovers);
@@ -230,6 +250,7 @@ impl Log {
             chain: found.end.as_ref().map_or(0, |end| end.chain),
             oldest,
             recorded_oldest: oldest,
+            has_unwritten_trims: false,
             pending: VecDeque::new(),
             pending_bytes: 0,
             wants_flush: false,
@@ -507,21 +528,20 @@ impl Log {
     fn make_room(&mut self, bytes: usize, reserve: u64) -> Result<(), LogError> {
         let bytes = bytes.next_multiple_of(SECTOR) as u64 + reserve;
         if self.active.end + bytes > self.active.bytes {
-            let next = self.active.segment.checked_add(1).expect("segment numbers fit in u32");
-            self.active = activate(
-                &*self.disk,
-                &self.shared,
-                &self.spares,
-                &self.config,
-                next,
-                (self.next_lsn, self.chain),
-            )?;
-            self.low_space = self.spares.is_space_low();
+            self.begin_segment()?;
         }
         self.write_head_if_missing()?;
         if self.active.end + bytes > self.active.bytes {
             return Err(self.shared.fault("fit a block after the head of a segment"));
         }
+        Ok(())
+    }
+
+    fn begin_segment(&mut self) -> Result<(), LogError> {
+        let next = self.active.segment.checked_add(1).expect("segment numbers fit in u32");
+        let Self { disk, shared, spares, config, next_lsn, chain, .. } = self;
+        self.active = activate(&**disk, shared, spares, config, next, (*next_lsn, *chain))?;
+        self.low_space = self.spares.is_space_low();
         Ok(())
     }
 
@@ -589,6 +609,9 @@ impl Log {
     /// Returns the oldest segment with live records, or the active one. With `head`, ignores notes,
     /// because the new head repeats them.
     fn oldest_needed(&self, head: bool) -> u64 {
+        if self.has_unwritten_trims {
+            return self.oldest;
+        }
         let state = self.shared.state();
         let groups = state.groups.values();
         let oldest =
@@ -662,14 +685,11 @@ impl Log {
             self.spares.remove(&name)?;
             return Ok(true);
         }
-        let unneeded = {
-            let mut state = self.shared.state();
-            let oldest = state.files.first_entry();
-            let unneeded = oldest.filter(|oldest| u64::from(*oldest.key()) < self.recorded_oldest);
-            unneeded.map(OccupiedEntry::remove_entry)
-        };
-        if let Some((segment, file)) = unneeded {
-            self.spares.recycle(Spare { name: segment_name(segment), file })?;
+        let last_damaged = self.shared.state().last_damaged();
+        if let Some(last) = last_damaged {
+            return self.evacuate(last);
+        }
+        if self.release_oldest()? {
             return Ok(true);
         }
         self.oldest = self.oldest_needed(false);
@@ -684,6 +704,19 @@ impl Log {
             true => self.copy_forward(),
             false => Ok(false),
         }
+    }
+
+    /// Recycles the oldest segment if it is intact and no longer needed. Returns whether it did.
+    fn release_oldest(&mut self) -> Result<bool, LogError> {
+        let unneeded = {
+            let state = &mut *self.shared.state();
+            let is_intact = |segment| state.damage.iter().all(|it| !it.segments.contains(&segment));
+            let oldest = state.files.first_entry();
+            let oldest = oldest.filter(|it| u64::from(*it.key()) < self.recorded_oldest);
+            oldest.filter(|it| is_intact(*it.key())).map(OccupiedEntry::remove_entry)
+        };
+        let Some((segment, file)) = unneeded else { return Ok(false) };
+        self.spares.recycle(Spare { name: segment_name(segment), file }).map(|()| true)
     }
 
     /// Writes those of `trims` that release segments, if any, into the reserved sector. The same
@@ -753,7 +786,13 @@ impl Log {
         let max = COPY_BYTES.min(self.config.block_bytes_max);
         let (mut items, mut bytes) = (Vec::new(), 0);
         for (group, index) in self.live_indexes_in(segment) {
-            let records = self.records_of(group, index)?;
+            let records = match self.records_of(group, index) {
+                Ok(records) => records,
+                Err(error) if error.is_damage() && self.shared.state().damage.is_some() => {
+                    return Ok(false);
+                }
+                Err(error) => return Err(self.shared.fault(&error.to_string())),
+            };
             let size = records.iter().map(record_bytes).sum::<usize>() + 64;
             // The first index may exceed `max`, as long as it fits into a block.
             let is_too_much = !items.is_empty() && bytes + size > max;
@@ -791,7 +830,7 @@ impl Log {
         let mut records = Vec::new();
         for loc in puts.into_iter().chain(decide) {
             let record = reader.record(group, index, loc, &mut None);
-            records.push(record.map_err(|error| self.shared.fault(&error.to_string()))?);
+            records.push(record.inspect_err(|error| self.shared.found(loc.segment, error))?);
         }
         records.extend(notes.into_iter().map(|note| Record::Note { index, note }));
         Ok(records)
@@ -922,6 +961,9 @@ fn activate(
         disk.sync_dir(LOG_DIR)
     };
     begin().map_err(|error| shared.fault(&format!("begin segment {segment}: {error}")))?;
-    shared.state().files.insert(segment, Arc::clone(&file));
+    let State { files, first_lsns, .. } = &mut *shared.state();
+    files.insert(segment, Arc::clone(&file));
+    first_lsns.retain(|known, _| files.contains_key(known));
+    first_lsns.insert(segment, first_lsn);
     Ok(Active { segment, file, bytes: config.segment_bytes, end: SECTOR as u64 })
 }

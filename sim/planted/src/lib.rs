@@ -53,6 +53,8 @@ pub enum Subject {
     Mistakes,
     /// Validators whose application makes mistakes.
     ValidatorMistakes,
+    /// Raft nodes with damaged files.
+    Damage,
 }
 
 macro_rules! bugs {
@@ -250,6 +252,13 @@ bugs! {
         "a corrected program runs a command that its node has promised to skip";
     RewindKeepsWrites, "rewind-keeps-writes", Mistakes | ValidatorMistakes,
         "a rewind keeps what the job that panicked has written to the database";
+    // Damaged files.
+    WatermarkIgnored, "watermark-ignored", Damage,
+        "a node votes although the end of its log is lost";
+    LogCutAtDamage, "log-cut-at-damage", Damage,
+        "a node that has found damage votes without the proof that it has all entries";
+    QuorumNotAwaited, "quorum-not-awaited", Damage,
+        "a damaged node gives up its data although its cluster has no quorum";
     // Watches.
     ExpiryWakesNobody, "expiry-wakes-nobody", Cluster, "an expiring key does not wake its watchers";
     RestOfRevisionSkipped, "rest-of-revision-skipped", Cluster,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use crate::Index;
+use crate::disk::is_lost;
 
 /// The error detail for a file that makes redb panic.
 pub(super) const INVALID_PAGES: &str = "its pages are invalid";
@@ -108,6 +109,26 @@ pub enum CheckpointError {
 }
 
 impl CheckpointError {
+    /// Returns whether stored bytes are wrong, or the disk has lost them.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Io { source, .. } => is_lost(source),
+            error => matches!(
+                error,
+                Self::Damaged { .. } | Self::Missing { .. } | Self::NoSnapshot { .. }
+            ),
+        }
+    }
+
+    /// Describes damage without advice, for a node that mends it.
+    pub(crate) fn finding(&self) -> String {
+        match self {
+            Self::Damaged { path, what } => format!("{path} is damaged: {what}"),
+            Self::NoSnapshot { reset, .. } => format!("the snapshot at index {reset} is lost"),
+            error => error.to_string(),
+        }
+    }
+
     pub(super) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
         move |source| Self::Io { what, source: Arc::new(source) }

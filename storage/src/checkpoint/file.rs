@@ -91,11 +91,7 @@ pub(super) fn open_checked(
     mode: CheckpointMode,
     cache_bytes: usize,
 ) -> Result<Current, CheckpointError> {
-    let check = || {
-        // Read-only, so that a corrupt file stays as it is.
-        let open = || open_database(disk, path, CheckpointMode::ReadOnly, cache_bytes);
-        check_pages(&mut catch_corruption(path, open)?, path)
-    };
+    let check = || check_file(disk, path, cache_bytes);
     if mode == CheckpointMode::Create {
         // A repair is no reason to refuse: the checksums match, but a failed commit leaked pages.
         check()?;
@@ -105,6 +101,16 @@ pub(super) fn open_checked(
         Err(error @ CheckpointError::Newer { .. }) => check().and(Err(error)),
         opened => opened,
     }
+}
+
+/// Like [`check_pages`], and leaves a corrupt file as it is.
+pub(super) fn check_file(
+    disk: &dyn Disk,
+    path: &str,
+    cache_bytes: usize,
+) -> Result<bool, CheckpointError> {
+    let open = || open_database(disk, path, CheckpointMode::ReadOnly, cache_bytes);
+    check_pages(&mut catch_corruption(path, open)?, path)
 }
 
 /// Checks all pages against their checksums. Returns `false` if redb had to repair the file.

@@ -1,15 +1,18 @@
 //! The first failure of a checkpoint file, which ends all further use of it.
 
+use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock};
 
 use super::error::{CheckpointError, INVALID_PAGES};
-use crate::disk::is_exhausted;
+use crate::disk::{is_exhausted, is_lost};
 
 /// Records the first failure, which makes all later operations fail.
 #[derive(Debug, Default)]
 pub(super) struct FirstError {
     cause: OnceLock<Arc<str>>,
+    /// The first failure that has shown corrupt content.
+    pub(super) damage: OnceLock<String>,
 }
 
 impl FirstError {
@@ -30,6 +33,13 @@ impl FirstError {
         };
         if is_retryable {
             return CheckpointError::NoRoom { what: what.to_owned() };
+        }
+        let is_damage = match &error {
+            redb::Error::Io(error) => is_lost(error) || error.kind() == ErrorKind::InvalidData,
+            error => matches!(error, redb::Error::Corrupted(_)),
+        };
+        if is_damage {
+            self.damage.get_or_init(|| error.to_string());
         }
         let cause = || Arc::from(format!("{what}: {error}"));
         CheckpointError::Faulted { cause: Arc::clone(self.cause.get_or_init(cause)) }

@@ -89,7 +89,7 @@ impl PairReader {
     }
 
     /// Replaces the chunk with the next one. Returns `false` at the end of the table.
-    fn read_chunk(&mut self) -> Result<bool, CheckpointError> {
+    pub(super) fn read_chunk(&mut self) -> Result<bool, CheckpointError> {
         let last = self.chunk.len().checked_sub(1).map(|last| self.chunk.pair(last).0);
         let from = last.map_or(Bound::Unbounded, Bound::Excluded);
         let mut chunk = Chunk::default();

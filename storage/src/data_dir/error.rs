@@ -5,7 +5,7 @@ use std::io;
 
 use thiserror::Error;
 
-use crate::LogError;
+use crate::{CheckpointError, LogError};
 
 /// An error from opening or changing a data directory.
 #[derive(Debug, Error)]
@@ -46,6 +46,27 @@ pub enum DataDirError {
     Damaged {
         /// A description of the problem.
         what: String,
+    },
+    /// A file lacks something that the inventory or another file records.
+    #[error(
+        "{what}; in a cluster, let this node join with an empty directory; otherwise restore a \
+         backup"
+    )]
+    Lost {
+        /// What is missing or damaged.
+        what: String,
+    },
+    /// The log ends before a block that was durable.
+    #[error(
+        "the log ends with block {last}, but block {durable} was durable, so acknowledged writes \
+         may be lost; in a cluster, let this node join with an empty directory; otherwise restore \
+         a backup, or go on without them with `quorate recover`"
+    )]
+    ShortLog {
+        /// The last intact block.
+        last: u64,
+        /// The block that the inventory records.
+        durable: u64,
     },
     /// A later version set up the directory.
     #[error(
@@ -161,6 +182,23 @@ pub enum DataDirError {
     /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] LogError),
+    /// A checkpoint cannot be used.
+    #[error(transparent)]
+    Checkpoint(#[from] CheckpointError),
+}
+
+impl DataDirError {
+    /// Describes the damage, without advice, if the directory has its identity but has lost data.
+    pub fn damage(&self) -> Option<String> {
+        match self {
+            Self::Log(error) => error.is_damage().then(|| error.finding()),
+            Self::Checkpoint(error) => error.is_damage().then(|| error.finding()),
+            Self::NoLog => Some("the log is missing".into()),
+            Self::Lost { what } => Some(what.clone()),
+            Self::ShortLog { last, .. } => Some(format!("the log after block {last} is lost")),
+            _ => None,
+        }
+    }
 }
 
 pub(super) fn disk_error(what: &'static str) -> impl FnOnce(io::Error) -> DataDirError {

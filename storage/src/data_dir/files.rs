@@ -2,6 +2,8 @@
 
 use std::io;
 
+use crate::disk::list_if_exists;
+use crate::inventory::GUARD_DIR;
 use crate::{Disk, LOG_DIR, OpenMode};
 
 /// The directory that holds the checkpoints.
@@ -72,6 +74,7 @@ pub(super) fn remove_inactive(disk: &dyn Disk, active: u32) -> io::Result<()> {
         let of_first = [LOG_DIR, CHECKPOINT_DIR].contains(&&*name).then_some(0);
         if let Some(number) = number.or(of_first)
             && number != active
+            && name != GUARD_DIR
         {
             remove_data(disk, number)?;
         }
@@ -90,15 +93,8 @@ fn list_data(data: &dyn Disk) -> io::Result<Vec<(&'static str, String)>> {
 }
 
 /// A path in the directory that holds the data, which may be the root.
-fn in_data(data: &str, path: &str) -> String {
+pub(super) fn in_data(data: &str, path: &str) -> String {
     if data.is_empty() { path.to_owned() } else { format!("{data}/{path}") }
-}
-
-fn list_if_exists(disk: &dyn Disk, dir: &str) -> io::Result<Vec<String>> {
-    match disk.list(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        listed => listed,
-    }
 }
 
 /// Removes the data after `switched` driver switches.

@@ -134,7 +134,7 @@ impl Manifest {
         format!("{text}crc = {crc:08x}\n")
     }
 
-    fn decode(text: &str) -> Result<Self, DataDirError> {
+    pub(super) fn decode(text: &str) -> Result<Self, DataDirError> {
         let damaged = |what: &str| DataDirError::Damaged { what: what.to_owned() };
         let (body, crc) = text
             .strip_suffix('\n')

@@ -58,6 +58,7 @@ impl EmptyDir {
             manifest: self.manifest.clone(),
             mode: DataMode::Create,
             is_pending: true,
+            watermark: None,
             _fence: None,
             _lock: None,
         }

@@ -53,6 +53,7 @@ impl DataDir {
             manifest: Manifest { identity, store, has_log: false, switched },
             mode: DataMode::Create,
             is_pending: true,
+            watermark: None,
             _fence: None,
             _lock: None,
         })
@@ -77,10 +78,12 @@ impl DataDir {
             self.manifest.switched + 1,
             "the switch must have begun on this directory"
         );
+        // The inventory ends with the old data. A recovery must succeed even if it is damaged.
+        let _ = self.check_small_files();
         write_manifest(&*self.disk, &begun.manifest)?;
-        (self.data, self.manifest) = (begun.data, begun.manifest);
+        (self.data, self.manifest, self.watermark) = (begun.data, begun.manifest, None);
         // Leftovers only waste space, and the next start tries again.
-        let _ = self.remove_others();
+        let _ = (self.remove_others(), self.inventory().discard());
         Ok(())
     }
 }

@@ -116,4 +116,8 @@ impl DiskFile for FencedFile {
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         unless_revoked(&self.is_revoked, || self.file.set_len(bytes))
     }
+
+    fn evict_cache(&self) {
+        self.file.evict_cache();
+    }
 }

@@ -239,6 +239,12 @@ impl DiskFile for RealFile {
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         self.file().set_len(bytes)
     }
+
+    #[cfg(target_os = "linux")]
+    fn evict_cache(&self) {
+        // If the kernel refuses the advice, reads still succeed.
+        let _ = rustix::fs::fadvise(self.file(), 0, None, rustix::fs::Advice::DontNeed);
+    }
 }
 
 #[cfg(test)]

@@ -89,6 +89,8 @@ struct SimFile {
     unsynced: BTreeSet<usize>,
     /// Sectors dropped by a failed sync. No later sync makes them durable.
     lost: BTreeSet<usize>,
+    /// Sectors that cannot be read until they are written.
+    bad: BTreeSet<usize>,
 }
 
 #[derive(Clone, Debug)]
@@ -281,6 +283,18 @@ impl SimDisk {
         self.sim().bad_ranges.push((path.to_owned(), range));
     }
 
+    /// Makes the sector at `offset` unreadable until it is written. Unlike
+    /// [`fail_reads`](Self::fail_reads), this follows the file through renames and forks.
+    ///
+    /// # Panics
+    ///
+    /// If there is no such file.
+    pub fn lose_sector(&self, path: &str, offset: u64) {
+        let mut sim = self.sim();
+        let id = *sim.names.get(path).unwrap_or_else(|| panic!("no file {path}"));
+        sim.file(id).bad.insert(offset as usize / SECTOR_BYTES);
+    }
+
     /// How many bytes of a file a power cut could lose, in whole sectors.
     pub fn unsynced_bytes(&self, path: &str) -> u64 {
         let sim = self.sim();
@@ -427,6 +441,7 @@ impl SimFile {
         if !bytes.is_empty() {
             for sector in offset / SECTOR_BYTES..=(end - 1) / SECTOR_BYTES {
                 self.lost.remove(&sector);
+                self.bad.remove(&sector);
                 self.unsynced.insert(sector);
             }
         }
@@ -570,6 +585,18 @@ impl Disk for SimDisk {
         sim.answer()
     }
 
+    /// Removes a directory at once, unless a power cut could bring any of its contents back.
+    fn remove_dir(&self, dir: &str) -> io::Result<()> {
+        let mut sim = self.sim();
+        sim.answer()?;
+        let paths = sim.stable_names.keys().chain(&sim.dirs).map(String::as_str);
+        if !paths.chain(sim.changes.iter().map(NameChange::path)).any(|it| dir_of(it) == dir) {
+            sim.dirs.remove(dir);
+            sim.stable_dirs.remove(dir);
+        }
+        Ok(())
+    }
+
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let mut sim = self.sim();
         let fault = sim.count()?;
@@ -655,7 +682,11 @@ impl DiskFile for SimHandle {
         if sim.bad_ranges.iter().any(bad) {
             return Err(io::Error::other("injected read error"));
         }
-        let file = &sim.file(self.id).current;
+        let SimFile { current: file, bad, .. } = sim.file(self.id);
+        let sectors = offset as usize / SECTOR_BYTES..(end as usize).div_ceil(SECTOR_BYTES);
+        if bad.range(sectors).next().is_some() {
+            return Err(rustix::io::Errno::IO.into());
+        }
         if end > file.len() as u64 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
+use crate::disk::is_lost;
 use crate::{Group, Index};
 
 /// An error from a log operation.
@@ -131,6 +132,24 @@ pub enum LogError {
 }
 
 impl LogError {
+    /// Returns whether stored bytes are wrong, or the disk has lost them.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Io { source, .. } => is_lost(source),
+            error => matches!(error, Self::Corrupt { .. }),
+        }
+    }
+
+    /// Describes damage without advice, for a node that mends it.
+    pub(crate) fn finding(&self) -> String {
+        match self {
+            Self::Corrupt { segment, offset, what, .. } => {
+                format!("segment {segment} of the log is damaged at byte {offset}: {what}")
+            }
+            error => error.to_string(),
+        }
+    }
+
     pub(super) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let what = what.into();
         move |source| Self::Io { what, source: Arc::new(source) }

@@ -260,6 +260,34 @@ impl GroupLog {
         indexes
     }
 
+    /// Returns a hash of the records above `floor`: their locations, and the notes themselves.
+    pub(super) fn digest_above(&self, floor: Index) -> [u8; 32] {
+        let (mut hasher, mut bytes) = (blake3::Hasher::new(), Vec::new());
+        for index in self.first.max(floor + 1)..self.end() {
+            let slot = self.slot(index).expect("the index is in the range");
+            for loc in slot.locs().chain([slot.decide()]).filter(|loc| !loc.is_none()) {
+                bytes.extend(index.to_le_bytes());
+                bytes.extend([loc.segment, loc.run, loc.at].map(u32::to_le_bytes).as_flattened());
+            }
+        }
+        hasher.update(&bytes);
+        for (index, note) in self.notes().filter(|(index, _)| *index > floor) {
+            hasher.update(&index.to_le_bytes()).update(blake3::hash(note).as_bytes());
+        }
+        hasher.finalize().into()
+    }
+
+    /// Returns the last index up to `floor` that may have had a record in the blocks before `gap`.
+    pub(super) fn last_before(&self, gap: Loc, floor: Index) -> Option<Index> {
+        let has_decisions = self.slots.iter().any(|slot| !slot.decide().is_none());
+        let is_after = |slot: &Slot| {
+            !slot.put.is_none()
+                && slot.locs().all(|loc| loc > gap)
+                && (!has_decisions || slot.decide() > gap)
+        };
+        (self.first..=floor).rfind(|index| !self.slot(*index).is_some_and(is_after))
+    }
+
     /// Returns this group's items for a segment head.
     pub(super) fn head(&self) -> Vec<Item> {
         let Self { first, reset, ref state, .. } = *self;

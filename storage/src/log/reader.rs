@@ -16,7 +16,7 @@ use crate::{Body, DiskFile, Entry, Group, Index, Record};
 /// Works from any thread, during writes and after the log is closed. Clones read the same log.
 #[derive(Clone, Debug)]
 pub struct LogReader {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
 }
 
 /// The source from which a run is read.
@@ -80,7 +80,13 @@ impl LogReader {
                 Ok(read) => return Ok(Some(read)),
                 // Retry if the entry moved meanwhile: its segment may have been recycled.
                 Err(_) if self.find(group, index)? != Some(found) => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    let proof = found
+                        .proof
+                        .filter(|_| self.record(group, index, found.put, &mut None).is_ok());
+                    self.shared.found(proof.unwrap_or(found.put).segment, &error);
+                    return Err(error);
+                }
             }
         }
     }

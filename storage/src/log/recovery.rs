@@ -24,6 +24,7 @@ use super::format::{
 use super::group_log::{GAP_MAX, GroupLog};
 use super::paths::{LOG_DIR, segment_name};
 use super::{LogConfig, LogError, LogMode, Opening};
+use crate::disk::list_if_exists;
 use crate::{Disk, DiskFile, Entry, Group, Index, OpenMode, Record, Recovered, Tag};
 
 /// The result of recovery.
@@ -33,6 +34,7 @@ pub(super) struct Recovery {
     pub(super) recovered: BTreeMap<Group, Recovered>,
     pub(super) files: BTreeMap<u32, Arc<dyn DiskFile>>,
     pub(super) cache: Cache,
+    pub(super) first_lsns: BTreeMap<u32, u64>,
     /// Where the next block goes; `None` if there is no segment.
     pub(super) end: Option<End>,
     /// Files to remove: old segments and incomplete spares.
@@ -67,11 +69,7 @@ pub(super) fn recover(
     config: &LogConfig,
     opening: &Opening,
 ) -> Result<Recovery, LogError> {
-    let mut names = match disk.list(LOG_DIR) {
-        Ok(names) => Names::sort(names),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Names::default(),
-        Err(error) => return Err(LogError::io("list its files")(error)),
-    };
+    let mut names = Names::list(disk)?;
     if names.segments.is_empty() && opening.mode != LogMode::Create {
         return Err(LogError::Missing { dir: LOG_DIR.to_owned() });
     }
@@ -81,14 +79,7 @@ pub(super) fn recover(
     let segments = names.segments.split_off(old);
     names.leftovers.extend(names.segments.iter().map(|&segment| segment_name(segment)));
 
-    let mut fold = Fold {
-        groups: BTreeMap::new(),
-        builders: Vec::new(),
-        floors: &opening.floors,
-        cache: Cache::new(config.tail_cache_bytes),
-        log_bytes: 0,
-        free: BytesMut::new(),
-    };
+    let mut fold = Fold::new(&opening.floors, config.tail_cache_bytes);
     let mut files: BTreeMap<u32, Arc<dyn DiskFile>> = BTreeMap::new();
     let mut headers = Vec::new();
     for &segment in &segments {
@@ -132,35 +123,12 @@ pub(super) fn recover(
             });
         }
     }
-    for (&group, &at) in &fold.groups {
-        if let Some((item, loc)) = fold.builders[at].ahead.front() {
-            return Err(unreachable_index(group, *loc, indexes_of(item)[0]));
-        }
-    }
-    let mut flush_latency = None;
-    if let (Some(end), true) = (&end, opening.mode != LogMode::ReadOnly) {
-        let took = rewrite_last_block(disk, &*files[&end.segment], end)
+    let mut recovery = fold.finish(names, files, end)?;
+    recovery.first_lsns.extend(segments.into_iter().zip(headers.iter().map(|it| it.first_lsn)));
+    if let (Some(end), true) = (&recovery.end, opening.mode != LogMode::ReadOnly) {
+        let took = rewrite_last_block(disk, &*recovery.files[&end.segment], end)
             .map_err(LogError::io("make its last block durable"))?;
-        flush_latency = Some(took);
-    }
-    let Fold { groups, builders, cache, .. } = fold;
-    let mut recovery = Recovery {
-        groups: BTreeMap::new(),
-        recovered: BTreeMap::new(),
-        files,
-        cache,
-        end,
-        leftovers: names.leftovers,
-        spares: names.spares,
-        next_spare: names.next_spare,
-        flush_latency,
-    };
-    let mut builders: Vec<_> = builders.into_iter().map(Some).collect();
-    for (group, at) in groups {
-        let builder = builders[at].take().expect("each group has its own builder");
-        let (recovered, log) = builder.recovered();
-        recovery.recovered.insert(group, recovered);
-        recovery.groups.insert(group, log);
+        recovery.flush_latency = Some(took);
     }
     Ok(recovery)
 }
@@ -170,7 +138,11 @@ pub(super) fn recover(
 /// The previous process may have crashed before its sync, or the sync may have failed. After a
 /// failure, the page cache still has the block, and another sync succeeds without writing it. The
 /// block must therefore be rewritten. Every earlier block was synced before the next was written.
-fn rewrite_last_block(disk: &dyn Disk, file: &dyn DiskFile, end: &End) -> io::Result<Duration> {
+pub(super) fn rewrite_last_block(
+    disk: &dyn Disk,
+    file: &dyn DiskFile,
+    end: &End,
+) -> io::Result<Duration> {
     planted!(LastBlockTrusted, return Ok(Duration::ZERO));
     let mut offset = end.last_block;
     let mut bytes = vec![0; WINDOW_BYTES as usize];
@@ -189,14 +161,18 @@ fn rewrite_last_block(disk: &dyn Disk, file: &dyn DiskFile, end: &End) -> io::Re
 
 /// The files of a log, by kind.
 #[derive(Debug, Default)]
-struct Names {
-    segments: Vec<u32>,
+pub(super) struct Names {
+    pub(super) segments: Vec<u32>,
     spares: Vec<String>,
     leftovers: Vec<String>,
     next_spare: u64,
 }
 
 impl Names {
+    pub(super) fn list(disk: &dyn Disk) -> Result<Self, LogError> {
+        list_if_exists(disk, LOG_DIR).map(Self::sort).map_err(LogError::io("list its files"))
+    }
+
     fn sort(names: Vec<String>) -> Self {
         let mut sorted = Self::default();
         for name in names {
@@ -219,7 +195,7 @@ impl Names {
     }
 }
 
-fn open_segment(
+pub(super) fn open_segment(
     disk: &dyn Disk,
     segment: u32,
     opening: &Opening,
@@ -263,18 +239,73 @@ fn open_segment(
 
 /// The state recovered so far.
 #[derive(Debug)]
-struct Fold<'a> {
+pub(super) struct Fold<'a> {
     /// The position of each group in `builders`.
     groups: BTreeMap<Group, usize>,
     builders: Vec<GroupBuilder>,
     floors: &'a BTreeMap<Group, Index>,
     cache: Cache,
-    log_bytes: u64,
+    pub(super) log_bytes: u64,
     /// An unreferenced window buffer, for reuse.
     free: BytesMut,
 }
 
-impl Fold<'_> {
+impl<'a> Fold<'a> {
+    pub(super) fn new(floors: &'a BTreeMap<Group, Index>, cache_bytes: usize) -> Self {
+        Self {
+            groups: BTreeMap::new(),
+            builders: Vec::new(),
+            floors,
+            cache: Cache::new(cache_bytes),
+            log_bytes: 0,
+            free: BytesMut::new(),
+        }
+    }
+
+    pub(super) fn finish(
+        self,
+        names: Names,
+        files: BTreeMap<u32, Arc<dyn DiskFile>>,
+        end: Option<End>,
+    ) -> Result<Recovery, LogError> {
+        let Self { groups, builders, cache, .. } = self;
+        let mut recovery = Recovery {
+            groups: BTreeMap::new(),
+            recovered: BTreeMap::new(),
+            files,
+            cache,
+            first_lsns: BTreeMap::new(),
+            end,
+            leftovers: names.leftovers,
+            spares: names.spares,
+            next_spare: names.next_spare,
+            flush_latency: None,
+        };
+        let mut builders: Vec<_> = builders.into_iter().map(Some).collect();
+        for (group, at) in groups {
+            let builder = builders[at].take().expect("each group has its own builder");
+            if let Some((item, loc)) = builder.ahead.front() {
+                return Err(unreachable_index(group, *loc, indexes_of(item)[0]));
+            }
+            let (recovered, log) = builder.recovered();
+            recovery.recovered.insert(group, recovered);
+            recovery.groups.insert(group, log);
+        }
+        Ok(recovery)
+    }
+
+    /// Trims a group as a record would, and returns its index.
+    pub(super) fn trim(&mut self, group: Group, below: Index) -> &mut GroupLog {
+        let (at, reach) = (self.builder(group), self.reach());
+        self.builders[at].take(Item::Record(Record::Trim { below }), Loc::NONE, reach);
+        &mut self.builders[at].log
+    }
+
+    /// Returns more indexes than the segments can hold.
+    fn reach(&self) -> u64 {
+        self.log_bytes / RUN_HEADER as u64 + GAP_MAX
+    }
+
     fn builder(&mut self, group: Group) -> usize {
         if let Some(&at) = self.groups.get(&group) {
             return at;
@@ -465,10 +496,10 @@ impl GroupBuilder {
 
 /// The scan of a segment.
 #[derive(Debug)]
-struct Scan<'a> {
-    segment: u32,
-    header: &'a SegmentHeader,
-    seed: u32,
+pub(super) struct Scan<'a> {
+    pub(super) segment: u32,
+    pub(super) header: &'a SegmentHeader,
+    pub(super) seed: u32,
 }
 
 #[derive(Debug)]
@@ -522,14 +553,7 @@ impl Scan<'_> {
                     "the head block is missing or misplaced",
                 ));
             }
-            // A later head repeats known group state, so only its notes matter. It has all notes or
-            // none. If it has them, it may be the only copy: their segments may be released, and
-            // earlier heads may lack them.
-            let only_notes = header.kind == BlockKind::Head && !is_first;
-            if only_notes && has_notes(&payload) {
-                fold.clear_notes();
-            }
-            self.records(&header, &payload, only_notes, fold)?;
+            self.records(&header, &payload, is_first, fold)?;
             end.last_block = end.offset;
             end.offset += header.block_bytes();
             end.next_lsn += 1;
@@ -549,14 +573,22 @@ impl Scan<'_> {
         Ok(Scanned { end, why })
     }
 
-    fn records(
+    /// Replays a verified block. `is_first` says that no head precedes it.
+    pub(super) fn records(
         &self,
         header: &BlockHeader,
         payload: &Bytes,
-        only_notes: bool,
+        is_first: bool,
         fold: &mut Fold<'_>,
     ) -> Result<(), LogError> {
-        let reach = fold.log_bytes / RUN_HEADER as u64 + GAP_MAX;
+        // A later head repeats known group state, so only its notes matter. It has all notes or
+        // none. If it has them, it may be the only copy: their segments may be released, and
+        // earlier heads may lack them.
+        let only_notes = header.kind == BlockKind::Head && !is_first;
+        if only_notes && has_notes(payload) {
+            fold.clear_notes();
+        }
+        let reach = fold.reach();
         let mut at = 0;
         let mut count = 0;
         let mut last: Option<(Group, usize)> = None;

@@ -1,11 +1,13 @@
 //! State shared by the writer and the readers of a log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use super::LogError;
 use super::cache::Cache;
 use super::group_log::GroupLog;
+use crate::inventory::{self, WATERMARK};
+use crate::set_aside::SetAside;
 use crate::{DiskFile, Group};
 
 /// State shared by the writer and the readers of a log.
@@ -16,6 +18,8 @@ pub(super) struct Shared {
     fault: OnceLock<Arc<str>>,
     // Held for one lookup, or to apply one block; never during disk I/O.
     state: Mutex<State>,
+    /// The first copy of the inventory's watermark, if a scrubber keeps it.
+    pub(super) watermark: Mutex<Option<Box<dyn DiskFile>>>,
 }
 
 #[derive(Debug)]
@@ -25,11 +29,70 @@ pub(super) struct State {
     pub(super) files: BTreeMap<u32, Arc<dyn DiskFile>>,
     pub(super) cache: Cache,
     pub(super) durable_lsn: u64,
+    /// The number of the first block of each segment.
+    pub(super) first_lsns: BTreeMap<u32, u64>,
+    /// `None` if nothing mends this log.
+    pub(super) damage: Option<Damage>,
+}
+
+/// The damage that the log has yet to leave behind.
+#[derive(Debug)]
+pub(super) struct Damage {
+    pub(super) segments: BTreeSet<u32>,
+    pub(super) unreported: Vec<String>,
+    /// Whether all records that are still needed from `segments` were readable.
+    pub(super) may_copy: bool,
+    pub(super) set_aside: SetAside,
+}
+
+impl Damage {
+    pub(super) fn none(set_aside: SetAside) -> Self {
+        Self { segments: BTreeSet::new(), unreported: Vec::new(), may_copy: false, set_aside }
+    }
+}
+
+impl State {
+    pub(super) fn last_damaged(&self) -> Option<u32> {
+        self.damage.as_ref()?.segments.last().copied()
+    }
 }
 
 impl Shared {
     pub(super) fn new(store: [u8; 16], state: State) -> Self {
-        Self { store, fault: OnceLock::new(), state: Mutex::new(state) }
+        Self {
+            store,
+            fault: OnceLock::new(),
+            state: Mutex::new(state),
+            watermark: Mutex::default(),
+        }
+    }
+
+    /// Returns the bytes of the watermark for the last durable block.
+    pub(super) fn encode_watermark(&self) -> Vec<u8> {
+        inventory::encode(self.store, WATERMARK, &self.state().durable_lsn.to_le_bytes())
+    }
+
+    /// Raises the watermark without a flush, so that only a power cut can leave it behind.
+    pub(super) fn raise_watermark(&self) {
+        if let Ok(Some(file)) = self.watermark.try_lock().as_deref() {
+            // The scrubber repeats this write, and reports its failure.
+            let _ = file.write_at(0, &self.encode_watermark());
+        }
+    }
+
+    /// Records a failed read of `segment`, if it shows damage.
+    pub(super) fn found(&self, segment: u32, error: &LogError) {
+        let State { damage, files, .. } = &mut *self.state();
+        // A released segment may have been recycled during the read.
+        if let Some(damage) = damage
+            && error.is_damage()
+            && files.contains_key(&segment)
+        {
+            damage.may_copy = false;
+            if damage.segments.insert(segment) {
+                damage.unreported.push(error.finding());
+            }
+        }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {

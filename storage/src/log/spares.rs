@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::paths::{LOG_DIR, spare_name, temporary_name};
 use super::shared::Shared;
 use super::{LogConfig, LogError};
-use crate::disk::is_exhausted;
+use crate::disk::{is_exhausted, open_if_exists, remove_if_exists};
 use crate::{Disk, DiskFile, OpenMode};
 
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
@@ -137,7 +137,18 @@ impl Spares {
                 let mut list = self.list();
                 if let Some(spare) = list.ready.pop() {
                     list.fewest = list.fewest.min(list.ready.len());
-                    return Ok(spare);
+                    drop(list);
+                    if self.is_whole(&spare) {
+                        return Ok(spare);
+                    }
+                    // The next start removes it, if it exists.
+                    let finding = format!("{} is truncated or missing", spare.name);
+                    self.shared
+                        .state()
+                        .damage
+                        .iter_mut()
+                        .for_each(|it| it.unreported.push(finding.clone()));
+                    continue;
                 }
                 // Leave retries to the filler, which backs off. Filling the disk on every call
                 // would starve the operations that can free space.
@@ -149,6 +160,12 @@ impl Spares {
                 return Err(LogError::Full);
             }
         }
+    }
+
+    /// The bytes of a spare mean nothing, but a segment needs its name and its length.
+    fn is_whole(&self, spare: &Spare) -> bool {
+        !matches!(open_if_exists(&*self.disk, &spare.name, OpenMode::Read), Ok(None))
+            && !spare.file.len().is_ok_and(|len| len != self.segment_bytes)
     }
 
     /// Fills one slice of a spare. Returns whether more work remains.
@@ -231,11 +248,7 @@ impl Spares {
 
     /// Keeps a released segment as a spare if there is a use for it, or removes it.
     pub(super) fn recycle(&self, old: Spare) -> Result<(), LogError> {
-        let len = old
-            .file
-            .len()
-            .map_err(|error| self.fault("read the size of an old segment", &error))?;
-        if len != self.segment_bytes || !(self.wants_more() || self.has_room_for_surplus()) {
+        if !self.is_whole(&old) || !(self.wants_more() || self.has_room_for_surplus()) {
             return self.remove(&old.name);
         }
         let name = spare_name(self.next_number());
@@ -247,7 +260,7 @@ impl Spares {
         Ok(())
     }
 
-    fn has_room_for_surplus(&self) -> bool {
+    pub(super) fn has_room_for_surplus(&self) -> bool {
         let segments = FREE_PER_SURPLUS * (self.ready().0 as u64 + HEADROOM_SEGMENTS);
         self.disk.free_bytes().is_some_and(|free| free / self.segment_bytes >= segments)
     }
@@ -273,8 +286,7 @@ impl Spares {
 
     /// Removes a file durably.
     pub(super) fn remove(&self, name: &str) -> Result<(), LogError> {
-        self.disk
-            .remove(name)
+        remove_if_exists(&*self.disk, name)
             .and_then(|()| self.disk.sync_dir(LOG_DIR))
             .map_err(|error| self.fault("remove an old segment", &error))
     }

@@ -204,6 +204,13 @@ impl LogThread {
         taken
     }
 
+    /// Makes the writer commit all submitted writes, and then do its
+    /// [background work](Log::maintain). Returns immediately.
+    pub fn maintain(&self) {
+        self.shared.state().wants_flush = true;
+        self.shared.work.notify_one();
+    }
+
     /// Commits all submitted writes, marks the end of the log, and joins the threads.
     ///
     /// # Errors
@@ -331,6 +338,7 @@ impl Writer {
             // The commit has freed queue capacity, which the callback may use at once.
             self.note(all);
             (self.on_durable)(Ok(&durable));
+            self.log.shared.raise_watermark();
         }
         Ok(true)
     }

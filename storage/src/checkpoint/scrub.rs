@@ -1,0 +1,118 @@
+//! Checks the file of a checkpoint while its store is in use.
+
+use std::sync::{Arc, TryLockError, Weak};
+
+use super::database::Database;
+use super::file::{Paths, check_file, exists, open_checkpoint};
+use super::first_error::FirstError;
+use super::{CheckpointError, CheckpointMode, CheckpointStore, PairReader, Pin};
+use crate::disk::{Fence, Fenced};
+use crate::{Disk, Group, OpenMode};
+
+/// The check of redb's own pages keeps checkpoints waiting, so a larger file gets it at a start.
+const PAGE_CHECK_BYTES_MAX: u64 = 16 << 20;
+
+const CACHE_BYTES: usize = 256 << 10;
+
+pub(crate) fn checkpoint_path(group: Group) -> String {
+    Paths::new(group).file
+}
+
+/// Tells the file of a store from one that replaces it.
+#[derive(Debug)]
+pub(crate) struct FileId(Weak<Database>);
+
+/// Reads the pairs of a checkpoint through a second handle, which has none of them in its cache.
+#[derive(Debug)]
+pub(crate) struct CheckpointScan {
+    /// Dropped first. When redb closes the handle, it reads pages that the store may have reused.
+    _fence: Fence,
+    tables: Vec<PairReader>,
+    first_error: Arc<FirstError>,
+    path: String,
+    /// Keeps the store from reusing the pages of the pairs.
+    _pin: Pin,
+}
+
+impl CheckpointStore {
+    /// Opens the checkpoint of a stopped node for reading, and checks all of it.
+    pub(crate) fn examine(disk: Arc<dyn Disk>, group: Group) -> Result<Self, CheckpointError> {
+        if exists(&*disk, &checkpoint_path(group))? {
+            check_file(&*disk, &checkpoint_path(group), CACHE_BYTES)?;
+        }
+        let store = Self::open(disk, group, CheckpointMode::ReadOnly, CACHE_BYTES)?;
+        let scan = store.scan().map_err(|error| store.damage().unwrap_or(error))?;
+        if let Some(mut scan) = scan {
+            while scan.step()? {}
+        }
+        Ok(store)
+    }
+
+    pub(crate) fn file_id(&self) -> FileId {
+        FileId(self.current().database.as_ref().map(Arc::downgrade).unwrap_or_default())
+    }
+
+    pub(crate) fn has_file(&self, file: &FileId) -> bool {
+        self.file_id().0.ptr_eq(&file.0)
+    }
+
+    /// Returns the damage that a reader or a writer has met, such as a backup.
+    pub(crate) fn damage(&self) -> Option<CheckpointError> {
+        damage(&self.first_error, &self.paths.file)
+    }
+
+    /// Begins a check, if there is a checkpoint. Fails with `Pinned` while one is being written.
+    pub(crate) fn scan(&self) -> Result<Option<CheckpointScan>, CheckpointError> {
+        let writer = self.writer.try_lock();
+        if matches!(writer, Err(TryLockError::WouldBlock)) {
+            return Err(CheckpointError::Pinned);
+        }
+        if self.current().database.is_none() {
+            return Ok(None);
+        }
+        let ((disk, fence), path) = (Fenced::new(Arc::clone(&self.disk)), &self.paths.file);
+        let file = disk.open(path, OpenMode::Read).inspect(|file| file.evict_cache());
+        if file.and_then(|it| it.len()).is_ok_and(|len| len <= PAGE_CHECK_BYTES_MAX) {
+            check_file(&disk, path, CACHE_BYTES)?;
+        }
+        let stored = open_checkpoint(&disk, path, CheckpointMode::ReadOnly, CACHE_BYTES)?;
+        let database = stored.database.expect("the file is open");
+        if stored.latest != self.current().latest {
+            let what = "it does not hold the last checkpoint".into();
+            return Err(CheckpointError::Damaged { path: path.clone(), what });
+        }
+        let Some((latest, pin)) = stored.latest.zip(self.pin()?) else { return Ok(None) };
+        let first_error = Arc::<FirstError>::default();
+        let second = Pin::new(database, latest, path, Arc::clone(&first_error))
+            .map_err(|error| damage(&first_error, path).unwrap_or(error))?;
+        let tables = vec![PairReader::machine(&second), PairReader::host(&second)];
+        Ok(Some(CheckpointScan {
+            _fence: fence,
+            tables,
+            first_error,
+            path: path.clone(),
+            _pin: pin,
+        }))
+    }
+}
+
+impl CheckpointScan {
+    /// Reads some pairs, and returns whether more remain.
+    pub(crate) fn step(&mut self) -> Result<bool, CheckpointError> {
+        for table in &mut self.tables {
+            let read = table.read_chunk();
+            if read.map_err(|error| damage(&self.first_error, &self.path).unwrap_or(error))? {
+                return Ok(true);
+            }
+            if !table.is_intact() {
+                let what = "its pairs do not match its digests".into();
+                return Err(CheckpointError::Damaged { path: self.path.clone(), what });
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn damage(first_error: &FirstError, path: &str) -> Option<CheckpointError> {
+    Some(CheckpointError::Damaged { path: path.into(), what: first_error.damage.get()?.clone() })
+}

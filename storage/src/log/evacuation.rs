@@ -1,0 +1,56 @@
+//! Moves the log past damaged segments.
+//!
+//! The log begins a new segment, copies the records that are still needed, and then sets all
+//! segments up to the last damaged one aside. A record that cannot be read must be trimmed first.
+
+use super::paths::segment_name;
+use super::{Log, LogError};
+
+impl Log {
+    /// Does one step towards a log that begins after the segment `last`. Returns whether another
+    /// step can follow at once.
+    pub(super) fn evacuate(&mut self, last: u32) -> Result<bool, LogError> {
+        if self.recorded_oldest > u64::from(last) {
+            return self.set_aside_through(last).map(|()| true);
+        }
+        if !self.spares.has_room_for_surplus() && self.release_oldest()? {
+            return Ok(true);
+        }
+        if self.active.segment <= last {
+            match self.begin_segment() {
+                Err(LogError::Full) => return Ok(false),
+                begun => begun?,
+            }
+            self.write_head_if_missing()?;
+        }
+        self.oldest = self.oldest_needed(false);
+        if !self.pending.is_empty() {
+            // A trim requests no flush.
+            self.wants_flush = true;
+            return Ok(false);
+        }
+        if self.oldest > self.recorded_oldest {
+            return self.commit_items(&[]);
+        }
+        if self.oldest > u64::from(last) {
+            return Ok(true);
+        }
+        let may_copy = self.shared.state().damage.as_ref().is_some_and(|it| it.may_copy);
+        if may_copy { self.copy_forward() } else { Ok(false) }
+    }
+
+    fn set_aside_through(&mut self, last: u32) -> Result<(), LogError> {
+        let (old, set_aside) = {
+            let state = &mut *self.shared.state();
+            let kept = state.files.split_off(&(last + 1));
+            let damage = state.damage.as_ref().expect("a segment is damaged");
+            (std::mem::replace(&mut state.files, kept), damage.set_aside.clone())
+        };
+        // Recovery ignores all segments before a missing one, so the first move decides.
+        let moved = set_aside.take(old.into_keys().rev().map(segment_name));
+        moved
+            .map_err(|error| self.shared.fault(&format!("set a damaged segment aside: {error}")))?;
+        self.shared.state().damage.iter_mut().for_each(|it| it.segments.retain(|it| *it > last));
+        Ok(())
+    }
+}
