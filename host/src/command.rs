@@ -1,12 +1,13 @@
 //! The messages that a round handles.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::engine::Admin;
 use quorate_engine::{
-    Cut, FetchFor, Fetched, FinishedJob, HashedFrame, Packet, ProvedBatch, RecoveredCheckpoint,
-    SubscriptionId,
+    Cut, Fetch, FetchFor, Fetched, FinishedJob, HashedFrame, Packet, ProvedBatch,
+    RecoveredCheckpoint, SubscriptionId,
 };
 use quorate_replicator::{
     AdminError, BackupSourceError, Consistency, Cursor, DecidedBatch, FrameId, HistoryId, NodeId,
@@ -34,6 +35,10 @@ pub(crate) enum Command {
     /// The transport's hint that a peer has died.
     PeerGone(NodeId),
     LogFailed(String),
+    /// The log has damaged segments. Each of these groups has an unreadable entry at its index.
+    LogDamaged(BTreeMap<Group, Index>),
+    /// A read for the group with this index has met such an entry.
+    FetchDamaged(usize, Fetch),
     /// The runtime's time has reached the thread's next deadline.
     Tick,
     Close,

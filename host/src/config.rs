@@ -61,6 +61,8 @@ pub struct HostConfig {
     pub log_time_drift_max: Duration,
     /// Settings for the log.
     pub log: LogConfig,
+    /// The pause between two reads of all files, which find damage early. Zero turns them off.
+    pub scrub_interval: Duration,
     /// The size of the checkpoint page cache in bytes. A larger cache speeds up checkpoints of
     /// scattered changes.
     pub checkpoint_cache_bytes: usize,
@@ -97,6 +99,7 @@ impl Default for HostConfig {
             trim_on_low_space: true,
             log_time_drift_max: core.log_time_drift_max,
             log: LogConfig::default(),
+            scrub_interval: Duration::from_secs(24 * 60 * 60),
             checkpoint_cache_bytes: 8 << 20,
             disk: None,
             is_disk_simulated: false,

@@ -5,10 +5,13 @@
 
 use std::sync::Arc;
 
-use quorate_engine::{RecoveredCheckpoint, Stamp, Stores, catch_panic, install_export};
+use quorate_engine::{
+    GroupStores, RecoveredCheckpoint, Stamp, Stores, catch_panic, install_export,
+};
 use quorate_replicator::{Env, GroupId, OpenError, StateMachine};
 use quorate_storage::{CheckpointMode, CheckpointStore, DataMode, Group, RealDisk};
 
+use crate::files::Purpose;
 use crate::scratch::Scratch;
 use crate::{HostConfig, files};
 
@@ -30,7 +33,8 @@ pub(crate) fn open_stopped(
         machines.push(first);
         machines.extend((1..config.all_groups()).map(GroupId::new).map(make));
     }
-    let (mut stores, databases) = files::open(driver, config, env, name, &mut machines, mode)?;
+    let (mut stores, databases) =
+        files::open(driver, config, env, name, &mut machines, Purpose::Offline(mode))?;
     let groups = (0..).map(Group::new).zip(&mut stores.groups);
     for (((group, stored), database), mut machine) in groups.zip(databases).zip(machines) {
         let own = &stored.checkpoints;
@@ -50,6 +54,15 @@ pub(crate) fn open_stopped(
             .map_err(|error| Scratch::failed(scratch.as_ref(), &error))?;
         database.export(&mut *machine, own, &target)?;
         stored.checkpoints = target;
+    }
+    let is_lost =
+        |it: &GroupStores| it.checkpoints.latest().is_some_and(|it| it.position.is_empty());
+    if let Some(group) = stores.groups.iter().position(is_lost) {
+        let problem = format!(
+            "the checkpoint of g{group} was damaged, and is set aside; start the node, which gets \
+             a snapshot from its peers, or restore a backup"
+        );
+        return Err(OpenError::Corrupt { problem });
     }
     Ok(stores)
 }

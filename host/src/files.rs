@@ -1,6 +1,7 @@
 //! The files of a node, on disk or in memory depending on its durability.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_engine::{OpenDatabase, Stores, StoresConfig};
 use quorate_replicator::{Durability, Env, OpenError, SessionId, StateMachine, limits};
@@ -11,6 +12,8 @@ use quorate_storage::{
 
 use crate::HostConfig;
 use crate::command::{Command, ForGroup};
+use crate::damage::opening::Mender;
+use crate::damage::scrub::{Scrubbing, StateSource};
 use crate::lockstep::SteppedLog;
 use crate::shared::Shared;
 
@@ -26,6 +29,8 @@ const MEMORY_BLOCK_BYTES: usize = 32 << 10;
 #[derive(Debug)]
 pub(crate) struct Files {
     pub(crate) log: LogSide,
+    /// `None` with durability in memory.
+    pub(crate) scrub: Option<Scrubbing>,
     /// Holds the lock of the directory until everything else is closed.
     directory: DataDir,
 }
@@ -65,6 +70,15 @@ pub(crate) fn check(config: &HostConfig) -> Result<(), OpenError> {
     Ok(())
 }
 
+/// Why the stores are opened.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Purpose {
+    /// The node starts, and mends damaged files.
+    Start(StateSource),
+    /// A command works on the stopped node.
+    Offline(DataMode),
+}
+
 /// Opens the stores of the node that `env` describes, for the state machine with the name
 /// `machine`. `owners` has the machine of each group if they own databases, and is empty otherwise.
 pub(crate) fn open(
@@ -73,8 +87,9 @@ pub(crate) fn open(
     env: &Env,
     machine: String,
     owners: &mut [Box<dyn StateMachine>],
-    mode: DataMode,
+    purpose: Purpose,
 ) -> Result<(Stores, Vec<OpenDatabase>), OpenError> {
+    let mode = if let Purpose::Offline(mode) = purpose { mode } else { DataMode::Create };
     let disk: Arc<dyn Disk> = match (env.durability, &config.disk) {
         (Durability::Memory, _) => Arc::new(MemoryDisk::new()),
         (Durability::Disk, Some(disk)) => Arc::clone(disk),
@@ -114,7 +129,23 @@ pub(crate) fn open(
         log,
         checkpoint_cache_bytes: config.checkpoint_cache_bytes,
     };
-    let stores = Stores::open_with_databases(disk, &env.data_dir, &identity, stores, owners)?;
+    let identity = &identity;
+    let mut open = || {
+        Stores::open_with_databases(
+            Arc::clone(&disk),
+            &env.data_dir,
+            identity,
+            stores.clone(),
+            owners,
+        )
+    };
+    let stores = match purpose {
+        Purpose::Start(source) if !is_new => {
+            let (disk, can_get_state) = (Arc::clone(&disk), source != StateSource::Nowhere);
+            Mender { disk, identity, log: &config.log, can_get_state }.open(open)?
+        }
+        _ => open()?,
+    };
     if is_new {
         // An unmounted disk looks like a first start, and only the operator knows which it is.
         tracing::warn!("created a new, empty data directory at {directory}");
@@ -127,15 +158,20 @@ impl Files {
     pub(crate) fn start(
         directory: DataDir,
         log: Log,
+        scrub: Option<Scrubbing>,
         durability: Durability,
         shared: &Arc<Shared>,
     ) -> std::io::Result<Self> {
         shared.status_cache().metrics.recovered_from_crash = log.was_interrupted();
         if durability == Durability::Memory {
-            return Ok(Self { log: LogSide::Inline(Box::new(log)), directory });
+            return Ok(Self { log: LogSide::Inline(Box::new(log)), scrub, directory });
         }
         if shared.inbox.is_lockstep() {
-            return Ok(Self { log: LogSide::Stepped(Box::new(SteppedLog::new(log))), directory });
+            return Ok(Self {
+                log: LogSide::Stepped(Box::new(SteppedLog::new(log))),
+                scrub,
+                directory,
+            });
         }
         let inbox = Arc::clone(&shared.inbox);
         let on_durable: OnDurable = Box::new(move |durable| match durable {
@@ -151,7 +187,7 @@ impl Files {
             metrics.log_written_bytes += bytes as u64;
         });
         let log = LogSide::Thread(LogThread::start_timed(log, on_durable, on_flush)?);
-        Ok(Self { log, directory })
+        Ok(Self { log, scrub, directory })
     }
 
     /// Closes the log, then releases the directory.
@@ -161,8 +197,10 @@ impl Files {
             LogSide::Inline(mut log) => log.close().map(drop),
             LogSide::Stepped(mut stepped) => stepped.log.close().map(drop),
         };
+        let has_finished = self.scrub.is_none_or(Scrubbing::finish);
         drop(self.directory);
-        closed.map_err(|error| error.to_string())
+        closed.map_err(|error| error.to_string())?;
+        if has_finished { Ok(()) } else { Err("the scrub panicked; this is a bug".into()) }
     }
 }
 
@@ -180,6 +218,15 @@ impl LogSide {
         match self {
             Self::Thread(thread) => thread.take_low_space(),
             Self::Inline(_) | Self::Stepped(_) => false,
+        }
+    }
+
+    /// See [`LogThread::maintain`].
+    pub(crate) fn maintain(&mut self, now: Duration) {
+        match self {
+            Self::Thread(thread) => thread.maintain(),
+            Self::Stepped(stepped) => stepped.maintain(now),
+            Self::Inline(_) => {}
         }
     }
 

@@ -20,6 +20,7 @@ mod build_id;
 mod carried;
 mod command;
 mod config;
+mod damage;
 mod databases;
 mod deprecated;
 mod driver;
@@ -67,6 +68,7 @@ mod watchdog;
 mod workers;
 
 pub use config::HostConfig;
+pub use damage::damaged_node::DamagedNode;
 pub use databases::MakeMachine;
 pub use deprecated::*;
 pub use hosted::Hosted;

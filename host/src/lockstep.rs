@@ -43,6 +43,11 @@ impl SteppedLog {
         self.log.wants_commit().then(|| *self.flush_at.get_or_insert(now + FLUSH_TIME))
     }
 
+    /// Makes a flush due, and with it the maintenance of the log.
+    pub(crate) fn maintain(&mut self, now: Duration) {
+        self.flush_at.get_or_insert(now);
+    }
+
     /// Ends the flush if it is due, and returns the writes that have become durable.
     pub(crate) fn flush(&mut self, now: Duration) -> Result<Vec<(Group, Seq)>, LogError> {
         let mut durable = Vec::new();

@@ -16,6 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::command::Command;
+use crate::damage::quorum_query::Answerer;
 use crate::inbox::Inbox;
 use crate::snapshots::{SnapshotReport, Snapshots};
 
@@ -43,14 +44,16 @@ impl Network {
     pub(crate) fn start(
         transport: Arc<dyn Transport>,
         snapshots: Arc<Snapshots>,
-        inbox: Arc<Inbox<Command>>,
+        answerer: Answerer,
         inspectors: Vec<Option<Arc<dyn Inspector>>>,
         runtime: Handle,
         now: Duration,
     ) -> Self {
         let capacity =
             Channel::ALL.map(|channel| (channel, Arc::new(Semaphore::new(WAITING_BYTES_MAX))));
-        let receiver = Receiver { inbox, inspectors, snapshots: Arc::clone(&snapshots), capacity };
+        let inbox = Arc::clone(&answerer.shared.inbox);
+        let receiver =
+            Receiver { inbox, answerer, inspectors, snapshots: Arc::clone(&snapshots), capacity };
         transport.receive(Arc::new(receiver));
         let (liveness, peer_set) = (Liveness::new(now), PeerSet::new(transport.local_id()));
         Self { transport, snapshots, liveness, peer_set, runtime }
@@ -153,6 +156,7 @@ fn group_id(group: usize) -> GroupId {
 /// Passes inbound packets to the inbox.
 struct Receiver {
     inbox: Arc<Inbox<Command>>,
+    answerer: Answerer,
     /// Indexed by group.
     inspectors: Vec<Option<Arc<dyn Inspector>>>,
     snapshots: Arc<Snapshots>,
@@ -204,8 +208,11 @@ async fn inspected(
 #[async_trait]
 impl Inbound for Receiver {
     async fn message(&self, from: NodeId, channel: Channel, message: Bytes) {
-        // Drop undecodable packets: they come from another version or from a faulty node.
-        let Ok((group, packet)) = Packet::decode(&message) else { return };
+        let Ok((group, packet)) = Packet::decode(&message) else {
+            // Anything but a query comes from another version or a faulty node, and is dropped.
+            Box::pin(self.answerer.answer(from, &message)).await;
+            return;
+        };
         let Some(inspector) = self.inspectors.get(group.number() as usize) else { return };
         let (_, capacity) =
             self.capacity.iter().find(|(of, _)| *of == channel).expect("every channel has a limit");

@@ -8,17 +8,15 @@
 //!
 //! A file needs neither a quorum nor access rules, and only the operator of that node can write it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
+use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_engine::Note;
 use quorate_replicator::{GroupId, OpenError, Position};
-use quorate_storage::{DataDir, Disk, OpenMode, RealDisk, replace_file};
-
-/// A note has a few short texts.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+use quorate_storage::{DataDir, Disk, Inventory, RealDisk, replace_file};
 
 /// The notes in a data directory.
 #[derive(Debug)]
@@ -32,7 +30,15 @@ pub struct Notes {
 
 impl Notes {
     pub(crate) fn of(directory: &DataDir) -> Self {
-        Self { root: directory.root(), store: directory.store(), path: None }
+        Self::new(directory.root(), directory.store())
+    }
+
+    pub(crate) fn new(root: Arc<dyn Disk>, store: [u8; 16]) -> Self {
+        Self { root, store, path: None }
+    }
+
+    fn inventory(&self) -> Inventory {
+        Inventory::new(Arc::clone(&self.root), self.store)
     }
 
     /// Opens the notes of a node that may be running.
@@ -69,7 +75,9 @@ impl Notes {
     ///
     /// Its file is unreadable or corrupt.
     pub fn read(&self, group: GroupId) -> io::Result<Note> {
-        let Some(bytes) = self.file(&format!("{group}.note"))? else { return Ok(Note::default()) };
+        let Some(bytes) = self.inventory().read(&format!("{group}.note"))? else {
+            return Ok(Note::default());
+        };
         let (store, note) = Note::decode(&bytes).ok_or_else(|| {
             let problem = format!("{group}.note is corrupt; replace the node");
             io::Error::new(io::ErrorKind::InvalidData, problem)
@@ -79,12 +87,9 @@ impl Notes {
 
     /// Returns the notes that the first `groups` groups have.
     pub(crate) fn all(&self, groups: u32) -> Result<BTreeMap<GroupId, Note>, OpenError> {
-        let read = self.root.list("").and_then(|names| {
-            let names = BTreeSet::from_iter(names);
-            let noted =
-                (0..groups).map(GroupId::new).filter(|it| names.contains(&format!("{it}.note")));
-            noted.map(|group| Ok((group, self.read(group)?))).collect()
-        });
+        let read = (0..groups).map(GroupId::new).map(|group| Ok((group, self.read(group)?)));
+        let read: io::Result<_> =
+            read.filter(|it| !matches!(it, Ok((_, note)) if *note == Note::default())).collect();
         read.map_err(|error| {
             let problem = format!("cannot read the notes: {error}");
             match error.kind() {
@@ -94,12 +99,24 @@ impl Notes {
         })
     }
 
+    /// Like [`all`](Self::all), but fails if the node must never start again.
+    pub(crate) fn for_start(&self, groups: u32) -> Result<BTreeMap<GroupId, Note>, OpenError> {
+        let notes = self.all(groups)?;
+        match notes.values().find_map(|note| note.lost_entries.clone()) {
+            Some(problem) => Err(OpenError::Corrupt { problem }),
+            None => Ok(notes),
+        }
+    }
+
     /// Stores a note. An approval ends with its halt, because two deadlines can share a position.
     pub(crate) fn write(&self, group: GroupId, note: &Note) -> io::Result<()> {
         if note.panic.is_none() {
             self.withdraw(group)?;
         }
-        self.replace(&format!("{group}.note"), &note.encode(self.store))
+        let name = format!("{group}.note");
+        self.inventory().write(&name, &note.encode(self.store))?;
+        let copies = [1, 2].map(|copy| format!("inventory/{name}.{copy}"));
+        copies.iter().chain([&name]).try_for_each(|it| self.give_to_node(it))
     }
 
     /// Asks the node to skip the step at `position`.
@@ -108,7 +125,13 @@ impl Notes {
     ///
     /// The file cannot be written.
     pub fn approve(&self, position: Position) -> io::Result<()> {
-        self.replace(&format!("{}.approval", position.group), position.to_string().as_bytes())
+        // The node may remove the file as soon as that has its name, so the owner changes first.
+        let name = format!("{}.approval", position.group);
+        let staged = format!("{name}.tmp");
+        replace_file(&*self.root, &staged, position.to_string().as_bytes())?;
+        self.give_to_node(&staged)?;
+        self.root.rename(&staged, &name)?;
+        self.root.sync_dir("")
     }
 
     /// Removes the approval of a group, if it has one.
@@ -124,7 +147,9 @@ impl Notes {
     }
 
     pub(crate) fn approval(&self, group: GroupId) -> Option<Position> {
-        Position::from_text(str::from_utf8(&self.file(&format!("{group}.approval")).ok()??).ok()?)
+        Position::from_text(
+            str::from_utf8(&self.inventory().read(&format!("{group}.approval")).ok()??).ok()?,
+        )
     }
 
     /// Makes the stopped node get the state of a group from its peers.
@@ -136,28 +161,12 @@ impl Notes {
         self.write(group, &self.read(group)?.without_state())
     }
 
-    fn replace(&self, name: &str, content: &[u8]) -> io::Result<()> {
-        #[cfg(unix)]
-        if let Some(path) = &self.path {
-            use std::os::unix::fs::{MetadataExt as _, lchown};
-            // The node could not read a file of root. It may remove the file as soon as that has
-            // its name, so the owner changes first.
-            let staged = format!("{name}.tmp");
-            replace_file(&*self.root, &staged, content)?;
-            lchown(path.join(&staged), Some(path.join("MANIFEST").metadata()?.uid()), None)?;
-            self.root.rename(&staged, name)?;
-            return self.root.sync_dir("");
-        }
-        replace_file(&*self.root, name, content)
-    }
-
-    fn file(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        let file = match self.root.open(name, OpenMode::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            file => file?,
+    /// Changes the owner of a file, if it exists. The node could not read a file of root.
+    fn give_to_node(&self, name: &str) -> io::Result<()> {
+        let Some(path) = self.path.as_ref().filter(|it| it.join(name).exists()) else {
+            return Ok(());
         };
-        let mut bytes = vec![0; file.len()?.min(FILE_BYTES_MAX) as usize];
-        file.read_at(0, &mut bytes).map(|_| Some(bytes))
+        lchown(path.join(name), Some(path.join("MANIFEST").metadata()?.uid()), None)
     }
 }
 

@@ -23,6 +23,8 @@ pub fn repair(
     group: Option<GroupId>,
 ) -> Result<(Vec<GroupId>, PathBuf), OpenError> {
     let node = StoppedNode::open(data_dir)?;
+    // No snapshot makes such a node start, and its state may be the only copy of lost writes.
+    node.notes.for_start(node.directory.identity().groups)?;
     let groups =
         node.groups(group, |note| !note.is_state_lost && (note.differs || group.is_some()))?;
     if groups.is_empty() {

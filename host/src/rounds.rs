@@ -5,14 +5,16 @@
 //! The inbox decides which thread runs it.
 
 mod commands;
+mod damaged_log;
 mod effects;
 mod peers;
 mod shutdown;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::{Backlog, catch_panic};
+use quorate_engine::{Backlog, Fetch, catch_panic};
 use quorate_replicator::{Clock, NodeId};
 
 use crate::appliers::Appliers;
@@ -52,6 +54,8 @@ pub(crate) struct Rounds {
     pub(crate) checkpoints: Option<Worker<CheckpointWork>>,
     pub(crate) close_deadline: CloseDeadline,
     pub(crate) fetches: Worker<FetchJob>,
+    /// Reads of damaged entries, each with the time of its next attempt, and its group.
+    pub(crate) postponed: VecDeque<(Duration, usize, Fetch)>,
     pub(crate) appliers: Appliers,
     /// Calls for several groups that wait for the end of a job.
     pub(crate) spreads: Spreads,
@@ -106,6 +110,9 @@ impl Rounds {
         let Self { groups, schedule, shared, .. } = self;
         self.spreads.advance(now, Groups { slots: groups, schedule, shared });
         self.flush_stepped_log(now);
+        if !self.postponed.is_empty() {
+            self.retry_fetches(now);
+        }
         self.check_disk_space();
         self.check_peers(now);
         self.schedule.wake_expired(now);
@@ -136,11 +143,19 @@ impl Rounds {
             _ => None,
         };
         let (reports, jobs) = (self.peer_reports.wake_at(), self.appliers.wake_at());
-        let wake =
-            [self.schedule.wake_at(), network, flush, self.spreads.deadline(), reports, jobs]
-                .into_iter()
-                .flatten()
-                .min();
+        let fetch = self.postponed.front().map(|(at, ..)| *at);
+        let wake = [
+            self.schedule.wake_at(),
+            network,
+            flush,
+            self.spreads.deadline(),
+            reports,
+            jobs,
+            fetch,
+        ]
+        .into_iter()
+        .flatten()
+        .min();
         let wake = match &self.runtime_time {
             Some(time) => {
                 time.wake_at(wake, self.full);
@@ -221,6 +236,7 @@ impl Rounds {
 
     fn flush_stepped_log(&mut self, now: Duration) {
         let LogSide::Stepped(log) = &mut self.files.log else { return };
+        self.files.scrub.iter_mut().for_each(|scrub| scrub.step(now));
         match log.flush(now) {
             Ok(durable) => {
                 for (group, seq) in durable {

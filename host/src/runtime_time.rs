@@ -77,6 +77,7 @@ impl RuntimeTime {
     pub(crate) fn finished(&mut self, command: &Command) {
         match command {
             Command::Group(group, report) => self.groups[*group].finished(report),
+            Command::FetchDamaged(group, _) => self.groups[*group].fetches -= 1,
             Command::LogFailed(_) => {
                 self.awaits_flushes = false;
                 self.groups.iter_mut().for_each(|pending| pending.flush = None);

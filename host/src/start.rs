@@ -1,24 +1,28 @@
 //! Starts a node: its stores, its cores and its threads.
 
+use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
 
 use quorate_engine::{Backlog, RecoveredCheckpoint, Stamp, Start};
 use quorate_replicator::{
-    Capabilities, Durability, Env, GroupId, GroupStatus, OpenError, Replicator, StateMachine,
-    Timeline, Transport,
+    Capabilities, Capability, Durability, Env, GroupId, GroupStatus, OpenError, Replicator,
+    StateMachine, Timeline, Transport,
 };
-use quorate_storage::DataMode;
+use quorate_storage::Scrubber;
 use tokio::runtime::Handle;
 
 use crate::appliers::Appliers;
 use crate::backup::Backups;
 use crate::command::{Command, ForGroup};
+use crate::damage::marker;
+use crate::damage::quorum_query::Answerer;
+use crate::damage::scrub::{Scrub, Scrubbing, StateSource};
 use crate::databases::open_copy;
 use crate::driver::ConfiguredDriver;
 use crate::evidence::EvidenceLog;
-use crate::files::{self, Files};
+use crate::files::{self, Files, Purpose};
 use crate::group_slot::GroupSlot;
 use crate::inbox::Inbox;
 use crate::leaders::Leaders;
@@ -60,8 +64,14 @@ pub(crate) fn start(
     // The databases of a node in memory are temporary.
     let are_durable = has_databases && env.durability == Durability::Disk;
     let owners = if are_durable { &mut machines[..] } else { &mut [] };
+    let offers_repair = driver.capabilities().is_some_and(|it| it.offers(Capability::Repair));
+    let source = match (has_databases, offers_repair && env.transport.is_some()) {
+        (true, _) => StateSource::Database,
+        (_, true) => StateSource::Peers,
+        _ => StateSource::Nowhere,
+    };
     let (opened, databases) =
-        files::open(driver.name(), config, &env, name, owners, DataMode::Create)?;
+        files::open(driver.name(), config, &env, name, owners, Purpose::Start(source))?;
     let (mut databases, reader) = (databases.into_iter(), opened.log.reader());
     let stamp = Stamp::new(&opened.directory, reader.durable_lsn());
     let may_inline = config.inline_rounds && !machines.iter().any(|machine| machine.may_block());
@@ -82,14 +92,14 @@ pub(crate) fn start(
         None => Inbox::new(config.requests_max, Placement::new(inline)),
     });
     let notes = Notes::of(&opened.directory);
-    let mut noted = notes.all(config.all_groups())?;
-    if let Some(problem) = noted.values().find_map(|note| note.lost_entries.clone()) {
-        return Err(OpenError::Corrupt { problem });
-    }
+    let mut noted = notes.for_start(config.all_groups())?;
     let (mut slots, mut stores) = (Vec::new(), Vec::new());
-    for ((number, stored), mut machine) in (0..).zip(opened.groups).zip(machines) {
+    for ((number, mut stored), mut machine) in (0..).zip(opened.groups).zip(machines) {
         let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
-        let note = noted.remove(&group).unwrap_or_default();
+        let mut note = noted.remove(&group).unwrap_or_default();
+        if !has_databases && stored.checkpoints.latest().is_some_and(|it| it.position.is_empty()) {
+            note = note.without_state();
+        }
         let mut checkpoint = match databases.next() {
             _ if note.is_state_lost => Some(RecoveredCheckpoint::lost(stored.checkpoints.latest())),
             Some(database) => database.resume(
@@ -110,7 +120,13 @@ pub(crate) fn start(
         };
         let mut core = config.core(group, env.node, env.durability == Durability::Memory);
         core.checkpoint.stored = keeps_checkpoints;
-        let mut core = driver.open(core, start, env.clock.now())?;
+        let core = driver.open(core, start, env.clock.now());
+        drop(checkpoint);
+        // Only now have the pairs been compared with their digests.
+        if matches!(core, Err(OpenError::Restore(_))) && stored.checkpoints.verify().is_err() {
+            marker::write(&*opened.directory.root(), &[]);
+        }
+        let mut core = core?;
         core.enable_jobs();
         if !inbox.is_lockstep() {
             core.set_build(*crate::build_id::BUILD);
@@ -142,7 +158,16 @@ pub(crate) fn start(
         Arc::new(snapshots)
     });
     let (disk, identity) = (opened.directory.disk(), opened.directory.identity().clone());
-    let files = Files::start(opened.directory, opened.log, env.durability, &shared)
+    let scrub = (env.durability == Durability::Disk).then(|| {
+        let (directory, shared) = (&opened.directory, Arc::clone(&shared));
+        let scrubber = Scrubber::new(directory, reader.clone(), stores.clone());
+        Scrubbing::start(
+            Scrub::new(scrubber, directory.root(), shared, source, config.scrub_interval),
+            now,
+        )
+    });
+    let scrub = scrub.transpose().map_err(thread_failed)?;
+    let files = Files::start(opened.directory, opened.log, scrub, env.durability, &shared)
         .map_err(thread_failed)?;
     shared.status_cache().stall = files.log.stall_detector();
     let fetches = workers::fetches(reader.clone(), Arc::clone(&inbox)).map_err(thread_failed)?;
@@ -162,9 +187,9 @@ pub(crate) fn start(
     }
     let inspectors: Vec<_> = slots.iter().map(|slot| slot.core.inspector()).collect();
     let network = env.transport.clone().zip(snapshots.clone()).map(|(transport, snapshots)| {
-        let inbox = Arc::clone(&inbox);
-        let inspectors = inspectors.clone();
-        Network::start(transport, snapshots, inbox, inspectors, runtime.clone(), now)
+        let (shared, clock) = (Arc::clone(&shared), Arc::clone(&env.clock));
+        let answerer = Answerer { shared, clock, transport: Arc::downgrade(&transport) };
+        Network::start(transport, snapshots, answerer, inspectors.clone(), runtime.clone(), now)
     });
     if network.is_some() {
         shared.watch_runtime(&runtime);
@@ -186,6 +211,7 @@ pub(crate) fn start(
         checkpoints: writer,
         close_deadline,
         fetches,
+        postponed: VecDeque::new(),
         appliers: Appliers::new(Arc::clone(&inbox), proofs.clone(), stamp, seed),
         spreads: Spreads::new(config.requests_max),
         watchdog: Arc::clone(&watchdog),

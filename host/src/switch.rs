@@ -32,6 +32,8 @@ use quorate_storage::{
 };
 use thiserror::Error;
 
+use crate::damage::marker;
+use crate::damage::opening::open_error;
 use crate::databases::open_copy;
 use crate::generated_key;
 use crate::notes::Notes;
@@ -54,6 +56,8 @@ pub struct DataDirInfo {
     pub added_groups: u32,
     /// The name of the state machine that stored the state; empty if an early version wrote it.
     pub machine: String,
+    /// Whether the node has found damage, and has not started since.
+    pub is_damaged: bool,
 }
 
 /// Reads the identity of a data directory without locking or verifying it. Returns `None` if the
@@ -71,7 +75,16 @@ pub fn data_dir_info(data_dir: &Path) -> Result<Option<DataDirInfo>, OpenError> 
         let home = identity.home_groups();
         let Identity { cluster, node, driver, groups, machine } = identity;
         let (cluster, node) = (ClusterId::new(cluster), NodeId::new(node));
-        DataDirInfo { driver, cluster, node, groups: home, added_groups: groups - home, machine }
+        let is_damaged = marker::read(&RealDisk::new(data_dir)).is_some();
+        DataDirInfo {
+            driver,
+            cluster,
+            node,
+            groups: home,
+            added_groups: groups - home,
+            machine,
+            is_damaged,
+        }
     }))
 }
 
@@ -259,6 +272,10 @@ impl Offline<'_> {
             return Err(SwitchError::InMemory);
         }
         let Stores { directory, log, groups: stored } = self.open(DataMode::Existing)?;
+        match directory.check(&log).map_err(|error| (error.damage(), error)) {
+            Err((Some(damage), _)) if options.from_this_replica => tracing::warn!("{damage}"),
+            checked => drop(checked.map_err(|(_, error)| open_error(error))?),
+        }
         let mut groups = Vec::with_capacity(stored.len());
         let mut notes = Notes::of(&directory).all(self.config.all_groups())?;
         let mut unused = options.skip.clone();

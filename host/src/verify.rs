@@ -8,7 +8,9 @@ use quorate_engine::{
 use quorate_replicator::{GroupId, GroupStatus, NodeId, OpenError};
 use quorate_storage::{Body, DataMode, Entry, Group, LogReader, Recovered};
 
+use crate::damage::opening;
 use crate::databases::open_copy;
+use crate::notes::Notes;
 use crate::offline::{Offline, READ_BYTES, corrupt, unreplayable};
 
 /// The result of successfully verifying one group.
@@ -70,7 +72,12 @@ fn read_all(reader: &LogReader, group: Group, first: u64) -> Result<(Vec<Entry>,
 impl Offline<'_> {
     /// See [`Hosted::verify`](crate::Hosted::verify).
     pub(crate) fn verify(&self) -> Result<Vec<VerifyReport>, OpenError> {
-        let Stores { directory, log, groups } = self.open(DataMode::ReadOnly)?;
+        let stores = self.open(DataMode::ReadOnly)?;
+        if let Some(finding) = opening::check(&stores)?.first() {
+            return Err(corrupt(format!("{finding}; the next start mends it")));
+        }
+        let Stores { directory, log, groups } = stores;
+        Notes::of(&directory).for_start(self.config.all_groups())?;
         let (incarnation, reader) = (directory.store(), log.reader());
         let reports = (0..).zip(groups).map(|(number, stored)| {
             self.verify_group(GroupId::new(number), stored, &reader, incarnation)

@@ -337,11 +337,15 @@ pub(crate) fn fetches(
         let group = Group::new(u32::try_from(group_index).expect("a group index fits in u32"));
         let first = fetch.range.start;
         let read = || match reader.read(group, fetch.range.clone(), fetch.bytes_max) {
-            Ok(entries) => Ok(Fetched::Entries(entries)),
-            Err(LogError::Trimmed { first }) => Ok(Fetched::Trimmed(first)),
+            Ok(entries) => Ok(Some(Fetched::Entries(entries))),
+            Err(LogError::Trimmed { first }) => Ok(Some(Fetched::Trimmed(first))),
+            Err(error) if error.is_damage() => Ok(None),
             Err(error) => Err(error),
         };
-        let fetched = contained(read).and_then(|fetched| match fetched {
+        let Some(fetched) = contained(read).transpose() else {
+            return inbox.report_to_thread(Command::FetchDamaged(group_index, fetch));
+        };
+        let fetched = fetched.and_then(|fetched| match fetched {
             Fetched::Entries(entries) if entries.is_empty() => {
                 Err(format!("entry {first} of the log cannot be found; run `quorate verify`"))
             }

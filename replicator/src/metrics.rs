@@ -46,6 +46,26 @@ pub struct Metrics {
     pub peers: BTreeMap<NodeId, PeerMetrics>,
     /// `None` if the node has no schedule of backups.
     pub backups: Option<BackupMetrics>,
+    /// What the node has found in its data directory.
+    pub damage: DamageMetrics,
+}
+
+/// The damage to the files of a node. A *scrub* reads all of them in the background.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DamageMetrics {
+    /// Damaged files that the start, a scrub or any other read has found.
+    pub found: u64,
+    /// Completed scrubs.
+    pub scrubs: u64,
+    /// Describes the last damage, until a day after all is mended.
+    pub last: Option<String>,
+    /// Whether some damage is not mended yet.
+    pub is_unmended: bool,
+    /// Whether a checkpoint is damaged, and opening the node again would replace it.
+    pub needs_restart: bool,
+    /// Why the node cannot store its inventory, or could not check a file in the last scrub.
+    pub failure: Option<String>,
 }
 
 /// The measurements of scheduled backups.

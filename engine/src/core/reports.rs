@@ -197,4 +197,15 @@ impl<C: Responders> HostCore<C> {
     pub fn reclaim_log(&mut self) {
         self.checkpoints.schedule.reclaim(self.state.applied());
     }
+
+    /// Drops the log up to `index`, regardless of what is retained, after a checkpoint covers it.
+    ///
+    /// Entries that are not applied yet need another call.
+    pub fn drop_log_through(&mut self, index: Index) {
+        let (applied, schedule) = (self.state.applied(), &mut self.checkpoints.schedule);
+        if schedule.stored() < index.min(applied) {
+            schedule.request(applied);
+        }
+        schedule.reclaim_through(index.min(applied));
+    }
 }

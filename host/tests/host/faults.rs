@@ -78,6 +78,10 @@ async fn fails(fault: Fault, operation: u64) {
     // Those frames may not have reached the failing operation, so continue until one does.
     let mut serial = 201;
     let late = loop {
+        if serial > 210 {
+            // The fault has hit the inventory, which stops nothing.
+            disk.fail_at(disk.ops() + serial % 3, fault);
+        }
         match node.propose(frame(SESSION, serial, serial, vec![1]), LONG).await {
             Ok(Decision::Accept(_)) => (accepted, serial) = (accepted + 1, serial + 1),
             Ok(other) => panic!("{other:?}"),

@@ -119,12 +119,13 @@ async fn leader_with_failed_disk_stops_and_the_others_continue() {
     let (cluster, disks) = cluster().await;
     let leader = cluster.leader().await;
     let failing = cluster.node(leader);
-    disks[&leader].fail_at(disks[&leader].ops() + 3, Fault::Eio);
     let mut serial = 0;
     let mut accepted = 0;
     // Frames accepted before the fault stay valid, and the fault is a typed error.
     let error = loop {
         serial += 1;
+        // A fault that hits the inventory stops nothing.
+        disks[&leader].fail_at(disks[&leader].ops() + 3 + serial % 3, Fault::Eio);
         match failing.propose(frame(SESSION, serial, 0, vec![1]), LONG).await {
             Ok(decision) => accepted = counted(&decision),
             Err(error) => break error,

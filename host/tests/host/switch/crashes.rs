@@ -124,7 +124,7 @@ impl Stopped {
         // Inactive data has been removed.
         let listed = disk.list("").unwrap();
         let data = if kind == self.from { "log" } else { "switched-1" };
-        for name in listed.into_iter().filter(|name| name != "LOCK" && name != "MANIFEST") {
+        for name in listed.into_iter().filter(|name| name != "switched-4294967295") {
             let left = |dir: &str| disk.list(dir).map_or(0, |names| names.len());
             let left = left(&format!("{name}/log")) + left(&format!("{name}/checkpoint"));
             assert!(name == data || name == "checkpoint" || name == "log" || left == 0, "{name}");

@@ -176,6 +176,9 @@ impl<D: Database> Application for Machine<D> {
 
 impl<D: Database> OwnDisk for Machine<D> {
     fn open(&mut self, directory: Directory) -> Result<Vec<(Bytes, Bytes)>, String> {
+        // A node opens its files again after it has mended them.
+        *self.slot.reader.write().unwrap_or_else(PoisonError::into_inner) = None;
+        self.opened = None;
         let database = (self.open)((*directory).as_ref()).map_err(failed("open"))?;
         self.opened = Some((database, directory));
         let records = self.database().records().map_err(failed("records"))?;
