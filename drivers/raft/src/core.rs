@@ -23,6 +23,7 @@ mod entries;
 mod fetches;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod fork;
 mod inputs;
 mod lost_state;
 mod messages;

@@ -94,7 +94,8 @@ fn reason(core: &Core, peers: &Peers, now: Now) -> Option<String> {
     if core.stepped_down_for_disk() {
         return Some(format!(
             "this node stepped down because a log write has been pending for more than \
-             {election_timeout:?}; it will not campaign until the disk recovers"
+             {:?}; it will not campaign until the disk recovers",
+            2 * election_timeout
         ));
     }
     if !core.is_voter() {

@@ -19,14 +19,16 @@ impl Core {
         self.request_snapshot();
         self.lead_for_successor();
         self.election_timer.enforce(&mut self.raw.raft);
-        if self.is_leader() && self.writes.is_stalled(now, self.timing.election_timeout) {
+        // A write waits for the running flush, and then for its own.
+        if self.is_leader() && self.writes.is_stalled(now, 2 * self.timing.election_timeout) {
             // Commits now depend on the followers alone. A node with a working disk should lead.
             let term = self.term();
             self.raw.raft.become_follower(term, 0);
             self.stepped_down_for_disk = true;
         } else if self.is_leader() || self.may_campaign() {
             self.raw.tick();
-        } else {
+        } else if self.raw.raft.state != StateRole::Candidate {
+            // A candidate's time counts only once its vote is durable, and its requests are sent.
             self.tick_without_election();
         }
         self.update_election_timer();

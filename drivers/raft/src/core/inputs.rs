@@ -18,8 +18,9 @@ impl Core {
     ///
     /// # Errors
     ///
-    /// Fails if this node has lost entries that it acknowledged.
+    /// Fails if this node has lost entries that it acknowledged, or the leader has.
     pub(crate) fn receive(&mut self, mut message: Message) -> Result<(), String> {
+        self.check_for_fork(&message)?;
         if self.should_drop(&message) {
             return Ok(());
         }
