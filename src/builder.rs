@@ -227,6 +227,11 @@ impl NodeBuilder {
             None => preflight::check_names(&config, &drivers.registry(&config), &transports)?,
         }
 
+        // The wait uses up a transport, so it needs one that can be opened again.
+        #[cfg(feature = "hosted")]
+        if transport.is_none() {
+            Box::pin(crate::rejoin::set_aside_if_damaged(&config, &transports)).await?;
+        }
         #[cfg(all(feature = "raft", feature = "quic"))]
         let (forming, transport) = match (config.cluster.has_secret(), transport) {
             (false, transport) => (None, transport),
@@ -244,15 +249,15 @@ impl NodeBuilder {
         let members = config.node.members();
         let transport = match transport {
             Some(transport) => Some(transport),
-            None => open_transport(&config, &transports).await?,
+            None => transports.open_configured(&config).await?,
         };
-        #[cfg(feature = "quic")]
-        let had_data = config.node.data_dir.join("MANIFEST").exists();
         let opened = async {
+            #[cfg(feature = "quic")]
+            let stage = crate::life::Stored::read(&config)?;
             if let Some(transport) = &transport {
                 reconcile_cluster(&mut config, transport)?;
             }
-            let revocations = Revocations::load(&config, transport.as_ref(), shards);
+            let revocations = Revocations::load(&config, transport.as_ref(), shards)?;
             // The registry copies `node.cluster`, which the previous step may have set.
             let registry = registry.unwrap_or_else(|| drivers.registry(&config));
             let seed = SessionId::random().map_err(NodeError::Random)?.bytes();
@@ -287,7 +292,7 @@ impl NodeBuilder {
             #[cfg(feature = "quic")]
             let life = Life::start(
                 &config,
-                had_data,
+                stage,
                 &replicator,
                 transport.as_ref(),
                 shards,
@@ -411,15 +416,4 @@ async fn ready_or_close(
             NodeError::Stopped(halt.map_or(error, |cause| ReadError::Faulted { cause }))
         }
     })
-}
-
-async fn open_transport(
-    config: &Config,
-    transports: &Transports,
-) -> Result<Option<Arc<dyn Transport>>, NodeError> {
-    let kind = &config.transport.kind;
-    let Some(opening) = transports.prepare(config)? else { return Ok(None) };
-    let transport =
-        opening.await.map_err(|problem| NodeError::Transport { kind: kind.clone(), problem })?;
-    Ok(Some(transport))
 }

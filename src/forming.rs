@@ -22,12 +22,21 @@ use tender::Tender;
 
 use crate::life::Life;
 use crate::network::Network;
-use crate::note_file::{DataNote, NoteFile};
+use crate::note_file::{self, DataNote, NoteFile};
 use crate::problems::Reports;
 use crate::{Config, NodeError};
 
 /// The file with the founding that the data belongs to.
 const FOUNDING: &str = "FOUNDING";
+
+const ADDRESSES: &str = "ADDRESSES";
+
+/// Returns the stored founding and addresses.
+pub(crate) fn stored(config: &Config) -> Result<(Option<u64>, AddressBook), OpenError> {
+    let founding = DataNote::read(config, FOUNDING)?.map(|it| it.parse()).transpose();
+    let book = AddressBook::parse(&note_file::read(config, ADDRESSES)?.unwrap_or_default());
+    Ok((founding.map_err(|_| note_file::corrupt(FOUNDING))?, book))
+}
 
 /// A node that knows its id and listens, but has no driver yet.
 #[derive(Debug)]
@@ -36,7 +45,6 @@ pub(crate) struct Forming {
     network: Arc<Network>,
     settings: Settings,
     book: AddressBook,
-    file: NoteFile,
 }
 
 impl Forming {
@@ -45,13 +53,12 @@ impl Forming {
     pub(crate) async fn open(config: &mut Config) -> Result<Self, NodeError> {
         let mut settings = Settings::of(config)?;
         settings.fit_listen_address().await;
-        let file = NoteFile::new(config, "ADDRESSES");
-        let stored = match config.node.durability {
+        let info = match config.node.durability {
             Durability::Disk => quorate_host::data_dir_info(&config.node.data_dir)?,
             Durability::Memory => None,
         };
         let numbers = |ids: Vec<NodeId>| ids.into_iter().map(NodeId::number).collect();
-        let book = if stored.is_none() && config.node.create_if_missing {
+        let book = if info.is_none() && config.node.create_if_missing {
             let enrolment = enrol::enrol(config, &mut settings).await?;
             (settings.own.founding, settings.own.is_new) = (enrolment.founding, true);
             config.node.id = enrolment.node.number();
@@ -61,9 +68,8 @@ impl Forming {
             if config.node.founders.is_empty() {
                 config.node.founders = numbers(founder_ids(settings.secret.founders().len()));
             }
-            settings.own.founding =
-                DataNote::new(config, FOUNDING).read().and_then(|it| it.parse().ok());
-            let mut book = AddressBook::parse(file.read());
+            let mut book;
+            (settings.own.founding, book) = stored(config)?;
             settings.network.peers.iter().for_each(|(node, at)| book.assume(*node, at));
             if book == AddressBook::default() {
                 book = AddressBook::of_founders(settings.secret.founders());
@@ -88,7 +94,7 @@ impl Forming {
             }
             .into());
         }
-        Ok(Self { transport, network, settings, book, file })
+        Ok(Self { transport, network, settings, book })
     }
 
     /// Starts the tasks, which end with the transport.
@@ -99,12 +105,14 @@ impl Forming {
         life: Arc<Life>,
         reports: &Arc<Reports>,
     ) -> Arc<Renewer> {
-        let Self { network, settings, book, file, .. } = self;
+        let Self { network, settings, book, .. } = self;
         let renewer = Arc::new(Renewer::new(&settings, &network, reports));
         network.spawn(Arc::clone(&renewer).run());
         let tender = Arc::new(Tender::new(settings, book, &network, replicator, life));
         network.answer_introductions(Arc::clone(&tender) as _);
-        network.spawn(tender.run(file, DataNote::new(config, FOUNDING), Arc::clone(reports)));
+        let (addresses, founding) =
+            (NoteFile::new(config, ADDRESSES), DataNote::new(config, FOUNDING));
+        network.spawn(tender.run(addresses, founding, Arc::clone(reports)));
         renewer
     }
 }

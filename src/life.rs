@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quorate_client::{LifeCycle, Stage};
 use quorate_replicator::{
-    Consistency, Durability, GroupStatus, Health, NodeId, Position, ReadError, Replicator,
-    ReplicatorExt as _, Session, Status, Transport, join_unordered,
+    Consistency, Durability, GroupStatus, Health, NodeId, OpenError, Position, ReadError,
+    Replicator, ReplicatorExt as _, Session, Status, Transport, join_unordered,
 };
 use quorate_shard::Shards;
 use quorate_shard::access::{Access, Caller, Policy, Right};
@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 pub(crate) use self::stages::End;
 use self::stages::{Event, Observation, Stages};
 use crate::network::Network;
-use crate::note_file::DataNote;
+use crate::note_file::{self, DataNote};
 use crate::problems::Reports;
 use crate::tasks::Tasks;
 use crate::{ClusterRole, Config, Error, ProblemKind};
@@ -28,6 +28,26 @@ const INTERVALS: [Duration; 2] = [Duration::from_millis(50), Duration::from_mill
 
 /// The timeout of one attempt to confirm that the node has caught up.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+const FILE: &str = "STAGE";
+
+/// What the data directory says about the stage, before the driver opens it.
+#[derive(Debug)]
+pub(crate) struct Stored {
+    text: Option<String>,
+    had_data: bool,
+}
+
+impl Stored {
+    pub(crate) fn read(config: &Config) -> Result<Self, OpenError> {
+        let text = DataNote::read(config, FILE)?;
+        // Until the first start of this version, the file has no checksum.
+        if text.as_deref().is_some_and(|text| !Stages::knows(text)) {
+            return Err(note_file::corrupt(FILE));
+        }
+        Ok(Self { text, had_data: config.node.data_dir.join("MANIFEST").exists() })
+    }
+}
 
 /// The only writer of a node's stage.
 #[derive(Debug)]
@@ -49,22 +69,22 @@ pub(crate) struct Life {
 }
 
 impl Life {
-    /// Starts the task. `had_data` is about the time before opening.
+    /// Starts the task.
     pub(crate) fn start(
         config: &Config,
-        had_data: bool,
+        Stored { text, had_data }: Stored,
         replicator: &Arc<dyn Replicator>,
         transport: Option<&Arc<dyn Transport>>,
         shards: Option<&Shards>,
         reports: &Arc<Reports>,
         tasks: &Tasks,
     ) -> Arc<Self> {
-        let (note, status) = (DataNote::new(config, "STAGE"), replicator.status());
+        let (note, status) = (DataNote::new(config, FILE), replicator.status());
         let is_joiner =
             config.cluster.has_secret() && !config.node.founders.contains(&config.node.id);
         let life = Arc::new(Self {
             cycle: LifeCycle::new(Stage::CatchingUp),
-            stages: Mutex::new(Stages::new(note.read(), had_data && is_listed(&status))),
+            stages: Mutex::new(Stages::new(text.as_deref(), had_data && is_listed(&status))),
             replicator: Arc::downgrade(replicator),
             network: transport.and_then(crate::network::transport).as_ref().map(Arc::downgrade),
             has_transport: transport.is_some(),

@@ -1,46 +1,87 @@
 //! A small text file in the data directory, with what a node must know before it has its state.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use quorate_replicator::Durability;
-use quorate_storage::{RealDisk, replace_file};
+use quorate_replicator::{Durability, OpenError};
+use quorate_storage::{DataDir, DataDirError, Inventory, RealDisk};
 
 use crate::Config;
 
-/// A file that the node can do without. A node in memory has none.
+/// Returns the text of a file, or `None` if it was never written.
+pub(crate) fn read(config: &Config, name: &str) -> Result<Option<String>, OpenError> {
+    let Some(directory) = directory(config).filter(|it| it.is_dir()) else { return Ok(None) };
+    // The driver reports an unreadable MANIFEST, and does not start.
+    let Ok(inventory) = inventory(&directory) else { return Ok(None) };
+    let bytes = inventory.read(name).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => corrupt(name),
+        _ => OpenError::Directory {
+            directory: directory.display().to_string(),
+            problem: format!("cannot read {name}: {error}"),
+        },
+    })?;
+    bytes.map(String::from_utf8).transpose().map_err(|_| corrupt(name))
+}
+
+pub(crate) fn corrupt(name: &str) -> OpenError {
+    let problem = format!(
+        "{name} is damaged, and has no intact copy; in a cluster, let this node join with an empty \
+         directory; otherwise restore a backup"
+    );
+    OpenError::Corrupt { problem }
+}
+
+fn directory(config: &Config) -> Option<PathBuf> {
+    (config.node.durability == Durability::Disk).then(|| config.node.data_dir.clone())
+}
+
+fn inventory(directory: &Path) -> io::Result<Inventory> {
+    let disk = RealDisk::new(directory);
+    let store = match DataDir::peek_store(&disk) {
+        // A driver with its own storage has no MANIFEST, and so no copies of the files.
+        Err(DataDirError::NotSetUp) => [0; 16],
+        store => store.map_err(io::Error::other)?,
+    };
+    Ok(Inventory::new(Arc::new(disk), store))
+}
+
+/// The writer of a file. A node in memory writes nothing.
 #[derive(Debug)]
 pub(crate) struct NoteFile {
     directory: Option<PathBuf>,
+    /// Kept, so that later damage to the MANIFEST does not affect the writes.
+    inventory: Option<Inventory>,
     name: &'static str,
-    text: String,
+    /// The stored text, if it is known.
+    text: Option<String>,
 }
 
 impl NoteFile {
+    /// The node must have the directory open.
     pub(crate) fn new(config: &Config, name: &'static str) -> Self {
-        let has_disk = config.node.durability == Durability::Disk;
-        let directory = has_disk.then(|| config.node.data_dir.clone());
-        let text = directory.as_ref().and_then(|it| std::fs::read_to_string(it.join(name)).ok());
-        Self { directory, name, text: text.unwrap_or_default() }
+        let (directory, text) = (directory(config), read(config, name).ok());
+        let inventory = directory.as_deref().and_then(|it| inventory(it).ok());
+        Self { directory, inventory, name, text: text.map(Option::unwrap_or_default) }
     }
 
-    /// Returns the text, which is empty if the file is missing or unreadable.
-    pub(crate) fn read(&self) -> &str {
-        &self.text
-    }
-
-    /// Replaces the text atomically and durably, if it differs. The node must have the directory
-    /// open.
+    /// Replaces the text atomically and durably, if it differs.
     pub(crate) async fn write(&mut self, text: String) -> Result<(), String> {
-        let Some(directory) = self.directory.clone().filter(|_| text != self.text) else {
+        let Some(directory) = self.directory.clone().filter(|_| self.text.as_ref() != Some(&text))
+        else {
             return Ok(());
         };
-        let (name, failed) =
-            (self.name, format!("cannot write {}", directory.join(self.name).display()));
-        let write =
-            move || replace_file(&RealDisk::new(directory), name, text.as_bytes()).map(|()| text);
+        let (name, known) = (self.name, self.inventory.clone());
+        let failed = format!("cannot write {}", directory.join(name).display());
+        let write = move || {
+            known
+                .map_or_else(|| inventory(&directory), Ok)?
+                .write(name, text.as_bytes())
+                .map(|()| text)
+        };
+        self.text = None;
         let written = tokio::task::spawn_blocking(write).await.map_err(io::Error::other);
-        self.text = written.flatten().map_err(|error| format!("{failed}: {error}"))?;
+        self.text = Some(written.flatten().map_err(|error| format!("{failed}: {error}"))?);
         Ok(())
     }
 }
@@ -51,25 +92,29 @@ impl NoteFile {
 pub(crate) struct DataNote {
     file: NoteFile,
     /// The id of the data, with which the text begins.
-    prefix: String,
+    store: u128,
 }
 
 #[cfg(feature = "quic")]
 impl DataNote {
     pub(crate) fn new(config: &Config, name: &'static str) -> Self {
-        let store = quorate_storage::DataDir::peek_store(&RealDisk::new(&config.node.data_dir))
-            .unwrap_or_default();
-        Self {
-            file: NoteFile::new(config, name),
-            prefix: format!("{:032x} ", u128::from_be_bytes(store)),
-        }
+        Self { file: NoteFile::new(config, name), store: Self::store(config) }
     }
 
-    pub(crate) fn read(&self) -> Option<&str> {
-        self.file.read().trim_end().strip_prefix(&self.prefix)
+    fn store(config: &Config) -> u128 {
+        let store = DataDir::peek_store(&RealDisk::new(&config.node.data_dir));
+        u128::from_be_bytes(store.unwrap_or_default())
+    }
+
+    /// Returns the text, unless there is none for the present data.
+    pub(crate) fn read(config: &Config, name: &str) -> Result<Option<String>, OpenError> {
+        let Some(text) = read(config, name)? else { return Ok(None) };
+        let (store, text) = text.trim_end().split_once(' ').ok_or_else(|| corrupt(name))?;
+        let store = u128::from_str_radix(store, 16).map_err(|_| corrupt(name))?;
+        Ok((store == Self::store(config)).then(|| text.into()))
     }
 
     pub(crate) async fn write(&mut self, text: &str) -> Result<(), String> {
-        self.file.write(format!("{}{text}\n", self.prefix)).await
+        self.file.write(format!("{:032x} {text}\n", self.store)).await
     }
 }

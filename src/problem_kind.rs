@@ -64,6 +64,12 @@ pub enum ProblemKind {
     EffectFailing,
     /// A subscription of this program has failed or lost frames, and is not yet dropped.
     SubscriptionFailed,
+    /// The log or a checkpoint is damaged, and the node has not mended that yet.
+    DataDamaged,
+    /// The node has mended a damaged file within the last day.
+    DamageMended,
+    /// The node cannot store the inventory of its files, or cannot check one of them.
+    ScrubFailing,
 }
 
 impl ProblemKind {
@@ -98,6 +104,9 @@ impl ProblemKind {
         Self::EffectsWaiting,
         Self::EffectFailing,
         Self::SubscriptionFailed,
+        Self::DataDamaged,
+        Self::DamageMended,
+        Self::ScrubFailing,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -132,6 +141,9 @@ impl ProblemKind {
             Self::EffectsWaiting => "effects_waiting",
             Self::EffectFailing => "effect_failing",
             Self::SubscriptionFailed => "subscription_failed",
+            Self::DataDamaged => "data_damaged",
+            Self::DamageMended => "damage_mended",
+            Self::ScrubFailing => "scrub_failing",
         }
     }
 
@@ -186,6 +198,18 @@ impl ProblemKind {
             Self::SubscriptionFailed => {
                 "Its handler gets no more frames, and the log names the cause. The program must \
                  drop the subscription, and start another."
+            }
+            Self::DataDamaged => {
+                "The node mends its log by itself, and a checkpoint when it restarts. Without \
+                 peers, first save the data with `quorate export`: it may be only in memory."
+            }
+            Self::DamageMended => {
+                "Check the disk, and replace it if this repeats. You can delete the directories \
+                 `damaged-N` once all nodes are ready."
+            }
+            Self::ScrubFailing => {
+                "The node may miss damage meanwhile. Check the disk, its free space and the owner \
+                 of the files; the node tries again."
             }
             Self::BackupOverdue => "The status and the logs of the nodes name the reason.",
             Self::BackupFailing => {

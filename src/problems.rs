@@ -111,6 +111,8 @@ impl Problems {
             }),
             sessions(status),
             disk(&metrics),
+            damage(&metrics),
+            metrics.damage.failure.clone().map(|it| (ProblemKind::ScrubFailing, it)),
             subscriptions(&metrics),
             added_groups(status),
             self.reports.overdue_backup(),
@@ -200,6 +202,12 @@ fn percent(used: u64, limit: u64) -> Option<u128> {
 fn disk(metrics: &Metrics) -> Found {
     let free = metrics.disk_free_bytes.filter(|free| *free < DISK_FREE_BYTES_MIN)?;
     Some((ProblemKind::DiskSpaceLow, format!("only {} MiB are free on the disk", free >> 20)))
+}
+
+fn damage(Metrics { damage, .. }: &Metrics) -> Found {
+    let kind =
+        if damage.is_unmended { ProblemKind::DataDamaged } else { ProblemKind::DamageMended };
+    Some((kind, damage.last.clone()?))
 }
 
 fn subscriptions(metrics: &Metrics) -> Found {

@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use quorate_replicator::Transport;
+use quorate_replicator::{OpenError, Transport};
 use quorate_shard::Shards;
 use quorate_shard::access::{Policy, PolicyObserver};
 use tokio::sync::watch;
 
-use crate::note_file::NoteFile;
+use crate::note_file::{self, NoteFile};
 use crate::problems::Reports;
 use crate::{Config, ProblemKind};
 
@@ -35,14 +35,14 @@ impl Revocations {
         config: &Config,
         transport: Option<&Arc<dyn Transport>>,
         shards: Option<&Shards>,
-    ) -> Arc<Self> {
+    ) -> Result<Arc<Self>, OpenError> {
         let (known, transport) = (watch::Sender::default(), transport.map(Arc::downgrade));
         let revocations = Arc::new(Self { known, transport });
-        revocations.add(NoteFile::new(config, FILE).read().lines());
+        revocations.add(note_file::read(config, FILE)?.unwrap_or_default().lines());
         if let Some(shards) = shards {
             shards.observe_policies(Arc::clone(&revocations) as _);
         }
-        revocations
+        Ok(revocations)
     }
 
     /// Returns the revocations, and each later set.

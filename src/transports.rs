@@ -11,6 +11,7 @@ use quorate_replicator::{NodeId, Transport};
 use serde::de::DeserializeOwned;
 
 use crate::config::{Config, ConfigError, Table};
+use crate::error::NodeError;
 
 /// A named, configurable factory for a [`Transport`].
 #[async_trait]
@@ -145,6 +146,17 @@ impl Transports {
             }
         };
         Err(format!("unknown transport {name:?}; {way_out}"))
+    }
+
+    /// Opens the transport that `config` selects, if any.
+    pub(crate) async fn open_configured(
+        &self,
+        config: &Config,
+    ) -> Result<Option<Arc<dyn Transport>>, NodeError> {
+        let Some(opening) = self.prepare(config)? else { return Ok(None) };
+        let failed =
+            |problem| NodeError::Transport { kind: config.transport.kind.clone(), problem };
+        opening.await.map(Some).map_err(failed)
     }
 
     /// Parses the configured table, and returns a future that opens the transport, if there is one.

@@ -138,6 +138,30 @@ groups:
           summary: "A node of {{ $labels.job }} cannot store its stage."
           description: "`quorate status` names the nodes, and what to do."
 
+      - alert: QuorateDataDamaged
+        expr: max by (job) (quorate_problem{kind="data_damaged"}) == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "A node of {{ $labels.job }} has damaged data that it has not mended."
+          description: "`quorate status` names the nodes, and what to do."
+
+      - alert: QuorateDamageMended
+        expr: max by (job) (quorate_problem{kind="damage_mended"}) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node of {{ $labels.job }} has mended a damaged file."
+          description: "`quorate status` names the nodes, and what to do."
+
+      - alert: QuorateScrubFailing
+        expr: max by (job) (quorate_problem{kind="scrub_failing"}) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node of {{ $labels.job }} cannot check its files."
+          description: "`quorate status` names the nodes, and what to do."
+
       - alert: QuorateEtcdTaskFailing
         expr: max by (job) (quorate_problem{kind="etcd_task_failing"}) == 1
         for: 10m

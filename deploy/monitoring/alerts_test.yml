@@ -274,6 +274,12 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="stage_not_stored"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="data_damaged"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="damage_mended"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="scrub_failing"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="etcd_task_failing"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="subscription_failed"}'
@@ -288,6 +294,9 @@ tests:
           - { labels: '{alertname="QuorateVoterSilent"}', value: 1 }
           - { labels: '{alertname="QuorateSeedsOutdated"}', value: 1 }
           - { labels: '{alertname="QuorateStageNotStored"}', value: 1 }
+          - { labels: '{alertname="QuorateDataDamaged"}', value: 1 }
+          - { labels: '{alertname="QuorateDamageMended"}', value: 1 }
+          - { labels: '{alertname="QuorateScrubFailing"}', value: 1 }
           - { labels: '{alertname="QuorateEtcdTaskFailing"}', value: 1 }
           - { labels: '{alertname="QuorateSubscriptionFailed"}', value: 1 }
           - { labels: '{alertname="QuorateJoinFailing"}', value: 1 }

@@ -49,6 +49,14 @@ pub struct NodeConfig {
     /// Whether to create a missing or empty data directory. Set it to `false` after the first
     /// start, so that a node whose disk is not mounted refuses to start.
     pub create_if_missing: bool,
+    /// Whether a node with damage that it cannot mend sets its data aside and joins again, once
+    /// each group has a quorum without it.
+    ///
+    /// It needs the cluster's secret or driver `quorum`, and `create_if_missing`.
+    pub rejoin_if_damaged: bool,
+    /// The pause between two slow reads of all files, which find damage early. Zero turns them off.
+    #[serde(with = "crate::duration")]
+    pub scrub_interval: Duration,
     /// The newest protocol version that this node agrees to. A group rises to a version once all
     /// its members agree, and older programs can then no longer read its data.
     ///
@@ -72,6 +80,8 @@ impl Default for NodeConfig {
             durability: Durability::Disk,
             open_within: Duration::from_secs(300),
             create_if_missing: true,
+            rejoin_if_damaged: false,
+            scrub_interval: Duration::from_secs(24 * 60 * 60),
             protocol_max: ProtocolVersion::NEWEST.number(),
             inline_rounds: true,
         }

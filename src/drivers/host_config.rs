@@ -20,6 +20,7 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
     host.protocol_max =
         ProtocolVersion::from_number(node.protocol_max).unwrap_or(ProtocolVersion::V1);
     host.create_if_missing = node.create_if_missing;
+    host.scrub_interval = node.scrub_interval;
     host.inline_rounds = node.inline_rounds;
     host.requests_max = count(limits.requests_max);
     host.frames_in_flight_max = count(limits.frames_in_flight_max);

@@ -3,6 +3,7 @@
 use quorate_host::{MakeMachine, VerifyReport};
 
 use super::Drivers;
+use crate::revocations::Revocations;
 use crate::{Config, NodeError, services};
 
 impl Drivers {
@@ -28,6 +29,12 @@ impl Drivers {
         machine: MakeMachine<'_>,
     ) -> Result<Vec<VerifyReport>, NodeError> {
         self.checked_registry(config)?;
-        self.entry(&config.driver.kind).verify(config, machine)
+        let reports = self.entry(&config.driver.kind).verify(config, machine)?;
+        Revocations::load(config, None, None)?;
+        #[cfg(feature = "quic")]
+        crate::life::Stored::read(config)?;
+        #[cfg(all(feature = "raft", feature = "quic"))]
+        crate::forming::stored(config)?;
+        Ok(reports)
     }
 }

@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use quorate_driver_raft::forming::{Enrolment, Introduction, Newcomer};
+use quorate_host::DamagedNode;
 use quorate_replicator::{Backoff, Bytes, NodeId};
+use quorate_storage::RealDisk;
 use quorate_transport_network::Introductions;
 use tokio::time::{Instant, sleep};
 
@@ -46,6 +48,7 @@ async fn attempt(
     began: Instant,
 ) -> Result<Option<Enrolment>, NodeError> {
     let within = config.node.open_within;
+    let has_set_data_aside = DamagedNode::is_marked(&RealDisk::new(&config.node.data_dir));
     let (transport, network) = settings.bind(NodeId::new(0), BTreeMap::new())?;
     let newcomer = Newcomer::new(settings.own.clone(), settings.secret.founders().to_vec());
     let listener =
@@ -77,6 +80,10 @@ async fn attempt(
         };
         let decided = listener.newcomer().decide(&answers, settings.may_found(), &mut random);
         let reason = match decided {
+            Ok(it) if it.founders.contains(&it.node) && has_set_data_aside => {
+                "this node has set its damaged data aside, and waits for a member of its cluster"
+                    .into()
+            }
             Ok(it) if it.founders == [it.node] && began.elapsed() < LISTENING_TIME => {
                 sleep(LISTENING_TIME / 8).await;
                 continue;

@@ -88,6 +88,12 @@ impl Stages {
         }
     }
 
+    /// Returns whether a node can have stored `text`.
+    pub(super) fn knows(text: &str) -> bool {
+        [NEW, REMOVED, DAMAGED].contains(&text)
+            || Self::new(Some(text), false).known_policy.is_some()
+    }
+
     pub(super) fn is_settled(&self) -> bool {
         self.progress == Progress::Settled
     }

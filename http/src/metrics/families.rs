@@ -68,6 +68,16 @@ impl Scrape {
             "Whether the previous run ended without closing the log.",
             single(u64::from(metrics.recovered_from_crash)),
         )?;
+        to.counters(
+            "quorate_damage_found",
+            "Damaged files that the node has found.",
+            single(metrics.damage.found),
+        )?;
+        to.counters(
+            "quorate_scrubs",
+            "Completed reads of all files.",
+            single(metrics.damage.scrubs),
+        )?;
         to.gauges(
             "process_resident_memory_bytes",
             "The resident memory of the process.",

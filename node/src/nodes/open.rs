@@ -76,6 +76,8 @@ pub(crate) async fn open(mut config: Config, machine: &Machine) -> Result<Opened
              behind; use --connect, or unset QUORATE_SECRET and cluster.secret_file",
         ));
     }
+    // Like an empty node, it would leave a dead member behind.
+    config.node.rejoin_if_damaged = false;
     if config.node.open_within.is_zero() {
         // A command has nothing to do before the node serves.
         config.node.open_within = NodeConfig::default().open_within;

@@ -3,6 +3,7 @@
 //! ```text
 //! open --> serve --+-- on an event, and every second: log changes
 //!                  +-- SIGHUP: reload the TLS certificates and the tokens
+//!   ^------------- +-- a damaged checkpoint: hand over the leadership --> close
 //!                  +-- SIGTERM, SIGINT: hand over the leadership --> close --> exit
 //!                                       +-- a second signal: exit immediately
 //! ```
@@ -44,12 +45,28 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
 pub(crate) async fn run(
-    mut config: Config,
+    config: Config,
     machine: &Machine,
-    tasks: Vec<Task>,
+    mut tasks: Vec<Task>,
     arguments: &ServeArgs,
 ) -> Result<Exit, Failure> {
     let mut shutdown = ShutdownTrigger::new(arguments.until_stdin_ends)?;
+    loop {
+        let served = serve(config.clone(), machine, &mut tasks, arguments, &mut shutdown);
+        if let Some(exit) = served.await? {
+            return Ok(exit);
+        }
+    }
+}
+
+/// Opens the node, and runs it. Returns `None` if it must be opened again to mend its files.
+async fn serve(
+    mut config: Config,
+    machine: &Machine,
+    tasks: &mut Vec<Task>,
+    arguments: &ServeArgs,
+    shutdown: &mut ShutdownTrigger,
+) -> Result<Option<Exit>, Failure> {
     let mut reload = signal(SignalKind::hangup()).map_err(Failure::service)?;
     let network_config = match config.transport.kind.as_str() {
         "quic" | "tcp" => Some(builtin::network(&config).map_err(Failure::usage)?),
@@ -81,18 +98,25 @@ pub(crate) async fn run(
     Schedule::check(&backups).map_err(backup::failure)?;
     let (mut listener, mut probes) = (http::bind(&config, arguments.dev_http_port)?, None);
     let gateway = etcd::bind(&config, machine)?;
-    if has_secret && matches!(builtin::data_dir_info(&config.node.data_dir), Ok(None)) {
+    let stored = || builtin::data_dir_info(&config.node.data_dir);
+    let is_damaged = || matches!(stored(), Ok(Some(it)) if it.is_damaged);
+    let was_damaged = is_damaged();
+    if has_secret && matches!(stored(), Ok(None)) || was_damaged && config.node.rejoin_if_damaged {
         plug_ins::builder(&config).check_start().map_err(open::failure)?;
-        // Opening waits for the other founders, which the supervisor may have yet to start.
+        // Opening waits for other nodes, which the supervisor may have yet to start.
         supervisor::started();
         supervisor::status("looks for its cluster");
-        if listener.take().is_some() {
+        if has_secret && listener.take().is_some() {
             probes = Some(http::serve_probes(&config)?);
         }
     }
     let opened = tokio::select! {
-        opened = Opened::new(config.clone(), machine) => opened.map_err(open::failure)?,
-        _ = shutdown.next() => return Ok(Exit::Done),
+        opened = Opened::new(config.clone(), machine) => opened,
+        _ = shutdown.next() => return Ok(Some(Exit::Done)),
+    };
+    let opened = match opened {
+        Err(_) if !was_damaged && probes.is_none() && is_damaged() => return Ok(None),
+        opened => opened.map_err(open::failure)?,
     };
     let network_config = network_config.as_ref();
     let node = opened.any();
@@ -100,7 +124,7 @@ pub(crate) async fn run(
         probes.close().await;
         listener = match http::bind(&config, arguments.dev_http_port) {
             Ok(listener) => listener,
-            Err(failure) => return open::close(&node, Err(failure)).await,
+            Err(failure) => return open::close(&node, Err(failure)).await.map(Some),
         };
     }
     let listens = match node.serve_clients().and_then(|()| node.network_status()) {
@@ -113,11 +137,11 @@ pub(crate) async fn run(
     });
     let server = match server.transpose() {
         Ok(server) => server,
-        Err(error) => return open::close(&node, Err(Failure::usage(error))).await,
+        Err(error) => return open::close(&node, Err(Failure::usage(error))).await.map(Some),
     };
     let gateway = match gateway.map(|gateway| etcd::serve(gateway, &opened)).transpose() {
         Ok(gateway) => gateway,
-        Err(failure) => return open::close(&node, Err(failure)).await,
+        Err(failure) => return open::close(&node, Err(failure)).await.map(Some),
     };
     let schedule = match &opened {
         Opened::Standard(node) => Schedule::start(Arc::clone(node), &backups),
@@ -125,7 +149,7 @@ pub(crate) async fn run(
     };
     let schedule = match schedule {
         Ok(schedule) => schedule,
-        Err(error) => return open::close(&node, Err(backup::failure(error))).await,
+        Err(error) => return open::close(&node, Err(backup::failure(error))).await.map(Some),
     };
     let mut status_log = StatusLog::new(node.status().node, may_found_alone);
     status_log.log(&format!("{listens}, {about}"));
@@ -149,11 +173,16 @@ pub(crate) async fn run(
     let pause = node.status().poll_pause();
     let mut tick = tokio::time::interval(POLL_INTERVAL.max(20 * pause));
     let mut certificates_at = Instant::now();
-    let mut tasks = Tasks::new(tasks);
+    // A task of the application can start only once, so its program needs the supervisor.
+    let restart = match tasks.is_empty() {
+        true => Ok(None),
+        false => Err(Failure::data("a checkpoint is damaged; start the node again to replace it")),
+    };
+    let mut tasks = Tasks::new(std::mem::take(tasks));
     let mut looked_at = Instant::now();
     let (why, result) = loop {
         tokio::select! {
-            why = shutdown.next() => break (why, Ok(Exit::Done)),
+            why = shutdown.next() => break (why, Ok(Some(Exit::Done))),
             cause = tasks.failure() => {
                 break ("a failed task", Err(Failure::service(format!("a task failed: {cause}"))));
             }
@@ -170,29 +199,45 @@ pub(crate) async fn run(
             _ = tick.tick() => {}
         }
         (stage, looked_at) = (node.life_cycle().stage(), Instant::now());
-        match status_log.changed(&node).health {
+        let status = status_log.changed(&node);
+        match status.health {
             Health::Faulted { cause } => {
                 tasks.stop().await;
                 stop_backups(schedule).await;
                 close_http(servers).await;
-                return open::close(&node, Err(Failure::service(cause))).await;
+                return open::close(&node, Err(Failure::service(cause))).await.map(Some);
             }
             Health::Waiting { .. } => {}
             _ => tasks.start(&opened),
+        }
+        if !status.problems.is_empty()
+            && node.metrics().damage.needs_restart
+            && reaches_peers(&node)
+        {
+            break ("a damaged checkpoint, which the next start replaces", restart);
         }
         if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
             certificates_at = Instant::now();
             check_certificates(&status_log, network_config);
         }
     };
-    supervisor::stopping();
+    if !matches!(result, Ok(None)) {
+        supervisor::stopping();
+    }
     status_log.log(&format!("shuts down because of {why}; another signal stops it immediately"));
     tokio::select! {
-        ended = end(&node, tasks, servers, schedule, &status_log) => result.and(ended),
+        ended = end(&node, tasks, servers, schedule, &status_log) => {
+            result.and_then(|exit| ended.map(|()| exit))
+        }
         why = shutdown.next() => Err(Failure::service(format!(
             "stopped immediately because of {why}; no accepted frame is lost"
         ))),
     }
+}
+
+fn reaches_peers(node: &AnyNode) -> bool {
+    let peers = node.transport().map(|network| network.peers()).unwrap_or_default();
+    peers.iter().all(|(_, state)| *state == PeerState::Connected)
 }
 
 fn reload_certificates(node: &AnyNode, status_log: &StatusLog, network: Option<&NetworkConfig>) {
@@ -238,7 +283,7 @@ async fn end(
     servers: Vec<http::Server>,
     schedule: Option<Schedule>,
     status_log: &StatusLog,
-) -> Result<Exit, Failure> {
+) -> Result<(), Failure> {
     tasks.stop().await;
     stop_backups(schedule).await;
     // Requests in flight need the node.
@@ -253,7 +298,7 @@ async fn end(
             .log(&format!("could not hand over, so the other nodes elect a leader: {error}")),
     }
     status_log.log("is closed");
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// Logs each change of the node's status once.

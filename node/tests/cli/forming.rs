@@ -1,6 +1,7 @@
 //! Clusters with a secret: founding, healing, refusals and revocations, with real processes.
 
 mod credentials;
+mod damage;
 mod stages;
 
 use std::fs;

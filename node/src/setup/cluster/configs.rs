@@ -23,6 +23,7 @@ pub(super) fn node_toml(cluster: &Cluster, at: &NodeAt) -> String {
         _ => "data".into(),
     };
     let (program, transport) = (program::name(), &cluster.transport);
+    let rejoin = if cluster.driver == QUORUM { "rejoin_if_damaged = true\n" } else { "" };
     let mut text = format!(
         "# {node} of cluster {}. Always start it with `{program} serve --config {NODE_FILE}`.\n\
          # Paths are relative to this file. \
@@ -31,7 +32,7 @@ pub(super) fn node_toml(cluster: &Cluster, at: &NodeAt) -> String {
          id       = {}\n\
          cluster  = \"{}\"\n\
          founders = {:?}\n\
-         data_dir = {data_dir:?}\n\n\
+         data_dir = {data_dir:?}\n{rejoin}\n\
          [driver]\n\
          kind = \"{}\"\n\n\
          {}[shard]\n\

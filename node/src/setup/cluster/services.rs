@@ -46,6 +46,7 @@ impl Services {
             section(&mut table, &name).extend(keys.as_table().cloned().unwrap_or_default());
         }
         section(&mut table, "cluster").entry("replace_silent").or_insert(true.into());
+        section(&mut table, "node").entry("rejoin_if_damaged").or_insert(true.into());
         if let Some(admin) = arguments.admin.as_ref().filter(|it| !arguments.clients.contains(it)) {
             return Err(Failure::usage(format!("--admin {admin} must be one of --clients")));
         }
