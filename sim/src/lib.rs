@@ -59,6 +59,8 @@ mod cluster;
 mod copies;
 mod counters;
 mod coverage;
+#[cfg(feature = "cli")]
+mod damage;
 mod flag;
 mod follower;
 mod load;
@@ -108,6 +110,7 @@ pub use {
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub use {
+    damage::run_damage,
     mistakes::run_mistakes,
     moves::{MovesReport, run_groups, run_moves},
     replacements::run_replacements,

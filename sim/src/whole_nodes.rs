@@ -22,8 +22,8 @@ use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_engine::Note;
 use quorate_host::{HostConfig, Hosted, LogConfig, Notes, Retain};
 use quorate_replicator::{
-    ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, Replicator, Session,
-    StateMachine, Transport as _,
+    ClusterId, Driver as _, Env, GroupId, GroupStatus, Health, NodeId, OpenError, Replicator,
+    Session, StateMachine, Transport as _,
 };
 use quorate_shard::{Kv, Shards};
 use quorate_state::Activator;
@@ -65,8 +65,10 @@ pub(crate) struct Cluster<'a> {
     pub(crate) running: BTreeMap<NodeId, Node>,
     /// The nodes with a faulty program or state in `group`. Nothing else may stop.
     pub(crate) may_stop: BTreeSet<NodeId>,
+    /// The nodes whose files were damaged. No other node may find damage.
+    pub(crate) damaged: BTreeSet<NodeId>,
     /// The node whose power is failing.
-    doomed: Option<NodeId>,
+    pub(crate) doomed: Option<NodeId>,
     /// The acknowledged entries, each with its group.
     pub(crate) acknowledged: BTreeMap<u64, GroupId>,
     pub(crate) last_entry: u64,
@@ -76,13 +78,13 @@ pub(crate) struct Cluster<'a> {
     slow_read_rate: u8,
     slow_reads: JoinSet<bool>,
     effects: BTreeMap<GroupId, Effects>,
-    disks: BTreeMap<NodeId, SimDisk>,
-    volumes: BTreeMap<NodeId, Volumes>,
+    pub(crate) disks: BTreeMap<NodeId, SimDisk>,
+    pub(crate) volumes: BTreeMap<NodeId, Volumes>,
     book: AddressBook,
     seed: u64,
     founders: Vec<NodeId>,
     pub(crate) hub: MemoryHub,
-    host: HostConfig,
+    pub(crate) host: HostConfig,
     quorum: Option<QuorumDriver>,
     began: Instant,
     trace: &'a mut dyn FnMut(&str),
@@ -137,6 +139,7 @@ impl<'a> Cluster<'a> {
             founders: ids.clone(),
             running: BTreeMap::new(),
             may_stop: BTreeSet::new(),
+            damaged: BTreeSet::new(),
             acknowledged: BTreeMap::new(),
             last_entry: 0,
             cases: Coverage::default().with(cases),
@@ -153,11 +156,34 @@ impl<'a> Cluster<'a> {
 
     pub(crate) fn record(&mut self, case: &'static str) {
         self.cases.count(case);
-        (self.trace)(&format!("{:?}: {case}", self.began.elapsed()));
+        self.log(case);
+    }
+
+    pub(crate) fn log(&mut self, event: &str) {
+        (self.trace)(&format!("{:?}: {event}", self.began.elapsed()));
     }
 
     /// Starts a node, after cutting its power if it runs.
     pub(crate) async fn start(&mut self, id: NodeId, program: Program) -> Checked {
+        let started = self.try_start(id, program).await;
+        started.or_else(|error| violation(format!("{id} cannot start: {error}")))?;
+        self.check_findings()
+    }
+
+    pub(crate) fn check_findings(&self) -> Checked {
+        let intact = self.running.iter().filter(|(id, _)| !self.damaged.contains(id));
+        let mut findings =
+            intact.filter_map(|(id, it)| Some((id, it.replicator.metrics().damage.last?)));
+        findings
+            .next()
+            .map_or(Ok(()), |(id, it)| violation(format!("{id} is intact, but says: {it}")))
+    }
+
+    pub(crate) async fn try_start(
+        &mut self,
+        id: NodeId,
+        program: Program,
+    ) -> Result<(), OpenError> {
         self.crash(id).await;
         (self.trace)(&format!("{:?}: {id} starts as {program:?}", self.began.elapsed()));
         let clock =
@@ -185,8 +211,11 @@ impl<'a> Cluster<'a> {
             (_, Driver::Raft) => Hosted::new(RaftDriver, host).open(raft, env, machine).await,
             _ => Hosted::new(Local, host).open(LocalConfig::default(), env, machine).await,
         };
-        let replicator =
-            opened.or_else(|error| violation(format!("{id} cannot start: {error}")))?;
+        if opened.is_err() {
+            transport.close().await;
+            self.volumes[&id].lose_power();
+        }
+        let replicator = opened?;
         let session = Session::new(Arc::clone(&replicator)).expect("the system has random numbers");
         let kv = Kv::new(Arc::new(session), &shards);
         let clients =

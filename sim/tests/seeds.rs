@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use quorate_sim::{
     Changed, ClusterReport, Control, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject,
-    Scenario, Subject, Violation, Workload, run, run_cluster, run_cluster_with, run_groups,
-    run_mistakes, run_replacements, run_with, sweep, sweep_validators,
+    Scenario, Subject, Violation, Workload, run, run_cluster, run_cluster_with, run_damage,
+    run_groups, run_mistakes, run_replacements, run_with, sweep, sweep_validators,
 };
 
 fn budget(short: u64) -> u64 {
@@ -194,6 +194,18 @@ fn whole_nodes_reach_each_case_and_repeat_their_trace() {
         "changes",
         "further validators",
     ] {
+        assert!(reached.cases().any(|(case, _)| case == name), "no {name} in {reached}");
+    }
+}
+
+#[test]
+fn damaged_nodes_reach_each_case_and_repeat_their_trace() {
+    let mut reached = Coverage::default();
+    for seed in 0..12 {
+        let name = format!("damage, seed {seed}");
+        reached.add(&run_whole_nodes(&name, |trace| run_damage(Driver::Raft, seed, trace)));
+    }
+    for name in ["starts that mend", "nodes that join again", "power cuts during starts"] {
         assert!(reached.cases().any(|(case, _)| case == name), "no {name} in {reached}");
     }
 }

@@ -28,7 +28,12 @@ pub(crate) async fn join(cluster: &mut Cluster<'_>, new: NodeId) -> Checked {
         cluster.crash(old).await;
         cluster.ids.retain(|id| *id != old);
     }
-    let address = cluster.book.get(old).filter(|_| kind == 2);
+    admit(cluster, new, (kind == 2).then_some(old)).await
+}
+
+/// Starts the node `new`, perhaps at the address of a stopped one, and waits until it votes.
+pub(crate) async fn admit(cluster: &mut Cluster<'_>, new: NodeId, old: Option<NodeId>) -> Checked {
+    let address = old.and_then(|old| cluster.book.get(old));
     let address = address.map_or_else(|| format!("{new}:1"), String::from);
     cluster.book.assume(new, &address);
     let healers = cluster.ids.iter().map(|id| (*id, (Healer::new(SILENCE), JoinSet::new())));

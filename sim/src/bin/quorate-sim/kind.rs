@@ -14,6 +14,7 @@ pub(crate) struct Kind {
     pub(crate) scenario: Option<Scenario>,
     pub(crate) workload: Workload,
     pub(crate) has_mistakes: bool,
+    pub(crate) has_damage: bool,
 }
 
 impl Kind {
@@ -21,8 +22,13 @@ impl Kind {
     pub(crate) fn all() -> Vec<Self> {
         let mut all = Vec::new();
         for &driver in DriverName::value_variants() {
-            let plain =
-                Self { driver, scenario: None, workload: Workload::Keys, has_mistakes: false };
+            let plain = Self {
+                driver,
+                scenario: None,
+                workload: Workload::Keys,
+                has_mistakes: false,
+                has_damage: false,
+            };
             if matches!(driver, DriverName::Moves | DriverName::Replacements) {
                 all.push(plain);
                 continue;
@@ -31,6 +37,7 @@ impl Kind {
             let workloads = Workload::ALL.iter().filter(applies);
             all.extend(workloads.map(|&workload| Self { workload, ..plain }));
             all.push(Self { has_mistakes: true, ..plain });
+            all.push(Self { has_damage: true, ..plain });
             if driver == DriverName::Quorum {
                 all.extend(plain.with_each_scenario());
             }
@@ -57,6 +64,9 @@ impl fmt::Display for Kind {
         write!(f, "--driver {}", driver.get_name())?;
         if self.has_mistakes {
             f.write_str(" --mistakes")?;
+        }
+        if self.has_damage {
+            f.write_str(" --damage")?;
         }
         if self.workload != Workload::Keys {
             write!(f, " --workload {}", self.workload.name())?;

@@ -45,6 +45,10 @@ struct Arguments {
     /// Run whole nodes whose application panics, or differs on one node
     #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
     mistakes: bool,
+    /// Run whole nodes whose files get damaged
+    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
+    #[arg(conflicts_with_all = ["mistakes", "search"])]
+    damage: bool,
     /// The scenario to run; by default each seed picks one. Quorum driver only.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
@@ -91,8 +95,8 @@ struct Arguments {
 
 impl Arguments {
     const fn kind(&self) -> Kind {
-        let Self { driver, scenario, workload, mistakes, .. } = *self;
-        Kind { driver, scenario, workload, has_mistakes: mistakes }
+        let Self { driver, scenario, workload, mistakes, damage, .. } = *self;
+        Kind { driver, scenario, workload, has_mistakes: mistakes, has_damage: damage }
     }
 }
 
@@ -175,7 +179,7 @@ fn main() -> ExitCode {
     let began = Instant::now();
     let next = AtomicU64::new(0);
     let (total, run_times) =
-        (Total::new(arguments.driver, arguments.mistakes), RunTimes::default());
+        (Total::new(arguments.driver, arguments.mistakes || arguments.damage), RunTimes::default());
     let progress = Mutex::new(Progress { total, violations: 0, run_times });
     let work = || {
         loop {

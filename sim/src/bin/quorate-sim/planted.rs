@@ -9,7 +9,7 @@ use indicatif::ProgressBar;
 use quorate_planted::{Bug, Planted, Subject};
 use quorate_sim::{
     Driver, QuorumSubject, RaftSubject, Scenario, Violation, Workload, run, run_cluster,
-    run_cluster_with, run_mistakes, run_with,
+    run_cluster_with, run_damage, run_mistakes, run_with,
 };
 
 use crate::panics::caught;
@@ -107,6 +107,7 @@ fn find(bug: Bug, subject: Subject) -> Found {
             Subject::Forming => run_cluster_with(&RaftSubject, Workload::Forming, seed, None).err(),
             Subject::Mistakes => run_mistakes(Driver::Raft, seed, &mut |_| {}).err(),
             Subject::ValidatorMistakes => run_mistakes(Driver::Quorum, seed, &mut |_| {}).err(),
+            Subject::Damage => run_damage(Driver::Raft, seed, &mut |_| {}).err(),
             Subject::Moves => quorate_sim::run_moves(seed, &mut |_| {}).err(),
             Subject::Validators(scenario) => {
                 run_cluster(&QuorumSubject::new(Some(scenario_of(scenario))), seed, None).err()
@@ -132,7 +133,7 @@ fn first_of(bug: Bug, subject: Subject) -> u64 {
         (Bug::SubscriptionGap, _) => 800,
         (_, Subject::Local | Subject::Locks | Subject::Events | Subject::Moves) => 0,
         (_, Subject::LocalDatabase | Subject::Databases | Subject::Forming) => 0,
-        (_, Subject::Mistakes | Subject::ValidatorMistakes) => 0,
+        (_, Subject::Mistakes | Subject::ValidatorMistakes | Subject::Damage) => 0,
         (_, Subject::Cluster | Subject::Validators(_)) => 600,
     }
 }
@@ -147,6 +148,7 @@ fn describe(subject: Subject) -> String {
         Subject::Databases => "cluster, `database`".to_owned(),
         Subject::Forming => "cluster, `forming`".to_owned(),
         Subject::Mistakes => "cluster, mistakes".to_owned(),
+        Subject::Damage => "cluster, damage".to_owned(),
         Subject::ValidatorMistakes => "validators, mistakes".to_owned(),
         Subject::Moves => "moves".to_owned(),
         Subject::Validators(scenario) => format!("validators, `{scenario}`"),

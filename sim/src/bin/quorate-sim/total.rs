@@ -2,7 +2,8 @@
 
 use quorate_sim::{
     Changed, ClusterReport, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject, Report,
-    Subject, Violation, run_cluster_with, run_groups, run_mistakes, run_replacements, run_with,
+    Subject, Violation, run_cluster_with, run_damage, run_groups, run_mistakes, run_replacements,
+    run_with,
 };
 
 use crate::driver_name::DriverName;
@@ -19,9 +20,9 @@ pub(crate) enum Total {
 
 impl Total {
     /// Returns an empty total.
-    pub(crate) fn new(driver: DriverName, has_mistakes: bool) -> Self {
+    pub(crate) fn new(driver: DriverName, has_whole_nodes: bool) -> Self {
         match driver {
-            _ if has_mistakes => Self::WholeNodes(Coverage::default()),
+            _ if has_whole_nodes => Self::WholeNodes(Coverage::default()),
             DriverName::Replacements => Self::WholeNodes(Coverage::default()),
             DriverName::Local => Self::Local(Report::default()),
             DriverName::Raft | DriverName::Quorum => Self::Cluster(ClusterReport::default()),
@@ -31,19 +32,20 @@ impl Total {
 
     /// Runs one seed and returns its statistics.
     pub(crate) fn of(kind: Kind, seed: u64, trace: bool) -> Result<Self, Violation> {
-        let Kind { driver, scenario, workload, has_mistakes } = kind;
+        let Kind { driver, scenario, workload, has_mistakes, has_damage } = kind;
         let mut print_line = |line: &str| {
             if trace {
                 println!("{line}");
             }
         };
-        if has_mistakes {
+        if has_mistakes || has_damage {
             let driver = match driver {
                 DriverName::Local => Driver::Local,
                 DriverName::Raft | DriverName::Moves | DriverName::Replacements => Driver::Raft,
                 DriverName::Quorum => Driver::Quorum,
             };
-            return run_mistakes(driver, seed, &mut print_line).map(Self::WholeNodes);
+            let run = if has_damage { run_damage } else { run_mistakes };
+            return run(driver, seed, &mut print_line).map(Self::WholeNodes);
         }
         Ok(match driver {
             DriverName::Local => Self::Local(run_with(workload, seed, &mut print_line)?),
