@@ -1,9 +1,9 @@
-//! Detects a node that has not joined its cluster, whose empty state must not pass for data.
+//! Detects a node that has yet to join or to get its state. An empty state must not pass for data.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_replicator::{ReadError, Replicator, ShardKey};
+use quorate_replicator::{GroupStatus, ReadError, Replicator, ShardKey};
 
 /// Remembers that the node has joined all groups, since a status is too costly for every read.
 #[derive(Clone, Debug, Default)]
@@ -20,8 +20,10 @@ impl Joined {
             return Ok(());
         }
         let status = replicator.status();
+        let lacks_data =
+            |it: &&GroupStatus| !it.has_joined() || it.applied == 0 && it.log_first > 1;
         // A read of a moved namespace notices by itself that its group has no data.
-        let mut outside = status.home_groups().iter().filter(|it| !it.has_joined()).peekable();
+        let mut outside = status.home_groups().iter().filter(lacks_data).peekable();
         if outside.peek().is_none() {
             self.0.store(true, Ordering::Release);
         }
