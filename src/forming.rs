@@ -14,7 +14,8 @@ mod troubles;
 use std::sync::Arc;
 
 use quorate_driver_raft::forming::{AddressBook, founder_ids};
-use quorate_replicator::{Durability, NodeId, OpenError, Replicator, Transport};
+use quorate_replicator::{Bytes, Durability, NodeId, OpenError, Replicator, Transport};
+use quorate_transport_network::Introductions;
 
 pub(crate) use renewer::Renewer;
 pub(crate) use settings::Settings;
@@ -95,6 +96,21 @@ impl Forming {
             .into());
         }
         Ok(Self { transport, network, settings, book })
+    }
+
+    /// Returns the transport for a node that starts no driver, and tells its peers why.
+    pub(crate) fn into_damaged(self) -> Arc<dyn Transport> {
+        #[derive(Debug)]
+        struct Damaged;
+
+        impl Introductions for Damaged {
+            fn answer(&self, _: &[u8]) -> Result<Bytes, String> {
+                Err("its data is damaged, and it waits for a quorum of the other nodes".into())
+            }
+        }
+
+        self.network.answer_introductions(Arc::new(Damaged));
+        self.transport
     }
 
     /// Starts the tasks, which end with the transport.

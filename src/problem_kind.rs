@@ -200,8 +200,9 @@ impl ProblemKind {
                  drop the subscription, and start another."
             }
             Self::DataDamaged => {
-                "The node mends its log by itself, and a checkpoint when it restarts. Without \
-                 peers, first save the data with `quorate export`: it may be only in memory."
+                "The node mends its log by itself, and a checkpoint by a restart once the state \
+                 has another source. If this lasts, do not stop the node before `quorate export` \
+                 has saved the data: it may be only in memory."
             }
             Self::DamageMended => {
                 "Check the disk, and replace it if this repeats. You can delete the directories \

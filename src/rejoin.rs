@@ -45,7 +45,7 @@ async fn connect(
     #[cfg(all(feature = "raft", feature = "quic"))]
     if config.cluster.has_secret() {
         let (founding, _) = crate::forming::stored(config)?;
-        return Ok(Some((crate::forming::Forming::open(config).await?.transport, founding)));
+        return Ok(Some((crate::forming::Forming::open(config).await?.into_damaged(), founding)));
     }
     Ok(transports.open_configured(config).await?.map(|transport| (transport, None)))
 }

@@ -35,8 +35,8 @@ pub(crate) enum Command {
     /// The transport's hint that a peer has died.
     PeerGone(NodeId),
     LogFailed(String),
-    /// The log has damaged segments. Each of these groups has an unreadable entry at its index.
-    LogDamaged(BTreeMap<Group, Index>),
+    /// Flushes the log, and trims each of these groups past its unreadable entry.
+    MaintainLog(BTreeMap<Group, Index>),
     /// A read for the group with this index has met such an entry.
     FetchDamaged(usize, Fetch),
     /// The runtime's time has reached the thread's next deadline.

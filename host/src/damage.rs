@@ -6,6 +6,7 @@
 //!   next start --damaged_node, quorum_query--> sets all data aside
 //! ```
 
+pub(crate) mod checkpoint_query;
 pub(crate) mod damaged_node;
 pub(crate) mod marker;
 pub(crate) mod opening;

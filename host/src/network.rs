@@ -209,7 +209,8 @@ async fn inspected(
 impl Inbound for Receiver {
     async fn message(&self, from: NodeId, channel: Channel, message: Bytes) {
         let Ok((group, packet)) = Packet::decode(&message) else {
-            // Anything but a query comes from another version or a faulty node, and is dropped.
+            // Unless it concerns damage, it comes from another version or from a faulty node.
+            self.answerer.shared.checkpoint_query().receive(from, &message);
             Box::pin(self.answerer.answer(from, &message)).await;
             return;
         };

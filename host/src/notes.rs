@@ -119,6 +119,18 @@ impl Notes {
         copies.iter().chain([&name]).try_for_each(|it| self.give_to_node(it))
     }
 
+    /// Records lost entries only in the plain file, which is all that an older program reads.
+    ///
+    /// Such a program cannot see that the end of the log is lost. This one reads the inventory's
+    /// copies, and so checks the log again at each start.
+    pub(crate) fn bar_older_programs(&self, cause: String) -> io::Result<()> {
+        let group = GroupId::new(0);
+        let mut note = self.read(group)?;
+        self.write(group, &note)?;
+        note.lost_entries.get_or_insert(cause);
+        replace_file(&*self.root, &format!("{group}.note"), &note.encode(self.store))
+    }
+
     /// Asks the node to skip the step at `position`.
     ///
     /// # Errors

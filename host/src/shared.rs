@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::command::Command;
+use crate::damage::checkpoint_query::CheckpointQuery;
 use crate::inbox::Inbox;
 use crate::listeners::Listeners;
 use crate::waiters::Waiters;
@@ -31,6 +32,7 @@ pub(crate) struct Shared {
     /// The number of backups that still have to read log.
     pub(crate) log_holds: AtomicUsize,
     status_cache: Mutex<StatusCache>,
+    checkpoint_query: Mutex<CheckpointQuery>,
 }
 
 /// The status of each core after its last turn.
@@ -87,6 +89,7 @@ impl Shared {
             closed: watch::Sender::new(None),
             log_holds: AtomicUsize::new(0),
             status_cache: Mutex::new(status_cache),
+            checkpoint_query: Mutex::default(),
         }
     }
 
@@ -95,6 +98,10 @@ impl Shared {
         let mut closed = self.closed.subscribe();
         let probe = runtime.spawn(async move { drop(closed.wait_for(Option::is_some).await) });
         self.status_cache().runtime_probe = Some(probe);
+    }
+
+    pub(crate) fn checkpoint_query(&self) -> MutexGuard<'_, CheckpointQuery> {
+        self.checkpoint_query.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn status_cache(&self) -> MutexGuard<'_, StatusCache> {
@@ -126,6 +133,14 @@ impl StatusCache {
 
     pub(crate) fn group(&self, group: usize) -> Option<GroupStatus> {
         self.groups.get(group).cloned()
+    }
+
+    /// Returns whether a group waits for a snapshot in place of its state.
+    pub(crate) fn lacks_state(&self) -> bool {
+        self.waiting
+            .iter()
+            .map(|it| &self.groups[*it])
+            .any(|it| it.applied == 0 && it.log_first > 1)
     }
 
     pub(crate) fn stopped_groups(&self) -> Vec<usize> {

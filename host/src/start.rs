@@ -162,7 +162,14 @@ pub(crate) fn start(
         let (directory, shared) = (&opened.directory, Arc::clone(&shared));
         let scrubber = Scrubber::new(directory, reader.clone(), stores.clone());
         Scrubbing::start(
-            Scrub::new(scrubber, directory.root(), shared, source, config.scrub_interval),
+            Scrub::new(
+                scrubber,
+                directory.root(),
+                shared,
+                env.transport.clone(),
+                source,
+                config.scrub_interval,
+            ),
             now,
         )
     });

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_host::DamagedNode;
 use quorate_replicator::{DamageMetrics, NodeId, OpenError, Tolerance, Transport as _};
-use quorate_storage::{Keep, SimDisk};
+use quorate_storage::{Disk as _, Keep, SimDisk};
 use tokio::time::{sleep, timeout};
 
 use self::injury::{Injury, Target, blocks};
@@ -70,6 +70,34 @@ async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
         victim = episode.victim;
         cluster.check_ledgers().await?;
         cluster.check_findings()?;
+    }
+    if cluster.ids.len() > 2 && !cluster.has_databases && cluster.rng.u8(..4) == 0 {
+        lost_checkpoints(cluster).await?;
+    }
+    Ok(())
+}
+
+/// One running node loses a checkpoint, or all do. Only one alone may give up its memory for it.
+async fn lost_checkpoints(cluster: &mut Cluster<'_>) -> Checked {
+    let (is_alone, path) = (cluster.rng.bool(), format!("checkpoint/{}.redb", cluster.group));
+    let ids = if is_alone { vec![cluster.any_running()] } else { cluster.ids.clone() };
+    sleep(QUIET).await;
+    if ids.iter().any(|id| cluster.status(*id).log_first <= 1) {
+        return Ok(());
+    }
+    cluster.record(if is_alone { "lost checkpoints" } else { "lost checkpoints on all nodes" });
+    ids.iter().for_each(|id| cluster.disks[id].remove(&path).expect("a trim needs a checkpoint"));
+    let restarts = |it: &Cluster<'_>| {
+        it.running.values().any(|it| it.replicator.metrics().damage.needs_restart)
+    };
+    if is_alone {
+        return cluster.until("no peer confirms its checkpoints", restarts).await;
+    }
+    for _ in 0..30 {
+        sleep(Duration::from_millis(500)).await;
+        if restarts(cluster) {
+            return violation("a node would give up the last copy of its state");
+        }
     }
     Ok(())
 }

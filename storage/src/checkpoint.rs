@@ -50,6 +50,7 @@ pub use tables::Changes;
 use crate::disk::{is_exhausted, remove_if_exists};
 use crate::{CHECKPOINT_DIR, Disk, Group, Index, OpenMode};
 use database::Database;
+use error::WRONG_PAIRS;
 use file::{
     Current, Paths, check_pages, exists, open_checked, open_checkpoint, open_database, prepare,
 };
@@ -263,7 +264,7 @@ impl CheckpointStore {
         }
         let Some(pin) = self.pin()? else { return Ok(Summary::default()) };
         if !reader::matches_summary(&pin)? {
-            return Err(damaged("its pairs do not match its digests"));
+            return Err(damaged(WRONG_PAIRS));
         }
         Ok(pin.summary())
     }

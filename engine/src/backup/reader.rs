@@ -118,6 +118,11 @@ impl LogRange {
                     continue;
                 }
                 Err(LogError::Trimmed { .. }) => return Err(self.missing()),
+                Err(error) if error.is_damage() => {
+                    let problem =
+                        "the log is damaged; repeat the backup once the node has mended it";
+                    return Err(BackupSourceError::new(problem));
+                }
                 Err(error) => return Err(BackupSourceError::new(error)),
             };
             for (entry, _) in &entries {

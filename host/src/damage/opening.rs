@@ -7,6 +7,7 @@ use quorate_replicator::OpenError;
 use quorate_storage::{DataDir, DataDirError, DataMode, Disk, Identity, LogConfig};
 
 use super::marker;
+use crate::notes::Notes;
 
 type Opened = (Stores, Vec<OpenDatabase>);
 
@@ -52,7 +53,13 @@ impl Mender<'_> {
     pub(crate) fn mend(&self) -> Result<bool, DataDirError> {
         let disk = Arc::clone(&self.disk);
         let directory = DataDir::open(disk, self.identity, DataMode::Existing, [0; 16])?;
-        let findings = directory.mend(self.log, self.can_get_state)?;
+        let findings = directory.mend(self.log, self.can_get_state).inspect_err(|error| {
+            if matches!(error, DataDirError::ShortLog { .. })
+                && let Err(error) = Notes::of(&directory).bar_older_programs(error.to_string())
+            {
+                tracing::warn!("an older program could start with this data: {error}");
+            }
+        })?;
         self.mark(&findings);
         Ok(!findings.is_empty())
     }

@@ -1,6 +1,6 @@
 //! Drives the scrubber of a running node, and passes on what it finds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_replicator::DamageMetrics;
+use quorate_replicator::{Channel, DamageMetrics, Transport, TransportExt as _};
 use quorate_storage::{Disk, Group, Scrubber};
 
 use super::marker;
@@ -40,6 +40,7 @@ pub(crate) struct Scrub {
     scrubber: Scrubber,
     root: Arc<dyn Disk>,
     shared: Arc<Shared>,
+    transport: Option<Arc<dyn Transport>>,
     source: StateSource,
     /// The pause between two scrubs.
     interval: Duration,
@@ -49,6 +50,8 @@ pub(crate) struct Scrub {
     /// A failure in the previous scrub, and one in the running scrub.
     failures: [Option<String>; 2],
     holds_log: bool,
+    /// The bytes that the log had written at the last two records.
+    written: [u64; 2],
     metrics: DamageMetrics,
 }
 
@@ -58,6 +61,7 @@ impl Scrub {
         scrubber: Scrubber,
         root: Arc<dyn Disk>,
         shared: Arc<Shared>,
+        transport: Option<Arc<dyn Transport>>,
         source: StateSource,
         interval: Duration,
     ) -> Self {
@@ -66,6 +70,7 @@ impl Scrub {
             scrubber,
             root,
             shared,
+            transport,
             source,
             interval,
             record_at: Duration::ZERO,
@@ -74,6 +79,7 @@ impl Scrub {
             forget_at: Duration::ZERO,
             failures: [None, None],
             holds_log: false,
+            written: [0; 2],
             metrics: DamageMetrics::default(),
         };
         if let Some(findings) = marker::read(&*scrub.root) {
@@ -100,6 +106,7 @@ impl Scrub {
             if has_ended {
                 self.failures[0] = self.failures[1].take();
                 self.metrics.scrubs += 1;
+                self.shared.checkpoint_query().scrub_ended();
             }
         }
         if self.record_at <= began {
@@ -117,7 +124,11 @@ impl Scrub {
             marker::write(&*self.root, &found.new);
         }
         self.report(now, found.new);
-        self.metrics.is_unmended = found.log.is_some() || !found.checkpoints.is_empty();
+        let has_state = found.checkpoints.is_empty() && !self.shared.status_cache().lacks_state();
+        self.metrics.is_unmended =
+            self.metrics.last.is_some() && (found.log.is_some() || !has_state);
+        self.exchange(now, !found.checkpoints.is_empty(), has_state);
+        self.flush_if_idle();
         // Until the log is mended, only the running node knows that it has lost nothing.
         self.metrics.needs_restart =
             self.plan_replacement(&found.checkpoints) && found.log.is_none();
@@ -127,7 +138,37 @@ impl Scrub {
         self.metrics.last.take_if(|_| self.forget_at <= now);
         self.shared.status_cache().metrics.damage.clone_from(&self.metrics);
         if let Some(unreadable) = found.log {
-            self.shared.inbox.report_to_thread(Command::LogDamaged(unreadable));
+            self.shared.inbox.report_to_thread(Command::MaintainLog(unreadable));
+        }
+    }
+
+    fn exchange(&mut self, now: Duration, is_damaged: bool, has_state: bool) {
+        let Some(transport) = &self.transport else { return };
+        let mut query = self.shared.checkpoint_query();
+        if query.wants_scrub() {
+            self.step_at = self.step_at.min(now);
+        }
+        if is_damaged {
+            query.ask().inspect(|it| drop(transport.broadcast(Channel::Requests, it)));
+            return;
+        }
+        query.stop_asking();
+        if has_state && self.failures[0].is_none() {
+            for (peer, answer) in query.answers() {
+                // The peer asks again.
+                let _ = transport.send(peer, Channel::Requests, answer);
+            }
+        }
+    }
+
+    /// Stores the last commit index, which otherwise goes with the next write. After a crash, the
+    /// node needs it to notice a leader that lacks committed entries.
+    fn flush_if_idle(&mut self) {
+        let ([older, last], written) =
+            (self.written, self.shared.status_cache().metrics.log_written_bytes);
+        self.written = [last, written];
+        if older != last && last == written && self.transport.is_some() {
+            self.shared.inbox.report_to_thread(Command::MaintainLog(BTreeMap::new()));
         }
     }
 
@@ -146,7 +187,9 @@ impl Scrub {
         // A smaller group needs this node for its quorum.
         let alone = Vec::from_iter(statuses.filter(|it| match self.source {
             StateSource::Nowhere => true,
-            StateSource::Peers => it.members.len() < 3,
+            StateSource::Peers => {
+                it.members.len() < 3 || !self.shared.checkpoint_query().is_confirmed_by(&it.members)
+            }
             StateSource::Database => false,
         }));
         let has_log = alone.iter().all(|it| it.log_first <= 1);

@@ -67,7 +67,7 @@ impl Rounds {
             }
             Command::PeerGone(node) => self.peer_gone(now, node),
             Command::LogFailed(cause) => self.fail_all(&cause),
-            Command::LogDamaged(unreadable) => self.drop_unreadable(now, unreadable),
+            Command::MaintainLog(unreadable) => self.drop_unreadable(now, unreadable),
             Command::FetchDamaged(group, fetch) => self.postpone_fetch(now, group, fetch),
             Command::Tick => {}
             Command::Close => {

@@ -30,7 +30,7 @@ pub(crate) fn run(
             info.node
         )));
     }
-    if plug_ins::tolerance(&info.driver) == Some(Tolerance::SingleNode) {
+    if plug_ins::tolerance(&info.driver) == Some(Tolerance::SingleNode) && !info.is_damaged {
         return Err(Failure::usage(format!(
             "{directory} has driver {}, which needs no quorum; start the node",
             info.driver

@@ -255,8 +255,8 @@ bugs! {
     // Damaged files.
     WatermarkIgnored, "watermark-ignored", Damage,
         "a node votes although the end of its log is lost";
-    LogCutAtDamage, "log-cut-at-damage", Damage,
-        "a node that has found damage votes without the proof that it has all entries";
+    UncoveredBlocksSkipped, "uncovered-blocks-skipped", Damage,
+        "a node that has found damage starts without the proof that it has all entries";
     QuorumNotAwaited, "quorum-not-awaited", Damage,
         "a damaged node gives up its data although its cluster has no quorum";
     // Watches.

@@ -12,6 +12,9 @@ use crate::disk::is_lost;
 /// The error detail for a file that makes redb panic.
 pub(super) const INVALID_PAGES: &str = "its pages are invalid";
 
+/// The error detail for a file whose pairs have changed.
+pub(super) const WRONG_PAIRS: &str = "its pairs do not match its digests";
+
 /// An error from a checkpoint operation.
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use redb::{AccessGuard, ReadOnlyTable, ReadableDatabase};
 
 use super::database::Database;
-use super::error::CheckpointError;
+use super::error::{CheckpointError, WRONG_PAIRS};
 use super::first_error::FirstError;
 use super::meta::{CheckpointMeta, decode_meta};
 use super::seal::{PairsHash, Seal, seal};
@@ -81,8 +81,13 @@ impl Pin {
     ///
     /// The store stops writing, because later checkpoints would build on the corrupt pairs.
     pub fn damaged(&self) -> CheckpointError {
-        let what = "its pairs do not match its digests".to_owned();
+        let what = WRONG_PAIRS.to_owned();
         self.inner.first_error.fault("read a checkpoint", redb::Error::Corrupted(what))
+    }
+
+    /// Like [`damaged`](Self::damaged), but only the scrubber learns of it, and the store goes on.
+    pub(super) fn note_mismatch(&self) {
+        self.inner.first_error.damage.get_or_init(|| WRONG_PAIRS.into());
     }
 
     /// Reads the state machine's pairs in key order, starting at `from`.

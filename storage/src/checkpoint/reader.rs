@@ -40,6 +40,7 @@ pub struct PairReader {
     /// The digest of the chunks that `hasher` did not take.
     digest: Digest,
     hasher: Option<Hasher>,
+    has_ended: bool,
 }
 
 impl PairReader {
@@ -63,6 +64,7 @@ impl PairReader {
             pairs: 0,
             digest: Digest::default(),
             hasher: None,
+            has_ended: false,
         }
     }
 
@@ -85,7 +87,12 @@ impl PairReader {
         if let Some(hasher) = self.hasher.take() {
             self.digest.merge(hasher.finish());
         }
-        Tally { pairs: self.pairs, digest: self.digest.to_bytes() } == self.expected
+        let is_intact =
+            Tally { pairs: self.pairs, digest: self.digest.to_bytes() } == self.expected;
+        if self.has_ended && !is_intact {
+            self.pin.note_mismatch();
+        }
+        is_intact
     }
 
     /// Replaces the chunk with the next one. Returns `false` at the end of the table.
@@ -99,6 +106,7 @@ impl PairReader {
             chunk.bytes.len() < CHUNK_BYTES
         })?;
         if chunk.len() == 0 {
+            self.has_ended = true;
             return Ok(false);
         }
         if self.pairs == 0 && self.expected.pairs >= THREAD_PAIRS_MIN {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, TryLockError, Weak};
 
 use super::database::Database;
+use super::error::WRONG_PAIRS;
 use super::file::{Paths, check_file, exists, open_checkpoint};
 use super::first_error::FirstError;
 use super::{CheckpointError, CheckpointMode, CheckpointStore, PairReader, Pin};
@@ -105,7 +106,7 @@ impl CheckpointScan {
                 return Ok(true);
             }
             if !table.is_intact() {
-                let what = "its pairs do not match its digests".into();
+                let what = WRONG_PAIRS.into();
                 return Err(CheckpointError::Damaged { path: self.path.clone(), what });
             }
         }

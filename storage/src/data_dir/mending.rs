@@ -31,11 +31,7 @@ impl DataDir {
     ///
     /// [Damage](DataDirError::damage) that needs [`mend`](Self::mend), or a disk error.
     pub fn check(&self, log: &Log) -> Result<Vec<String>, DataDirError> {
-        let (last, durable) = (log.durable_lsn(), self.recorded_watermark()?);
-        planted!(WatermarkIgnored, durable = 0);
-        if last < durable {
-            return Err(DataDirError::ShortLog { last, durable });
-        }
+        self.check_log_end(log.durable_lsn())?;
         for number in self.coverage()?.checkpoints.into_keys() {
             let path = checkpoint_path(Group::new(number));
             let file = open_if_exists(&*self.data, &path, OpenMode::Read);
@@ -73,11 +69,12 @@ impl DataDir {
         let watermarks = stores.iter().flatten().filter_map(|it| Some(it.latest()?.log_watermark));
         let opening = Opening {
             store: self.store(),
-            durable_lsn: watermarks.fold(self.recorded_watermark()?, u64::max),
+            durable_lsn: watermarks.max().unwrap_or(0),
             floors: groups().map(|group| (group, Index::MAX)).collect(),
             mode: LogMode::ReadOnly,
         };
         let log = ExaminedLog::new(&*self.data, config, opening, &coverage.log)?;
+        self.check_log_end(log.durable_lsn())?;
         let mut replacements = Vec::new();
         for (group, store) in groups().zip(stores) {
             let outline = coverage.checkpoints.get(&group.number()).cloned();
@@ -100,6 +97,15 @@ impl DataDir {
         }
         coverage.write(&self.inventory()).map_err(inventory_error)?;
         Ok(findings)
+    }
+
+    fn check_log_end(&self, last: u64) -> Result<(), DataDirError> {
+        let durable = self.recorded_watermark()?;
+        planted!(WatermarkIgnored, durable = 0);
+        if last < durable {
+            return Err(DataDirError::ShortLog { last, durable });
+        }
+        Ok(())
     }
 
     fn recorded_watermark(&self) -> Result<u64, DataDirError> {

@@ -60,6 +60,11 @@ impl ExaminedLog {
         }
     }
 
+    /// Returns the number of the last intact block.
+    pub(crate) fn durable_lsn(&self) -> u64 {
+        self.recovery.end.as_ref().map_or(0, |end| end.next_lsn - 1)
+    }
+
     /// Returns the first and the last index of a group, and its last reset.
     pub(crate) fn extent(&self, group: Group) -> (Index, Index, Option<Index>) {
         let log = self.recovery.groups.get(&group);
@@ -143,7 +148,6 @@ fn salvage(
         files.insert(segment, file);
     }
     let reaches = replay.end.as_ref().is_some_and(|end| end.next_lsn > replay.must_reach);
-    planted!(LogCutAtDamage, reaches = replay.end.is_some());
     if !(ends_whole && reaches && replay.prove()) {
         return Ok(None);
     }
@@ -220,7 +224,9 @@ impl Replay<'_> {
             .is_some_and(|end| (end.next_lsn, end.chain) == (header.lsn, header.chain));
         if !follows {
             let expected = self.end.as_ref().map_or(0, |end| end.next_lsn);
-            if header.lsn <= expected || header.lsn > self.coverage.lsn + 1 {
+            let is_covered = header.lsn <= self.coverage.lsn + 1;
+            planted!(UncoveredBlocksSkipped, is_covered = true);
+            if header.lsn <= expected || !is_covered {
                 return Ok(false);
             }
             self.last_gap = Loc { segment, run: header.offset, at: 0 };

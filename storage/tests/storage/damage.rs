@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_storage::{
     Body, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, DataDir, DataDirError,
     DataMode, Disk as _, Entry, Findings, Group, Identity, Index, Inventory, Keep, Log, LogConfig,
-    Record, Recovered, Scrubber, SimDisk, Tag, replace_file,
+    PairReader, Record, Recovered, Scrubber, SimDisk, Tag, replace_file,
 };
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
@@ -43,7 +43,7 @@ struct Node {
     checkpoints: Arc<CheckpointStore>,
     scrubber: Scrubber,
     findings: Vec<String>,
-    _directory: DataDir,
+    directory: DataDir,
 }
 
 impl Node {
@@ -60,7 +60,7 @@ impl Node {
             (directory.check(&log)?, recovered.remove(&GROUP).unwrap_or_default());
         let mut scrubber = Scrubber::new(&directory, log.reader(), vec![Arc::clone(&checkpoints)]);
         scrubber.record()?;
-        Ok(Self { log, recovered, checkpoints, scrubber, findings, _directory: directory })
+        Ok(Self { log, recovered, checkpoints, scrubber, findings, directory })
     }
 
     fn write(&mut self, record: Record) -> Outcome {
@@ -300,4 +300,20 @@ fn all_data_is_set_aside_whole_but_at_most_three_times() {
         assert_eq!(Node::open(&disk).unwrap().recovered.entries, []);
     }
     assert!(set_aside(&disk).is_err());
+}
+
+#[test]
+fn damage_that_a_backup_reads_is_a_finding() {
+    let (disk, mut node) = filled();
+    node.checkpoints = Arc::new(
+        CheckpointStore::open(Arc::new(disk.clone()), GROUP, CheckpointMode::ReadOnly, 0).unwrap(),
+    );
+    let mut scrubber =
+        Scrubber::new(&node.directory, node.log.reader(), vec![Arc::clone(&node.checkpoints)]);
+    flip(&disk, "checkpoint", "<value>");
+    flip(&disk, "log", "<3>");
+    let mut pairs = PairReader::machine(&node.checkpoints.pin().unwrap().unwrap());
+    while pairs.next_pair().unwrap().is_some() {}
+    assert!(!pairs.is_intact() && node.log.reader().read(GROUP, 3..4, 1).is_err());
+    assert_eq!(scrubber.findings().new.len(), 2);
 }

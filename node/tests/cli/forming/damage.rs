@@ -7,7 +7,7 @@ use crate::common::machines::Machines;
 use crate::common::process::Process;
 use crate::common::wait::wait_until;
 use crate::common::writer::Observer;
-use crate::common::{Ended, refused};
+use crate::common::{Ended, TestDir, refused};
 
 const VALUE: &str = "a-value-to-damage";
 
@@ -82,4 +82,27 @@ fn node_that_has_set_its_data_aside_founds_no_cluster() {
     fs::create_dir(machines.place.path("a")).unwrap();
     machines.place.write("a/DAMAGE", "the log is missing\n");
     machines.start("a", 0).wait_for("waits for a member of its cluster");
+}
+
+#[test]
+fn single_node_that_has_lost_its_last_write_goes_on_only_after_a_recovery() {
+    let place = TestDir::new();
+    let run = |line: &str| {
+        let mut command = place.bare();
+        command.args(line.split(' '));
+        Ended::of(command)
+    };
+    let [segment, note] =
+        ["log/segment-0000000001", "g0.note"].map(|it| place.path("quorate-data").join(it));
+    assert_eq!(run("kv put a/b k old").code, 0);
+    let earlier = fs::read(&segment).unwrap();
+    assert_eq!(run("kv put a/b k new").code, 0);
+    fs::write(segment, earlier).unwrap();
+    for line in ["verify", "kv get a/b k", "kv get a/b k", "driver switch --to raft"] {
+        refused(&run(line), 3, &["the log ends with block"]);
+    }
+    let for_older_programs = fs::read(note).unwrap();
+    assert!(String::from_utf8_lossy(&for_older_programs).contains("the log ends with block"));
+    assert_eq!(run("recover --survivor n1 --accept-data-loss").code, 0);
+    assert_eq!(run("kv get a/b k").out, "old");
 }

@@ -1,0 +1,109 @@
+//! Asks peers whether their checkpoints are intact, before a node gives up the state in its memory.
+//!
+//! ```text
+//!   query:   "intact?" | nonce, 16 bytes
+//!   answer:  "intact!" | nonce
+//! ```
+//!
+//! One mistake can hit all nodes at once. A peer therefore answers only after a whole scrub that
+//! has begun since the first query with that nonce.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use quorate_replicator::{NodeId, SessionId};
+
+const QUERY: &[u8] = b"intact?";
+const ANSWER: &[u8] = b"intact!";
+
+/// For how many of this node's queries an answer counts.
+const ANSWER_LIFETIME: u8 = 3;
+
+/// Both sides of the exchange, without clock and network.
+#[derive(Debug, Default)]
+pub(crate) struct CheckpointQuery {
+    nonce: Option<[u8; 16]>,
+    /// The peers that have answered, each with the rest of that answer's lifetime.
+    confirmed: BTreeMap<NodeId, u8>,
+    /// The nonce of each peer, and the number of scrubs that this node must have completed for it.
+    asked: BTreeMap<NodeId, ([u8; 16], u64)>,
+    unanswered: BTreeSet<NodeId>,
+    /// The number of completed scrubs.
+    scrubs: u64,
+}
+
+impl CheckpointQuery {
+    /// Ignores any message but a query or an answer.
+    pub(crate) fn receive(&mut self, from: NodeId, message: &[u8]) {
+        match message.split_last_chunk() {
+            Some((QUERY, nonce)) => {
+                if self.asked.get(&from).is_none_or(|(known, _)| known != nonce) {
+                    // A running scrub may have passed the checkpoints.
+                    self.asked.insert(from, (*nonce, self.scrubs + 2));
+                }
+                self.unanswered.insert(from);
+            }
+            Some((ANSWER, nonce)) if self.nonce == Some(*nonce) => {
+                self.confirmed.insert(from, ANSWER_LIFETIME);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the next query for all peers.
+    pub(super) fn ask(&mut self) -> Option<Bytes> {
+        self.confirmed.values_mut().for_each(|lifetime| *lifetime -= 1);
+        self.confirmed.retain(|_, lifetime| *lifetime > 0);
+        self.nonce = self.nonce.or_else(|| Some(SessionId::random().ok()?.bytes()));
+        Some([QUERY, &self.nonce?].concat().into())
+    }
+
+    pub(super) fn stop_asking(&mut self) {
+        (self.nonce, self.confirmed) = Default::default();
+    }
+
+    /// Returns whether more of a group's `voters` have answered than may lie.
+    pub(super) fn is_confirmed_by(&self, voters: &[NodeId]) -> bool {
+        3 * voters.iter().filter(|it| self.confirmed.contains_key(it)).count() >= voters.len()
+    }
+
+    pub(super) const fn scrub_ended(&mut self) {
+        self.scrubs += 1;
+    }
+
+    pub(super) fn wants_scrub(&self) -> bool {
+        self.asked.values().any(|(_, scrubs)| *scrubs > self.scrubs)
+    }
+
+    /// Returns the answers that a node with intact checkpoints owes.
+    pub(super) fn answers(&mut self) -> Vec<(NodeId, Bytes)> {
+        let answer = |peer| {
+            let (nonce, scrubs) = self.asked.get(&peer)?;
+            (*scrubs <= self.scrubs).then(|| (peer, [ANSWER, nonce].concat().into()))
+        };
+        std::mem::take(&mut self.unanswered).into_iter().filter_map(answer).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_needs_a_whole_later_scrub_and_expires() {
+        let voters = [1, 2, 3].map(NodeId::new);
+        let (mut asker, mut peer) = <(CheckpointQuery, CheckpointQuery)>::default();
+        for is_confirmed in [false, false, true] {
+            peer.receive(voters[0], &asker.ask().unwrap());
+            peer.answers().iter().for_each(|(_, answer)| asker.receive(voters[1], answer));
+            assert_eq!(
+                (asker.is_confirmed_by(&voters), peer.wants_scrub()),
+                (is_confirmed, !is_confirmed)
+            );
+            peer.scrub_ended();
+        }
+        assert!(!asker.is_confirmed_by(&[1, 2, 3, 4].map(NodeId::new)));
+        (0..ANSWER_LIFETIME).for_each(|_| drop(asker.ask()));
+        assert!(!asker.is_confirmed_by(&voters));
+    }
+}
