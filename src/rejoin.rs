@@ -58,8 +58,8 @@ async fn wait(
 ) -> Result<(), OpenError> {
     let (node, damage) = (&config.node, damaged.damage());
     let is_own = data_dir_info(&node.data_dir)?.is_some_and(|it| {
-        (it.node, Some(it.cluster), &it.driver)
-            == (transport.local_id(), node.cluster_id(), &config.driver.kind)
+        (it.node, &it.driver) == (transport.local_id(), &config.driver.kind)
+            && node.cluster_id().is_none_or(|cluster| cluster == it.cluster)
     });
     if !is_own || transport.peers().is_empty() {
         // The start reports what is wrong.
