@@ -149,7 +149,8 @@ impl Integrity {
         {
             let cause = format!(
                 "this node's history at index {index} differs from the majority's ({hashes}): \
-                 {HISTORY_ADVICE}"
+                 if another node's disk was rolled back, keep this data directory, and see \
+                 docs/damage.md; otherwise {HISTORY_ADVICE}"
             );
             self.change(Change::Outvote(index, self.with_consequences(&cause, state)));
         } else if let Some((index, difference)) = self.comparison.minority() {
