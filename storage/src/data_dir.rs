@@ -36,7 +36,7 @@ pub use manifest::Identity;
 pub use restore::EmptyDir;
 pub use scrubber::{Findings, Scrubber};
 
-use crate::disk::{Fence, Fenced, SubdirDisk};
+use crate::disk::{Fence, Fenced, SubdirDisk, list_if_exists};
 use crate::inventory::{GUARD_DIR, Inventory};
 use crate::set_aside::SetAside;
 use crate::{Disk, Group, Index, LOG_DIR, Log, LogConfig, LogMode, Opening, Recovered};
@@ -352,9 +352,6 @@ fn check_empty(disk: &dyn Disk, names: &[String]) -> Result<(), DataDirError> {
 }
 
 fn has_log(disk: &dyn Disk) -> Result<bool, DataDirError> {
-    match disk.list(LOG_DIR) {
-        Ok(names) => Ok(names.iter().any(|name| name.starts_with("segment-"))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(disk_error("list it")(error)),
-    }
+    let names = list_if_exists(disk, LOG_DIR).map_err(disk_error("list it"))?;
+    Ok(names.iter().any(|name| name.starts_with("segment-")))
 }

@@ -11,7 +11,7 @@ use super::error::{CheckpointError, catch_corruption};
 use super::meta::{CheckpointMeta, decode_meta};
 use super::summary::Summary;
 use super::tables::{META, META_KEY, create_tables};
-use crate::disk::remove_if_exists;
+use crate::disk::{open_if_exists, remove_if_exists};
 use crate::{CHECKPOINT_DIR, Disk, DiskFile, Group, OpenMode};
 
 /// How a checkpoint file is opened.
@@ -47,11 +47,8 @@ pub(super) struct Current {
 }
 
 pub(super) fn exists(disk: &dyn Disk, path: &str) -> Result<bool, CheckpointError> {
-    match disk.open(path, OpenMode::Read) {
-        Ok(_) => Ok(true),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(CheckpointError::io(format!("open {path}"))(error)),
-    }
+    let file = open_if_exists(disk, path, OpenMode::Read);
+    Ok(file.map_err(CheckpointError::io(format!("open {path}")))?.is_some())
 }
 
 /// Creates a file with empty tables, under a temporary name until it is complete.

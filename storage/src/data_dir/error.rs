@@ -53,7 +53,7 @@ pub enum DataDirError {
          backup"
     )]
     Lost {
-        /// What is missing or damaged.
+        /// Names the file, and describes its damage.
         what: String,
     },
     /// The log ends before a block that was durable.

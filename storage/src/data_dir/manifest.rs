@@ -1,9 +1,9 @@
 //! The MANIFEST, which names the owner of a data directory and its active data.
 
 use std::collections::BTreeMap;
-use std::io;
 
 use super::error::{DataDirError, Hex, disk_error};
+use crate::disk::open_if_exists;
 use crate::replace::replace_file;
 use crate::{Disk, OpenMode};
 
@@ -182,11 +182,8 @@ impl Manifest {
 }
 
 pub(super) fn read_manifest(disk: &dyn Disk) -> Result<Option<Manifest>, DataDirError> {
-    let file = match disk.open(MANIFEST, OpenMode::Read) {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(disk_error("open its MANIFEST")(error)),
-    };
+    let file = open_if_exists(disk, MANIFEST, OpenMode::Read);
+    let Some(file) = file.map_err(disk_error("open its MANIFEST"))? else { return Ok(None) };
     let len = file.len().map_err(disk_error("read its MANIFEST"))?;
     if len > MANIFEST_BYTES_MAX {
         return Err(DataDirError::Damaged { what: format!("it is too large: {len} bytes") });
