@@ -18,7 +18,7 @@ use crate::shared::Shared;
 /// How often the node stores its inventory, and looks for findings.
 const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The pause after each step of a scrub, which thus reads at most 25 MiB a second.
+/// The shortest pause after a step of a scrub.
 const STEP_PAUSE: Duration = Duration::from_millis(10);
 
 /// The pause also lasts this many times as long as the step, so that a busy disk gets fewer reads.
