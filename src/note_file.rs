@@ -12,14 +12,12 @@ use crate::Config;
 /// Returns the text of a file, or `None` if it was never written.
 pub(crate) fn read(config: &Config, name: &str) -> Result<Option<String>, OpenError> {
     let Some(directory) = directory(config).filter(|it| it.is_dir()) else { return Ok(None) };
-    // The driver reports an unreadable MANIFEST, and does not start.
-    let Ok(inventory) = inventory(&directory) else { return Ok(None) };
+    let failed =
+        |problem| OpenError::Directory { directory: directory.display().to_string(), problem };
+    let inventory = inventory(&directory).map_err(|error| failed(error.to_string()))?;
     let bytes = inventory.read(name).map_err(|error| match error.kind() {
         io::ErrorKind::InvalidData => corrupt(name),
-        _ => OpenError::Directory {
-            directory: directory.display().to_string(),
-            problem: format!("cannot read {name}: {error}"),
-        },
+        _ => failed(format!("cannot read {name}: {error}")),
     })?;
     bytes.map(String::from_utf8).transpose().map_err(|_| corrupt(name))
 }
