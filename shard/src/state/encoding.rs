@@ -3,7 +3,7 @@
 //! Fields and variants are stored by name, so that a later program can add some.
 
 mod canonical;
-mod order;
+mod guessed;
 mod plain;
 pub(super) mod set_aside;
 pub(super) mod writer;
@@ -14,7 +14,7 @@ use quorate_replicator::msgpack::{self, MARK};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use self::order::{Site, Trial};
+use self::guessed::{Site, Trial};
 use self::writer::{Writer, Written};
 use crate::envelope;
 use crate::limits::{REPLY_BYTES_MAX, REQUEST_DEPTH_MAX};

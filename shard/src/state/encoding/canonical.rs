@@ -6,7 +6,7 @@ use std::any::type_name;
 
 use serde::ser::{self, Error as _, Serialize, Serializer};
 
-use super::order::is_hash_table;
+use super::guessed::is_hash_table;
 
 /// Wraps a serializer, or one of its states, and passes itself on to all nested values.
 pub(super) struct Canonical<S>(pub(super) S);

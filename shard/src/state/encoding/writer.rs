@@ -14,7 +14,7 @@ use std::ops::Range;
 use quorate_replicator::msgpack::MARK;
 use serde::ser::{self, Serialize, Serializer};
 
-use super::order::{Order, Site, has_random_order};
+use super::guessed::{Order, Site, has_random_order};
 use super::set_aside::{self, PLACEHOLDER};
 use crate::limits::VALUE_DEPTH_MAX;
 
