@@ -289,6 +289,9 @@ impl QuorumEngine {
         if is_alive {
             self.voting_status.send_hello(vec![node], &self.view, out);
         }
+        if is_alive && self.view.knows(node) {
+            self.consensus.on_reachable(node, &self.view, out);
+        }
     }
 
     fn on_message(&mut self, from: NodeId, message: &Message, out: &mut Output) {

@@ -72,3 +72,26 @@ fn proposer_that_stalls_log_time_is_replaced() {
     }
     panic!("{} still proposes", NodeId::new(byzantine.number()));
 }
+
+/// The next batch would make log time jump, and so end the leases of this one early.
+#[test]
+fn first_batch_of_a_late_clock_is_not_decided() {
+    let mut harness = Harness::new(Scheme::Ed25519);
+    harness.run(AWAY, |_| false);
+    (2..=4).for_each(|node| harness.set_clock(node, HOUR));
+    harness.offer();
+    harness.settle(&[1, 2, 3, 4]);
+    assert_ne!(harness.status(2).proposer, Some(NodeId::new(1)));
+}
+
+#[test]
+fn validator_that_restarts_in_an_idle_group_sets_its_clock_before_any_batch() {
+    let mut harness = Harness::new(Scheme::Ed25519);
+    harness.run(AWAY, |_| false);
+    harness.stop(1);
+    (2..=4).for_each(|node| harness.set_clock(node, HOUR));
+    harness.start(1);
+    harness.connect(1);
+    harness.run(AWAY, |_| false);
+    assert_eq!(harness.host(1).ahead, HOUR);
+}

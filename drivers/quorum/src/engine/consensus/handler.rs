@@ -1,5 +1,7 @@
 //! Runs the Tendermint core, and turns its actions into writes, messages and timers.
 
+use std::time::Duration;
+
 use quorate_certificate::{Certificate, ValueId};
 use quorate_driver_api::{Outgoing, Output, TimerId, Verdict};
 use quorate_replicator::{NodeId, planted};
@@ -106,6 +108,14 @@ impl ConsensusHandler<'_> {
         }
         let is_behind = verdict == Verdict::Behind;
         let stalls_log_time = is_behind && self.state.clock.is_confirmed(self.view);
+        if is_behind
+            && !stalls_log_time
+            && self.awaits_first_proposal()
+            && !self.had_polka(&proposed)
+        {
+            self.state.clock.defer(proposed, Duration::MAX, self.view, self.out);
+            return None;
+        }
         if is_behind {
             self.state.clock.query_peers(self.view, self.out);
         }

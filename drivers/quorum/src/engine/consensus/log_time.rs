@@ -9,15 +9,17 @@
 //! that drift. Clocks also run at different rates. After downtime a node's clock is behind, by the
 //! whole downtime if nothing was decided meanwhile.
 //!
-//! Validators therefore exchange clock readings when a batch does not match their clock. A node
-//! adopts the latest time reached by enough validators to include an honest one. Byzantine
-//! validators alone cannot move a clock, and no clock overtakes the latest honest clock.
+//! Validators therefore exchange clock readings when they connect, and when a batch does not match
+//! their clock. A node adopts the latest time reached by enough validators to include an honest
+//! one. Byzantine validators alone cannot move a clock, and no clock overtakes the latest honest
+//! clock.
 //!
 //! - A candidate that is too far ahead waits until the local clock catches up. Its proposer may be
 //!   correct, or ahead only by a message delay. A prevote quorum ends the wait.
 //! - A candidate that is far behind both the local clock and enough other clocks is
 //!   [withheld](super::suspicion). Otherwise a Byzantine proposer could stall log time for its
-//!   whole turn, and no lease would expire.
+//!   whole turn, and no lease would expire. Until the other clocks are known, the candidate waits:
+//!   the leases that it grants would end as soon as log time has caught up.
 //! - A clock pauses while its validator cannot reach a quorum, because nobody can renew a lease
 //!   then. The honest validators are a quorum, so the others cannot cause that.
 
@@ -48,7 +50,7 @@ pub(super) struct Clock {
     /// The log time that each validator last reported.
     peers: BTreeMap<NodeId, Reading>,
     queried_at: Option<Now>,
-    /// Candidates whose timestamp is too far ahead.
+    /// Candidates whose timestamp is too far ahead, or far behind an unconfirmed clock.
     early: Vec<Proposed>,
 }
 
@@ -91,7 +93,7 @@ impl Clock {
         self.peers.remove(&node);
     }
 
-    /// Defers a candidate whose timestamp exceeds the allowed drift by `by`.
+    /// Defers a candidate until the clocks are compared, and at most `by` this time.
     pub(super) fn defer(
         &mut self,
         proposed: Proposed,
@@ -115,6 +117,15 @@ impl Clock {
         if let Some(own) = self.own_at(view.now).filter(|_| !is_recent) {
             self.queried_at = Some(view.now);
             send::urgent(view.others(), message::time(&view.chain, own, true), out);
+        }
+    }
+
+    /// Compares clocks with a validator that has become reachable. Either may have restarted.
+    pub(super) fn on_reachable(&mut self, node: NodeId, view: &View, out: &mut Output) {
+        let queried_at = self.queried_at;
+        self.query_peers(view, out);
+        if let Some(own) = self.own_at(view.now).filter(|_| self.queried_at == queried_at) {
+            send::urgent(vec![node], message::time(&view.chain, own, true), out);
         }
     }
 

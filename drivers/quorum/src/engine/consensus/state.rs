@@ -164,6 +164,10 @@ impl Consensus {
         self.clock.pause(is_paused, now);
     }
 
+    pub(crate) fn on_reachable(&mut self, node: NodeId, view: &View, out: &mut Output) {
+        self.clock.on_reachable(node, view, out);
+    }
+
     /// Handles a validator's clock reading.
     pub(crate) fn on_time(
         &mut self,
@@ -179,7 +183,7 @@ impl Consensus {
         }
     }
 
-    /// Asks the host to validate the candidates again whose timestamp was too far ahead.
+    /// Asks the host to validate the candidates again that wait for the clock.
     pub(crate) fn recheck_early(&mut self, tickets: &mut Tickets, out: &mut Output) {
         for proposed in self.clock.take_early() {
             self.candidates.request_check(proposed, tickets, out);
