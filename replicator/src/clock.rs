@@ -1,6 +1,7 @@
 //! Log time, which state machines see, and monotonic time, which everything else uses.
 
 use std::fmt;
+use std::ops::{Add, AddAssign};
 use std::time::{Duration, Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
@@ -32,6 +33,21 @@ impl LogTime {
     #[must_use]
     pub const fn plus_ms(self, ms: u64) -> Self {
         Self(self.0.saturating_add(ms))
+    }
+}
+
+/// Rounds up to whole milliseconds, so that a deadline is never early, and saturates on overflow.
+impl Add<Duration> for LogTime {
+    type Output = Self;
+
+    fn add(self, duration: Duration) -> Self {
+        self.plus_ms(u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
+    }
+}
+
+impl AddAssign<Duration> for LogTime {
+    fn add_assign(&mut self, duration: Duration) {
+        *self = *self + duration;
     }
 }
 
