@@ -70,6 +70,8 @@ pub enum ProblemKind {
     DamageMended,
     /// The node cannot store the inventory of its files, or cannot check one of them.
     ScrubFailing,
+    /// A replicated type has a part whose encoding the nodes cannot rely on.
+    EncodingUnstable,
 }
 
 impl ProblemKind {
@@ -107,6 +109,7 @@ impl ProblemKind {
         Self::DataDamaged,
         Self::DamageMended,
         Self::ScrubFailing,
+        Self::EncodingUnstable,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -137,6 +140,7 @@ impl ProblemKind {
             Self::SeedsOutdated => "seeds_outdated",
             Self::StageNotStored => "stage_not_stored",
             Self::EtcdTaskFailing => "etcd_task_failing",
+            Self::EncodingUnstable => "encoding_unstable",
             Self::ValueOverLimit => "value_over_limit",
             Self::EffectsWaiting => "effects_waiting",
             Self::EffectFailing => "effect_failing",
@@ -183,6 +187,7 @@ impl ProblemKind {
                  members, limits and access rules wait."
             }
             Self::EtcdTaskFailing => "Check the access rules and limits. The node tries again.",
+            Self::EncodingUnstable => "Correct the type, and upgrade the nodes to that program.",
             Self::ValueOverLimit => {
                 "No limit stops a value from growing until the nodes lack memory. Shrink or remove \
                  it, revoke the right to write to it, or raise the limit."
@@ -193,7 +198,7 @@ impl ProblemKind {
             }
             Self::EffectFailing => {
                 "The node tries again, and later effects of the namespace wait. Mend what the \
-                 handler needs, or see `quorate type discard-effects --help`."
+                 handler needs, or give the effect up with `quorate type drop-effect`."
             }
             Self::SubscriptionFailed => {
                 "Its handler gets no more frames, and the log names the cause. The program must \

@@ -35,4 +35,6 @@ pub use quorate_shard::IdempotencyKey;
 pub use quorate_shard::state::*;
 #[doc(hidden)]
 pub use quorate_state::{Activator, Untyped};
-pub use quorate_state::{AppliedCommand, Commands, Effect, EffectHandler, State, Types};
+pub use quorate_state::{
+    AppliedCommand, Commands, Effect, EffectHandler, State, Types, WithCommand,
+};

@@ -89,6 +89,14 @@ groups:
           summary: "Values exceed a size limit in {{ $labels.job }}."
           description: "The status names the largest. Nothing stops it from growing."
 
+      - alert: QuorateEncodingUnstable
+        expr: max by (job) (quorate_problem{kind="encoding_unstable"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The nodes of {{ $labels.job }} cannot rely on the encoding of a type."
+          description: "The status names the field. Correct the program."
+
       - alert: QuorateEffectsStuck
         expr: max by (job) (quorate_problem{kind=~"effects_waiting|effect_failing"}) == 1
         for: 5m

@@ -249,6 +249,8 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="value_not_storable"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="encoding_unstable"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="value_over_limit"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="effect_failing"}'
@@ -260,6 +262,7 @@ tests:
           - { labels: '{alertname="QuorateGroupHalted"}', value: 1 }
           - { labels: '{alertname="QuorateStateDiffers"}', value: 1 }
           - { labels: '{alertname="QuorateValueNotStorable"}', value: 1 }
+          - { labels: '{alertname="QuorateEncodingUnstable"}', value: 1 }
           - { labels: '{alertname="QuorateValueOverLimit"}', value: 1 }
           - { labels: '{alertname="QuorateEffectsStuck"}', value: 1 }
 

@@ -793,6 +793,19 @@ pub(crate) enum TypeCommand {
     ///
     /// Those that the original has run since the backup run again, with the same ids.
     ReleaseEffects,
+    /// Print the waiting effects of a value, oldest first: the id, the size and the content
+    Effects {
+        /// The name of the type
+        name: String,
+        /// The namespace, as in acme/bank
+        #[arg(value_parser = shard)]
+        namespace: ShardKey,
+    },
+    /// Delete one waiting effect, without running it
+    DropEffect {
+        /// The id that `type effects` or the status shows, as in acme/bank/bank/1.42.0.0
+        id: String,
+    },
     /// Delete the waiting effects of a value, without running them
     DiscardEffects {
         /// The name of the type

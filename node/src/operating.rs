@@ -1,6 +1,7 @@
 //! The commands that operate a running cluster.
 
 pub(crate) mod access;
+mod any_json;
 pub(crate) mod member;
 pub(crate) mod namespace;
 pub(crate) mod namespace_args;

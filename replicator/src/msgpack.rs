@@ -14,7 +14,7 @@ mod outline;
 mod reader;
 
 pub use marked::{MARK, decode_marked};
-pub use outline::{Form, Outline, split_at_extensions};
+pub use outline::{Form, Head, Outline, split_at_extensions};
 use rmp_serde::decode::Error;
 use serde::Deserialize;
 

@@ -41,8 +41,8 @@ use crate::rules::RuleBook;
 use crate::shard::{Shard, ShardView, State};
 use crate::state::apply::TypeOperation;
 use crate::state::extension::validate as validate_command;
-use crate::state::wire::{COMMAND, KINDS as TYPE_KINDS, is_command};
-use crate::state::{admission, migration};
+use crate::state::wire::{COMMAND, COMPLETE_EFFECT, KINDS as TYPE_KINDS, is_command};
+use crate::state::{admission, migration, runner};
 use crate::{Refusal, Shards};
 
 /// The state machine that applies frames to shards.
@@ -109,6 +109,7 @@ impl ShardMachine {
             panic!("{cause}");
         }
         self.core.protocol = outcomes.protocol();
+        self.core.types.follow(self.core.protocol, || self.world.all());
         (self.moves.group, self.moves.index) = (batch.group, batch.index);
         let (group, epoch, index) = (batch.group, batch.epoch, batch.index.saturating_sub(1));
         self.core.types.before_batch = Position { group, epoch, index, slot: u32::MAX };
@@ -366,14 +367,14 @@ impl ShardMachine {
                 position,
             };
             let applied = operation.apply(kind, body, answer.begin());
-            let is_void = kind == COMMAND && applied != Ok(true);
+            let is_void = matches!(kind, COMMAND | COMPLETE_EFFECT) && applied != Ok(true);
             self.reply(applied.map(drop), outcomes);
             if is_void {
                 outcomes.void();
             }
             return;
         }
-        let applied = transact(core, shard, state, extension.tables(), now, outcomes, |context| {
+        let mut operation = |context: &mut ShardContext<'_>| {
             let (answer, stored) = (answer.begin(), context.stored_bytes());
             context.set_stored_bytes_max(limits.stored_bytes_max(stored));
             let apply = |context: &mut ShardContext<'_>, answer: &mut Vec<u8>| {
@@ -390,7 +391,18 @@ impl ShardMachine {
             }?;
             limits.check(stored, context)?;
             context.charge_reply(answer.len())
-        });
+        };
+        let tables = extension.tables();
+        let mut applied = transact(core, shard, state, tables, now, outcomes, &mut operation);
+        if let Err(Refusal::StateFull { limit }) = applied
+            && let Some(reserve) = runner::reserve(shard.key(), state.bytes, core.protocol)
+            && core.access.is_by_admin(&admission)
+        {
+            let raised = core.bytes.max(limit).saturating_add(reserve);
+            let limit = std::mem::replace(&mut core.limits.state_bytes_max, raised);
+            applied = transact(core, shard, state, tables, now, outcomes, operation).or(applied);
+            core.limits.state_bytes_max = limit;
+        }
         self.reply(applied, outcomes);
     }
 }

@@ -234,6 +234,12 @@ impl Shards {
         })
     }
 
+    /// Describes a part of a type whose encoding the nodes cannot rely on.
+    #[doc(hidden)]
+    pub fn unstable_encoding(&self) -> Option<String> {
+        self.worlds().iter().find_map(|world| world.types.unstable.get().cloned())
+    }
+
     /// Describes an outbox whose effects are held or stuck.
     #[doc(hidden)]
     pub fn waiting_effects(&self) -> Option<String> {
@@ -270,7 +276,9 @@ impl Shards {
     #[doc(hidden)]
     pub fn types_of(&self, group: GroupId) -> Vec<TypeStatus> {
         let worlds = self.worlds.read().unwrap_or_else(PoisonError::into_inner);
-        let of_world = |world: &Arc<World>| of_group(group, &world.types, &self.extensions.types.0);
+        let of_world = |world: &Arc<World>| {
+            of_group(group, &world.types, &self.extensions.types.0, self.guards_database())
+        };
         worlds.get(group.number() as usize).map(of_world).unwrap_or_default()
     }
 

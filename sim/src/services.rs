@@ -15,7 +15,7 @@ mod events;
 mod locks;
 mod replay;
 pub(crate) mod types;
-mod wire;
+pub(crate) mod wire;
 
 use bytes::Bytes;
 use quorate_replicator::{Batch, Frame, FrameId, Outcomes};

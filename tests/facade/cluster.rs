@@ -14,6 +14,8 @@ mod mistakes;
 #[cfg(feature = "watch")]
 mod moves;
 mod paused_time;
+mod real_types;
+mod runner;
 #[cfg(feature = "local")]
 mod scripted;
 mod stopped;

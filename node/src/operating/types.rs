@@ -1,10 +1,11 @@
 //! `quorate type`: the replicated types of a node or cluster.
 
-use quorate::Kv;
-use quorate::state::{TypeStatus, Types, Untyped};
+use quorate::state::{TypeStatus, Types, Untyped, wire};
+use quorate::{ErrorKind, Kv};
 use quorate_json::TypeInGroup;
 use serde_json::{Value, json};
 
+use super::any_json::AnyJson;
 use crate::cli::{Output, TypeCommand};
 use crate::exit::{Exit, Failure};
 use crate::keys::kv::close_session;
@@ -63,12 +64,55 @@ async fn execute(
                 || format!("discarded {count} effects"),
             );
         }
+        TypeCommand::Effects { name, namespace } => {
+            let value = Untyped::new(kv.clone(), namespace, name).within(within.time());
+            value.check_type().await.map_err(|error| Failure::of(&error))?;
+            let mut after = None;
+            loop {
+                let page = match value.effects(after).await {
+                    Err(error) if after.is_some() && error.kind() == ErrorKind::Invalid => {
+                        tracing::warn!("an older node has answered, so more effects may wait");
+                        break;
+                    }
+                    page => page.map_err(|error| Failure::of(&error))?,
+                };
+                for (id, effect) in &page {
+                    print_effect(&id.text(namespace, name), effect, output)?;
+                }
+                let Some((last, _)) = page.last() else { break };
+                after = Some(*last);
+            }
+        }
+        TypeCommand::DropEffect { id: text } => {
+            let (namespace, name, id) = wire::EffectId::parse(text).ok_or_else(|| Failure {
+                exit: Exit::Usage,
+                message: format!(
+                    "{text:?} is no id of an effect; `quorate type effects` lists them"
+                ),
+            })?;
+            let value = Untyped::new(kv.clone(), &namespace, name).within(within.time());
+            if !value.drop_effect(id).await.map_err(|error| Failure::of(&error))? {
+                let message = format!("no effect {text} waits; it has run, or was dropped");
+                return Err(Failure { exit: Exit::Problems, message });
+            }
+            print_done(output, || json!({ "id": text }), || format!("dropped {text}"));
+        }
         TypeCommand::Activate { name } => {
             types.activate(name).await.map_err(|error| Failure::of(&error))?;
             print_done(output, || json!({ "name": name }), || format!("activated {name}"));
         }
     }
     Ok(())
+}
+
+fn print_effect(id: &str, effect: &[u8], output: Output) -> Result<(), Failure> {
+    let unreadable = |problem| Failure {
+        exit: Exit::Problems,
+        message: format!("the effect {id} cannot be read: {problem}"),
+    };
+    let (AnyJson(value), bytes) = (wire::decode_request(effect).map_err(unreadable)?, effect.len());
+    let text = || format!("{id}\t{bytes} bytes\t{}", escaped(&value.to_string()));
+    print_as(output, || json!({ "id": id, "bytes": bytes, "value": value }), text)
 }
 
 fn as_json(status: &TypeStatus) -> Value {
@@ -85,9 +129,13 @@ fn as_text(status: &TypeStatus) -> String {
     let note = match (status.is_current, waits_for.is_empty()) {
         (true, _) if status.has_other_programs() => "some members run another program".into(),
         (true, _) => "current".into(),
-        (false, true) => format!("{change} their activation"),
+        (false, true) => format!("{change} their activation; if that lasts, run `type activate`"),
         (false, false) => format!("{change} {}", waits_for.join(", ")),
     };
     let name = escaped(&status.name);
-    format!("{group}\t{name}\t{active}\t{values} values\t{stored_bytes} bytes\t{note}")
+    let size = match status.is_database {
+        true => "-\t-".into(),
+        false => format!("{values} values\t{stored_bytes} bytes"),
+    };
+    format!("{group}\t{name}\t{active}\t{size}\t{note}")
 }

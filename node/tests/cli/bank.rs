@@ -2,6 +2,7 @@
 
 #![allow(dead_code, reason = "the tutorial's `main` would write to the working directory")]
 
+mod effects;
 mod evolution;
 mod processes;
 mod tellers;

@@ -60,6 +60,34 @@ impl<'a> Outline<'a> {
     }
 }
 
+/// A scalar, or the header of a list or map with the number of its items.
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[allow(missing_docs, reason = "these are the types of MessagePack")]
+pub enum Head<'a> {
+    Integer(i128),
+    Float(f64),
+    Text(&'a str),
+    List(usize),
+    Map(usize),
+    Other,
+}
+
+impl<'a> Head<'a> {
+    /// Reads the beginning of `bytes`, and returns its length with the marks before it.
+    pub fn of(bytes: &'a [u8]) -> Result<(Self, usize), Error> {
+        let mut reader = Reader::new(bytes, usize::MAX);
+        let head = match next_token(&mut reader)? {
+            Token::F32(number) => Self::Float(number.into()),
+            Token::F64(number) => Self::Float(number),
+            Token::Str(text) => Self::Text(text),
+            Token::List(items) => Self::List(items.len()),
+            Token::Map(entries) => Self::Map(entries.len()),
+            token => token.integer().map_or(Self::Other, Self::Integer),
+        };
+        Ok((head, bytes.len() - reader.rest().len()))
+    }
+}
+
 /// Returns the bytes before, between and after the values of an extension type.
 pub fn split_at_extensions(bytes: &[u8]) -> Result<Vec<&[u8]>, Error> {
     let (mut reader, mut pieces, mut piece) = (Reader::new(bytes, usize::MAX), Vec::new(), bytes);

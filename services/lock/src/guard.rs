@@ -87,6 +87,7 @@ impl Guard {
             }
         };
         tokio::select! {
+            biased;
             () = self.expired() => {}
             () = lease_expired => {}
             () = self.owner.tracker.closed() => {}

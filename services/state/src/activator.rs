@@ -59,7 +59,6 @@ impl Activator {
     /// # Cancel safety
     ///
     /// Cancel safe: the task goes on.
-    #[doc(hidden)]
     pub async fn settled(&self) {
         // This fails if the task has ended.
         let _ = self.has_paused.clone().wait_for(|it| *it).await;

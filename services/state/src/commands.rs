@@ -13,6 +13,8 @@ use quorate_shard::state::wire;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, watch};
 
+use crate::place::Place;
+
 /// Returns the encoded command in a payload, if it has one of the wanted kind.
 pub(crate) type Select = fn(&[u8]) -> Option<&[u8]>;
 
@@ -39,6 +41,8 @@ pub struct Commands<C> {
     /// Follows the last command that was returned.
     cursor: Cursor,
     decode: fn(&[u8]) -> Result<C, String>,
+    /// Set if the namespace could move.
+    place: Option<Place>,
 }
 
 impl<C: DeserializeOwned> Commands<C> {
@@ -53,7 +57,11 @@ impl<C: DeserializeOwned> Commands<C> {
         let subscription = replicator.subscribe(scope, from, forwarder).await?;
         let (cursor, batch) = (subscription.cursor(), VecDeque::new());
         started.send_replace(true);
-        Ok(Self { subscription, batches, batch, cursor, decode: wire::decode_request })
+        Ok(Self { subscription, batches, batch, cursor, decode: wire::decode_request, place: None })
+    }
+
+    pub(crate) fn at(self, place: Place) -> Self {
+        Self { place: Some(place), ..self }
     }
 }
 
@@ -62,8 +70,8 @@ impl<C> Commands<C> {
     ///
     /// # Errors
     ///
-    /// - [`ErrorKind::Conflict`]: the reader has fallen behind the log. Read the state again with
-    ///   `query_with_cursor`, and start a stream at that cursor.
+    /// - [`ErrorKind::Conflict`]: the reader has fallen behind the log, or the namespace has moved.
+    ///   Read the state again with `query_with_cursor`, and start a stream at that cursor.
     /// - [`ErrorKind::Invalid`]: this program cannot decode the command. The next call goes on
     ///   after it.
     /// - Any other kind: the stream has ended. Another can start at its [cursor](Self::cursor).
@@ -81,7 +89,11 @@ impl<C> Commands<C> {
                 biased;
                 Some(batch) = self.batches.recv() => self.batch = batch.into(),
                 end = self.subscription.ended() => if self.batches.is_empty() {
-                    return Err(ended(end));
+                    let departure = match (&end, &self.place) {
+                        (SubscriptionEnd::Failed { .. }, Some(place)) => place.departure().await,
+                        _ => None,
+                    };
+                    return Err(departure.unwrap_or_else(|| ended(end)));
                 }
             }
         };

@@ -6,21 +6,22 @@
 pub mod database;
 
 mod activator;
+mod adapter;
 mod commands;
 mod effects;
+mod place;
 mod retries;
 mod state;
 mod types;
-mod unresolved;
 mod untyped;
 mod verifier;
 
 #[doc(hidden)]
 pub use activator::Activator;
 pub use commands::{AppliedCommand, Commands};
+pub use effects::handler::{Effect, EffectHandler, WithCommand};
 #[doc(hidden)]
 pub use effects::run_effects;
-pub use effects::{Effect, EffectHandler};
 pub use state::State;
 pub use types::Types;
 #[doc(hidden)]

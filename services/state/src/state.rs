@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
 use crate::commands::{Commands, cursor_after};
+use crate::place::Place;
 use crate::retries::in_time;
 use crate::untyped::Untyped;
 
@@ -203,13 +204,17 @@ impl<T: Replicated> State<T> {
     ///
     /// # Errors
     ///
-    /// The right to watch is missing. [`ErrorKind::Conflict`] if the log no longer reaches `from`.
+    /// The right to watch is missing. [`ErrorKind::Conflict`] if the log no longer reaches `from`,
+    /// or the namespace has moved since.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: it has no effect.
     pub async fn commands(&self, from: Cursor) -> Result<Commands<T::Command>, Error> {
-        self.stream(Scope::Shard(self.untyped.namespace.clone()), from).await
+        let Some(place) = Place::find(&self.untyped, &from).await? else {
+            return self.stream(Scope::Shard(self.untyped.namespace.clone()), from).await;
+        };
+        Ok(self.stream(place.scope(), from).await?.at(place))
     }
 
     /// Like [`commands`](Self::commands), for the values of `T` in all namespaces.

@@ -63,11 +63,7 @@ impl Types {
     pub async fn activate(&self, name: &str) -> Result<(), Error> {
         for shard in self.kv.session().replicator().shard_of_each_active_group() {
             let types = self.kv.types(&shard, self.read_options()).await?;
-            let Some(status) = types.iter().find(|status| status.name == name) else {
-                let known: Vec<_> = types.iter().map(|status| &status.name).collect();
-                let problem = format!("the node has no type `{name}`; its types: {known:?}");
-                return Err(Error::new(ErrorKind::Invalid, problem));
-            };
+            let status = named(&types, name)?;
             if status.is_defined() {
                 continue;
             }
@@ -126,4 +122,15 @@ impl Types {
         }
         Ok(self.kv.call::<()>(shard, kind, body, self.within).await.map(drop)?)
     }
+}
+
+/// Returns the status of the type `name` among those of one group.
+pub(crate) fn named<'a>(types: &'a [TypeStatus], name: &str) -> Result<&'a TypeStatus, Error> {
+    types.iter().find(|status| status.name == name).ok_or_else(|| {
+        let known: Vec<_> = types.iter().map(|status| &status.name).collect();
+        Error::new(
+            ErrorKind::Invalid,
+            format!("the node has no type `{name}`; its types: {known:?}"),
+        )
+    })
 }

@@ -9,16 +9,15 @@ use quorate_replicator::{
     ShardKey,
 };
 use quorate_shard::kv::{KvError, KvReadError, ReadOptions, WaitingQuery};
-use quorate_shard::limits::{EMITTED_EFFECTS_MAX, OUTBOX_EFFECTS_MAX};
 use quorate_shard::state::Codec;
-use quorate_shard::state::wire::{self, EffectId, Request};
+use quorate_shard::state::wire::{self, Request};
 use quorate_shard::{Kv, Refusal, envelope};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
+use crate::adapter::Adapter;
 use crate::retries::{DEFAULT_TIMEOUT, Retries, in_time, retry_read};
-use crate::unresolved::after_refusal;
 
 /// How long a node holds one request for a change.
 const WAIT: Duration = Duration::from_secs(30);
@@ -61,8 +60,8 @@ impl Operation<'_> {
 pub struct Untyped {
     pub(crate) kv: Kv,
     pub(crate) namespace: ShardKey,
-    name: Arc<str>,
-    options: ReadOptions,
+    pub(crate) name: Arc<str>,
+    pub(crate) options: ReadOptions,
     pub(crate) key: Option<Arc<str>>,
 }
 
@@ -136,11 +135,15 @@ impl Untyped {
     }
 
     pub async fn query(&self, name: &str, mut query: Request) -> Result<Vec<u8>, Error> {
+        let mut adapter = Adapter::new(&self.kv, &self.namespace, self.options, 1);
         loop {
             match self.ask(wire::QUERY, &(&*self.name, name, ByteString::new(query.bytes()))).await
             {
-                Err(error)
-                    if error.kind() == ErrorKind::Invalid && query.adapt(&error.to_string()) => {}
+                Err(error) if error.kind() == ErrorKind::Invalid => {
+                    if !adapter.adapt(&mut query, &error.to_string()).await {
+                        return Err(error);
+                    }
+                }
                 answer => return answer.map(ByteBuf::into_vec),
             }
         }
@@ -159,27 +162,13 @@ impl Untyped {
         Ok((position, envelope::decode_body(&answer)?))
     }
 
-    /// Returns the oldest waiting effects.
-    pub(crate) async fn effects(&self) -> Result<Vec<(EffectId, Bytes)>, Error> {
-        self.ask(wire::EFFECTS, &(&*self.name,)).await
-    }
-
-    /// Removes the waiting effects up to `last`, which is in the first page. Returns their number.
-    pub(crate) async fn remove_effects(&self, last: EffectId) -> Result<usize, Error> {
-        let operation = envelope::encode_op(wire::EFFECTS_DONE, &(&*self.name, last));
-        Ok(self.write(&self.kv, Operation::Other(operation), None).await?)
-    }
-
-    /// Removes the effects that wait now, without running them. Returns their number.
-    pub async fn discard_effects(&self) -> Result<usize, Error> {
-        let mut discarded = 0;
-        // Commands may emit more meanwhile, but a full outbox is gone after this many.
-        while discarded < OUTBOX_EFFECTS_MAX + EMITTED_EFFECTS_MAX
-            && let Some((last, _)) = self.effects().await?.pop()
-        {
-            discarded += self.remove_effects(last).await?;
-        }
-        Ok(discarded)
+    /// Applies an operation that is no command.
+    pub(crate) async fn call<T: DeserializeOwned>(
+        &self,
+        kind: u16,
+        body: &impl Serialize,
+    ) -> Result<T, Error> {
+        Ok(self.write(&self.kv, Operation::Other(envelope::encode_op(kind, body)), None).await?)
     }
 
     /// Returns the revision of the value's last change, and the value.
@@ -195,7 +184,11 @@ impl Untyped {
         Ok((revision, value.into_vec()))
     }
 
-    async fn ask<T: DeserializeOwned>(&self, kind: u16, body: &impl Serialize) -> Result<T, Error> {
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        &self,
+        kind: u16,
+        body: &impl Serialize,
+    ) -> Result<T, Error> {
         self.read(|options| in_time(options, self.kv.ask(&self.namespace, kind, body, options)))
             .await
     }
@@ -236,6 +229,8 @@ impl Untyped {
         let (has_body, is_keyed) = (attempt.is_none(), kv.idempotency_key().is_some());
         // With a key, each attempt is a new frame, whose refusal says nothing about earlier ones.
         let mut unknown = None;
+        let options = ReadOptions::default().within(within);
+        let mut adapter = Adapter::new(kv, &self.namespace, options, wire::FROM_PROTOCOL);
         loop {
             let answered = match attempt.take() {
                 Some(attempt) => kv.resume_call(attempt, within).await,
@@ -248,17 +243,24 @@ impl Untyped {
             if let KvError::Session(SessionError::Propose(ProposeError::Invalid { reason })) =
                 &error
                 && let Operation::Command(command, _) = &mut operation
-                && command.adapt(reason)
+                && adapter.adapt(command, reason).await
             {
                 continue;
             }
             let adapted = match (&error, operation.codec()) {
-                (KvError::Session(error), Some(codec)) => after_refusal(
-                    error,
-                    codec,
-                    |operation| wire::command_in(operation, &self.name),
-                    |command| self.operation(command),
-                ),
+                (KvError::Session(error), Some(codec)) => {
+                    adapter
+                        .adapt_unresolved(
+                            error,
+                            codec,
+                            |operation| wire::command_in(operation, &self.name),
+                            |command| match &operation {
+                                Operation::Command(_, encode) => encode(command),
+                                _ => self.operation(command),
+                            },
+                        )
+                        .await
+                }
                 _ => None,
             };
             let may_pass =

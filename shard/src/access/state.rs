@@ -15,6 +15,7 @@ use super::signatures::{Signatures, Verifier};
 use super::wire::{Attributed, is_change};
 use crate::idempotency::wire::{KEYS_FROM_PROTOCOL, Keyed};
 use crate::moves::step::is_step;
+use crate::state::runner;
 use crate::{Refusal, envelope};
 
 /// Why a program refuses a policy with keys. This is never replicated.
@@ -162,6 +163,10 @@ impl AccessState {
         }
         let of_principal = principal.map(|name| (name, self.policy.limit_of_principal(name)));
         let of_namespace = self.policy.limit_of_namespace(&frame.shard);
+        let has_locks = runner::has_locks(&frame.shard, protocol);
+        if (has_locks || runner::is_removal(operation, protocol)) && self.is_by_admin(&admission) {
+            return Ok(Admission { limit: (!has_locks).then_some(of_namespace), ..admission });
+        }
         let subjects = [of_principal.unwrap_or_default(), (frame.shard.as_str(), of_namespace)];
         let (rates, bytes) = (Arc::make_mut(&mut self.rates), operation.len() as u64);
         let has_own_rate = protocol >= RENEWALS_FROM_PROTOCOL && is_renewal(operation);
@@ -169,6 +174,12 @@ impl AccessState {
             rates.charge(subjects, bytes, now)?;
         }
         Ok(Admission { limit: Some(of_namespace), ..admission })
+    }
+
+    /// Returns whether the author administers the cluster, as all do until there are rules.
+    pub(crate) fn is_by_admin(&self, admission: &Admission<'_>) -> bool {
+        !self.policy.is_enforced()
+            || admission.principal.is_some_and(|it| self.policy.allows_all(it, Right::Admin))
     }
 
     /// Checks a frame whose `operation` changes the policy.

@@ -3,14 +3,17 @@
 //! Only the node that receives a command runs these checks, so they may depend on its program.
 
 use quorate_replicator::ShardKey;
-use serde_bytes::Bytes as ByteString;
 
 use super::catalog::{Definition, GroupTypes, NOT_ACTIVE};
 use super::fields::{Fields, TRIALS_MAX, Without, by_name};
 use super::registry::{Registry, Type};
 use super::request::{check_protocol, check_received};
+use super::runner;
 use super::schema::Schema;
-use super::wire::{ACTIVATE, ANNOUNCE_SHAPES, COMMAND, DEFINE, EFFECTS_DONE, RELEASE_EFFECTS};
+use super::wire::{
+    ACTIVATE, ANNOUNCE_SHAPES, COMMAND, COMPLETE_EFFECT, DEFINE, DROP_EFFECT, EFFECTS_DONE,
+    RELEASE_EFFECTS, read_command,
+};
 use crate::envelope::{decode_body, open_op};
 
 /// Checks an operation on `namespace`. A malformed one is refused when it is applied.
@@ -36,8 +39,12 @@ pub(crate) fn check(
             }
             Ok(())
         }
-        Ok((COMMAND, body)) => {
-            let Ok((name, command)) = decode_body::<(_, &ByteString)>(body) else { return Ok(()) };
+        Ok((COMPLETE_EFFECT | DROP_EFFECT, _)) if protocol < runner::FROM_PROTOCOL => Err(format!(
+            "it needs protocol version {}, so upgrade all nodes, and unset node.protocol_max",
+            runner::FROM_PROTOCOL
+        )),
+        Ok((kind @ (COMMAND | COMPLETE_EFFECT), body)) => {
+            let Some((name, command)) = read_command(kind, body) else { return Ok(()) };
             let own = registry.get(name)?;
             if let Some(problem) = types.why_unstorable(namespace, own.name) {
                 return Err(format!("{problem}; correct the program, or remove the value"));

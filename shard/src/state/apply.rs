@@ -11,14 +11,14 @@ use serde_bytes::Bytes as ByteString;
 
 use super::catalog::{Definition, MARKED_FROM_PROTOCOL};
 use super::context::Context;
-use super::registry::{Registry, Type, is_name};
+use super::registry::{Registry, is_name};
 use super::row::{TABLE, TABLES};
 use super::steps::Task;
 use super::wire::{
-    self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, Announcement, COMMAND, DEFINE, EFFECTS_DONE,
-    FROM_PROTOCOL, RELEASE_EFFECTS, REMOVE, ShapeAnnouncement,
+    self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, Announcement, COMMAND, COMPLETE_EFFECT, DEFINE,
+    DROP_EFFECT, EFFECTS_DONE, EffectId, FROM_PROTOCOL, RELEASE_EFFECTS, REMOVE, ShapeAnnouncement,
 };
-use super::{change, outbox};
+use super::{change, outbox, runner};
 use crate::access::{Admission, Permission, SizeLimits};
 use crate::envelope::{self, decode_body, write_body};
 use crate::extension::transact::transact;
@@ -43,7 +43,7 @@ pub(crate) struct TypeOperation<'a> {
 impl<'a> TypeOperation<'a> {
     /// Applies the operation, and appends its reply to `answer`. Returns whether a command has run.
     pub(crate) fn apply(
-        self,
+        mut self,
         kind: u16,
         body: &[u8],
         answer: &mut Vec<u8>,
@@ -53,10 +53,15 @@ impl<'a> TypeOperation<'a> {
             _ if self.core.protocol < FROM_PROTOCOL => Err(Refusal::UnknownKind { kind }),
             COMMAND => {
                 let (name, command): (_, &ByteString) = decode_body(body)?;
-                let version = self.core.types.group.catalog().version_for(name, command);
-                let version = version.map_err(|detail| Refusal::Other { code: kind, detail })?;
-                let own = self.registry.get(name).expect("checked when the type became active");
-                self.command(own, version, command, answer)
+                self.command(name, command, None, answer)
+            }
+            COMPLETE_EFFECT if self.core.protocol >= runner::FROM_PROTOCOL => {
+                let (name, id, command): (_, _, &ByteString) = decode_body(body)?;
+                if outbox::size_of(ShardView { state: self.state }, name, id).is_none() {
+                    write_reply(answer, None);
+                    return Ok(false);
+                }
+                self.command(name, command, Some(id), answer).inspect(|_| self.list_outbox(name))
             }
             _ => self.manage(kind, body, answer).map(|()| false),
         }
@@ -107,6 +112,9 @@ impl<'a> TypeOperation<'a> {
                 self.changed_catalog(body, answer)
             }
             EFFECTS_DONE => self.effects_done(body, answer),
+            DROP_EFFECT if self.core.protocol >= runner::FROM_PROTOCOL => {
+                self.drop_effect(body, answer)
+            }
             RELEASE_EFFECTS => {
                 decode_body::<()>(body)?;
                 write_body(answer, &self.core.types.group.release_effects());
@@ -122,13 +130,17 @@ impl<'a> TypeOperation<'a> {
         Ok(())
     }
 
+    /// Applies a command, which the handler of an `effect` may have returned.
     fn command(
-        mut self,
-        own: &Type,
-        version: u32,
+        &mut self,
+        name: &str,
         command: &[u8],
+        effect: Option<EffectId>,
         answer: &mut Vec<u8>,
     ) -> Result<bool, Refusal> {
+        let version = self.core.types.group.catalog().version_for(name, command);
+        let version = version.map_err(|detail| Refusal::Other { code: COMMAND, detail })?;
+        let own = self.registry.get(name).expect("checked when the type became active");
         let (namespace, now) = (self.shard.key().clone(), self.state.time(self.now));
         let circumstances = Context::new(namespace, self.position, now).with_version(version);
         let circumstances = circumstances.of_type(own.name, self.core.protocol);
@@ -136,12 +148,17 @@ impl<'a> TypeOperation<'a> {
             self.admission.principal.into_iter().fold(circumstances, Context::with_principal);
         let is_new = self.state.values.get(own.name).is_none();
         let value = (self.shard.key().clone(), own.name);
-        self.core.types.steps.begin(Task::Command(self.position.slot), value);
+        let task = effect.map_or(Task::Command(self.position.slot), Task::Completion);
+        let runs = self.core.types.steps.begin(task, value);
         let applied = self.run(Some((own.name, &circumstances)), is_new, answer, |context| {
-            change::command(own, command, &circumstances, context)
+            match effect {
+                Some(last) => outbox::make_way(name, last, &circumstances, context),
+                None => outbox::check_room(name, context)?,
+            }
+            if runs { change::command(own, command, &circumstances, context) } else { Ok(None) }
         });
         self.core.types.steps.end();
-        applied
+        applied.map(|was_called| was_called && runs)
     }
 
     /// Calls `command` and answers with its reply, unless the operation is a repeat or has no room.
@@ -212,12 +229,29 @@ impl<'a> TypeOperation<'a> {
             Ok(())
         })?;
         if removed > 0 {
-            let own = self.registry.get(name).expect("an effect has a registered type");
-            let view = ShardView { state: self.state };
-            outbox::list(&self.core.types.group, own.name, self.shard.key(), view);
+            self.list_outbox(name);
         }
         write_body(answer, &removed);
         Ok(())
+    }
+
+    fn drop_effect(mut self, body: &[u8], answer: &mut Vec<u8>) -> Result<(), Refusal> {
+        let ((name, id), mut has_waited) = (decode_body(body)?, false);
+        self.transact(|context| {
+            has_waited = outbox::remove_one(name, id, context);
+            Ok(())
+        })?;
+        if has_waited {
+            self.list_outbox(name);
+        }
+        write_body(answer, &has_waited);
+        Ok(())
+    }
+
+    fn list_outbox(&self, name: &str) {
+        let own = self.registry.get(name).expect("an effect has a registered type");
+        let view = ShardView { state: self.state };
+        outbox::list(&self.core.types.group, own.name, self.shard.key(), view);
     }
 
     fn remove(mut self, name: &str, answer: &mut Vec<u8>) -> Result<(), Refusal> {

@@ -1,14 +1,16 @@
 //! Which types a group uses, and which its members have. This is replicated state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::ops::Bound;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_replicator::{NodeId, ShardKey, TimelineId};
 use serde::{Deserialize, Serialize};
 
+use super::encoding::unstable::Unstable;
 use super::schema::Schema;
 use super::variants;
 use crate::envelope;
@@ -52,6 +54,9 @@ pub(super) struct Shapes {
     /// The timeline in which effects may run: the first, or that of the operator's last release.
     #[serde(default)]
     effects_run_in: TimelineId,
+    /// Whether a checkpoint has values, and they are encoded as from protocol version 6 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_tried_values: bool,
 }
 
 impl Shapes {
@@ -169,6 +174,8 @@ pub(crate) struct GroupTypes {
     unstorable: Mutex<BTreeMap<ValueId, String>>,
     outboxes: Mutex<Outboxes>,
     large: Mutex<BTreeMap<ValueId, u64>>,
+    /// Describes the first unstable encoding. Only another program ends it.
+    pub(crate) unstable: OnceLock<String>,
 }
 
 /// The outboxes that have effects, each with when this node last saw it advance.
@@ -183,6 +190,14 @@ impl GroupTypes {
     /// Returns the values that keep this node from storing a checkpoint, each with a message.
     pub(crate) fn unstorable(&self) -> MutexGuard<'_, BTreeMap<ValueId, String>> {
         self.unstorable.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn note_unstable(&self, place: fmt::Arguments<'_>, unstable: &Unstable) {
+        self.unstable.get_or_init(|| format!("in {place}, {unstable}"));
+    }
+
+    pub(super) fn has_values(&self) -> bool {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner).values().any(|it| it.values > 0)
     }
 
     /// Like [`Catalog::version_for`], but a type that is not active has no version, and no gate.

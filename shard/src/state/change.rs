@@ -26,7 +26,6 @@ pub(super) fn command(
 ) -> Result<Option<Vec<u8>>, Refusal> {
     // This text is hashed into the history and must not change.
     let malformed = |_| Refusal::malformed("it is not a command of its type");
-    outbox::check_room(own.name, context)?;
     let (core, _, state) = context.parts();
     let reply = match state.values.get_mut(own.name.as_bytes()) {
         Some(held) => held.value.apply_encoded(command, circumstances).map_err(malformed)?,
@@ -38,6 +37,7 @@ pub(super) fn command(
             reply
         }
     };
+    reply.iter().for_each(|reply| own.sample_reply(reply, &core.types.group));
     changed(own.name.as_bytes(), |deadline| deadline, context);
     Ok(reply)
 }
@@ -90,7 +90,7 @@ fn changed(name: &[u8], schedule: impl FnOnce(LogTime) -> LogTime, context: &mut
     let (core, shard, state) = context.parts();
     let held = state.values.get_mut(name).expect("a row stands for a value");
     if core.protocol >= MARKED_FROM_PROTOCOL {
-        held.encoding = Encoding::Marked;
+        held.is_plain = false;
     }
     if held.changed_in != core.journal.generation() {
         held.changed_in = core.journal.generation();

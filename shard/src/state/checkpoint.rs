@@ -7,8 +7,9 @@ use quorate_replicator::application::{Digests, Review};
 use quorate_replicator::{CheckpointPairs, GroupId, Pair, Position};
 
 use super::catalog::{Catalog, Definition, GroupTypes, Shape, ValueId};
+use super::encoding::{Encoding, TRIALS_FROM_PROTOCOL};
 use super::guard::{catching, on_deep_stack};
-use super::image::Image;
+use super::image::Sketch;
 use super::steps::Steps;
 use super::stored::{self, Stored};
 use crate::checkpoint::layout;
@@ -22,6 +23,8 @@ pub(crate) struct TypesState {
     /// The position that precedes the frames of the current batch.
     pub(crate) before_batch: Position,
     pub(crate) steps: Steps,
+    /// The encoding of the marked values in checkpoints.
+    pub(super) marked: Encoding,
     /// The types that become active at the end of the current batch.
     pub(super) defined: Vec<(&'static str, Definition, Shape)>,
     /// The values that have changed or gone since the last checkpoint.
@@ -33,7 +36,7 @@ pub(crate) struct TypesState {
 }
 
 /// The image of a value, `None` if it has gone, or why it has none.
-type Change = (ValueId, Result<Option<Image>, String>);
+type Change = (ValueId, Result<Option<Sketch>, String>);
 
 impl TypesState {
     pub(crate) fn new() -> Self {
@@ -41,11 +44,25 @@ impl TypesState {
             group: Arc::default(),
             before_batch: Position::origin(GroupId::new(0)),
             steps: Steps::default(),
+            marked: Encoding::Guessed,
             defined: Vec::new(),
             changed: BTreeMap::new(),
             stored: Arc::default(),
             corrections: Vec::new(),
             review: Weak::new(),
+        }
+    }
+
+    /// From protocol version 6 on, makes the next checkpoint encode the values of `shards` anew.
+    #[inline]
+    pub(crate) fn follow(&mut self, protocol: u8, shards: impl FnOnce() -> Vec<Arc<Shard>>) {
+        if self.marked == Encoding::Marked || protocol < TRIALS_FROM_PROTOCOL {
+            return;
+        }
+        self.marked = Encoding::Marked;
+        for shard in self.group.has_values().then(shards).unwrap_or_default() {
+            let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
+            state.values.marked().for_each(|name| self.changed(&shard, name));
         }
     }
 
@@ -76,7 +93,7 @@ impl TypesState {
     pub(crate) fn begin_checkpoint(&mut self, program: u64) -> CheckpointPairs {
         let image = |(id, shard): (ValueId, Arc<Shard>)| {
             let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
-            let image = catching(|| state.values.image(id.1).transpose()).flatten();
+            let image = catching(|| state.values.sketch(id.1, self.marked).transpose()).flatten();
             (id, image)
         };
         let (mut changed, mut changes) = (std::mem::take(&mut self.changed), Vec::<Change>::new());
@@ -125,7 +142,9 @@ impl TypesState {
     }
 
     fn catalog_pair(&self) -> Option<Pair> {
-        let (catalog, mut encoded) = (self.group.catalog(), Vec::new());
+        let (mut catalog, mut encoded) = (self.group.catalog(), Vec::new());
+        catalog.shapes.has_tried_values =
+            self.marked == Encoding::Marked && self.group.has_values();
         envelope::write_body(&mut encoded, &*catalog);
         (*catalog != Catalog::default()).then(|| Pair::put(layout::CATALOG_KEY, encoded))
     }

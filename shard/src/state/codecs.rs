@@ -5,8 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::encoding::writer::{Writer, Written};
-use super::encoding::{Encoding, decode, decode_request, echo};
+use super::encoding::draft::Draft;
+use super::encoding::unstable::Unstable;
+use super::encoding::writer::{Error, Writer, Written};
+use super::encoding::{Encoding, decode, decode_request, protocol_5};
+use super::guard::catching;
+
+/// A hash table of two keeps its order in so many decodings once in 10,000 cases.
+const SAMPLE_DECODINGS: usize = 16;
 
 /// The codecs of everything that a type sends or receives.
 #[derive(Clone, Debug)]
@@ -31,7 +37,7 @@ pub struct Codec {
     encode: fn(Source<'_, '_>) -> Result<Vec<u8>, String>,
     decode: fn(&[u8]) -> Result<Decoded, String>,
     convert: fn(&[u8], Encoding) -> Result<Vec<u8>, String>,
-    echo: fn(&[u8], &mut Writer) -> Written,
+    pub(super) echo: fn(&[u8], &mut Writer) -> Written,
 }
 
 impl Codec {
@@ -44,13 +50,28 @@ impl Codec {
             },
             decode: |bytes| Ok(Box::new(decode::<T>(bytes)?)),
             convert: |bytes, encoding| encoding.encode(&decode_request::<T>(bytes)?),
-            echo: echo::<T>,
+            echo: echo_request::<T>,
         }
     }
 
     /// Decodes a request, and encodes it again.
     pub(super) fn convert(self, request: &[u8], to: Encoding) -> Result<Vec<u8>, String> {
         (self.convert)(request, to)
+    }
+
+    /// Like [`convert`](Self::convert) to the marked encoding, but takes no time for sorting.
+    pub(super) fn draft(self, request: &[u8]) -> Result<Draft, String> {
+        Draft::write(usize::MAX, |writer| (self.echo)(request, writer))
+            .map_err(|it| format!("it {it}"))
+    }
+
+    /// Returns a part of `bytes` whose order changes by chance.
+    #[cold]
+    pub(super) fn find_unstable(self, bytes: &[u8]) -> Option<Unstable> {
+        let draft = catching(|| self.draft(bytes)).flatten().ok()?;
+        // Commands wait meanwhile, and a large reply rarely has only small hash tables.
+        let decodings = if bytes.len() < 4 << 10 { SAMPLE_DECODINGS } else { 1 };
+        (0..decodings).find_map(|_| draft.read_back(&self.echo).ok()?)
     }
 
     /// Returns the encoded names of the fields in a request, as opposed to the keys of its maps.
@@ -77,4 +98,23 @@ impl Codec {
     pub fn decode(self, bytes: &[u8]) -> Result<impl Serialize + use<>, String> {
         (self.decode)(bytes)
     }
+}
+
+fn echo_request<T: Serialize + DeserializeOwned>(bytes: &[u8], writer: &mut Writer) -> Written {
+    writer.value(&decode_request::<T>(bytes).map_err(Error::Undecodable)?)
+}
+
+/// Encodes an effect or a default as all nodes do, unless it would not decode to what it is.
+pub(super) fn replicable<T: Serialize + DeserializeOwned>(
+    value: &T,
+    encoding: Encoding,
+) -> Option<(Vec<u8>, Option<Unstable>)> {
+    if encoding == Encoding::Guessed {
+        let bytes = encoding.encode(value).ok()?;
+        let again = encoding.encode(&decode_request::<T>(&bytes).ok()?).ok()?;
+        return protocol_5::is_read_back(&bytes, &again).then_some((bytes, None));
+    }
+    let draft = Draft::write(usize::MAX, |writer| writer.value(value)).ok()?;
+    let unstable = draft.read_back(&echo_request::<T>).ok()?;
+    Some((draft.canonical(&echo_request::<T>).ok()?, unstable))
 }

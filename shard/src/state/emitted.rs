@@ -1,5 +1,6 @@
 //! Collects the effects of one command, deadline or migration.
 
+use std::cell::Cell;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use quorate_replicator::{ErrorKind, into_error};
@@ -7,7 +8,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::catalog::MARKED_FROM_PROTOCOL;
-use super::request::Request;
+use super::codecs::replicable;
+use super::encoding::Encoding;
+use super::encoding::unstable::Unstable;
 use crate::limits::{EMITTED_BYTES_MAX, EMITTED_EFFECTS_MAX};
 
 /// Why an effect was not emitted. It is the same on all nodes.
@@ -26,6 +29,10 @@ pub enum EmitError {
     /// The group uses a protocol version below 5, because not all nodes are upgraded.
     #[error("effects need protocol version 5")]
     OldProtocol,
+    /// A handler has returned the command while the outbox is full. The command may then only
+    /// replace the handler's effect.
+    #[error("the outbox is full")]
+    OutboxFull,
 }
 
 impl EmitError {
@@ -34,6 +41,7 @@ impl EmitError {
         match self {
             Self::TooLarge | Self::NotStorable | Self::OtherType => ErrorKind::Invalid,
             Self::OldProtocol => ErrorKind::Unavailable,
+            Self::OutboxFull => ErrorKind::Full,
         }
     }
 }
@@ -45,13 +53,26 @@ into_error!(EmitError);
 pub(super) struct Emitted {
     /// The running type and the group's protocol version, unless a test has made the context.
     pub(super) within: Option<(&'static str, u8)>,
+    /// If the outbox is full: the size of the only effect that the step may emit.
+    pub(super) replacement_bytes: Cell<Option<usize>>,
     /// Most steps emit nothing, and allocate nothing.
-    effects: OnceLock<Arc<Mutex<Vec<Vec<u8>>>>>,
+    effects: OnceLock<Arc<Mutex<Effects>>>,
+}
+
+#[derive(Debug, Default)]
+struct Effects {
+    encoded: Vec<Vec<u8>>,
+    unstable: Option<Unstable>,
 }
 
 impl Emitted {
     pub(super) const fn new() -> Self {
-        Self { within: None, effects: OnceLock::new() }
+        Self { within: None, replacement_bytes: Cell::new(None), effects: OnceLock::new() }
+    }
+
+    /// Returns the group's protocol version. A test has the newest.
+    pub(super) fn protocol(&self) -> u8 {
+        self.within.map_or(u8::MAX, |(_, protocol)| protocol)
     }
 
     /// Adds an effect of the type `of`.
@@ -65,21 +86,30 @@ impl Emitted {
             Some((_, ..MARKED_FROM_PROTOCOL)) => return Err(EmitError::OldProtocol),
             _ => {}
         }
-        let effect = Request::of(effect).map_err(|_| EmitError::NotStorable)?;
-        let mut effects = self.lock();
-        let bytes = effects.iter().map(Vec::len).sum::<usize>() + effect.bytes().len();
-        if effects.len() == EMITTED_EFFECTS_MAX || bytes > EMITTED_BYTES_MAX {
+        let encoded = replicable(effect, Encoding::Marked.under(self.protocol()));
+        let (effect, found) = encoded.ok_or(EmitError::NotStorable)?;
+        let Effects { encoded, unstable } = &mut *self.lock();
+        let bytes = encoded.iter().map(Vec::len).sum::<usize>() + effect.len();
+        if encoded.len() == EMITTED_EFFECTS_MAX || bytes > EMITTED_BYTES_MAX {
             return Err(EmitError::TooLarge);
         }
-        effects.push(effect.bytes().into());
+        if self.replacement_bytes.get().is_some_and(|max| !encoded.is_empty() || bytes > max) {
+            return Err(EmitError::OutboxFull);
+        }
+        encoded.push(effect);
+        *unstable = unstable.take().or(found);
         Ok(())
     }
 
     pub(super) fn take(&self) -> Vec<Vec<u8>> {
-        self.effects.get().map(|_| std::mem::take(&mut *self.lock())).unwrap_or_default()
+        self.effects.get().map(|_| std::mem::take(&mut self.lock().encoded)).unwrap_or_default()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Vec<u8>>> {
+    pub(super) fn unstable(&self) -> Option<Unstable> {
+        self.lock().unstable.clone()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Effects> {
         self.effects.get_or_init(Arc::default).lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -87,6 +117,6 @@ impl Emitted {
 impl Clone for Emitted {
     fn clone(&self) -> Self {
         let effects = Arc::clone(self.effects.get_or_init(Arc::default)).into();
-        Self { within: self.within, effects }
+        Self { within: self.within, replacement_bytes: self.replacement_bytes.clone(), effects }
     }
 }

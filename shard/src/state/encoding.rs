@@ -1,20 +1,33 @@
 //! Encodes values, commands and replies as MessagePack.
 //!
 //! Fields and variants are stored by name, so that a later program can add some.
+//!
+//! ```text
+//!   value -- writer --> draft -- trials --> sorted -- spelling --> canonical
+//!                         |                   |                       |
+//!                 commands, answers      checkpoints       replies, effects, digests
+//! ```
 
 mod canonical;
+pub(super) mod difference;
+pub(super) mod draft;
+pub(super) mod findings;
 mod guessed;
+mod known_types;
 mod plain;
+pub(super) mod protocol_5;
 pub(super) mod set_aside;
+pub(super) mod spelling;
+pub(super) mod tree;
+mod trials;
+pub(super) mod unstable;
 pub(super) mod writer;
-
-use std::cmp::Ordering;
 
 use quorate_replicator::msgpack::{self, MARK};
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use self::guessed::{Site, Trial};
+use self::draft::{Draft, Echo};
 use self::writer::{Writer, Written};
 use crate::envelope;
 use crate::limits::{REPLY_BYTES_MAX, REQUEST_DEPTH_MAX};
@@ -22,8 +35,8 @@ use crate::limits::{REPLY_BYTES_MAX, REQUEST_DEPTH_MAX};
 /// The nesting of replies and answers, which a caller decodes on its own stack.
 const ANSWER_DEPTH_MAX: usize = 1024;
 
-/// A hash table is too unlikely to keep the order of this many neighbouring entries.
-const NEIGHBOURS_AS_PROOF: usize = 128;
+/// The protocol version from which the encoder tries each collection, instead of guessing.
+pub(super) const TRIALS_FROM_PROTOCOL: u8 = 6;
 
 /// The form in which a type is sent or stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,15 +46,23 @@ pub enum Encoding {
     /// A mark, and then the form that keeps all shapes of JSON, and nested options.
     #[default]
     Marked,
+    /// The marked form as protocol version 5 writes it, which guesses what a hash table is.
+    Guessed,
 }
-
-/// Decodes bytes, and writes the result again.
-pub(super) type Echo<'a> = &'a dyn Fn(&[u8], &mut Writer) -> Written;
 
 impl Encoding {
     /// Returns the encoding that `bytes` have.
     pub const fn of(bytes: &[u8]) -> Self {
         if let [MARK, ..] = bytes { Self::Marked } else { Self::Plain }
+    }
+
+    /// Returns this encoding as a group with this protocol version writes it.
+    #[must_use]
+    pub const fn under(self, protocol: u8) -> Self {
+        match self {
+            Self::Marked if protocol < TRIALS_FROM_PROTOCOL => Self::Guessed,
+            other => other,
+        }
     }
 
     /// Encodes `value`. Equal values give equal bytes, even if they contain hash tables.
@@ -65,17 +86,35 @@ impl Encoding {
         self.encode_with(value, REPLY_BYTES_MAX, &echo::<T>)
     }
 
+    /// Like [`encode_limited`](Self::encode_limited), for bytes that nobody hashes. Equal values
+    /// may give different ones.
+    ///
+    /// # Errors
+    ///
+    /// As `encode_limited`.
+    pub fn encode_answer<T: Serialize + DeserializeOwned>(
+        self,
+        value: &T,
+    ) -> Result<Vec<u8>, String> {
+        if self != Self::Marked {
+            return self.encode_limited(value);
+        }
+        let draft = Draft::write(REPLY_BYTES_MAX, |writer| writer.value(value));
+        draft.and_then(|it| it.unsorted(&echo::<T>)).map_err(|error| error.to_string())
+    }
+
     pub(super) fn encode_with(
         self,
         value: &impl Serialize,
         bytes_max: usize,
         echo: Echo<'_>,
     ) -> Result<Vec<u8>, String> {
+        let write = |writer: &mut Writer| writer.value(value);
         let encoded = match self {
             Self::Plain => plain::encode(value, bytes_max),
-            Self::Marked => {
-                let write = |writer: &mut Writer| writer.value(value);
-                write_marked(&|| Writer::new(bytes_max), &write, echo).map(|it| it.bytes)
+            Self::Marked => Draft::write(bytes_max, write).and_then(|it| it.canonical(echo)),
+            Self::Guessed => {
+                protocol_5::write(&|| Writer::new(bytes_max), &write, echo).map(|it| it.bytes)
             }
         };
         encoded.map_err(|error| error.to_string())
@@ -84,44 +123,7 @@ impl Encoding {
 
 /// The [`Echo`] of a type.
 pub(super) fn echo<T: Serialize + DeserializeOwned>(bytes: &[u8], writer: &mut Writer) -> Written {
-    writer.value(&decode::<T>(bytes).map_err(writer::Error::Custom)?)
-}
-
-/// Runs `write`, and runs it again if it has sorted a map whose order turns out to matter.
-pub(super) fn write_marked(
-    new_writer: &dyn Fn() -> Writer,
-    write: &dyn Fn(&mut Writer) -> Written,
-    echo: Echo<'_>,
-) -> Result<Writer, writer::Error> {
-    let run = |trial| {
-        let mut writer = new_writer();
-        writer.order.trial = trial;
-        write(&mut writer).map(|()| writer)
-    };
-    let round_trip = |site: Site, order| {
-        let mut observer = Writer::new(usize::MAX);
-        observer.order.trial = Some(Trial::new(site, None));
-        echo(&run(Some(Trial::new(site, order))).ok()?.bytes, &mut observer).ok()?;
-        observer.order.trial
-    };
-    let keeps_order = |site| {
-        let mut kept = 0;
-        for order in [Ordering::Greater, Ordering::Less].into_iter().cycle() {
-            // A type that refuses another order depends on its own.
-            let Some(seen) = round_trip(site, Some(order)) else { break };
-            let Some(neighbours) = seen.neighbours_all_in(order) else { return false };
-            kept += neighbours.min(NEIGHBOURS_AS_PROOF / 2);
-            if kept >= NEIGHBOURS_AS_PROOF {
-                break;
-            }
-        }
-        true
-    };
-    let (first, mut is_missorted) = (run(None)?, false);
-    for &site in first.order.unknown.iter().filter(|site| round_trip(**site, None).is_some()) {
-        is_missorted |= site.remember(keeps_order(site));
-    }
-    if is_missorted { run(None) } else { Ok(first) }
+    writer.value(&decode::<T>(bytes).map_err(writer::Error::Undecodable)?)
 }
 
 /// Decodes what a node has encoded, in either encoding.
@@ -162,19 +164,3 @@ pub fn decode_request<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     }
     decode_nested(bytes, REQUEST_DEPTH_MAX)
 }
-
-/// Returns whether `again`, the encoding of what `original` decodes to, has lost nothing.
-///
-/// The order of the bytes does not count, because an unknown kind of hash table may change it.
-pub(super) fn is_read_back(original: &[u8], again: &[u8]) -> bool {
-    let counts = |bytes: &[u8]| {
-        let mut counts = [0_usize; 256];
-        bytes.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
-        counts
-    };
-    original == again || counts(original) == counts(again)
-}
-
-/// Ends the message about a value that [is not read back](is_read_back).
-pub(super) const CHANGES: &str =
-    "decoding changes it, so its `Serialize` and `Deserialize` do not match";

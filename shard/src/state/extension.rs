@@ -2,14 +2,12 @@
 
 use std::ops::RangeInclusive;
 
-use serde_bytes::Bytes as ByteString;
-
 use super::catalog::{Definition, GroupTypes};
 use super::registry::Registry;
 use super::row::{self, TABLE};
 use super::wire::{
-    self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, COMMAND, DEFINE, EFFECTS_DONE, RELEASE_EFFECTS,
-    REMOVE,
+    self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, COMMAND, COMPLETE_EFFECT, DEFINE, DROP_EFFECT,
+    EFFECTS_DONE, RELEASE_EFFECTS, REMOVE,
 };
 use super::{change, outbox};
 use crate::access::Permission;
@@ -26,14 +24,16 @@ impl TypesExtension {
     pub(crate) fn check_known(&self, kind: u16, body: &[u8]) -> Result<(), String> {
         // A malformed body is malformed in every version, and is refused when it is applied.
         match kind {
-            COMMAND => decode_body(body).map_or(Ok(()), |(name, command): (_, &ByteString)| {
-                (self.0.get(name)?.check_command)(command).map_err(|problem| {
+            COMMAND | COMPLETE_EFFECT => {
+                wire::read_command(kind, body).map_or(Ok(()), |(name, command)| {
+                    (self.0.get(name)?.check_command)(command).map_err(|problem| {
                     format!(
                         "the command cannot be decoded as one of type `{name}`: {problem:.160}; \
                          is it from another version of the program?"
                     )
                 })
-            }),
+                })
+            }
             ACTIVATE => decode_body(body).map_or(Ok(()), |(name, it): (_, Definition)| {
                 self.0.check(name, &it, None).map(drop)
             }),
@@ -47,8 +47,8 @@ impl TypesExtension {
 
 /// Refuses a command that its group does not accept yet.
 pub(crate) fn validate(operation: &[u8], types: &GroupTypes) -> Result<(), String> {
-    let Ok((COMMAND, body)) = envelope::open_op(operation) else { return Ok(()) };
-    let Ok((name, command)) = decode_body::<(_, &ByteString)>(body) else { return Ok(()) };
+    let Ok((kind, body)) = envelope::open_op(operation) else { return Ok(()) };
+    let Some((name, command)) = wire::read_command(kind, body) else { return Ok(()) };
     types.catalog().version_for(name, command).map(drop)
 }
 
@@ -63,13 +63,22 @@ impl Extension for TypesExtension {
     }
 
     fn knows(&self, kind: u16) -> bool {
-        matches!(kind, COMMAND..=DEFINE | ANNOUNCE_SHAPES | EFFECTS_DONE | RELEASE_EFFECTS)
+        matches!(
+            kind,
+            COMMAND
+                ..=DEFINE
+                    | ANNOUNCE_SHAPES
+                    | EFFECTS_DONE
+                    | RELEASE_EFFECTS
+                    | COMPLETE_EFFECT
+                    | DROP_EFFECT
+        )
     }
 
     fn permission(&self, kind: u16, _body: &[u8]) -> Permission {
         match kind {
             // A removal would bypass the checks of the type's own commands.
-            REMOVE | EFFECTS_DONE => Permission::Admin,
+            REMOVE | EFFECTS_DONE | COMPLETE_EFFECT | DROP_EFFECT => Permission::Admin,
             ANNOUNCE | ANNOUNCE_SHAPES | ACTIVATE | DEFINE | RELEASE_EFFECTS => {
                 Permission::ClusterAdmin
             }
@@ -105,7 +114,13 @@ impl Extension for TypesExtension {
                 self.0.get(name).map_err(Refusal::malformed)?;
                 write_body(answer, &revision(name));
             }
-            wire::EFFECTS => write_body(answer, &outbox::page(view, decode_body::<(_,)>(body)?.0)),
+            wire::EFFECTS => {
+                write_body(answer, &outbox::page(view, decode_body::<(_,)>(body)?.0, None))
+            }
+            wire::EFFECTS_AFTER => {
+                let (name, after) = decode_body(body)?;
+                write_body(answer, &outbox::page(view, name, Some(after)));
+            }
             wire::HAS_VALUES => write_body(answer, &!view.is_empty(TABLE)),
             _ => return Err(Refusal::UnknownKind { kind }),
         }
@@ -120,7 +135,7 @@ impl Extension for TypesExtension {
     }
 
     fn check_row(&self, table: u8, key: &[u8], _row: &[u8]) -> Result<(), String> {
-        match table == row::OUTBOX && outbox::EffectId::of_key(key).is_none() {
+        match table == row::OUTBOX && wire::EffectId::of_key(key).is_none() {
             true => Err("it is no effect".into()),
             false => Ok(()),
         }

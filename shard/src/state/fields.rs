@@ -1,5 +1,6 @@
 //! Finds out what a field of an encoded command means to this program, by leaving it out.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_replicator::msgpack::{Form, MARK, Outline};
@@ -29,14 +30,14 @@ pub(super) enum Without {
 pub(super) struct Fields<'a> {
     codec: Codec,
     pub(super) outline: Outline<'a>,
-    /// The command as this program writes it.
-    own: Vec<u8>,
+    /// The command as this program writes it. Most commands never need it.
+    own: OnceCell<Result<Vec<u8>, String>>,
 }
 
 impl<'a> Fields<'a> {
     pub(super) fn of(codec: Codec, command: &'a [u8]) -> Result<Self, String> {
         let outline = Outline::of(command, REQUEST_DEPTH_MAX).map_err(|error| error.to_string())?;
-        Ok(Self { codec, outline, own: codec.convert(command, Encoding::Marked)? })
+        Ok(Self { codec, outline, own: OnceCell::new() })
     }
 
     /// Returns the command without the entries that have these keys.
@@ -47,8 +48,10 @@ impl<'a> Fields<'a> {
     }
 
     pub(super) fn without(&self, keys: &[Key<'_>]) -> Without {
-        match self.codec.convert(&self.omit(keys), Encoding::Marked) {
-            Ok(converted) if converted == self.own => Without::Same,
+        let convert = |command: &[u8]| self.codec.convert(command, Encoding::Marked);
+        let own = self.own.get_or_init(|| convert(self.outline.bytes));
+        match convert(&self.omit(keys)) {
+            Ok(converted) if own.as_ref() == Ok(&converted) => Without::Same,
             Ok(_) => Without::Different,
             Err(_) => Without::Undecodable,
         }
@@ -75,10 +78,10 @@ impl<'a> Fields<'a> {
         found.into_values()
     }
 
-    /// Returns the name of a field that this program ignores.
-    pub(super) fn ignored(&self) -> Option<&str> {
+    /// Returns the name of a field that this program ignores. `again` is the command's echo.
+    pub(super) fn ignored(&self, again: &[u8]) -> Option<&str> {
         let mut dropped = Vec::new();
-        find_dropped(&self.outline, &Outline::of(&self.own, REQUEST_DEPTH_MAX).ok()?, &mut dropped);
+        find_dropped(&self.outline, &Outline::of(again, REQUEST_DEPTH_MAX).ok()?, &mut dropped);
         // An alias is not written again either, but it has an effect.
         let mut names = by_name(dropped).into_iter().take(TRIALS_MAX);
         names.find(|(_, keys)| self.without(keys) == Without::Same).map(|(name, _)| name)

@@ -8,16 +8,26 @@
 //! Among the fields, a map is its number in the plain encoding, and a placeholder in the marked
 //! one.
 
+mod entries;
+
+use std::any::{Any, TypeId};
+use std::collections::HashSet;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quorate_replicator::msgpack::{MARK, split_at_extensions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::encoding::writer::{self, Header, Writer, Written};
-use super::encoding::{CHANGES, Encoding, decode_nested, is_read_back, write_marked};
-use super::stored_map::{self, Encoded, Entry, Frozen, Pairs};
+use super::catalog::short_hash;
+use super::encoding::draft::Draft;
+use super::encoding::findings::Findings;
+use super::encoding::tree::Tree;
+use super::encoding::unstable::Unstable;
+use super::encoding::writer::{Error, Header, Writer, Written};
+use super::encoding::{Encoding, decode_nested, difference, protocol_5};
+use super::guard::catching;
+use super::stored_map::{self, EntryEcho, Frozen, Pairs, pair_key};
 use crate::limits::STORED_DEPTH_MAX;
 
 /// The fields are cut into chunks, because the values of a checkpoint are limited.
@@ -29,121 +39,189 @@ const ENTRY_HEAD: [u8; 2] = [MARK, 0x92];
 /// Receives the old and the new form of a pair that has changed.
 pub(super) type Visit<'a> = &'a mut dyn FnMut(Option<Encoded>, Option<Encoded>);
 
-/// The encoded fields and the frozen maps of a value.
-pub(crate) struct Image {
-    fields: Vec<u8>,
-    maps: Vec<Arc<dyn Frozen>>,
-    /// Restores a value of this type, and writes it.
-    echo: fn(&[u8], &Arc<Pairs>, &mut Writer) -> Written,
-    /// Restores a value of this type, and returns its image.
-    reload: fn(&[u8], &Arc<Pairs>) -> Result<Self, String>,
+/// The hashes that the entries of a value's maps had when they were stored.
+pub(super) type EntryHashes = HashSet<u64>;
+
+/// A pair of a value.
+#[derive(PartialEq, Eq)]
+pub(super) struct Encoded {
+    pub(super) key: Vec<u8>,
+    pub(super) value: Vec<u8>,
+    /// Its share of the value's digest, unless that is the hash of the pair.
+    pub(super) digest: Option<u64>,
+    /// Its member of the [`EntryHashes`].
+    pub(super) entry_hash: Option<u64>,
 }
 
-impl Image {
+/// An [`Image`] whose fields are a draft. Commands wait for this, but not for the rest.
+#[derive(Debug)]
+pub(crate) struct Sketch {
+    image: Image,
+    findings: Findings,
+}
+
+impl Sketch {
     /// Encodes the fields of `value`, and freezes its maps in constant time.
     pub(super) fn of<T>(value: &T, encoding: Encoding) -> Result<Self, String>
     where
         T: Serialize + DeserializeOwned,
     {
         let echo = |fields: &[u8], entries: &Arc<Pairs>, writer: &mut Writer| {
-            writer.value(&decode::<T>(fields, entries).map_err(writer::Error::Custom)?)
+            writer.value(&decode::<T>(fields, entries).map_err(Error::Undecodable)?)
         };
-        let (fields, maps) = if encoding == Encoding::Plain {
+        let (fields, maps, findings) = if encoding == Encoding::Plain {
             let (fields, maps) = stored_map::collecting(|| encoding.encode(value));
-            (fields.map_err(|problem| format!("it {problem}"))?, maps)
+            (fields.map_err(about_value)?, maps, Findings::default())
         } else {
             let new_writer = || {
                 let mut writer = Writer::new(usize::MAX);
                 writer.maps = Some(Vec::new());
                 writer
             };
-            let echo = |fields: &[u8], writer: &mut Writer| echo(fields, &Arc::default(), writer);
-            let written = write_marked(&new_writer, &|writer| writer.value(value), &echo);
-            let Writer { bytes, maps, .. } = written.map_err(|problem| format!("it {problem}"))?;
-            let maps = maps.into_iter().flatten();
-            (bytes, maps.map(|map| *map.downcast().expect("a map offers its root")).collect())
+            let written = if encoding == Encoding::Guessed {
+                let echo = |fields: &[u8], it: &mut Writer| echo(fields, &Arc::default(), it);
+                protocol_5::write(&new_writer, &|writer| writer.value(value), &echo)
+            } else {
+                let mut writer = new_writer();
+                writer.value(value).map(|()| writer)
+            };
+            let Writer { bytes, maps, findings, .. } = written.map_err(about_value)?;
+            let root = |map: Box<dyn Any>| *map.downcast().expect("a map offers its root");
+            (bytes, maps.into_iter().flatten().map(root).collect(), findings)
         };
-        let reload = |fields: &[u8], entries: &Arc<Pairs>| {
-            Self::of(&decode::<T>(fields, entries)?, Encoding::of(fields))
+        let reload = |fields: &[u8], entries: &Arc<Pairs>, encoding| {
+            Self::of(&decode::<T>(fields, entries)?, encoding)
         };
-        Ok(Self { fields, maps, echo, reload })
+        let (digest, entry_echoes) = Default::default();
+        let image = Image { encoding, fields, digest, maps, entry_echoes, echo, reload };
+        Ok(Self { image, findings })
     }
 
-    pub(super) fn encoding(&self) -> Encoding {
-        Encoding::of(&self.fields)
+    /// Returns a map that is among the fields, because its entries cannot be frozen.
+    pub(super) fn locked_map(&self) -> Option<Unstable> {
+        let offset = self.findings.locked_maps.first()?;
+        Some(Unstable::Lock { path: Tree::of(&self.image.fields).ok()?.path(*offset) })
     }
 
-    /// Visits the pairs that differ between two images, either of which may be absent.
+    /// Sorts the hash tables among the fields.
+    pub(super) fn finish(self) -> Result<Image, String> {
+        let (Self { mut image, findings }, mut respelt) = (self, None);
+        if image.encoding != Encoding::Marked {
+            return Ok(image);
+        }
+        if findings.need_echo() {
+            let ((entries, _), echo) = (image.reload_sample()?, image.echo);
+            let echo = |fields: &[u8], writer: &mut Writer| {
+                writer.maps = Some(Vec::new());
+                echo(fields, &entries, writer)
+            };
+            let draft = Draft { bytes: image.fields, findings };
+            image.fields = draft.sorted(&echo).map_err(about_value)?;
+            respelt = draft.respelt(&image.fields, &echo);
+        }
+        image.digest = Some(short_hash(&[respelt.as_ref().unwrap_or(&image.fields)]));
+        Ok(image)
+    }
+}
+
+/// Restores a value of one type from its fields and entries, and encodes it.
+type Reload = fn(&[u8], &Arc<Pairs>, Encoding) -> Result<Sketch, String>;
+
+/// The encoded fields and the frozen maps of a value.
+pub(crate) struct Image {
+    encoding: Encoding,
+    fields: Vec<u8>,
+    /// The hash of the canonical fields, unless the encoding is an older one.
+    digest: Option<u64>,
+    maps: Vec<Box<dyn Frozen>>,
+    /// One for each type of map. Most types never need them.
+    entry_echoes: OnceLock<Result<Vec<(TypeId, EntryEcho)>, String>>,
+    /// Restores a value of this type, and writes it.
+    echo: fn(&[u8], &Arc<Pairs>, &mut Writer) -> Written,
+    reload: Reload,
+}
+
+impl Image {
+    pub(super) const fn encoding(&self) -> Encoding {
+        self.encoding
+    }
+
+    /// Visits the pairs that differ between two images of one encoding, either of which may be
+    /// absent. Fails if an entry of `old` no longer has its `stored` hash.
     pub(super) fn compare(
-        old: Option<&Self>,
-        new: Option<&Self>,
+        [old, new]: [Option<&Self>; 2],
+        stored: Option<&EntryHashes>,
         visit: Visit<'_>,
     ) -> Result<(), String> {
-        if old.zip(new).is_some_and(|(old, new)| old.encoding() != new.encoding()) {
-            return Self::compare(old, None, visit).and_then(|()| Self::compare(None, new, visit));
-        }
-        let mut visit = |old, new| {
+        let mut visit = |[old, new]: [_; 2]| {
             if old != new {
                 visit(old, new);
             }
         };
         for number in 0.. {
-            let [old, new] = [old, new].map(|image| image?.chunk(number));
-            if old.is_none() && new.is_none() {
-                break;
+            match [old, new].map(|image| image?.chunk(number)) {
+                [None, None] => break,
+                chunks => visit(chunks),
             }
-            visit(old, new);
         }
-        let mut failure = None;
+        let mut compared = Ok(());
         for number in 1.. {
             let maps = [old, new].map(|image| image?.maps.get(number as usize - 1).map(|it| &**it));
             if let [None, None] = maps {
                 break;
             }
             stored_map::compare(maps, &mut |before, after| {
-                let [old, new] = [old.zip(before), new.zip(after)].map(|side| {
-                    let (image, entry) = side.filter(|_| failure.is_none())?;
-                    image.entry(number, entry).map_err(|problem| failure = Some(problem)).ok()
-                });
-                visit(old, new);
+                if compared.is_ok() {
+                    let sides = [old.zip(before), new.zip(after)];
+                    compared = Self::changed_entry(number, sides, stored).map(&mut visit);
+                }
             });
         }
-        failure.map_or(Ok(()), |problem| Err(format!("an entry of one of its maps {problem}")))
+        compared
     }
 
     /// Returns all pairs.
     pub(super) fn pairs(&self) -> Result<Pairs, String> {
         let mut pairs = Pairs::new();
-        Self::compare(None, Some(self), &mut |_, new| pairs.extend(new)).map(|()| pairs)
+        let mut add = |_, new: Option<Encoded>| pairs.extend(new.map(|it| (it.key, it.value)));
+        Self::compare([None, Some(self)], None, &mut add).map(|()| pairs)
     }
 
     /// Checks that this program can restore the fields and the `changed` pairs as they are.
-    pub(super) fn read_back(&self, mut changed: Pairs) -> Result<(), String> {
+    pub(super) fn read_back(&self, mut changed: Pairs) -> Result<Option<Unstable>, String> {
+        let reload = |fields: &[u8], entries: &Arc<Pairs>| {
+            (self.reload)(fields, entries, self.encoding)?.finish()?.pairs()
+        };
         let check = |pairs: Pairs| {
             let pairs = Arc::new(pairs);
-            let again = (self.reload)(&self.fields, &pairs)?.pairs()?;
-            let joined = |pairs: &Pairs| pairs.values().flatten().copied().collect::<Vec<_>>();
-            let is_same = *pairs == again || is_read_back(&joined(&pairs), &joined(&again));
-            if is_same { Ok(()) } else { Err(CHANGES.to_owned()) }
+            let again = reload(&self.fields, &pairs)?;
+            if *pairs == again {
+                return Ok(None);
+            }
+            if self.encoding != Encoding::Marked {
+                let joined = |pairs: &Pairs| pairs.values().flatten().copied().collect::<Vec<_>>();
+                let is_same = protocol_5::is_read_back(&joined(&pairs), &joined(&again));
+                return if is_same { Ok(None) } else { Err(protocol_5::CHANGES.to_owned()) };
+            }
+            let whole = |pairs: &Pairs| with_entries(&fields_of(pairs), pairs);
+            let echo =
+                |bytes: &[u8]| catching(|| whole(&reload(bytes, &Arc::default())?)).flatten().ok();
+            difference::check(&whole(&pairs)?, &whole(&again)?, &echo).map_err(about_value)
         };
-        changed.extend((0..).map_while(|number| self.chunk(number)));
+        changed.extend((0..).map_while(|number| self.chunk(number)).map(|it| (it.key, it.value)));
         // A type may insist on entries that have not changed.
         check(changed).or_else(|_| check(self.pairs()?))
     }
 
     fn chunk(&self, number: u32) -> Option<Encoded> {
-        let chunk = self.fields.chunks(CHUNK_BYTES).nth(number as usize)?;
-        Some(([[0; 4], number.to_be_bytes()].concat(), chunk.to_vec()))
+        let value = self.fields.chunks(CHUNK_BYTES).nth(number as usize)?.to_vec();
+        let digest = self.digest.map(|digest| if number == 0 { digest } else { 0 });
+        Some(Encoded { key: pair_key(0, &number.to_be_bytes()), value, digest, entry_hash: None })
     }
+}
 
-    fn entry(&self, number: u32, entry: &dyn Entry) -> Result<Encoded, String> {
-        let prefix = number.to_be_bytes();
-        let echo = |entry: &[u8], writer: &mut Writer| {
-            (self.echo)(&self.fields, &Arc::new([(prefix.into(), entry.into())].into()), writer)
-        };
-        let (key, value) = entry.encode(self.encoding(), &echo)?;
-        Ok(([&prefix[..], &key].concat(), value))
-    }
+fn about_value(problem: impl fmt::Display) -> String {
+    format!("it {problem}")
 }
 
 impl fmt::Debug for Image {
@@ -152,13 +230,20 @@ impl fmt::Debug for Image {
     }
 }
 
-/// Decodes a value from its pairs, and returns it with its image.
+/// Decodes a value from its pairs, and returns it with its image. `marked` is the encoding of the
+/// checkpoint's marked values.
 pub(super) fn restore<T: Serialize + DeserializeOwned>(
     pairs: &Arc<Pairs>,
+    marked: Encoding,
 ) -> Result<(T, Image), String> {
-    let fields = stored_map::values_of(pairs, 0).collect::<Vec<_>>().concat();
+    let fields = fields_of(pairs);
     let value = decode(&fields, pairs)?;
-    Image::of(&value, Encoding::of(&fields)).map(|image| (value, image))
+    let encoding = if Encoding::of(&fields) == Encoding::Plain { Encoding::Plain } else { marked };
+    Sketch::of(&value, encoding)?.finish().map(|image| (value, image))
+}
+
+fn fields_of(pairs: &Pairs) -> Vec<u8> {
+    stored_map::values_of(pairs, 0).collect::<Vec<_>>().concat()
 }
 
 fn decode<T: DeserializeOwned>(fields: &[u8], entries: &Arc<Pairs>) -> Result<T, String> {
@@ -166,7 +251,7 @@ fn decode<T: DeserializeOwned>(fields: &[u8], entries: &Arc<Pairs>) -> Result<T,
         Encoding::Plain => {
             stored_map::restoring(entries, || decode_nested(fields, STORED_DEPTH_MAX))
         }
-        Encoding::Marked => decode_nested(&with_entries(fields, entries)?, STORED_DEPTH_MAX),
+        _ => decode_nested(&with_entries(fields, entries)?, STORED_DEPTH_MAX),
     }
 }
 

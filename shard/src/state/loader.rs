@@ -6,6 +6,7 @@ use quorate_replicator::{RestoreError, ShardKey};
 
 use super::catalog::{Catalog, describe};
 use super::checkpoint::TypesState;
+use super::encoding::Encoding;
 use super::guard::on_deep_stack;
 use super::outbox;
 use super::registry::{ADD_DEFAULTS, Registry, Type};
@@ -41,6 +42,9 @@ impl<'a> ValueLoader<'a> {
         })?;
         for (name, active) in &catalog.active {
             self.registry.check(name, active, catalog.shape(name)).map_err(RestoreError::new)?;
+        }
+        if catalog.shapes.has_tried_values {
+            self.types.marked = Encoding::Marked;
         }
         *self.types.group.catalog() = catalog;
         Ok(())
@@ -86,7 +90,7 @@ impl<'a> ValueLoader<'a> {
                 "this program cannot decode {value}: {problem}; {ADD_DEFAULTS}"
             ))
         };
-        let (value, image) = (own.restore)(&pairs).map_err(unreadable)?;
+        let (value, image) = (own.restore)(&pairs, self.types.marked).map_err(unreadable)?;
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
         let row = state.cold.is_none().then(|| state.row(TABLE, own.name.as_bytes())).flatten();
         if !row.is_some_and(|row| row::is_valid(row.view())) || state.values.get(id.1).is_some() {

@@ -10,7 +10,7 @@ use serde::de::{DeserializeOwned, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::encoding::set_aside;
-use super::stored_map::{self, Frozen};
+use super::stored_map::{self, DecodeEntry, Frozen, Root};
 use super::tree::{Entries, Node};
 
 /// An ordered map for the large parts of a [`Replicated`](super::Replicated) type.
@@ -23,16 +23,20 @@ use super::tree::{Entries, Node};
 ///
 /// Use it for a fixed number of fields. A checkpoint finds a map by its order among the others, and
 /// stores it whole if that has changed. A map within an entry of another is stored with that entry.
+///
+/// An entry must not share anything mutable with its clones, as an `Arc<Mutex<_>>` does.
 #[derive(Clone)]
 pub struct Map<K, V> {
     root: Arc<Node<K, V>>,
     len: usize,
+    /// Set in a map that was decoded. `Serialize` lacks the bounds to make one.
+    decode_entry: Option<DecodeEntry<K, V>>,
 }
 
 impl<K, V> Map<K, V> {
     /// Creates an empty map.
     pub fn new() -> Self {
-        Self { root: Arc::new(Node::Leaf(Vec::new())), len: 0 }
+        Self { root: Arc::new(Node::Leaf(Vec::new())), len: 0, decode_entry: None }
     }
 
     /// Returns the number of entries.
@@ -259,10 +263,13 @@ where
     V: Serialize + Send + Sync + 'static,
 {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if let Some(number) = stored_map::set_aside(&self.root) {
-            return serializer.serialize_u32(number);
-        }
-        let root: Arc<dyn Frozen> = Arc::clone(&self.root) as _;
+        let Self { len, decode_entry, .. } = *self;
+        let root: Box<dyn Frozen> =
+            Box::new(Root { node: Arc::clone(&self.root), len, decode_entry });
+        let root = match stored_map::set_aside(root) {
+            Ok(number) => return serializer.serialize_u32(number),
+            Err(root) => root,
+        };
         let _offer = set_aside::offer(std::any::type_name::<Counted<'_, K, V>>(), Box::new(root));
         serializer.collect_map(Counted(self.iter(), self.len))
     }
@@ -312,7 +319,8 @@ where
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Map<K, V>, A::Error> {
-        std::iter::from_fn(|| entries.next_entry().transpose()).collect()
+        let map = Result::from_iter(std::iter::from_fn(|| entries.next_entry().transpose()))?;
+        Ok(Map { decode_entry: Some(stored_map::decode_entry), ..map })
     }
 
     fn visit_u64<E: serde::de::Error>(self, number: u64) -> Result<Map<K, V>, E> {

@@ -12,12 +12,13 @@ use std::ops::Bound;
 use std::time::Instant;
 
 use bytes::Bytes;
-use quorate_replicator::{Position, ShardKey};
-use serde::{Deserialize, Serialize};
+use quorate_replicator::ShardKey;
 
 use super::catalog::GroupTypes;
 use super::context::Context;
+use super::effect_id::EffectId;
 use super::row::OUTBOX as TABLE;
+use super::runner;
 use crate::extension::refusal::{OUTBOX_FULL_CODE, Refusal};
 use crate::limits::{EMITTED_BYTES_MAX, OUTBOX_EFFECTS_MAX};
 use crate::shard::ShardView;
@@ -26,66 +27,34 @@ use crate::{RowView, ShardContext};
 /// The most effects that one query returns, and that one operation removes.
 const PAGE_MAX: usize = 256;
 
-const ID_BYTES: usize = 18;
-
-/// Identifies an effect among those of its value. Later effects have greater ids.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct EffectId(u32, u64, u32, u16);
-
-impl EffectId {
-    /// Returns the id of the effect with this number among those of the step at `position`.
-    pub const fn new(position: Position, number: u16) -> Self {
-        Self(position.epoch, position.index, position.slot, number)
-    }
-
-    fn key(self, name: &str) -> Vec<u8> {
-        let Self(epoch, index, slot, number) = self;
-        let (epoch, index, slot) = (epoch.to_be_bytes(), index.to_be_bytes(), slot.to_be_bytes());
-        [name.as_bytes(), &[0], &epoch, &index, &slot, &number.to_be_bytes()].concat()
-    }
-
-    pub(super) fn of_key(key: &[u8]) -> Option<Self> {
-        let (epoch, rest) = key.last_chunk::<ID_BYTES>()?.split_first_chunk()?;
-        let (index, rest) = rest.split_first_chunk()?;
-        let (slot, number) = rest.split_first_chunk()?;
-        let (epoch, slot) = (u32::from_be_bytes(*epoch), u32::from_be_bytes(*slot));
-        Some(Self(
-            epoch,
-            u64::from_be_bytes(*index),
-            slot,
-            u16::from_be_bytes(*number.first_chunk()?),
-        ))
-    }
-
-    /// Returns the id that the handler gets. Receivers store it, so it must not change.
-    pub fn text(self, namespace: &ShardKey, name: &str) -> String {
-        let Self(epoch, index, slot, number) = self;
-        format!("{namespace}/{name}/{epoch}.{index}.{slot}.{number}")
-    }
-}
-
 fn waiting<'a>(
     view: ShardView<'a>,
     name: &str,
+    after: Option<EffectId>,
 ) -> impl Iterator<Item = (EffectId, RowView<'a>)> + use<'a> {
     let [from, to] = [0, 1].map(|end| [name.as_bytes(), &[end]].concat());
-    let rows = view.range(TABLE, Bound::Included(&from), Bound::Excluded(&to)).take(PAGE_MAX);
+    let from = after.map_or(from, |id| id.key(name));
+    let rows = view.range(TABLE, Bound::Excluded(&from), Bound::Excluded(&to)).take(PAGE_MAX);
     rows.map(|(key, row)| (EffectId::of_key(key).expect("the key was checked"), row))
 }
 
-/// Returns the oldest effects of a type.
-pub(super) fn page(view: ShardView<'_>, name: &str) -> Vec<(EffectId, Bytes)> {
+/// Returns the oldest effects of a type that follow `after`.
+pub(super) fn page(
+    view: ShardView<'_>,
+    name: &str,
+    after: Option<EffectId>,
+) -> Vec<(EffectId, Bytes)> {
     let mut bytes = 0;
     let fits = |(_, row): &(_, RowView<'_>)| {
         bytes += row.bytes().len();
         bytes <= EMITTED_BYTES_MAX
     };
-    waiting(view, name).take_while(fits).map(|(id, row)| (id, row.to_bytes())).collect()
+    waiting(view, name, after).take_while(fits).map(|(id, row)| (id, row.to_bytes())).collect()
 }
 
 /// Returns whether a type has effects in a namespace.
 pub(super) fn has_any(view: ShardView<'_>, name: &str) -> bool {
-    waiting(view, name).next().is_some()
+    waiting(view, name, None).next().is_some()
 }
 
 /// Refuses a step of a type whose effects wait, if the namespace has too many of those or no room.
@@ -107,10 +76,16 @@ pub(super) fn check_room(name: &str, context: &ShardContext<'_>) -> Result<(), R
 #[inline]
 pub(super) fn store(name: &'static str, step: &Context, context: &mut ShardContext<'_>) {
     for (number, effect) in (0..).zip(step.take_encoded_effects()) {
-        let key = EffectId::new(step.position(), number).key(name);
+        let (core, _, state) = context.parts();
+        let placement = state.placement.as_ref().filter(|_| core.protocol >= runner::FROM_PROTOCOL);
+        let moves = placement.map_or(0, |placement| placement.role.epoch);
+        let key = EffectId::new(step.position(), number).after_moves(moves).key(name);
         context.put_beyond_limits(TABLE, &key, None, &[&effect]).expect("the key is short");
         if number == 0 {
             let (core, shard, _) = context.parts();
+            if let Some(unstable) = step.emitted.unstable() {
+                core.types.group.note_unstable(format_args!("an effect of `{name}`"), &unstable);
+            }
             core.types
                 .group
                 .outboxes()
@@ -122,8 +97,28 @@ pub(super) fn store(name: &'static str, step: &Context, context: &mut ShardConte
 
 /// Removes the oldest effects of a type, up to `last`. Returns their number.
 pub(super) fn remove(name: &str, last: EffectId, context: &mut ShardContext<'_>) -> usize {
-    let done = waiting(context.view(), name).map(|(id, _)| id).take_while(|id| *id <= last);
+    let done = waiting(context.view(), name, None).map(|(id, _)| id).take_while(|id| *id <= last);
     Vec::from_iter(done).into_iter().filter(|id| context.remove(TABLE, &id.key(name))).count()
+}
+
+/// Removes one effect. Returns whether it has waited.
+pub(super) fn remove_one(name: &str, id: EffectId, context: &mut ShardContext<'_>) -> bool {
+    context.remove(TABLE, &id.key(name))
+}
+
+/// Returns the size of an effect, if it is among the oldest, which [`remove`] reaches.
+pub(super) fn size_of(view: ShardView<'_>, name: &str, id: EffectId) -> Option<usize> {
+    waiting(view, name, None).find(|(own, _)| *own == id).map(|(_, row)| row.bytes().len())
+}
+
+/// Removes the effects up to `last`, whose handler has returned the command of `step`. In a full
+/// outbox, that command may only put one effect in its place.
+pub(super) fn make_way(name: &str, last: EffectId, step: &Context, context: &mut ShardContext<'_>) {
+    step.emitted.replacement_bytes.set(match context.room() {
+        0 => size_of(context.view(), name, last),
+        _ => (context.view().len(TABLE) >= OUTBOX_EFFECTS_MAX).then_some(usize::MAX),
+    });
+    remove(name, last, context);
 }
 
 /// Lists the outbox of a type as having just advanced, or as empty.

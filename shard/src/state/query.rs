@@ -51,7 +51,7 @@ impl<T> Queries<T> {
             let query: Q = decode_request(query)
                 .map_err(|problem| format!("query `{}` cannot be decoded: {problem}", Q::NAME))?;
             encoding
-                .encode_limited(&query.answer(value))
+                .encode_answer(&query.answer(value))
                 .map_err(|problem| format!("the answer to query `{}` {problem}", Q::NAME))
         });
         assert!(before.is_none(), "two queries are named `{}`", Q::NAME);

@@ -3,16 +3,16 @@
 use std::any::{Any, TypeId};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 
 use super::catalog::{Definition, GroupTypes, Shape, short_hash};
-use super::codecs::{Codec, Codecs};
-use super::encoding::decode_request;
+use super::codecs::{Codec, Codecs, replicable};
+use super::encoding::{Encoding, decode_request};
 use super::image::Image;
 use super::query::Queries;
 use super::replicated::Replicated;
-use super::request::Request;
 use super::schema::Schema;
 use super::stored_map::Pairs;
 use super::value::Value;
@@ -24,7 +24,7 @@ use crate::limits::{COMMANDS_MAX, DEFAULT_BYTES_MAX, TYPE_NAME_BYTES_MAX, TYPES_
 pub(super) const ADD_DEFAULTS: &str = "if another version of the program has stored it, give new \
     fields a `#[serde(default)]`, and keep the names and types of the others";
 
-type Restore = fn(&Arc<Pairs>) -> Result<(Box<dyn Value>, Image), String>;
+type Restore = fn(&Arc<Pairs>, Encoding) -> Result<(Box<dyn Value>, Image), String>;
 
 /// Decodes a default, or returns that of this program.
 type Create = fn(Option<&[u8]>) -> Result<Box<dyn Value>, String>;
@@ -40,6 +40,10 @@ pub(crate) struct Type {
     pub(crate) codecs: Codecs,
     pub(super) shape: Shape,
     pub(super) encoded_shape: Bytes,
+    /// The default as release 0.1.2 has recorded it.
+    guessed_default: Option<Bytes>,
+    /// The size from which the next reply is read back.
+    sampled_reply_bytes: AtomicUsize,
     /// The versions that have a migration.
     migrations: Vec<u32>,
     create: Create,
@@ -57,15 +61,18 @@ impl Type {
         let (schema, mut schemas, mut encoded_shape) =
             (Schema::of::<T::Command>(), Vec::new(), Vec::new());
         write_body(&mut schemas, &(T::VERSION, &schema, Schema::of::<T>()));
-        let default =
-            Request::of(&T::default()).ok().filter(|it| it.bytes().len() <= DEFAULT_BYTES_MAX);
-        let default = default.map(|default| Bytes::copy_from_slice(default.bytes()));
+        let [guessed_default, default] = [Encoding::Guessed, Encoding::Marked].map(|encoding| {
+            let (default, _) = replicable(&T::default(), encoding)?;
+            (default.len() <= DEFAULT_BYTES_MAX).then(|| Bytes::from(default))
+        });
         let shape =
             Shape { version: T::VERSION, hash: short_hash(&[&schemas]), commands: schema, default };
         write_body(&mut encoded_shape, &shape);
         Self {
             shape,
             encoded_shape: encoded_shape.into(),
+            guessed_default,
+            sampled_reply_bytes: AtomicUsize::new(0),
             migrations: T::MIGRATIONS.iter().map(|(version, _)| *version).collect(),
             id: TypeId::of::<T>(),
             name: T::NAME,
@@ -79,8 +86,9 @@ impl Type {
             create: |default| {
                 Ok(Box::new(default.map_or_else(|| Ok(T::default()), decode_request)?))
             },
-            restore: |pairs| {
-                image::restore::<T>(pairs).map(|(value, image)| (Box::new(value) as _, image))
+            restore: |pairs, marked| {
+                image::restore::<T>(pairs, marked)
+                    .map(|(value, image)| (Box::new(value) as _, image))
             },
             check_command: |command| decode_request::<T::Command>(command).map(drop),
             answer: Box::new(move |value, name, query| {
@@ -94,8 +102,24 @@ impl Type {
     /// so that it does not depend on which node or which later program applies the first command.
     pub(crate) fn create(&self, types: &GroupTypes) -> Box<dyn Value> {
         let default = types.catalog().shape(self.name).and_then(|shape| shape.default.clone());
-        let other = default.filter(|default| Some(default) != self.shape.default.as_ref());
+        let other = default.filter(|default| !self.has_default(Some(default)));
         (self.create)(other.as_deref()).expect("checked when the type became active")
+    }
+
+    /// Returns whether a recorded default is that of this program.
+    pub(super) fn has_default(&self, recorded: Option<&Bytes>) -> bool {
+        [self.shape.default.as_ref(), self.guessed_default.as_ref()].contains(&recorded)
+    }
+
+    /// Looks for an unstable encoding in a reply that is clearly larger than all earlier ones.
+    #[inline]
+    pub(crate) fn sample_reply(&self, reply: &[u8], types: &GroupTypes) {
+        if reply.len() >= self.sampled_reply_bytes.load(Relaxed) {
+            self.sampled_reply_bytes.store(reply.len() + 1 + reply.len() / 16, Relaxed);
+            if let Some(unstable) = self.codecs.reply.find_unstable(reply) {
+                types.note_unstable(format_args!("a reply of `{}`", self.name), &unstable);
+            }
+        }
     }
 
     pub(crate) const fn version(&self) -> u32 {

@@ -9,18 +9,21 @@ use serde::de::DeserializeOwned;
 
 use super::catalog::{MARKED_FROM_PROTOCOL, NOT_ACTIVE};
 use super::codecs::Codec;
-use super::encoding::{CHANGES, Encoding, is_read_back};
+use super::encoding::draft::Draft;
+use super::encoding::{Encoding, difference};
 use super::fields::{Fields, Without};
 
-/// Callers recognise these parts of a refusal, so they must not change.
+/// Callers of release 0.1.2 recognise this part of a refusal, so it must not change.
 const NEEDS_PROTOCOL: &str = "it needs protocol version 5, so upgrade all nodes";
+
+/// Precedes the name of a field in a refusal. It must not change.
 const LACKS_FIELD: &str = "the program of the node lacks the field `";
 
-/// What a node of release c047a83a says about a short and about a long marked request.
-const MARK_UNKNOWN: [&str; 2] = ["marker Reserved", "it is malformed, or nested deeper"];
+/// A hash table does not keep its order in so many decodings.
+const DECODINGS_AS_PROOF: usize = 64;
 
 /// An encoded request that is known to decode to what the caller has passed.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Request {
     codec: Codec,
     bytes: Vec<u8>,
@@ -33,9 +36,9 @@ impl Request {
     ///
     /// It cannot be encoded, or would not arrive as it is.
     pub fn of<T: Serialize + DeserializeOwned + 'static>(request: &T) -> Result<Self, Error> {
-        let encoded = Encoding::Marked.encode(request);
+        let draft = Draft::write(usize::MAX, |writer| writer.value(request));
         let invalid = |problem| Error::new(ErrorKind::Invalid, format!("the request {problem}"));
-        Self::encoded(Codec::of::<T>(), encoded.map_err(invalid)?)
+        Self::checked(Codec::of::<T>(), draft.map_err(invalid)?)
     }
 
     /// Like [`of`](Self::of), for the result of [`Codec::encode`].
@@ -44,14 +47,15 @@ impl Request {
     ///
     /// It would not arrive as it is.
     pub fn encoded(codec: Codec, bytes: Vec<u8>) -> Result<Self, Error> {
-        let problem = match codec.convert(&bytes, Encoding::Marked) {
-            Ok(again) if is_read_back(&bytes, &again) => return Ok(Self { codec, bytes }),
-            Ok(_) => CHANGES.into(),
-            Err(problem) => problem,
+        Self::checked(codec, Draft { bytes, findings: Default::default() })
+    }
+
+    fn checked(codec: Codec, draft: Draft) -> Result<Self, Error> {
+        let Err(problem) = draft.read_back(&codec.echo) else {
+            return Ok(Self { codec, bytes: draft.bytes });
         };
-        let problem =
-            format!("the request was not sent, because it cannot be read back: {problem:.500}");
-        Err(Error::new(ErrorKind::Invalid, problem))
+        let refused = "the request was not sent, because it cannot be read back";
+        Err(Error::new(ErrorKind::Invalid, format!("{refused}: it {:.500}", problem.to_string())))
     }
 
     /// Takes back the bytes of a request that was sent.
@@ -72,7 +76,8 @@ impl Request {
     /// Returns the bytes without the fields that have their defaults. A later program, which has
     /// more such fields, gets the same.
     pub fn without_defaults(&self) -> Vec<u8> {
-        let Ok(fields) = Fields::of(self.codec, &self.bytes) else { return self.bytes.clone() };
+        let bytes = self.repeatable().unwrap_or_else(|_| self.bytes.clone());
+        let Ok(fields) = Fields::of(self.codec, &bytes) else { return bytes.clone() };
         let declared = self.codec.fields(&self.bytes);
         let names = declared.iter().filter_map(|name| rmp_serde::from_slice::<&str>(name).ok());
         let keys = names.flat_map(|name| fields.named(name));
@@ -80,26 +85,31 @@ impl Request {
             .omit(&Vec::from_iter(keys.filter(|it| fields.without(it) == Without::Same).flatten()))
     }
 
-    /// Changes the bytes after a node has refused them for `reason`. Returns whether it could.
-    pub fn adapt(&mut self, reason: &str) -> bool {
-        let adapted = match reason.split_once(LACKS_FIELD) {
-            _ if Encoding::of(&self.bytes) == Encoding::Plain => None,
-            Some((_, name)) => self.without(name.trim_end_matches('`')),
-            None if reason.contains(NEEDS_PROTOCOL)
-                || MARK_UNKNOWN.iter().any(|it| reason.contains(it)) =>
-            {
-                self.plain()
-            }
-            None => None,
-        };
-        adapted.map(|bytes| self.bytes = bytes).is_some()
+    /// Returns bytes that each repeat of the request has. Idempotency keys outlive an upgrade, so
+    /// these are the bytes of release 0.1.2, unless those change by chance.
+    fn repeatable(&self) -> Result<Vec<u8>, String> {
+        let convert = |encoding| self.codec.convert(&self.bytes, encoding);
+        let (guessed, canonical) = (convert(Encoding::Guessed), convert(Encoding::Marked));
+        let is_stable = || (0..DECODINGS_AS_PROOF).all(|_| convert(Encoding::Guessed) == guessed);
+        if guessed != canonical && is_stable() { guessed } else { canonical }
     }
 
-    fn plain(&self) -> Option<Vec<u8>> {
-        let plain = self.codec.convert(&self.bytes, Encoding::Plain).ok()?;
+    /// Leaves out the field that a node names in its `reason` for a refusal, if the field has its
+    /// default. Returns whether it could.
+    pub fn omit_lacking_field(&mut self, reason: &str) -> bool {
+        let name = reason.split_once(LACKS_FIELD).map(|(_, name)| name.trim_end_matches('`'));
+        name.and_then(|name| self.without(name)).map(|bytes| self.bytes = bytes).is_some()
+    }
+
+    /// Changes the encoding, if the request then means the same. Returns whether it could.
+    pub fn convert(&mut self, encoding: Encoding) -> bool {
+        let Ok(bytes) = self.codec.convert(&self.bytes, encoding) else { return false };
         let [meant, read] =
-            [&self.bytes, &plain].map(|it| self.codec.convert(it, Encoding::Marked));
-        is_read_back(&meant.ok()?, &read.ok()?).then_some(plain)
+            [&self.bytes, &bytes].map(|it| self.codec.convert(it, Encoding::Marked));
+        let echo = |bytes: &[u8]| self.codec.convert(bytes, Encoding::Marked).ok();
+        let is_same = matches!((meant, read), (Ok(meant), Ok(read))
+            if difference::check(&meant, &read, &echo).is_ok());
+        is_same.then(|| self.bytes = bytes).is_some()
     }
 
     fn without(&self, name: &str) -> Option<Vec<u8>> {
@@ -123,16 +133,17 @@ pub(crate) fn check_protocol(protocol: u8) -> Result<(), String> {
 ///
 /// # Errors
 ///
-/// A reason for [`Request::adapt`].
+/// The reason of the refusal.
 pub fn check_received(codec: Codec, command: &[u8], protocol: u8) -> Result<(), String> {
     if Encoding::of(command) == Encoding::Plain {
         return Ok(());
     }
     check_protocol(protocol)?;
-    if codec.convert(command, Encoding::Marked)? == command {
+    let again = codec.draft(command)?.bytes;
+    if again == command {
         return Ok(());
     }
-    match Fields::of(codec, command)?.ignored() {
+    match Fields::of(codec, command)?.ignored(&again) {
         Some(name) => Err(format!("{LACKS_FIELD}{name:.128}`")),
         None => Ok(()),
     }

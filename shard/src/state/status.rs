@@ -24,12 +24,15 @@ pub struct TypeStatus {
     /// Whether the group uses the version and all commands of this node's program.
     pub is_current: bool,
     /// The members that have not announced that version and those commands. It is empty once the
-    /// type is current.
+    /// type is current, and while no member has announced them, not even this one.
     pub waits_for: Vec<NodeId>,
     /// The number of namespaces with a value.
     pub values: u64,
     /// The size of these values in this node's last checkpoint.
     pub stored_bytes: u64,
+    /// Whether this stands for a database, which has versions and commands, but no values.
+    #[serde(default)]
+    pub is_database: bool,
     pub(super) definition: Definition,
     pub(super) announced: BTreeMap<NodeId, Option<Summary>>,
     /// Absent in the status of a node of release c047a83a.
@@ -65,7 +68,10 @@ impl TypeStatus {
     pub fn has_other_programs(&self) -> bool {
         let is_same =
             if self.is_defined() { Self::is_shape_announced_by } else { Self::is_announced_by };
-        self.announced.iter().any(|(node, summary)| summary.is_some() && !is_same(self, *node))
+        // If not even the answering node has announced this program, the nodes cannot write, and
+        // all announcements are out of date.
+        self.announced.keys().any(|node| is_same(self, *node))
+            && self.announced.iter().any(|(node, it)| it.is_some() && !is_same(self, *node))
     }
 
     /// Returns whether the type is current, and the group has its shape and its default.
@@ -76,7 +82,12 @@ impl TypeStatus {
 }
 
 /// Returns the status of each registered type in `group`.
-pub(crate) fn of_group(group: GroupId, types: &GroupTypes, registry: &Registry) -> Vec<TypeStatus> {
+pub(crate) fn of_group(
+    group: GroupId,
+    types: &GroupTypes,
+    registry: &Registry,
+    is_database: bool,
+) -> Vec<TypeStatus> {
     let catalog = types.catalog();
     let statuses = registry.iter().map(|own| {
         let (active, usage) = (catalog.active.get(own.name), types.with_usage(own.name, |it| *it));
@@ -89,7 +100,7 @@ pub(crate) fn of_group(group: GroupId, types: &GroupTypes, registry: &Registry) 
                 hash,
                 encoded: own.encoded_shape.clone(),
                 is_active: shape
-                    .is_some_and(|it| it.hash == hash && it.default == own.shape.default),
+                    .is_some_and(|it| it.hash == hash && own.has_default(it.default.as_ref())),
                 announced_by: same_shape.map(|(node, _)| *node).collect(),
             }),
             group,
@@ -101,6 +112,7 @@ pub(crate) fn of_group(group: GroupId, types: &GroupTypes, registry: &Registry) 
             waits_for: Vec::new(),
             values: usage.values,
             stored_bytes: usage.stored_bytes,
+            is_database,
             definition: own.definition.clone(),
             announced: announced.map(|(node, it)| (*node, it.get(own.name).copied())).collect(),
         };
@@ -112,6 +124,9 @@ pub(crate) fn of_group(group: GroupId, types: &GroupTypes, registry: &Registry) 
                 TypeStatus::is_announced_by
             };
             status.waits_for = members.filter(|node| !is_ready(&status, *node)).collect();
+            if status.waits_for.len() == status.announced.len() {
+                status.waits_for.clear();
+            }
         }
         status
     });

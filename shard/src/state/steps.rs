@@ -3,12 +3,16 @@
 use quorate_replicator::application::{Culprit, Step};
 
 use super::catalog::ValueId;
+use super::effect_id::EffectId;
 
 /// What a value is made to do.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Task {
     /// Apply the command in this slot.
     Command(u32),
+    /// Apply the command that the handler of this effect has returned. A skip still removes the
+    /// effect, whose handler would return the command again.
+    Completion(EffectId),
     Deadline,
     Migration,
 }
@@ -38,7 +42,9 @@ impl Steps {
         let description = name(task, &value);
         let step = match task {
             Task::Command(slot) => Step::Frame(slot),
-            Task::Deadline | Task::Migration => Step::Value(description.clone()),
+            Task::Completion(_) | Task::Deadline | Task::Migration => {
+                Step::Value(description.clone())
+            }
         };
         Some(Culprit { step, description })
     }
@@ -48,6 +54,7 @@ impl Steps {
 fn name(task: Task, (namespace, name): &ValueId) -> String {
     let task = match task {
         Task::Command(_) => "a command",
+        Task::Completion(id) => &format!("the command for effect {id}"),
         Task::Deadline => "the deadline",
         Task::Migration => "the migration",
     };

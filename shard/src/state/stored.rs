@@ -8,9 +8,10 @@ use quorate_replicator::application::Digests;
 
 use super::catalog::{GroupTypes, ValueId, describe, short_hash};
 use super::encoding::Encoding;
-use super::image::Image;
+use super::encoding::unstable::Unstable;
+use super::image::{Encoded, EntryHashes, Image, Sketch};
 use super::map::Map;
-use super::stored_map::{Encoded, Pairs};
+use super::stored_map::Pairs;
 use crate::checkpoint::layout;
 
 /// A smaller value is not held against the size limit of its namespace.
@@ -19,12 +20,20 @@ const LARGE_BYTES: u64 = 4 << 10;
 /// The thread that stores a checkpoint brings this up to date.
 #[derive(Debug, Default)]
 pub(super) struct Stored {
-    /// Each with the size of its pairs.
-    images: BTreeMap<ValueId, (Image, u64)>,
+    values: BTreeMap<ValueId, StoredValue>,
     /// The sum of the hashes of each value's pairs. Equal values can differ in the plain encoding,
     /// so only marked ones have a digest.
     digests: Map<ValueId, u64>,
     total: u64,
+}
+
+#[derive(Debug)]
+struct StoredValue {
+    image: Image,
+    sum: Sum,
+    entry_hashes: EntryHashes,
+    /// The number of checkpoints that have changed it.
+    turns: usize,
 }
 
 impl Stored {
@@ -33,16 +42,25 @@ impl Stored {
     pub(super) fn update(
         &mut self,
         id: &ValueId,
-        new: Option<Image>,
+        new: Option<Sketch>,
         group: &GroupTypes,
     ) -> Result<Vec<Pair>, String> {
-        let old = self.images.get(id).map(|(image, _)| image);
-        let (mut changed, mut gone, mut sums) = (Pairs::new(), Vec::new(), [Sum::default(); 2]);
-        Image::compare(old, new.as_ref(), &mut |old, new: Option<Encoded>| {
-            old.iter().for_each(|(key, value)| sums[0].add(key, value));
-            new.iter().for_each(|(key, value)| sums[1].add(key, value));
-            gone.extend(old.map(|(key, _)| key));
-            changed.extend(new);
+        note(id, new.as_ref().and_then(Sketch::locked_map), group);
+        let (old, new) = (self.values.get(id), new.map(Sketch::finish).transpose()?);
+        let (mut changed, mut gone, mut change) = (Pairs::new(), Vec::new(), Change::default());
+        let base =
+            old.filter(|old| Some(old.image.encoding()) == new.as_ref().map(Image::encoding));
+        match (base, old) {
+            (Some(base), _) => base.image.recheck(&base.entry_hashes, base.turns)?,
+            (None, Some(old)) => gone.extend(old.image.pairs()?.into_keys()),
+            (None, None) => {}
+        }
+        change.has_base = base.is_some();
+        let (base, hashes) = base.map(|it| (&it.image, &it.entry_hashes)).unzip();
+        Image::compare([base, new.as_ref()], hashes, &mut |old, new| {
+            change.add([old.as_ref(), new.as_ref()]);
+            gone.extend(old.map(|it| it.key));
+            changed.extend(new.map(|it| (it.key, it.value)));
         })?;
         let key = |key: &[u8]| layout::value_key(&id.0, id.1, key);
         let gone =
@@ -51,11 +69,11 @@ impl Stored {
         let pairs: Vec<_> = gone.chain(put).collect();
         let has_failed = group.unstorable().contains_key(id);
         match &new {
-            Some(new) if has_failed => new.read_back(new.pairs()?)?,
-            Some(new) if !pairs.is_empty() => new.read_back(changed)?,
+            Some(new) if has_failed => note(id, new.read_back(new.pairs()?)?, group),
+            Some(new) if !pairs.is_empty() => note(id, new.read_back(changed)?, group),
             _ => {}
         }
-        self.record(id, new, sums, group);
+        self.record(id, new, change, group);
         Ok(pairs)
     }
 
@@ -68,52 +86,53 @@ impl Stored {
         mut found: Pairs,
         group: &GroupTypes,
     ) -> Result<Vec<Pair>, String> {
-        let (mut corrections, mut sum) = (Vec::new(), Sum::default());
-        Image::compare(None, Some(&image), &mut |_, pair| {
-            let Some((key, value)) = pair else { return };
-            sum.add(&key, &value);
+        let (mut corrections, mut change) = (Vec::new(), Change::default());
+        Image::compare([None, Some(&image)], None, &mut |_, pair| {
+            change.add([None, pair.as_ref()]);
+            let Some(Encoded { key, value, .. }) = pair else { return };
             if found.remove(&key).as_ref() != Some(&value) {
                 corrections.push((key, value));
             }
         })?;
-        if !corrections.is_empty()
-            && let Err(problem) = image.read_back(corrections.iter().cloned().collect())
-        {
-            group.unstorable().insert(id.clone(), unstorable(id, &problem));
+        if !corrections.is_empty() {
+            match image.read_back(corrections.iter().cloned().collect()) {
+                Ok(unstable) => note(id, unstable, group),
+                Err(it) => drop(group.unstorable().insert(id.clone(), unstorable(id, &it))),
+            }
         }
-        self.record(id, Some(image), [Sum::default(), sum], group);
+        self.record(id, Some(image), change, group);
         let key = |key: &[u8]| layout::value_key(&id.0, id.1, key);
         let put = corrections.into_iter().map(|(it, value)| Pair::put(key(&it), value));
         Ok(put.chain(found.keys().map(|it| Pair::remove(key(it)))).collect())
     }
 
-    fn record(
-        &mut self,
-        id: &ValueId,
-        new: Option<Image>,
-        [gone, added]: [Sum; 2],
-        group: &GroupTypes,
-    ) {
-        group.with_usage(id.1, |it| {
-            it.stored_bytes = (it.stored_bytes + added.bytes).saturating_sub(gone.bytes)
-        });
-        let before = self.digests.remove(id);
-        self.total ^= before.map_or(0, |sum| digest(id, sum));
-        if new.as_ref().is_some_and(|new| new.encoding() == Encoding::Marked) {
-            let sum = before.map_or(0, |sum| sum ^ gone.hash) ^ added.hash;
-            self.digests.insert(id.clone(), sum);
-            self.total ^= digest(id, sum);
+    fn record(&mut self, id: &ValueId, new: Option<Image>, change: Change, group: &GroupTypes) {
+        let old = self.values.remove(id);
+        let bytes_before = old.as_ref().map_or(0, |old| old.sum.bytes);
+        let base =
+            old.filter(|_| change.has_base).map(|it| (it.sum, it.entry_hashes, it.turns + 1));
+        let (mut sum, mut entry_hashes, turns) = base.unwrap_or_default();
+        let Change { sums: [gone, added], entry_hashes: [gone_entries, added_entries], .. } =
+            change;
+        sum.bytes = (sum.bytes + added.bytes).saturating_sub(gone.bytes);
+        sum.hash ^= gone.hash ^ added.hash;
+        for hash in &gone_entries {
+            entry_hashes.remove(hash);
         }
-        let bytes =
-            (self.images.get(id).map_or(0, |it| it.1) + added.bytes).saturating_sub(gone.bytes);
+        entry_hashes.extend(added_entries);
+        let bytes = sum.bytes;
+        group.with_usage(id.1, |it| it.stored_bytes = it.stored_bytes + bytes - bytes_before);
+        self.total ^= self.digests.remove(id).map_or(0, |sum| digest(id, sum));
+        if new.as_ref().is_some_and(|new| new.encoding() != Encoding::Plain) {
+            self.digests.insert(id.clone(), sum.hash);
+            self.total ^= digest(id, sum.hash);
+        }
         match bytes >= LARGE_BYTES {
             true => group.large().insert(id.clone(), bytes),
             false => group.large().remove(id),
         };
-        match new {
-            Some(new) => self.images.insert(id.clone(), (new, bytes)),
-            None => self.images.remove(id),
-        };
+        self.values
+            .extend(new.map(|image| (id.clone(), StoredValue { image, sum, entry_hashes, turns })));
     }
 
     pub(super) fn digests(&self, program: u64) -> Digests {
@@ -123,6 +142,10 @@ impl Stored {
         };
         Digests { program, total: self.total, parts: Arc::new(parts) }
     }
+}
+
+fn note(id: &ValueId, unstable: Option<Unstable>, group: &GroupTypes) {
+    unstable.into_iter().for_each(|it| group.note_unstable(format_args!("{}", describe(id)), &it));
 }
 
 /// Describes a value that cannot be read back.
@@ -135,15 +158,28 @@ fn digest((namespace, name): &ValueId, sum: u64) -> u64 {
 }
 
 /// The size and the combined hashes of some pairs.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Sum {
     bytes: u64,
     hash: u64,
 }
 
-impl Sum {
-    fn add(&mut self, key: &[u8], value: &[u8]) {
-        self.bytes += (key.len() + value.len()) as u64;
-        self.hash ^= short_hash(&[key, value]);
+/// The pairs that a checkpoint removes from a value, and those that it adds.
+#[derive(Default)]
+struct Change {
+    /// Whether the other pairs stay. They do not if the value has gone, or has a new encoding.
+    has_base: bool,
+    sums: [Sum; 2],
+    entry_hashes: [Vec<u64>; 2],
+}
+
+impl Change {
+    fn add(&mut self, pairs: [Option<&Encoded>; 2]) {
+        for (side, pair) in pairs.into_iter().enumerate() {
+            let Some(Encoded { key, value, digest, entry_hash }) = pair else { continue };
+            self.sums[side].bytes += (key.len() + value.len()) as u64;
+            self.sums[side].hash ^= digest.unwrap_or_else(|| short_hash(&[key, value]));
+            self.entry_hashes[side].extend(entry_hash);
+        }
     }
 }

@@ -11,8 +11,10 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::encoding::draft::{Draft, Echo};
 use super::encoding::set_aside::Scope;
-use super::encoding::{Echo, Encoding, decode_nested};
+use super::encoding::writer::{Error, Writer, Written};
+use super::encoding::{Encoding, decode_nested};
 use super::tree::{self, Node};
 use crate::limits::{ENTRY_BYTES_MAX, STORED_DEPTH_MAX};
 
@@ -25,37 +27,64 @@ const HASHED: u8 = 0xc1;
 /// The pairs of a value in a checkpoint. Each key begins with the number of its map, as `u32 BE`.
 pub(super) type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// The key and the value of a pair.
-pub(super) type Encoded = (Vec<u8>, Vec<u8>);
+pub(super) type DecodeEntry<K, V> = fn(&[u8]) -> Result<(K, V), String>;
+
+/// The [`Echo`] of the entries of one map.
+pub(super) type EntryEcho = Box<dyn Fn(&[u8], &mut Writer) -> Written + Send + Sync>;
 
 /// Receives the old and the new form of an entry that may have changed.
 type Visit<'a> = &'a mut dyn FnMut(Option<&dyn Entry>, Option<&dyn Entry>);
 
 thread_local! {
-    static SET_ASIDE: RefCell<Option<Vec<Arc<dyn Frozen>>>> = const { RefCell::new(None) };
+    static SET_ASIDE: RefCell<Option<Vec<Box<dyn Frozen>>>> = const { RefCell::new(None) };
     static RESTORING: RefCell<Option<Arc<Pairs>>> = const { RefCell::new(None) };
 }
 
 /// A map as it was when a checkpoint began.
 pub(super) trait Frozen: Any + Send + Sync {
-    fn for_each(&self, visit: &mut dyn FnMut(&dyn Entry));
+    fn len(&self) -> usize;
+
+    fn entries(&self) -> Box<dyn Iterator<Item = &dyn Entry> + '_>;
+
+    /// Returns the echo of its entries, if the map was decoded.
+    fn echo(&self) -> Option<EntryEcho>;
 
     /// Visits the entries that may differ from those of `old`, if that has the same type.
     fn compare(&self, old: &dyn Frozen, visit: Visit<'_>) -> Option<()>;
 }
 
-impl<K, V> Frozen for Node<K, V>
+/// A frozen map with its types.
+pub(super) struct Root<K, V> {
+    pub(super) node: Arc<Node<K, V>>,
+    pub(super) len: usize,
+    pub(super) decode_entry: Option<DecodeEntry<K, V>>,
+}
+
+impl<K, V> Frozen for Root<K, V>
 where
     K: Ord + Serialize + Send + Sync + 'static,
     V: Serialize + Send + Sync + 'static,
 {
-    fn for_each(&self, visit: &mut dyn FnMut(&dyn Entry)) {
-        self.all().for_each(|entry| visit(entry));
+    fn len(&self) -> usize {
+        self.len
+    }
+
+    fn entries(&self) -> Box<dyn Iterator<Item = &dyn Entry> + '_> {
+        Box::new(self.node.all().map(|entry| entry as _))
+    }
+
+    fn echo(&self) -> Option<EntryEcho> {
+        let decode = self.decode_entry?;
+        Some(Box::new(move |entry, writer| {
+            writer.value(&decode(entry).map_err(Error::Undecodable)?)
+        }))
     }
 
     fn compare(&self, old: &dyn Frozen, visit: Visit<'_>) -> Option<()> {
-        let old = (old as &dyn Any).downcast_ref()?;
-        tree::compare(old, self, |old, new| visit(old.map(|it| it as _), new.map(|it| it as _)));
+        let old: &Self = (old as &dyn Any).downcast_ref()?;
+        tree::compare(&old.node, &self.node, |old, new| {
+            visit(old.map(|it| it as _), new.map(|it| it as _))
+        });
         Some(())
     }
 }
@@ -63,42 +92,58 @@ where
 /// Visits the entries that may differ between two maps, either of which may be absent.
 pub(super) fn compare([old, new]: [Option<&dyn Frozen>; 2], visit: Visit<'_>) {
     if old.zip(new).and_then(|(old, new)| new.compare(old, visit)).is_none() {
-        old.into_iter().for_each(|old| old.for_each(&mut |entry| visit(Some(entry), None)));
-        new.into_iter().for_each(|new| new.for_each(&mut |entry| visit(None, Some(entry))));
+        old.into_iter().flat_map(Frozen::entries).for_each(|entry| visit(Some(entry), None));
+        new.into_iter().flat_map(Frozen::entries).for_each(|entry| visit(None, Some(entry)));
     }
 }
 
 /// An entry of a map, whatever its type.
 pub(super) trait Entry {
-    /// Returns its pair, without the number of its map. The error continues a sentence.
-    fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<Encoded, String>;
+    /// Returns the drafts of its key, and of the whole entry.
+    fn drafts(&self) -> Result<[Draft; 2], Error>;
+
+    /// Returns the same in an older encoding. The error continues a sentence.
+    fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<[Vec<u8>; 2], String>;
 }
 
 impl<K: Serialize, V: Serialize> Entry for (K, V) {
-    fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<Encoded, String> {
+    fn drafts(&self) -> Result<[Draft; 2], Error> {
+        let key = Draft::write(ENTRY_BYTES_MAX, |writer| writer.value(&self.0))?;
+        Ok([key, Draft::write(ENTRY_BYTES_MAX, |writer| writer.value(self))?])
+    }
+
+    fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<[Vec<u8>; 2], String> {
         // Release c047a83a has stored larger entries, which must still be restored.
         let bytes_max = if encoding == Encoding::Plain { usize::MAX } else { ENTRY_BYTES_MAX };
-        let value = encoding.encode_with(self, bytes_max, echo)?;
-        let key = encoding.encode_with(&self.0, bytes_max, echo)?;
-        if key.len() <= UNHASHED_KEY_BYTES_MAX {
-            return Ok((key, value));
-        }
-        Ok(([&[HASHED], &blake3::hash(&key).as_bytes()[..]].concat(), value))
+        let entry = encoding.encode_with(self, bytes_max, echo)?;
+        Ok([encoding.encode_with(&self.0, bytes_max, echo)?, entry])
     }
 }
 
+/// Returns the key of the pair for an encoded key of the map with this number.
+pub(super) fn pair_key(number: u32, key: &[u8]) -> Vec<u8> {
+    match key.len() <= UNHASHED_KEY_BYTES_MAX {
+        true => [&number.to_be_bytes()[..], key].concat(),
+        false => [&number.to_be_bytes()[..], &[HASHED], blake3::hash(key).as_bytes()].concat(),
+    }
+}
+
+pub(super) fn decode_entry<E: DeserializeOwned>(entry: &[u8]) -> Result<E, String> {
+    decode_nested(entry, STORED_DEPTH_MAX)
+}
+
 /// Calls `encode`, and returns the maps that it has met. They are numbered from 1.
-pub(super) fn collecting<T>(encode: impl FnOnce() -> T) -> (T, Vec<Arc<dyn Frozen>>) {
+pub(super) fn collecting<T>(encode: impl FnOnce() -> T) -> (T, Vec<Box<dyn Frozen>>) {
     let _scope = Scope::enter(&SET_ASIDE, Some(Vec::new()));
     (encode(), SET_ASIDE.take().unwrap_or_default())
 }
 
-/// Passes a map to [`collecting`], and returns its number. Returns `None` outside of that call.
-pub(super) fn set_aside(map: &Arc<impl Frozen>) -> Option<u32> {
+/// Passes a map to [`collecting`], and returns its number. Returns the map outside of that call.
+pub(super) fn set_aside(map: Box<dyn Frozen>) -> Result<u32, Box<dyn Frozen>> {
     SET_ASIDE.with_borrow_mut(|maps| {
-        let maps = maps.as_mut()?;
-        maps.push(Arc::clone(map) as _);
-        Some(u32::try_from(maps.len()).expect("fewer than 2^32 maps fit into memory"))
+        let Some(maps) = maps else { return Err(map) };
+        maps.push(map);
+        Ok(u32::try_from(maps.len()).expect("fewer than 2^32 maps fit into memory"))
     })
 }
 
@@ -120,7 +165,7 @@ pub(super) fn restore<E: DeserializeOwned, M: FromIterator<E>>(number: u64) -> R
     };
     // A map within an entry has no number.
     let _scope = Scope::enter(&RESTORING, None);
-    values_of(&pairs, number).map(|entry| decode_nested(entry, STORED_DEPTH_MAX)).collect()
+    values_of(&pairs, number).map(decode_entry).collect()
 }
 
 /// Returns the values of the pairs whose keys begin with `number`.

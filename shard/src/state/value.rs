@@ -7,7 +7,7 @@ use quorate_replicator::LogTime;
 
 use super::context::Context;
 use super::encoding::{Encoding, decode_request};
-use super::image::Image;
+use super::image::Sketch;
 use super::replicated::Replicated;
 
 /// A value of a [`Replicated`] type.
@@ -30,7 +30,7 @@ pub(crate) trait Value: Any + Send + Sync {
     /// Encodes the whole value for a client. The error continues a sentence.
     fn download(&self, encoding: Encoding) -> Result<Vec<u8>, String>;
 
-    fn image(&self, encoding: Encoding) -> Result<Image, String>;
+    fn sketch(&self, encoding: Encoding) -> Result<Sketch, String>;
 }
 
 impl<T: Replicated> Value for T {
@@ -40,6 +40,7 @@ impl<T: Replicated> Value for T {
         context: &Context,
     ) -> Result<Option<Vec<u8>>, String> {
         Ok(Encoding::of(command)
+            .under(context.emitted.protocol())
             .encode_limited(&self.apply(decode_request(command)?, context))
             .ok())
     }
@@ -60,11 +61,11 @@ impl<T: Replicated> Value for T {
     }
 
     fn download(&self, encoding: Encoding) -> Result<Vec<u8>, String> {
-        encoding.encode_limited(self)
+        encoding.encode_answer(self)
     }
 
-    fn image(&self, encoding: Encoding) -> Result<Image, String> {
-        Image::of(self, encoding)
+    fn sketch(&self, encoding: Encoding) -> Result<Sketch, String> {
+        Sketch::of(self, encoding)
     }
 }
 
@@ -74,8 +75,8 @@ pub(crate) struct Held {
     pub(super) value: Box<dyn Value>,
     /// The generation of the journal in which the value last changed, or 0.
     pub(super) changed_in: u32,
-    /// How checkpoints store it. Its first change under protocol version 5 makes it marked.
-    pub(super) encoding: Encoding,
+    /// Whether checkpoints store it plain, as they do until it changes under protocol version 5.
+    pub(super) is_plain: bool,
 }
 
 /// The values of a namespace. It has few, so lookups are linear.
@@ -95,8 +96,15 @@ impl Values {
         self.0.iter().find(|held| held.name == name).map(|held| &*held.value)
     }
 
-    pub(super) fn image(&self, name: &str) -> Option<Result<Image, String>> {
-        self.0.iter().find(|held| held.name == name).map(|held| held.value.image(held.encoding))
+    /// `marked` is the group's encoding of marked values.
+    pub(super) fn sketch(&self, name: &str, marked: Encoding) -> Option<Result<Sketch, String>> {
+        let held = self.0.iter().find(|held| held.name == name)?;
+        Some(held.value.sketch(if held.is_plain { Encoding::Plain } else { marked }))
+    }
+
+    /// Returns the types of the marked values.
+    pub(super) fn marked(&self) -> impl Iterator<Item = &'static str> {
+        self.0.iter().filter(|held| !held.is_plain).map(|held| held.name)
     }
 
     pub(super) fn get_mut(&mut self, name: &[u8]) -> Option<&mut Held> {
@@ -105,7 +113,7 @@ impl Values {
 
     pub(super) fn insert(&mut self, name: &'static str, value: Box<dyn Value>, encoding: Encoding) {
         self.0.reserve_exact(1);
-        self.0.push(Held { name, value, changed_in: 0, encoding });
+        self.0.push(Held { name, value, changed_in: 0, is_plain: encoding == Encoding::Plain });
     }
 
     pub(super) fn remove(&mut self, name: &str) {

@@ -11,11 +11,14 @@ use serde_bytes::{ByteBuf, Bytes as ByteString};
 
 pub use super::catalog::MARKED_FROM_PROTOCOL;
 use super::catalog::{Definition, NOT_ACTIVE, Shape, Summary};
+pub use super::effect_id::EffectId;
+pub use super::encoding::spelling::is_negative_zero;
 pub use super::encoding::{Encoding, decode, decode_request};
-pub use super::outbox::EffectId;
+pub use super::inspector::Inspector;
 use super::registry::Type;
 use super::replicated::Replicated;
 pub use super::request::{Request, check_received};
+pub use super::runner::{COMPLETE_EFFECT, DROP_EFFECT, EFFECTS_DONE, LOCK_NAMESPACE};
 use super::status::TypeStatus;
 use crate::envelope::{self, Bounded};
 use crate::extension::refusal::Refusal;
@@ -24,7 +27,7 @@ use crate::limits::{MEMBERS_MAX, TYPES_MAX};
 /// Every program with this protocol version knows these kinds, even if it has no types.
 pub const FROM_PROTOCOL: u8 = 4;
 
-/// All kinds of operations and queries, with spares.
+/// All kinds of operations and queries.
 pub(crate) const KINDS: RangeInclusive<u16> = 140..=159;
 
 /// `(type, command)`. The reply is the encoded reply of the type, or nil if that is lost.
@@ -39,8 +42,6 @@ pub const ACTIVATE: u16 = 143;
 pub const DEFINE: u16 = 144;
 /// A [`shape_announcement`]. The reply is nil.
 pub const ANNOUNCE_SHAPES: u16 = 150;
-/// `(type, id)`: removes the waiting effects up to that id, or one page. The reply is their number.
-pub const EFFECTS_DONE: u16 = 152;
 /// Nil: lets the effects of a restored group run. The reply is whether they were held.
 pub const RELEASE_EFFECTS: u16 = 153;
 
@@ -64,15 +65,29 @@ pub const OUTBOXES: u16 = 155;
 /// The query `(kind, encoded body)`, of [`QUERY`] or [`MARKED_VALUE`]. The answer is `(position,
 /// encoded answer)`.
 pub const POSITIONED: u16 = 156;
+/// The query `(type, id)`. The answer is that of [`EFFECTS`], from behind that id.
+pub const EFFECTS_AFTER: u16 = 159;
 
 pub(crate) fn is_command(operation: &[u8]) -> bool {
-    operation.starts_with(&envelope::header(COMMAND))
+    matches!(envelope::open_op(operation), Ok((COMMAND | COMPLETE_EFFECT, _)))
+}
+
+/// Returns the type and the encoded command, if an operation has one, and is not malformed.
+#[inline]
+pub(super) fn read_command(kind: u16, body: &[u8]) -> Option<(&str, &ByteString)> {
+    match kind {
+        COMMAND => envelope::decode_body(body).ok(),
+        COMPLETE_EFFECT => {
+            envelope::decode_body::<(_, EffectId, _)>(body).ok().map(|it| (it.0, it.2))
+        }
+        _ => None,
+    }
 }
 
 /// Returns the encoded command in an operation, if that is a command of the type `name`.
 pub fn command_in<'a>(operation: &'a [u8], name: &str) -> Option<&'a [u8]> {
-    let body = operation.strip_prefix(&envelope::header(COMMAND))?;
-    let (own, command): (&str, &ByteString) = envelope::decode_body(body).ok()?;
+    let (kind, body) = envelope::open_op(operation).ok()?;
+    let (own, command) = read_command(kind, body)?;
     (own == name).then_some(command)
 }
 

@@ -1,5 +1,8 @@
 //! Replicated types, on a machine that is driven by hand.
 
+mod completions;
+mod orders;
+mod read_back;
 mod shapes;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -13,6 +16,7 @@ use quorate_shard::envelope::{encode_op, open_answer};
 use quorate_shard::limits::{REPLY_BYTES_MAX, REQUEST_DEPTH_MAX};
 use quorate_shard::state::{Context, Map, Replicated, wire};
 use quorate_shard::{ColdLimits, Shards, ShardsBuilder};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes as ByteString;
 
@@ -79,6 +83,28 @@ impl Replicated for Shop {
         // The first time, the alarm is left in the past.
         self.alarm = self.alarm.filter(|_| self.rung.len() == 1);
     }
+}
+
+/// A value that each command replaces, and that replies with what it held before.
+#[derive(Default, Serialize, Deserialize)]
+struct Cell<T>(T);
+
+impl<T: Default + Serialize + DeserializeOwned + Send + Sync + 'static> Replicated for Cell<T> {
+    const NAME: &str = "cell";
+    type Command = T;
+    type Reply = T;
+
+    fn apply(&mut self, new: T, _: &Context) -> T {
+        std::mem::replace(&mut self.0, new)
+    }
+}
+
+/// Stores a checkpoint. Returns the digest of its values, or why a host would not store it.
+fn review(harness: &mut Harness) -> Result<u64, String> {
+    let pairs = harness.machine.begin_checkpoint();
+    let review = harness.machine.application().unwrap().review().unwrap();
+    harness.store.merge(pairs);
+    review.get().unwrap().clone().map(|digests| digests.total)
 }
 
 fn builder<T: Replicated>() -> ShardsBuilder {

@@ -20,7 +20,7 @@ pub(super) fn request<T: DeserializeOwned>(body: &[u8]) -> T {
 }
 
 /// Decodes a reply or an answer that must not be a refusal.
-pub(super) fn decode<T: DeserializeOwned>(reply: &[u8]) -> Checked<T> {
+pub(crate) fn decode<T: DeserializeOwned>(reply: &[u8]) -> Checked<T> {
     match envelope::open_answer(reply) {
         Ok(Ok(body)) => envelope::decode_body(body).or_else(|error| violation(error.to_string())),
         Ok(Err(refusal)) => violation(format!("unexpected refusal: {refusal}")),

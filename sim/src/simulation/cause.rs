@@ -6,10 +6,13 @@ pub(super) enum Cause {
     Clock,
     Skipped,
     Encoding,
+    Unstable,
+    Unstorable,
     Panic,
     Invariant,
     Generator,
     ChangedRule,
+    ChangedEffect,
     ChangedForm,
     Unknown,
 }
@@ -34,6 +37,19 @@ impl Cause {
             Self::Encoding => (
                 "`Serialize` and `Deserialize` do not match",
                 "make the type decode what it encodes, or no node can store a checkpoint",
+            ),
+            Self::Unstable => (
+                "a hash table or a lock that the encoding cannot handle",
+                "change the field that the problem names; see \"Encoding\" in docs/state.md",
+            ),
+            Self::Unstorable => (
+                "a value that a checkpoint would not restore as it is",
+                "change the field that the problem names, or no node can store a checkpoint",
+            ),
+            Self::ChangedEffect => (
+                "an effect that has changed, although effects are hashed",
+                "skip the default of a new field with `skip_serializing_if`, and emit anything new \
+                 only from a new `VERSION` on",
             ),
             Self::Panic => (
                 "a panic in the type, which would halt its group on every node",

@@ -60,10 +60,11 @@ impl<T: Simulated> Examination<T> {
         stopped: Option<Fault>,
     ) -> Self {
         let (mut value, mut restored) = (T::default(), T::default());
-        let mut attempts = Vec::new();
+        let (mut attempts, mut inspector) = (Vec::new(), wire::Inspector::default());
         let fault = steps.iter().find_map(|step| {
             let attempt = step.apply(&mut value);
-            let checked = check(step, &attempt, &value, &mut restored, invariants);
+            let checked = check(step, &attempt, &value, &mut restored, invariants)
+                .and_then(|()| inspect(&mut inspector, step, &attempt, &value));
             attempts.push(attempt);
             checked.err()
         });
@@ -100,6 +101,10 @@ impl<T: Simulated> Examination<T> {
             (None, Some(fault)) => (Some(self.attempts.len() - 1), fault),
             (None, None) => (None, self.stopped.take()?),
         };
+        // An unstable encoding looks like a step that differs, or like a skipped field.
+        let unstable = number.and_then(|number| self.unstable_at(number));
+        let (cause, problem) =
+            unstable.filter(|_| cause != Cause::Invariant).unwrap_or((cause, problem));
         let history = number.map(|number| self.history(number)).unwrap_or_default();
         Some(Finding { history, cause, problem })
     }
@@ -109,6 +114,16 @@ impl<T: Simulated> Examination<T> {
         let mut value = T::default();
         let attempts = self.steps[..end].iter().map(|step| step.apply(&mut value));
         attempts.enumerate().find(|(number, attempt)| *attempt != self.attempts[*number])
+    }
+
+    /// Repeats a step until an order shows that its encoding has by chance.
+    fn unstable_at(&self, number: usize) -> Option<Fault> {
+        (0..REPLAYS).find_map(|_| {
+            let (step, mut value) = (&self.steps[number], self.value_before(number).ok()?);
+            let attempt = step.apply(&mut value);
+            let fault = inspect(&mut wire::Inspector::default(), step, &attempt, &value).err();
+            fault.filter(|(cause, _)| *cause == Cause::Unstable)
+        })
     }
 
     /// Returns the value before the step with this number, or the message of a panic.
@@ -187,6 +202,22 @@ fn check<T: Simulated>(
     }
 }
 
+/// Stores the `value` that a step has led to, as a node does.
+fn inspect<T: Simulated>(
+    inspector: &mut wire::Inspector,
+    step: &Step,
+    attempt: &Attempt,
+    value: &T,
+) -> Result<(), Fault> {
+    let (Some(context), Ok(outcome)) = (step.context(), attempt) else { return Ok(()) };
+    let inspect =
+        || Ok(inspector.inspect(value, context, outcome.reply.as_deref())?.map(Into::into));
+    match catch_panic(inspect).flatten() {
+        Ok(unstable) => unstable.map_or(Ok(()), |problem| Err((Cause::Unstable, problem))),
+        Err(problem) => Err((Cause::Unstorable, format!("the value cannot be stored: {problem}"))),
+    }
+}
+
 /// Returns a clause on how the attempts of `owner` and `peer` differ.
 fn difference<T: Simulated>(own: &Attempt, owner: &str, other: &Attempt, peer: &str) -> String {
     let reply = |outcome: &Outcome| {
@@ -196,6 +227,9 @@ fn difference<T: Simulated>(own: &Attempt, owner: &str, other: &Attempt, peer: &
     match (own, other) {
         (Ok(own), Ok(other)) if own.reply != other.reply => {
             format!("{owner} replies {}, and {peer} replies {}", reply(own), reply(other))
+        }
+        (Ok(own), Ok(other)) if own.view == other.view => {
+            format!("{owner} and {peer} emit different effects")
         }
         (Ok(own), Ok(other)) => own.view.difference(owner, &other.view, peer),
         (Err(panic), _) => format!("{owner} panics, and {peer} not in the same way: {panic}"),

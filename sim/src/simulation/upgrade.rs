@@ -10,7 +10,7 @@ use quorate_shard::{Shards, envelope};
 use super::cause::Cause;
 use super::examination::Finding;
 use super::program::Program;
-use super::replica::{Checkpoint, Fault, Logged, Replica};
+use super::replica::{Checkpoint, Fault, Logged, ORG, Replica};
 use crate::coverage::Coverage;
 
 const REPLICAS: usize = 3;
@@ -125,7 +125,7 @@ impl<'a> Run<'a> {
             let checked = machine.knows(&frame).and_then(|()| machine.validate(&frame));
             match checked.and_then(|()| machine.admits(&frame, u8::MAX)) {
                 Ok(()) => return self.decide(frame, format!("{description} in {namespace}")),
-                Err(reason) if command.adapt(&reason) => {}
+                Err(reason) if command.omit_lacking_field(&reason) => {}
                 Err(_) => break,
             }
         }
@@ -169,7 +169,7 @@ impl<'a> Run<'a> {
 }
 
 fn namespace(number: usize) -> ShardKey {
-    ShardKey::new("tenant", &number.to_string()).expect("the name is valid")
+    ShardKey::new(ORG, &number.to_string()).expect("the name is valid")
 }
 
 fn frame(namespace: &ShardKey, operation: Bytes) -> Frame {

@@ -1,14 +1,16 @@
 //! The simulation of an application's type passes correct types, and names the bugs of others.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt::{self, Debug};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_replicator::LogTime;
 use quorate_shard::state::{Context, Map, Replicated};
 use quorate_sim::{Coverage, Driver, Rng, Simulation};
+use rust_decimal::Decimal;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 const DRIVERS: [Driver; 3] = [Driver::Local, Driver::Raft, Driver::Quorum];
 
@@ -105,6 +107,59 @@ fn iteration_of_a_hash_map_is_named() {
         }
     }
     assert_named::<Lottery>(Driver::Raft, &["cause: iteration of a `HashMap`", "extra.winner"]);
+}
+
+#[test]
+fn map_whose_entries_share_a_lock_is_named() {
+    #[derive(Clone, Debug, Default, Deserialize)]
+    #[serde(from = "Mutex<u32>")]
+    struct Shared(Arc<Mutex<u32>>);
+    impl From<Mutex<u32>> for Shared {
+        fn from(count: Mutex<u32>) -> Self {
+            Self(count.into())
+        }
+    }
+    impl Serialize for Shared {
+        fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            self.0.serialize(to)
+        }
+    }
+    impl Extra for Map<u8, Shared> {
+        fn after(&mut self, _: &Transfer, _: &mut BTreeMap<u8, i64>) {
+            *self.entry(7).or_default().0.lock().unwrap() += 1;
+        }
+    }
+    assert_named::<Map<u8, Shared>>(Driver::Local, &["`self.extra[7]`", "shares something"]);
+}
+
+#[test]
+fn hash_set_that_the_encoder_cannot_see_is_named() {
+    #[derive(Debug, Default, Deserialize)]
+    struct Payees {
+        all: HashSet<u8>,
+    }
+    impl Serialize for Payees {
+        fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            to.collect_map([("all", Vec::from_iter(&self.all))])
+        }
+    }
+    impl Extra for Payees {
+        fn after(&mut self, transfer: &Transfer, _: &mut BTreeMap<u8, i64>) {
+            self.all.insert(transfer.to);
+        }
+    }
+    assert_named::<Payees>(Driver::Local, &["`self.extra.all` has another order"]);
+}
+
+impl Extra for Vec<Decimal> {
+    fn after(&mut self, _: &Transfer, _: &mut BTreeMap<u8, i64>) {
+        self.push(-Decimal::new(0, 2));
+    }
+}
+
+#[test]
+fn negative_zero_passes() {
+    bank::<Vec<Decimal>>().seeds(20..22).run();
 }
 
 #[test]
@@ -300,7 +355,7 @@ fn deadline_that_repeats_forever_lets_a_run_end() {
         fn apply(&mut self, (): (), _: &Context) {}
 
         fn next_deadline(&self) -> Option<LogTime> {
-            Some(self.0.plus_ms(50))
+            Some(self.0 + Duration::from_millis(50))
         }
 
         fn on_deadline(&mut self, context: &Context) {

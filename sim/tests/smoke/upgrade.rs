@@ -1,6 +1,6 @@
 //! The simulation of an upgrade passes the recipes, and finds the mistakes.
 
-use quorate_shard::state::{Context, Migration, Replicated};
+use quorate_shard::state::{Context, Emits, Migration, Replicated};
 use quorate_sim::{Driver, Simulation};
 use serde::{Deserialize, Serialize};
 
@@ -25,10 +25,20 @@ impl Replicated for Old {
     type Command = OldCommand;
     type Reply = String;
 
-    fn apply(&mut self, OldCommand::Order { price, .. }: OldCommand, _: &Context) -> String {
+    fn apply(&mut self, OldCommand::Order { price, .. }: OldCommand, context: &Context) -> String {
+        context.emit::<Self>(&OldReceipt { price }).unwrap();
         self.due += price;
         "thanks".into()
     }
+}
+
+#[derive(Serialize, Deserialize)]
+struct OldReceipt {
+    price: u64,
+}
+
+impl Emits for Old {
+    type Effect = OldReceipt;
 }
 
 const CORRECT: u8 = 0;
@@ -37,6 +47,22 @@ const EARLY_RULE: u8 = 2;
 const EARLY_FIELD: u8 = 3;
 const NO_MIGRATION: u8 = 4;
 const HIDDEN_VARIANT: u8 = 5;
+const UNSKIPPED_FIELD: u8 = 6;
+
+#[derive(Serialize, Deserialize)]
+struct Receipt<const KIND: u8> {
+    price: u64,
+    #[serde(default, skip_serializing_if = "is_skipped::<KIND>")]
+    fee: u64,
+}
+
+const fn is_skipped<const KIND: u8>(fee: &u64) -> bool {
+    *fee == 0 && KIND != UNSKIPPED_FIELD
+}
+
+impl<const KIND: u8> Emits for New<KIND> {
+    type Effect = Receipt<KIND>;
+}
 
 #[derive(Debug, Serialize, Deserialize)]
 struct New<const KIND: u8> {
@@ -82,7 +108,12 @@ impl<const KIND: u8> Replicated for New<KIND> {
         let fee = u64::from(context.version() >= 2 || KIND == EARLY_RULE);
         self.credit += u64::from(KIND == EARLY_FIELD);
         match command {
-            Command::Order { price, tip, .. } => self.due += price + tip + fee,
+            Command::Order { price, tip, .. } => {
+                context
+                    .emit::<Self>(&Receipt { price, fee: (context.version() >= 2).into() })
+                    .unwrap();
+                self.due += price + tip + fee;
+            }
             Command::Pay => self.due = 0,
         }
         if KIND == REWORDED { "thank you" } else { "thanks" }.into()
@@ -123,6 +154,7 @@ fn changes_without_a_version_are_found() {
         (upgrade::<EARLY_FIELD>().try_run(), ["credit", "VERSION"]),
         (upgrade::<NO_MIGRATION>().try_run(), ["each bill has credit", "invariant"]),
         (upgrade::<HIDDEN_VARIANT>().try_run(), ["Large", "unknown variant"]),
+        (upgrade::<UNSKIPPED_FIELD>().try_run(), ["\"fee\": 0", "skip_serializing_if"]),
     ] {
         let report = result.unwrap_err().to_string();
         assert!(words.iter().all(|word| report.contains(word)), "{report}");

@@ -20,10 +20,10 @@ use serde_bytes::ByteBuf;
 use super::contract::Database;
 use super::queries::{Queries, TOO_SLOW};
 use super::wire::{WITH_POSITION, body, payload};
+use crate::adapter::Adapter;
 use crate::commands::{Commands, cursor_after};
 use crate::retries::{DEFAULT_TIMEOUT, Retries, retry_read};
 use crate::state::decode_answer;
-use crate::unresolved::after_refusal;
 use crate::untyped::{Untyped, not_active_error};
 
 /// How the handles of a node or a client reach the databases.
@@ -103,6 +103,7 @@ impl<D: Database> Handle<D> {
             return decode(&keyed.propose_as(command, &payload::<D>).await?).map_err(reply_lost);
         }
         let (mut retries, mut within) = (Retries::new(self.options.within), self.options.within);
+        let mut adapter = self.adapter(ReadOptions::default().within(within))?;
         loop {
             let attempt = kv.session().begin(&self.namespace, payload::<D>(command.bytes()), None);
             let error = match self.submit(attempt, within).await {
@@ -116,7 +117,7 @@ impl<D: Database> Handle<D> {
             else {
                 return Err(error);
             };
-            if command.adapt(reason) {
+            if adapter.adapt(&mut command, reason).await {
                 continue;
             }
             if !is_not_active(reason) {
@@ -145,12 +146,14 @@ impl<D: Database> Handle<D> {
 
     async fn submit(&self, mut attempt: Attempt, mut within: Duration) -> Result<D::Reply, Error> {
         let mut retries = Retries::new(within);
+        let mut adapter = self.adapter(ReadOptions::default().within(within))?;
         let commit = loop {
             let error = match self.link()?.kv.session().resume(attempt.clone(), within).await {
                 Ok(commit) => break commit,
                 Err(error) => error,
             };
-            match after_refusal(&error, Codec::of::<D::Command>(), body::<D>, payload::<D>) {
+            let codec = Codec::of::<D::Command>();
+            match adapter.adapt_unresolved(&error, codec, body::<D>, payload::<D>).await {
                 Some(adapted) => attempt = adapted,
                 None if error.is_transient() => {}
                 None => return Err(error.into()),
@@ -199,13 +202,13 @@ impl<D: Database> Handle<D> {
     }
 
     async fn ask(&self, prefix: &[u8], mut query: Request) -> Result<Bytes, Error> {
-        let queries = &self.link()?.queries;
+        let (queries, mut adapter) = (&self.link()?.queries, self.adapter(self.options)?);
         loop {
             let bytes = Bytes::from([prefix, &payload::<D>(query.bytes())].concat());
             let ask = |options| queries.ask(&self.namespace, bytes.clone(), options);
             return match retry_read(self.options, ask).await? {
                 Answer::Encoded(answer) => Ok(answer),
-                Answer::Invalid(problem) if query.adapt(&problem) => continue,
+                Answer::Invalid(problem) if adapter.adapt(&mut query, &problem).await => continue,
                 Answer::Invalid(problem) => Err(Error::new(ErrorKind::Invalid, problem)),
                 Answer::Failed(problem) if problem.starts_with(TOO_SLOW) => {
                     Err(Error::new(ErrorKind::Unavailable, problem))
@@ -245,6 +248,10 @@ impl<D: Database> Handle<D> {
     async fn stream(&self, scope: Scope, from: Cursor) -> Result<Commands<D::Command>, Error> {
         let replicator = &**self.link()?.kv.session().replicator();
         Commands::start(replicator, scope, from, |it| body::<D>(operation_of(it))).await
+    }
+
+    fn adapter(&self, options: ReadOptions) -> Result<Adapter<'_>, Error> {
+        Ok(Adapter::new(&self.link()?.kv, &self.namespace, options, 1))
     }
 
     fn link(&self) -> Result<&Link, Error> {

@@ -98,20 +98,22 @@ fn run<D: Database>(
     database: &mut D,
     command: &[u8],
     context: &Context,
+    protocol: u8,
 ) -> contract::Result<Vec<u8>> {
     let reply = database.apply(decode_body::<D, _>("command", command)?, context)?;
-    Ok(Encoding::of(command).encode_limited(&reply).unwrap_or_default())
+    Ok(Encoding::of(command).under(protocol).encode_limited(&reply).unwrap_or_default())
 }
 
 impl<D: Database> StateMachine for Machine<D> {
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
         let Self { guards, opened, failure, running, .. } = self;
+        let protocol = outcomes.protocol();
         let mut run = |item: &BatchFrame, command: &[u8], context: &Context| {
             if failure.is_some() {
                 return Vec::new();
             }
             *running = Some((item.slot, item.frame.shard.clone()));
-            let reply = run(&mut opened.as_mut().expect(UNOPENED).0, command, context);
+            let reply = run(&mut opened.as_mut().expect(UNOPENED).0, command, context, protocol);
             *running = None;
             let fail = |cause| *failure = Some(format!("at index {}, {cause}", batch.index));
             reply.map_err(failed("apply")).map_err(fail).unwrap_or_default()

@@ -56,7 +56,7 @@ impl<D: Database> Readers for GroupReaders<D> {
         let reader = slot.reader.read().unwrap_or_else(PoisonError::into_inner);
         let committed =
             positioned.map(|_| slot.committed.read().unwrap_or_else(PoisonError::into_inner));
-        let encoded = match D::query(reader.as_ref()?, query).map(|it| encoding.encode_limited(&it))
+        let encoded = match D::query(reader.as_ref()?, query).map(|it| encoding.encode_answer(&it))
         {
             Ok(Ok(encoded)) => encoded,
             Ok(Err(problem)) => return Some(Answer::Invalid(format!("the answer {problem}"))),

@@ -1,15 +1,17 @@
-//! Decides which maps are sorted: those whose order is no part of their value.
+//! How protocol version 5 guesses which lists and maps are hash tables. Its logs replay with this.
 //!
 //! A serializer usually learns the type of a map. Behind `#[serde(flatten)]` or a tag it gets only
 //! the entries, and a `HashMap` looks like an `IndexMap`. The encoder then tries once whether the
 //! map keeps the order in which it is decoded, and remembers the result for that place.
+//!
+//! These guesses can be wrong, but have decided hashed bytes, so they must not change.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{PoisonError, RwLock};
 
-/// Whether the maps at a site keep their order. That depends only on the program.
+/// Whether the maps at a site keep their order.
 static KEEPS_ORDER: RwLock<BTreeMap<Site, bool>> = RwLock::new(BTreeMap::new());
 
 /// A place where a map of an unknown type is written.
@@ -54,13 +56,13 @@ impl Trial {
 
 /// The part of a writer that sorts.
 #[derive(Debug, Default)]
-pub(super) struct Order {
+pub(super) struct Guesses {
     pub(super) trial: Option<Trial>,
     /// The sites that were sorted without having been tried.
     pub(super) unknown: BTreeSet<Site>,
 }
 
-impl Order {
+impl Guesses {
     /// Sorts adjacent `entries` of `bytes`, unless their order matters. Those of a known hash table
     /// have no site.
     pub(super) fn arrange(

@@ -4,7 +4,9 @@
 //!
 //! - Types take their human-readable form, which is the one that serde's tagged enums expect.
 //! - A `Some` around nil gets a mark, and a unit struct is nil.
-//! - Hash tables are sorted wherever they are, and the nesting is limited.
+//! - Known hash tables are sorted, and the nesting is limited.
+//!
+//! Lists and maps of unknown types keep their order, and are noted as [`Findings`].
 
 use std::any::{Any, type_name};
 use std::collections::BTreeSet;
@@ -14,14 +16,20 @@ use std::ops::Range;
 use quorate_replicator::msgpack::MARK;
 use serde::ser::{self, Serialize, Serializer};
 
-use super::guessed::{Order, Site, has_random_order};
+use super::findings::{Doubt, Findings, Source};
+use super::guessed::{Guesses, Site, has_random_order};
+use super::known_types::{Order, has_lock};
 use super::set_aside::{self, PLACEHOLDER};
+use super::spelling::is_negative_zero;
 use crate::limits::VALUE_DEPTH_MAX;
 
 const NIL: u8 = 0xc0;
 
+/// Begins every marked encoding.
+pub(super) const MARKED: &[u8] = &[MARK];
+
 /// Why a value has no encoding. The text continues a sentence.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("has more than {0} bytes")]
     TooLarge(usize),
@@ -29,6 +37,14 @@ pub(crate) enum Error {
     TooDeep,
     #[error("cannot be encoded: {0}")]
     Custom(String),
+    #[error("cannot be decoded: {0}")]
+    Undecodable(String),
+    #[error(
+        "changes at `{path}` when it is decoded, so `Serialize` and `Deserialize` do not match"
+    )]
+    Changes { path: String },
+    #[error("has an extension type of MessagePack at `{path}`, which would become a list")]
+    Extension { path: String },
 }
 
 impl ser::Error for Error {
@@ -46,7 +62,11 @@ pub(crate) struct Writer {
     pub(crate) maps: Option<Vec<Box<dyn Any>>>,
     /// The encoded names of all fields of structs, if the caller wants them.
     pub(crate) fields: Option<BTreeSet<Vec<u8>>>,
-    pub(super) order: Order,
+    pub(crate) findings: Findings,
+    /// Set under protocol version 5, which sorts by guesses, and notes no doubts.
+    pub(super) guesses: Option<Box<Guesses>>,
+    /// Whether a type with a lock was written, if the caller wants to know.
+    has_lock: Option<bool>,
     bytes_max: usize,
     depth: usize,
     /// The name of the type that has begun last.
@@ -76,17 +96,23 @@ impl Writer {
     pub(crate) fn new(bytes_max: usize) -> Self {
         let mut bytes = Vec::with_capacity(64);
         bytes.push(MARK);
-        let order = Order::default();
-        Self { bytes, maps: None, fields: None, order, bytes_max, depth: 0, owner: "" }
+        let (maps, fields, findings, guesses, has_lock) = Default::default();
+        Self { bytes, maps, fields, findings, guesses, has_lock, bytes_max, depth: 0, owner: "" }
     }
 
     /// Appends a value.
     #[inline]
     pub(crate) fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
-        if self.depth == VALUE_DEPTH_MAX {
-            return Err(Error::TooDeep);
+        if self.depth == self.findings.depth {
+            if self.depth == VALUE_DEPTH_MAX {
+                return Err(Error::TooDeep);
+            }
+            self.findings.depth += 1;
         }
         (self.depth, self.owner) = (self.depth + 1, type_name::<T>());
+        if self.has_lock == Some(false) {
+            self.has_lock = Some(has_lock(self.owner));
+        }
         value.serialize(&mut *self)?;
         self.depth -= 1;
         if self.bytes.len() > self.bytes_max {
@@ -103,6 +129,35 @@ impl Writer {
         write(self)?;
         self.maps = maps;
         Ok(start..self.bytes.len())
+    }
+
+    /// Appends the key of an entry. No hash table can be a key, so nothing in it is in doubt.
+    fn key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<Range<usize>, Error> {
+        self.movable(|it| it.value(key)).inspect(|key| self.findings.drop_from(key.start))
+    }
+
+    /// Returns what is known about a collection that the current type writes.
+    #[inline]
+    fn order_of(&self, collection: Name) -> Order {
+        match self.guesses {
+            None => Order::of(collection, self.owner),
+            Some(_) if has_random_order(collection) => Order::Random,
+            Some(_) => Order::Kept,
+        }
+    }
+
+    /// Sets the offered map of this type aside, if the caller wants that. Returns whether it has.
+    fn set_aside(&mut self, name: Name, first_entry: Option<&impl Serialize>) -> bool {
+        let Some(maps) = &mut self.maps else { return false };
+        let Some(map) = set_aside::take(name) else { return false };
+        // Later commands would change such entries while another thread encodes them.
+        if self.guesses.is_none() && begins_with_lock(&first_entry) {
+            self.findings.locked_maps.push(self.bytes.len());
+            return false;
+        }
+        maps.push(map);
+        self.bytes.extend_from_slice(&PLACEHOLDER);
+        true
     }
 
     #[inline]
@@ -126,17 +181,25 @@ impl Writer {
         let (start, owner) = (self.bytes.len(), self.owner);
         header.write(announced, &mut self.bytes);
         let at = start..self.bytes.len();
-        let (run, site) = (Vec::new(), None);
-        Items { writer: self, header, at, announced, count: 0, owner, is_set: false, run, site }
+        let (count, order, run, first, site) = (0, Order::Kept, Vec::new(), 0, None);
+        Items { writer: self, header, at, announced, count, owner, order, run, first, site }
     }
+}
+
+/// Returns whether the first kilobytes of a value have a lock. Commands wait meanwhile.
+fn begins_with_lock(value: &impl Serialize) -> bool {
+    let mut probe = Writer { has_lock: Some(false), ..Writer::new(4 << 10) };
+    let _may_be_larger = probe.value(value);
+    probe.has_lock == Some(true)
 }
 
 type Name = &'static str;
 
 macro_rules! scalars {
-    ($($method:ident($kind:ty))*) => {$(
+    ($($method:ident($kind:ty $(, $is_negative_zero:expr)?))*) => {$(
         #[inline]
         fn $method(self, value: $kind) -> Written {
+            $(self.findings.has_negative_zero |= $is_negative_zero(value);)?
             rmp_serde::Serializer::new(&mut self.bytes).$method(value).map_err(ser::Error::custom)
         }
     )*};
@@ -154,10 +217,12 @@ impl<'a> Serializer for &'a mut Writer {
     type SerializeStructVariant = Items<'a>;
 
     scalars! {
-        serialize_bool(bool) serialize_char(char) serialize_str(&str) serialize_bytes(&[u8])
+        serialize_bool(bool) serialize_char(char) serialize_bytes(&[u8])
         serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64)
         serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64)
-        serialize_f32(f32) serialize_f64(f64)
+        serialize_f32(f32, |it: f32| it == 0.0 && it.is_sign_negative())
+        serialize_f64(f64, |it: f64| it == 0.0 && it.is_sign_negative())
+        serialize_str(&str, is_negative_zero)
     }
 
     fn serialize_i128(self, number: i128) -> Written {
@@ -200,7 +265,10 @@ impl<'a> Serializer for &'a mut Writer {
         self.serialize_str(variant)
     }
 
-    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Name, value: &T) -> Written {
+    fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: Name, value: &T) -> Written {
+        if name == rmp_serde::MSGPACK_EXT_STRUCT_NAME && self.guesses.is_none() {
+            self.findings.extensions.push(self.bytes.len());
+        }
         self.value(value)
     }
 
@@ -212,8 +280,8 @@ impl<'a> Serializer for &'a mut Writer {
     }
 
     fn serialize_seq(self, length: Option<usize>) -> Result<Items<'a>, Error> {
-        let is_set = has_random_order(self.owner);
-        Ok(Items { is_set, ..self.begin(Header::List, length.unwrap_or(0)) })
+        let order = self.order_of(self.owner);
+        Ok(Items { order, ..self.begin(Header::List, length.unwrap_or(0)) })
     }
 
     fn serialize_tuple(self, length: usize) -> Result<Items<'a>, Error> {
@@ -256,9 +324,8 @@ impl<'a> Serializer for &'a mut Writer {
     }
 
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Written {
-        self.owner = type_name::<I>();
-        let mut elements = elements.into_iter();
-        let mut items = self.serialize_seq(Some(elements.size_hint().0))?;
+        let (mut elements, order) = (elements.into_iter(), self.order_of(type_name::<I>()));
+        let mut items = Items { order, ..self.begin(Header::List, elements.size_hint().0) };
         elements.try_for_each(|element| items.element(&element))?;
         items.finish()
     }
@@ -267,22 +334,20 @@ impl<'a> Serializer for &'a mut Writer {
     where
         I: IntoIterator<Item = (K, V)>,
     {
-        if let Some(maps) = &mut self.maps
-            && let Some(map) = set_aside::take(type_name::<I>())
-        {
-            maps.push(map);
-            self.bytes.extend_from_slice(&PLACEHOLDER);
+        let mut entries = entries.into_iter().peekable();
+        let (order, announced) = (self.order_of(type_name::<I>()), entries.size_hint().0);
+        if self.set_aside(type_name::<I>(), entries.peek()) {
             return Ok(());
         }
-        let (entries, must_sort) = (entries.into_iter(), has_random_order(type_name::<I>()));
-        let (mut items, mut unsorted) =
-            (self.begin(Header::Map, entries.size_hint().0), Vec::new());
+        let (mut items, mut unsorted) = (self.begin(Header::Map, announced), Vec::new());
+        // The entries of a known hash table are sorted before their values are written.
+        items.order = if order == Order::Random { Order::Kept } else { order };
         for (key, value) in entries {
             items.count += 1;
-            let key = items.writer.movable(|writer| writer.value(&key))?;
-            match must_sort {
-                true => unsorted.push((items.writer.bytes.split_off(key.start), value)),
-                false => items.writer.value(&value)?,
+            let key = items.writer.key(&key)?;
+            match order {
+                Order::Random => unsorted.push((items.writer.bytes.split_off(key.start), value)),
+                _ => items.value(&value)?,
             }
         }
         unsorted.sort_unstable_by(|one, other| one.0.cmp(&other.0));
@@ -303,19 +368,42 @@ pub(crate) struct Items<'a> {
     announced: usize,
     count: usize,
     owner: Name,
-    is_set: bool,
-    /// The last items, which may have to be sorted, and their site.
+    /// The order of the *run*: all elements of a list, or the last entries with the same types.
+    order: Order,
+    /// The items of the run, if the writer sorts them itself.
     run: Vec<Range<usize>>,
+    /// The number of items before the run.
+    first: usize,
     site: Option<Site>,
 }
 
 impl Items<'_> {
     fn element<T: Serialize + ?Sized>(&mut self, element: &T) -> Written {
         self.count += 1;
-        if !self.is_set {
-            return self.writer.value(element);
+        self.value(element)
+    }
+
+    fn value<T: Serialize + ?Sized>(&mut self, value: &T) -> Written {
+        if self.order == Order::Kept {
+            return self.writer.value(value);
         }
-        self.writer.movable(|writer| writer.value(element)).map(|it| self.run.push(it))
+        let written = self.writer.movable(|writer| writer.value(value))?;
+        self.run.extend((self.order == Order::Random).then_some(written));
+        Ok(())
+    }
+
+    /// Begins a run, unless the last entry has a key and a value of these types, too.
+    fn enter(&mut self, key: Name, value: Name) {
+        let site = Some(Site { types: [self.owner.trim_start_matches('&'), key, value] });
+        if self.site != site {
+            self.end_run();
+            // A struct with a flattened field passes the names of its other fields as `str`.
+            let is_kept = key == type_name::<str>()
+                || self.writer.guesses.is_some()
+                || self.writer.order_of(self.owner) == Order::Kept;
+            (self.site, self.first) = (site, self.count);
+            self.order = if is_kept { Order::Kept } else { Order::Unknown };
+        }
     }
 
     fn field<K: Serialize + ?Sized, V: Serialize + ?Sized>(
@@ -330,10 +418,24 @@ impl Items<'_> {
 
     #[inline]
     fn end_run(&mut self) {
-        if !self.run.is_empty() {
-            self.writer.order.arrange(self.site, &mut self.writer.bytes, &self.run);
+        if self.order != Order::Kept || !self.run.is_empty() {
+            self.arrange_run();
             self.run.clear();
         }
+    }
+
+    fn arrange_run(&mut self) {
+        let Writer { bytes, findings, guesses, .. } = &mut *self.writer;
+        let source = match (guesses, self.order, self.site) {
+            (Some(guesses), ..) => return guesses.arrange(self.site, bytes, &self.run),
+            _ if self.count < self.first + 2 => return,
+            (_, Order::Random, _) if findings.has_any_behind(self.at.start) => Source::HashSet,
+            (_, Order::Random, _) => return Guesses::default().arrange(None, bytes, &self.run),
+            // Only a buffer has keys of its own type.
+            (.., Some(Site { types: [owner, key, _] })) if owner == key => Source::Buffer,
+            _ => Source::Collection,
+        };
+        findings.doubts.push(Doubt { at: self.at.start, items: self.first..self.count, source });
     }
 
     #[inline]
@@ -342,6 +444,7 @@ impl Items<'_> {
         if self.count != self.announced {
             let mut header = Vec::new();
             self.header.write(self.count, &mut header);
+            self.writer.findings.resize(&self.at, header.len());
             self.writer.bytes.splice(self.at, header);
         }
         Ok(())
@@ -380,12 +483,22 @@ impl ser::SerializeMap for Items<'_> {
     type Error = Error;
 
     fn serialize_key<K: Serialize + ?Sized>(&mut self, key: &K) -> Written {
-        self.end_run();
-        self.element(key)
+        self.enter(type_name::<K>(), "");
+        if self.writer.guesses.is_some() {
+            return self.element(key);
+        }
+        self.count += 1;
+        self.writer.key(key).map(drop)
     }
 
     fn serialize_value<V: Serialize + ?Sized>(&mut self, value: &V) -> Written {
-        self.writer.value(value)
+        let start = self.writer.bytes.len();
+        self.value(value)?;
+        // This is how serde passes the fields of a flattened variant, which no trial may repeat.
+        if type_name::<V>().starts_with("serde::") {
+            self.writer.findings.doubts.pop_if(|doubt| doubt.at == start);
+        }
+        Ok(())
     }
 
     fn serialize_entry<K, V>(&mut self, key: &K, value: &V) -> Written
@@ -393,16 +506,14 @@ impl ser::SerializeMap for Items<'_> {
         K: Serialize + ?Sized,
         V: Serialize + ?Sized,
     {
-        let types = [self.owner.trim_start_matches('&'), type_name::<K>(), type_name::<V>()];
-        if self.site != Some(Site { types }) {
-            self.end_run();
-            self.site = Some(Site { types });
-        }
-        // A struct with a flattened field passes its other fields this way.
+        self.enter(type_name::<K>(), type_name::<V>());
         if type_name::<K>() == type_name::<str>() {
             return self.field(key, value);
         }
         self.count += 1;
+        if self.writer.guesses.is_none() {
+            return self.writer.key(key).and_then(|_| self.value(value));
+        }
         let write = |writer: &mut Writer| writer.value(key).and_then(|()| writer.value(value));
         self.writer.movable(write).map(|entry| self.run.push(entry))
     }

@@ -168,36 +168,6 @@ fn raw_json_and_wide_numbers_come_back() {
 }
 
 #[test]
-fn flattened_map_keeps_an_order_that_matters() {
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    struct Ranking {
-        #[serde(flatten, serialize_with = "as_map", deserialize_with = "in_order")]
-        places: Vec<(String, u8)>,
-    }
-    fn as_map<S: serde::Serializer>(places: &[(String, u8)], to: S) -> Result<S::Ok, S::Error> {
-        to.collect_map(places.iter().cloned())
-    }
-    fn in_order<'de, D: Deserializer<'de>>(source: D) -> Result<Vec<(String, u8)>, D::Error> {
-        struct Entries;
-        impl<'de> serde::de::Visitor<'de> for Entries {
-            type Value = Vec<(String, u8)>;
-            fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str("a map")
-            }
-            fn visit_map<A: serde::de::MapAccess<'de>>(
-                self,
-                mut map: A,
-            ) -> Result<Self::Value, A::Error> {
-                std::iter::from_fn(|| map.next_entry().transpose()).collect()
-            }
-        }
-        source.deserialize_map(Entries)
-    }
-    let ranking = Ranking { places: vec![("b".into(), 1), ("c".into(), 2), ("a".into(), 3)] };
-    assert_eq!(wire::decode(&Encoding::Marked.encode(&ranking).unwrap()), Ok(ranking));
-}
-
-#[test]
 fn both_encodings_are_fixed() {
     let value = (Some(None::<u8>), IpAddr::from([1, 2, 3, 4]), BTreeMap::from([(1, Some(2))]));
     assert_eq!(

@@ -62,7 +62,7 @@ impl Step {
         (reply, context.take_encoded_effects())
     }
 
-    pub(super) const fn context(&self) -> Option<&Context> {
+    pub(crate) const fn context(&self) -> Option<&Context> {
         match self {
             Self::Create => None,
             Self::Command(_, context) | Self::Deadline(context) => Some(context),

@@ -23,7 +23,7 @@ pub(crate) struct View {
 impl View {
     pub(crate) fn of<T: Replicated + Debug>(value: &T) -> Self {
         let (encoded, deadline) = (wire::Encoding::Marked.encode(value), value.next_deadline());
-        Self { encoded, deadline, text: format!("{value:#?}") }
+        Self { encoded, deadline, text: without_signs_of_zero(&format!("{value:#?}")) }
     }
 
     /// Returns the lines of the `Debug` form, sorted.
@@ -57,6 +57,16 @@ impl PartialEq for View {
 }
 
 impl Eq for View {}
+
+/// A restart may lose such a sign. Where it does not, the encoding has it.
+fn without_signs_of_zero(text: &str) -> String {
+    if !text.contains("-0") {
+        return text.into();
+    }
+    let ends_number = |it: char| !matches!(it, '-' | '.' | '0'..='9');
+    let is_signed = |word: &str| wire::is_negative_zero(word.trim_end_matches(ends_number));
+    text.split_inclusive(ends_number).map(|word| &word[usize::from(is_signed(word))..]).collect()
+}
 
 /// Returns the innermost values of a `Debug` form, each with its path: `jobs.7.tags[0]: "new"`.
 fn fields(text: &str) -> BTreeSet<String> {

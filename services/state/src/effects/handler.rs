@@ -1,0 +1,80 @@
+//! The application's function that runs an effect.
+
+use std::fmt::{self, Display};
+use std::pin::Pin;
+
+use quorate_replicator::ShardKey;
+use quorate_shard::state::Emits;
+use quorate_shard::state::wire::Request;
+
+/// A call of a handler, which ends with its command, or with the text of its error.
+pub(super) type Running = Pin<Box<dyn Future<Output = Result<Option<Request>, String>> + Send>>;
+
+/// An effect, as its handler gets it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Effect<E> {
+    /// Unique in the cluster, and the same in each repeat. Pass it on as an idempotency key.
+    pub id: String,
+    /// The namespace of the value that has emitted it.
+    pub namespace: ShardKey,
+    /// What the value has emitted.
+    pub value: E,
+}
+
+/// A function such as `async fn send(mail: Effect<Mail>) -> Result<(), SendError>`, or a
+/// [`WithCommand`].
+///
+/// After an error or a panic, it gets the effect again. Give it a timeout of its own.
+pub trait EffectHandler<V>: Send + Sync + 'static {
+    #[doc(hidden)]
+    fn call(&self, effect: Effect<V>) -> Running;
+}
+
+impl<V, H, F, E> EffectHandler<V> for H
+where
+    H: Fn(Effect<V>) -> F + Send + Sync + 'static,
+    F: Future<Output = Result<(), E>> + Send + 'static,
+    E: Display,
+{
+    fn call(&self, effect: Effect<V>) -> Running {
+        let running = self(effect);
+        Box::pin(async { running.await.map(|()| None).map_err(|error| error.to_string()) })
+    }
+}
+
+/// A handler that reports back to the value of `T` with a command.
+///
+/// The group applies the command once, together with the removal of its effect, and also when the
+/// outbox is full. Nobody gets its reply. This needs protocol version 6.
+pub struct WithCommand<T: Emits>(Box<dyn Fn(Effect<T::Effect>) -> Running + Send + Sync>);
+
+impl<T: Emits> WithCommand<T> {
+    /// Wraps a function such as
+    /// `async fn send(mail: Effect<Mail>) -> Result<Option<Command>, SendError>`.
+    pub fn new<F, E>(handler: impl Fn(Effect<T::Effect>) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Option<T::Command>, E>> + Send + 'static,
+        E: Display,
+    {
+        Self(Box::new(move |effect| {
+            let running = handler(effect);
+            Box::pin(async {
+                let command = running.await.map_err(|error| error.to_string())?;
+                command.as_ref().map(Request::of).transpose().map_err(|error| error.to_string())
+            })
+        }))
+    }
+}
+
+impl<T: Emits> EffectHandler<T::Effect> for WithCommand<T> {
+    fn call(&self, effect: Effect<T::Effect>) -> Running {
+        self.0(effect)
+    }
+}
+
+impl<T: Emits> fmt::Debug for WithCommand<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("WithCommand").field(&T::NAME).finish()
+    }
+}

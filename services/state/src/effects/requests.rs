@@ -1,0 +1,72 @@
+//! The requests for the outbox of one value.
+
+use quorate_replicator::{Bytes, Error, ErrorKind};
+use quorate_shard::envelope;
+use quorate_shard::limits::{EMITTED_EFFECTS_MAX, OUTBOX_EFFECTS_MAX};
+use quorate_shard::state::wire::{self, EffectId, Request};
+use serde_bytes::Bytes as ByteString;
+
+use crate::types::named;
+use crate::untyped::Untyped;
+
+impl Untyped {
+    /// Returns the oldest waiting effects that follow `after`.
+    pub async fn effects(&self, after: Option<EffectId>) -> Result<Vec<(EffectId, Bytes)>, Error> {
+        match after {
+            None => self.ask(wire::EFFECTS, &(&*self.name,)).await,
+            Some(id) => self.ask(wire::EFFECTS_AFTER, &(&*self.name, id)).await,
+        }
+    }
+
+    /// Fails if the node has no such type, whose outbox would look empty.
+    pub async fn check_type(&self) -> Result<(), Error> {
+        let types = self.read(|options| self.kv.types(&self.namespace, options)).await?;
+        named(&types, &self.name).map(drop)
+    }
+
+    /// Removes the waiting effects up to `last`, which is in the first page. Returns their number.
+    pub(super) async fn remove_effects(&self, last: EffectId) -> Result<usize, Error> {
+        self.call(wire::EFFECTS_DONE, &(&*self.name, last)).await
+    }
+
+    /// Like [`remove_effects`](Self::remove_effects), and applies `command` if `last` still waits.
+    pub(super) async fn complete_effect(
+        &self,
+        last: EffectId,
+        command: Request,
+    ) -> Result<(), Error> {
+        let operation = |command: &[u8]| {
+            envelope::encode_op(
+                wire::COMPLETE_EFFECT,
+                &(&*self.name, last, ByteString::new(command)),
+            )
+        };
+        match self.propose_as(command, &operation).await {
+            Err(error) if error.kind() != ErrorKind::ReplyLost => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes one effect without running it. Returns whether it has waited.
+    pub async fn drop_effect(&self, id: EffectId) -> Result<bool, Error> {
+        self.check_type().await?;
+        // Every protocol version with effects can remove the oldest.
+        if self.effects(None).await?.first().is_some_and(|(first, _)| *first == id) {
+            return Ok(self.remove_effects(id).await? > 0);
+        }
+        self.call(wire::DROP_EFFECT, &(&*self.name, id)).await
+    }
+
+    /// Removes the effects that wait now, without running them. Returns their number.
+    pub async fn discard_effects(&self) -> Result<usize, Error> {
+        self.check_type().await?;
+        let mut discarded = 0;
+        // Commands may emit more meanwhile, but a full outbox is gone after this many.
+        while discarded < OUTBOX_EFFECTS_MAX + EMITTED_EFFECTS_MAX
+            && let Some((last, _)) = self.effects(None).await?.pop()
+        {
+            discarded += self.remove_effects(last).await?;
+        }
+        Ok(discarded)
+    }
+}

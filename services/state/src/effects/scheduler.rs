@@ -1,0 +1,183 @@
+//! Gives each namespace with waiting effects its turns.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_replicator::{Backoff, Error, ErrorKind, ReplicatorExt as _, ShardKey};
+use quorate_shard::Kv;
+use quorate_shard::kv::ReadOptions;
+use quorate_shard::state::wire;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::election::{RETRY_PAUSE, Term};
+use super::turn::{Failure, Handle, Handled, Turn};
+use crate::untyped::Untyped;
+
+/// The pauses between two looks at the outboxes.
+const IDLE: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
+
+/// The pauses after the failures of one namespace.
+const FAILED: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+
+/// The number of namespaces whose effects run at the same time.
+const TURNS_AT_ONCE: usize = 64;
+
+/// A turn that lasts longer no longer counts, so that calls that hang hold up no other namespace.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
+
+/// The number of turns with those that have stalled. Each holds a page of up to 1 MiB.
+const TURNS_MAX: usize = 1024;
+
+type Report<'a> = &'a (dyn Fn(Option<String>) + Send + Sync);
+
+/// A turn that is over, and its result, unless it has lacked its lock.
+type Ended = (Turn, Option<Result<(), Failure>>);
+
+pub(super) struct Scheduler<'a> {
+    kv: Kv,
+    name: &'static str,
+    handle: Handle,
+    report: Report<'a>,
+    resting: BTreeMap<ShardKey, Rest>,
+}
+
+/// A namespace whose last turn has failed, or has lacked its lock.
+struct Rest {
+    until: Instant,
+    backoff: Backoff,
+    handled: Option<Handled>,
+    problem: Option<String>,
+}
+
+impl<'a> Scheduler<'a> {
+    pub(super) fn new(kv: Kv, name: &'static str, handle: Handle, report: Report<'a>) -> Self {
+        Self { kv, name, handle, report, resting: BTreeMap::new() }
+    }
+
+    /// Runs effects until a right is missing, or the outboxes cannot be listed for good.
+    pub(super) async fn run(&mut self, term: &Arc<Term>) -> Error {
+        // Each running turn, with the time at which it began.
+        let (mut turns, mut running) = (JoinSet::new(), BTreeMap::<ShardKey, Instant>::new());
+        // The listing continues after this namespace, so that each gets its turn.
+        let (mut after, mut idle, mut asked) = (None, IDLE, vec![term.home().clone()]);
+        loop {
+            let listed = match self.outboxes(&mut asked, after.as_ref()).await {
+                Ok(listed) => listed,
+                Err(error) => return error,
+            };
+            let (is_end, now) = (listed.is_empty(), Instant::now());
+            let counted = running.values().filter(|began| now - **began < STALLED_AFTER).count();
+            let mut room = (TURNS_AT_ONCE - counted).min(TURNS_MAX - running.len());
+            // An operator may have discarded the effect of a failure, which a retry finds out.
+            let due = self.resting.iter().filter(|(_, rest)| is_end && rest.until <= now);
+            let due = Vec::from_iter(due.map(|(namespace, _)| namespace.clone()));
+            for namespace in listed.into_iter().chain(due) {
+                if room == 0 {
+                    break;
+                }
+                let rests = self.resting.get(&namespace).is_some_and(|rest| rest.until > now);
+                if !rests && !running.contains_key(&namespace) {
+                    turns.spawn(take(self.turn_of(&namespace), Arc::clone(term)));
+                    running.insert(namespace.clone(), now);
+                    room -= 1;
+                }
+                after = Some(namespace);
+            }
+            if is_end {
+                after = None;
+                term.release_idle();
+            } else if room > 0 {
+                continue;
+            }
+            let first = tokio::select! {
+                biased;
+                Some(ended) = turns.join_next() => Some(ended),
+                () = sleep(idle.pause()) => None,
+            };
+            for ended in first.into_iter().chain(std::iter::from_fn(|| turns.try_join_next())) {
+                let ended = match ended {
+                    Ok((_, Some(Err(Failure::Request(error)))))
+                        if error.kind() == ErrorKind::Denied =>
+                    {
+                        return error;
+                    }
+                    Ok(ended) => ended,
+                    Err(error) => return Error::new(ErrorKind::Fault, error),
+                };
+                running.remove(&ended.0.outbox.namespace);
+                idle.reset();
+                self.note(ended);
+            }
+        }
+    }
+
+    /// Lists the outboxes of all groups through the last namespace of `asked`. A node confirms the
+    /// rights of a client in that namespace's group, so another is next if that group fails.
+    async fn outboxes(
+        &self,
+        asked: &mut Vec<ShardKey>,
+        after: Option<&ShardKey>,
+    ) -> Result<Vec<ShardKey>, Error> {
+        let Some(namespace) = asked.last() else {
+            *asked = self.kv.session().replicator().shard_of_each_active_group();
+            return Ok(Vec::new());
+        };
+        // A barrier would keep idle groups awake. Each outbox is then read with one.
+        match self
+            .kv
+            .ask(namespace, wire::OUTBOXES, &(self.name, after), ReadOptions::local())
+            .await
+        {
+            Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Fault) => {
+                asked.pop();
+                Ok(Vec::new())
+            }
+            listed => Ok(listed?),
+        }
+    }
+
+    fn turn_of(&mut self, namespace: &ShardKey) -> Turn {
+        Turn {
+            outbox: Untyped::new(self.kv.clone(), namespace, self.name),
+            handle: Arc::clone(&self.handle),
+            handled: self.resting.get_mut(namespace).and_then(|rest| rest.handled.take()),
+        }
+    }
+
+    fn note(&mut self, (Turn { outbox, handled, .. }, result): Ended) {
+        let (namespace, name) = (outbox.namespace, self.name);
+        let before = self.resting.remove(&namespace);
+        let mut backoff = before.as_ref().map_or(FAILED, |rest| rest.backoff);
+        let rest = match result {
+            Some(Ok(())) if before.is_none() => return,
+            Some(Ok(())) => None,
+            None => Some((RETRY_PAUSE, None)),
+            Some(Err(failure)) => {
+                let problem = format!("an effect of `{name}` in {namespace} fails: {failure}");
+                tracing::warn!("{problem}");
+                Some((backoff.pause(), Some(problem)))
+            }
+        };
+        if let Some((pause, problem)) = rest {
+            let until = Instant::now() + pause;
+            self.resting.insert(namespace, Rest { until, backoff, handled, problem });
+        }
+        (self.report)(self.resting.values().find_map(|rest| rest.problem.clone()));
+    }
+}
+
+/// Runs a turn under the lock of its group.
+async fn take(mut turn: Turn, term: Arc<Term>) -> Ended {
+    let result = match term.lock_for(&turn.outbox.namespace).await {
+        Ok(Some(lock)) => tokio::select! {
+            biased;
+            () = lock.lost() => None,
+            result = turn.run() => Some(result),
+        },
+        Ok(None) => None,
+        Err(error) => Some(Err(error.into())),
+    };
+    (turn, result)
+}

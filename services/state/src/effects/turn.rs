@@ -1,0 +1,125 @@
+//! Runs the oldest effects of one value in order, for a short time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_replicator::{Bytes, Error, ShardKey};
+use quorate_shard::state::wire::{EffectId, Request};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::handler::Running;
+use crate::untyped::Untyped;
+
+/// No call begins later than this after the outbox was read, since an operator may discard effects.
+/// The effects that have run are then removed.
+const LENGTH: Duration = Duration::from_millis(100);
+
+/// How often a call that lasts is checked against the outbox.
+const DISCARD_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Calls the handler with the id, the namespace and the encoding of an effect.
+pub(super) type Handle = Arc<dyn Fn(String, ShardKey, &[u8]) -> Running + Send + Sync>;
+
+/// The last effect that has run, and that still waits for its removal.
+pub(super) struct Handled {
+    id: EffectId,
+    /// What the handler has returned.
+    command: Option<Request>,
+}
+
+/// Why a turn has ended early.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("{cause:.400} (id {id})")]
+    Handler { id: String, cause: String },
+    #[error("the handler's command is not applied: {:.400} (id {id})", .error.to_string())]
+    Command { id: String, error: Error },
+    #[error(transparent)]
+    Request(#[from] Error),
+}
+
+pub(super) struct Turn {
+    pub(super) outbox: Untyped,
+    pub(super) handle: Handle,
+    /// Passed from turn to turn, so that a removal that fails repeats no call.
+    pub(super) handled: Option<Handled>,
+}
+
+impl Turn {
+    pub(super) async fn run(&mut self) -> Result<(), Failure> {
+        let page = self.outbox.effects(None).await?;
+        if let Some(Handled { id, command }) = &mut self.handled {
+            command.take_if(|_| page.iter().all(|(waiting, _)| waiting != id));
+            return self.remove().await;
+        }
+        let end = Instant::now() + LENGTH;
+        for (id, encoded) in page.into_iter().take_while(|_| Instant::now() < end) {
+            let called = tokio::select! {
+                biased;
+                called = self.call(id, encoded) => called,
+                () = self.discarded(id, end) => break,
+            };
+            if !matches!(called, Ok(None)) {
+                self.try_to_remove().await;
+            }
+            let Handled { command, .. } = self.handled.insert(Handled { id, command: called? });
+            if command.is_some() {
+                self.remove().await?;
+            }
+        }
+        self.remove().await
+    }
+
+    /// Calls the handler in a task of its own, whose panic does not end the turn.
+    fn call(
+        &self,
+        id: EffectId,
+        encoded: Bytes,
+    ) -> impl Future<Output = Result<Option<Request>, Failure>> + use<> {
+        let (handle, namespace) = (Arc::clone(&self.handle), self.outbox.namespace.clone());
+        let (id, passed, mut task) = (self.text(id), self.text(id), JoinSet::new());
+        task.spawn(async move { handle(passed, namespace, &encoded).await });
+        async move {
+            let ended = task.join_next().await.expect("the set has a task");
+            ended
+                .map_err(|it| it.to_string())
+                .flatten()
+                .map_err(|cause| Failure::Handler { id, cause })
+        }
+    }
+
+    /// Waits until an effect is no longer in the outbox. From `end` on, removes the earlier ones.
+    async fn discarded(&mut self, id: EffectId, end: Instant) {
+        sleep_until(end).await;
+        loop {
+            self.try_to_remove().await;
+            sleep(DISCARD_CHECK_INTERVAL).await;
+            if self.outbox.effects(None).await.is_ok_and(|page| page.iter().all(|it| it.0 != id)) {
+                return;
+            }
+        }
+    }
+
+    async fn try_to_remove(&mut self) {
+        let _next_removal_covers_it = self.remove().await;
+    }
+
+    /// Removes the effects that have run, and applies the command of the last.
+    async fn remove(&mut self) -> Result<(), Failure> {
+        match &self.handled {
+            None => {}
+            Some(Handled { id, command: None }) => drop(self.outbox.remove_effects(*id).await?),
+            Some(Handled { id, command: Some(command) }) => {
+                let completed = self.outbox.complete_effect(*id, command.clone()).await;
+                completed.map_err(|error| Failure::Command { id: self.text(*id), error })?;
+            }
+        }
+        self.handled = None;
+        Ok(())
+    }
+
+    fn text(&self, id: EffectId) -> String {
+        id.text(&self.outbox.namespace, &self.outbox.name)
+    }
+}
