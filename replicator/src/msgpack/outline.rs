@@ -74,8 +74,18 @@ pub enum Head<'a> {
 
 impl<'a> Head<'a> {
     /// Reads the beginning of `bytes`, and returns its length with the marks before it.
+    #[inline]
     pub fn of(bytes: &'a [u8]) -> Result<(Self, usize), Error> {
         let mut reader = Reader::new(bytes, usize::MAX);
+        // A token costs more than these common cases.
+        match bytes.first().copied().map(Marker::from_u8) {
+            Some(Marker::FixPos(number)) => return Ok((Self::Integer(number.into()), 1)),
+            Some(Marker::FixMap(count)) => return Ok((Self::Map(count.into()), 1)),
+            _ => {}
+        }
+        if let Some(text) = reader.short_text() {
+            return Ok((Self::Text(text), 1 + text.len()));
+        }
         let head = match next_token(&mut reader)? {
             Token::F32(number) => Self::Float(number.into()),
             Token::F64(number) => Self::Float(number),

@@ -70,7 +70,9 @@ impl Draft {
     pub(crate) fn read_back(&self, echo: Echo<'_>) -> Result<Option<Unstable>, Error> {
         let again = Self::echo_of(&self.bytes, echo)?;
         self.check_extensions(&again)?;
-        if self.bytes == again.bytes {
+        if self.bytes == again.bytes
+            || difference::is_shuffled(&self.bytes, &again.bytes, &self.findings.doubts)?
+        {
             return Ok(None);
         }
         difference::check(&self.sorted(echo)?, &again.sorted(echo)?, &|it| sorted_echo(it, echo))

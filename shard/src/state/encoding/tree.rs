@@ -1,6 +1,5 @@
 //! Walks through a marked encoding without its type.
 
-use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::ops::Range;
@@ -137,22 +136,22 @@ impl<'a> Node<'a> {
 
     /// Returns for each item its index in `other`, if exactly one item on each side has its `name`.
     /// An entry is named by its key.
-    pub(super) fn locate_in<N: Hash + Eq>(
+    pub(super) fn locate_in<N: Ord>(
         self,
         other: Self,
         name: impl Fn(Self) -> N,
     ) -> Vec<Option<usize>> {
-        let unique = |node: Self| {
-            let mut indexes = HashMap::with_capacity(node.count().unwrap_or(0));
-            for (index, item) in node.items().enumerate() {
-                let entry = indexes.entry(name(item.key.unwrap_or(item.value)));
-                entry.and_modify(|known| *known = None).or_insert(Some(index));
+        let mut all = Vec::with_capacity(2 * self.count().unwrap_or(0));
+        for (is_other, node) in [(false, self), (true, other)] {
+            let names = node.items().map(|item| name(item.key.unwrap_or(item.value)));
+            all.extend(names.enumerate().map(|(index, name)| (name, is_other, index)));
+        }
+        all.sort_unstable();
+        let mut found = vec![None; self.count().unwrap_or(0)];
+        for namesakes in all.chunk_by(|one, next| one.0 == next.0) {
+            if let [(_, false, own), (_, true, index)] = namesakes {
+                found[*own] = Some(*index);
             }
-            indexes
-        };
-        let (others, mut found) = (unique(other), vec![None; self.count().unwrap_or(0)]);
-        for (name, index) in unique(self) {
-            index.into_iter().for_each(|it| found[it] = others.get(&name).copied().flatten());
         }
         found
     }

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 
+use indexmap::IndexMap;
 use quorate_replicator::StateMachine as _;
 use quorate_shard::state::wire::{self, Encoding, Request};
 use quorate_shard::state::{Context, Map, Replicated};
@@ -43,6 +44,19 @@ fn swapped_fields_and_a_lost_order_are_named() {
     assert_refused(&vec![Swapped { from: 1, to: 1 }, Swapped { from: 1, to: 2 }], "`self[1].from`");
     assert_refused(&Sorted { places: vec![2, 1] }, "`self.places`");
     Request::of(&Sorted { places: vec![1, 2] }).unwrap();
+}
+
+#[test]
+fn hidden_map_that_decoding_reverses_is_not_taken_for_a_hash_table() {
+    #[derive(Serialize, Deserialize)]
+    struct Recent {
+        #[serde(flatten, deserialize_with = "reversed")]
+        pages: IndexMap<char, u8>,
+    }
+    fn reversed<'de, D: Deserializer<'de>>(source: D) -> Result<IndexMap<char, u8>, D::Error> {
+        Ok(IndexMap::<_, _>::deserialize(source)?.into_iter().rev().collect())
+    }
+    assert_refused(&[Recent { pages: [('b', 0), ('c', 0), ('a', 0)].into() }], "`self[0]`");
 }
 
 #[test]
