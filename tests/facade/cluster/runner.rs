@@ -240,6 +240,18 @@ async fn calls_that_hang_hold_up_no_other_namespace_and_no_earlier_removal() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn pause_after_a_failure_starts_over_with_each_effect() {
+    let cluster = cluster(1, 0).await;
+    let ([node], failed, own) = (nodes(&cluster), Mutex::new(BTreeSet::new()), tenant(true));
+    jobs(node, &own).propose(Command::Start(20)).await.unwrap();
+    run(node.kv(), move |it: Effect<u32>| {
+        ready(if failed.lock().unwrap().insert(it.value) { Err("once") } else { Ok(()) })
+    });
+    sleep(10 * SECOND).await;
+    assert_eq!(outbox(node, &own).effects(None).await.unwrap(), []);
+}
+
+#[tokio::test(start_paused = true)]
 async fn moved_namespace_has_a_stream_and_ids_of_its_own() {
     let cluster = cluster(1, 0).await;
     let ([node], (handler, mut calls), own) = (nodes(&cluster), reporting(), tenant(true));

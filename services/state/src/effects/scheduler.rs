@@ -18,7 +18,7 @@ use crate::untyped::Untyped;
 /// The pauses between two looks at the outboxes.
 const IDLE: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
-/// The pauses after the failures of one namespace.
+/// The pauses after the failures of one effect.
 const FAILED: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 
 /// The number of namespaces whose effects run at the same time.
@@ -143,13 +143,15 @@ impl<'a> Scheduler<'a> {
             outbox: Untyped::new(self.kv.clone(), namespace, self.name),
             handle: Arc::clone(&self.handle),
             handled: self.resting.get_mut(namespace).and_then(|rest| rest.handled.take()),
+            has_advanced: false,
         }
     }
 
-    fn note(&mut self, (Turn { outbox, handled, .. }, result): Ended) {
+    fn note(&mut self, (Turn { outbox, handled, has_advanced, .. }, result): Ended) {
         let (namespace, name) = (outbox.namespace, self.name);
         let before = self.resting.remove(&namespace);
-        let mut backoff = before.as_ref().map_or(FAILED, |rest| rest.backoff);
+        let mut backoff =
+            before.as_ref().filter(|_| !has_advanced).map_or(FAILED, |rest| rest.backoff);
         let rest = match result {
             Some(Ok(())) if before.is_none() => return,
             Some(Ok(())) => None,

@@ -44,6 +44,8 @@ pub(super) struct Turn {
     pub(super) handle: Handle,
     /// Passed from turn to turn, so that a removal that fails repeats no call.
     pub(super) handled: Option<Handled>,
+    /// Whether it has removed an effect. A failure is then that of another one.
+    pub(super) has_advanced: bool,
 }
 
 impl Turn {
@@ -115,7 +117,7 @@ impl Turn {
                 completed.map_err(|error| Failure::Command { id: self.text(*id), error })?;
             }
         }
-        self.handled = None;
+        self.has_advanced |= self.handled.take().is_some();
         Ok(())
     }
 
