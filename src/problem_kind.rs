@@ -187,7 +187,10 @@ impl ProblemKind {
                  members, limits and access rules wait."
             }
             Self::EtcdTaskFailing => "Check the access rules and limits. The node tries again.",
-            Self::EncodingUnstable => "Correct the type, and upgrade the nodes to that program.",
+            Self::EncodingUnstable => {
+                "Correct the type. If a reply or an effect has a random order, the log cannot be \
+                 replayed: end all writes, and make a checkpoint before a node stops."
+            }
             Self::ValueOverLimit => {
                 "No limit stops a value from growing until the nodes lack memory. Shrink or remove \
                  it, revoke the right to write to it, or raise the limit."

@@ -39,8 +39,9 @@ impl<'a> Adapter<'a> {
             request.convert(Encoding::Marked);
             return false;
         }
-        if request.omit_lacking_field(reason) {
-            return true;
+        // In the plain encoding, the node would ignore that field.
+        if let Some(is_omitted) = request.omit_lacking_field(reason) {
+            return is_omitted;
         }
         // Boxed, so that the future of each call stays small.
         match if self.is_marked { None } else { Box::pin(self.protocol()).await } {

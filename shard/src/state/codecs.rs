@@ -71,7 +71,7 @@ impl Codec {
         let draft = catching(|| self.draft(bytes)).flatten().ok()?;
         // Commands wait meanwhile, and a large reply rarely has only small hash tables.
         let decodings = if bytes.len() < 4 << 10 { SAMPLE_DECODINGS } else { 1 };
-        (0..decodings).find_map(|_| draft.read_back(&self.echo).ok()?)
+        (0..decodings).map_while(|_| draft.read_back(&self.echo).ok()).flatten().next()
     }
 
     /// Returns the encoded names of the fields in a request, as opposed to the keys of its maps.

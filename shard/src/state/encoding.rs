@@ -19,6 +19,7 @@ pub(super) mod protocol_5;
 pub(super) mod set_aside;
 pub(super) mod spelling;
 pub(super) mod tree;
+mod trial;
 mod trials;
 pub(super) mod unstable;
 pub(super) mod writer;

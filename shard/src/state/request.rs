@@ -95,10 +95,10 @@ impl Request {
     }
 
     /// Leaves out the field that a node names in its `reason` for a refusal, if the field has its
-    /// default. Returns whether it could.
-    pub fn omit_lacking_field(&mut self, reason: &str) -> bool {
-        let name = reason.split_once(LACKS_FIELD).map(|(_, name)| name.trim_end_matches('`'));
-        name.and_then(|name| self.without(name)).map(|bytes| self.bytes = bytes).is_some()
+    /// default. Returns whether it could, or `None` if the refusal names no field.
+    pub fn omit_lacking_field(&mut self, reason: &str) -> Option<bool> {
+        let (_, name) = reason.split_once(LACKS_FIELD)?;
+        Some(self.without(name.trim_end_matches('`')).map(|bytes| self.bytes = bytes).is_some())
     }
 
     /// Changes the encoding, if the request then means the same. Returns whether it could.

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use quorate_replicator::msgpack::Head;
+
 use super::findings::{Doubt, Source};
-use super::tree::{Node, Tree};
+use super::tree::{Node, Tree, local_hash};
+use super::trial::NEIGHBOURS_AS_PROOF;
 use super::trials::{self, Echo};
 use super::unstable::Unstable;
 use super::writer::Error;
@@ -15,19 +18,33 @@ pub(crate) fn check(first: &[u8], again: &[u8], echo: Echo<'_>) -> Result<Option
     if first == again {
         return Ok(None);
     }
-    let (first, again, mut reordered) = (Tree::of(first)?, Tree::of(again)?, Vec::new());
-    let changed = compare(first.root(), again.root(), &mut reordered).err();
-    let doubt =
-        |it: Reordered| Doubt { at: it.at, items: 0..it.indexes.len(), source: Source::Collection };
-    let reordered = Vec::from_iter(reordered.into_iter().map(doubt));
-    match changed.or_else(|| trials::find_ordered(&first, &reordered, echo)) {
-        Some(offset) => Err(Error::Changes { path: first.path(offset) }),
-        None => {
-            // An item that loses the sign of its zero is sorted into another place.
-            let unnoticed = reordered.iter().find(|it| !first.node(it.at).has_negative_zero());
-            Ok(unnoticed.map(|it| Unstable::Order { path: first.path(it.at) }))
-        }
+    let tree = Tree::of(first)?;
+    let changes = |offset| Error::Changes { path: tree.path(offset) };
+    let reordered_in = |again: &[u8]| {
+        let mut reordered = Vec::new();
+        compare(tree.root(), Tree::of(again)?.root(), &mut reordered).map_err(changes)?;
+        Ok::<_, Error>(BTreeMap::from_iter(reordered.into_iter().map(|it| (it.at, it.hash))))
+    };
+    let mut unexplained = reordered_in(again)?;
+    // An item that loses the sign of its zero is sorted into another place.
+    let unnoticed = unexplained.keys().copied().find(|at| !tree.node(*at).has_negative_zero());
+    let doubt = |&at: &usize| {
+        let count = tree.node(at).count().filter(|count| *count > 1)?;
+        Some(Doubt { at, items: 0..count, source: Source::Table })
+    };
+    let doubts = Vec::from_iter(unexplained.keys().filter_map(doubt));
+    for at in trials::find_forgetful(&tree, &doubts, echo) {
+        unexplained.remove(&at);
     }
+    // A mistake changes the order in the same way each time, and a hash table does not.
+    for _ in 0..NEIGHBOURS_AS_PROOF {
+        if unexplained.is_empty() {
+            return Ok(unnoticed.map(|at| Unstable::Order { path: tree.path(at) }));
+        }
+        let later = reordered_in(echo(first).as_deref().unwrap_or(again))?;
+        unexplained.retain(|at, hash| later.get(at) == Some(hash));
+    }
+    Err(changes(unexplained.into_keys().next().unwrap_or_default()))
 }
 
 /// Returns whether two drafts differ only in the order of maps among `doubts`, and so much that a
@@ -35,30 +52,46 @@ pub(crate) fn check(first: &[u8], again: &[u8], echo: Echo<'_>) -> Result<Option
 pub(super) fn is_shuffled(first: &[u8], again: &[u8], doubts: &[Doubt]) -> Result<bool, Error> {
     let (first, again, mut reordered) = (Tree::of(first)?, Tree::of(again)?, Vec::new());
     let doubts = BTreeMap::from_iter(doubts.iter().map(|doubt| (doubt.at, doubt)));
-    let is_shuffled = |Reordered { at, indexes }: &Reordered| {
-        let Some(Doubt { items, source: Source::Collection, .. }) = doubts.get(at) else {
+    let is_shuffled = |Reordered { at, indexes, .. }: &Reordered| {
+        let Some(Doubt { items, source: Source::Table, .. }) = doubts.get(at) else {
             return false;
         };
-        let own = &indexes[items.clone()];
-        first.node(*at).is_map() && !own.is_sorted() && !own.iter().rev().is_sorted()
+        let own = indexes.get(items.clone()).unwrap_or_default();
+        !own.is_sorted() && !own.iter().rev().is_sorted()
     };
     Ok(compare(first.root(), again.root(), &mut reordered).is_ok()
         && reordered.iter().all(is_shuffled))
 }
 
-/// A list or map, and the indexes that its items have after decoding.
+/// A list, a map or a text whose content has another order after decoding.
 struct Reordered {
     at: usize,
+    /// The hash of its bytes after decoding.
+    hash: u64,
+    /// The indexes that its items then have, if they can be told apart.
     indexes: Vec<usize>,
 }
 
-/// Collects the lists and maps whose order differs. The error is the offset of another difference.
+fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
+    let mut items = Vec::from_iter(items);
+    items.sort_unstable();
+    items
+}
+
+/// Collects the nodes whose order differs. The error is the offset of another difference.
 fn compare<'a>(
     first: Node<'a>,
     again: Node<'a>,
     reordered: &mut Vec<Reordered>,
 ) -> Result<(), usize> {
     if first.spelling() == again.spelling() {
+        return Ok(());
+    }
+    let found = |indexes| Reordered { at: first.start, hash: local_hash(again.bytes()), indexes };
+    if let (Head::Text(own), Head::Text(other)) = (first.head, again.head)
+        && sorted(own.bytes()) == sorted(other.bytes())
+    {
+        reordered.push(found(Vec::new()));
         return Ok(());
     }
     if !(first.count().is_some() && first.head == again.head || first.is_map() && again.is_map()) {
@@ -76,7 +109,13 @@ fn compare<'a>(
     };
     let indexes = first.locate(again);
     if let Some((lost, _)) = first.items().zip(&indexes).find(|(_, index)| index.is_none()) {
-        return Err(if first.is_map() { lost.value.start } else { offset });
+        let elements = |list: Node<'_>| sorted(list.items().map(|it| it.value.fingerprint()));
+        if first.is_map() || elements(first) != elements(again) {
+            return Err(if first.is_map() { lost.value.start } else { offset });
+        }
+        reordered.truncate(known);
+        reordered.push(found(Vec::new()));
+        return Ok(());
     }
     if first.head != again.head {
         return Err(first.start);
@@ -85,8 +124,7 @@ fn compare<'a>(
         return Err(offset);
     }
     reordered.truncate(known);
-    reordered
-        .push(Reordered { at: first.start, indexes: indexes.iter().flatten().copied().collect() });
+    reordered.push(found(indexes.iter().flatten().copied().collect()));
     let others = Vec::from_iter(again.items());
     first.items().zip(indexes.into_iter().flatten()).try_for_each(|(own, index)| {
         own.key.zip(others[index].key).map_or(Ok(()), |(own, other)| compare_keys(own, other))?;

@@ -61,10 +61,12 @@ pub(super) struct Doubt {
 /// Where the items of a [`Doubt`] come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// One collection of an unknown type.
-    Collection,
-    /// Serde's buffer, in which the fields of a struct look like the entries of its flattened map.
-    Buffer,
+    /// Anything, so a part of their order may be part of the value. In serde's buffer, for example,
+    /// the fields of a struct look like the entries of its flattened map.
+    Unknown,
+    /// One table, which keeps all of its order or none. With a fixed hasher, it would otherwise
+    /// seem to keep that of the keys that collide.
+    Table,
     /// A hash set that waits for the doubts within its elements.
     HashSet,
 }

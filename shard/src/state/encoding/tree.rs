@@ -7,7 +7,7 @@ use std::ops::Range;
 use quorate_replicator::msgpack::Head;
 
 use super::spelling::{Spelling, is_negative_zero};
-use super::writer::Error;
+use super::writer::{Error, Header};
 
 /// An encoding, and where its lists and maps end. A scalar takes no memory.
 pub(crate) struct Tree<'a> {
@@ -92,6 +92,10 @@ impl<'a> Node<'a> {
 
     pub(super) const fn is_map(self) -> bool {
         matches!(self.head, Head::Map(_))
+    }
+
+    pub(super) const fn header(self) -> Header {
+        if self.is_map() { Header::Map } else { Header::List }
     }
 
     /// Returns the number of items, unless this is a scalar.

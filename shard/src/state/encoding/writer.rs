@@ -431,9 +431,13 @@ impl Items<'_> {
             _ if self.count < self.first + 2 => return,
             (_, Order::Random, _) if findings.has_any_behind(self.at.start) => Source::HashSet,
             (_, Order::Random, _) => return Guesses::default().arrange(None, bytes, &self.run),
-            // Only a buffer has keys of its own type.
-            (.., Some(Site { types: [owner, key, _] })) if owner == key => Source::Buffer,
-            _ => Source::Collection,
+            // A flattened or tagged map passes references to its keys and values.
+            (.., Some(Site { types: [_, key, value] }))
+                if key.starts_with('&') && value.starts_with('&') =>
+            {
+                Source::Table
+            }
+            _ => Source::Unknown,
         };
         findings.doubts.push(Doubt { at: self.at.start, items: self.first..self.count, source });
     }

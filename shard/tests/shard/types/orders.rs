@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, BinaryHeap, HashMap, HashSet};
 use std::hash::{BuildHasherDefault, DefaultHasher};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use hashlink::LinkedHashSet;
 use indexmap::{IndexMap, IndexSet};
@@ -77,6 +78,44 @@ fn ordered_collections_keep_their_order_whatever_their_name_or_place() {
 }
 
 #[test]
+fn order_that_decoding_keeps_in_part_stays_whole() {
+    /// Sorted by score, and among equals by arrival.
+    #[derive(Clone, Serialize, Deserialize)]
+    #[serde(from = "Vec<(u8, u8)>", into = "Vec<(u8, u8)>")]
+    struct Ranking(IndexMap<u8, u8>);
+    impl From<Vec<(u8, u8)>> for Ranking {
+        fn from(mut scores: Vec<(u8, u8)>) -> Self {
+            scores.sort_by_key(|(_, score)| *score);
+            Self(scores.into_iter().collect())
+        }
+    }
+    impl From<Ranking> for Vec<(u8, u8)> {
+        fn from(ranking: Ranking) -> Self {
+            ranking.0.into_iter().collect()
+        }
+    }
+    assert_keeps_order(&Ranking::from(vec![(90, 1), (12, 1), (40, 2), (8, 2), (5, 3)]));
+}
+
+#[test]
+fn long_trial_leaves_out_the_bulk_of_the_value() {
+    static DECODED: AtomicUsize = AtomicUsize::new(0);
+    #[derive(Serialize, Deserialize)]
+    struct Counted(#[serde(deserialize_with = "count")] u8);
+    fn count<'de, D: serde::Deserializer<'de>>(source: D) -> Result<u8, D::Error> {
+        DECODED.fetch_add(1, Relaxed);
+        u8::deserialize(source)
+    }
+    let value = |bulk| {
+        let hidden = (flat::<IndexMap<_, _>>("ba"), buffered(HashSet::<u8>::from_iter(0..20)));
+        (Vec::from_iter((0..bulk).map(|_| Counted(0))), hidden)
+    };
+    let encoded = bytes(&value(5000));
+    assert!(DECODED.load(Relaxed) < 5 * 5000, "{DECODED:?}");
+    assert!(encoded.ends_with(&bytes(&value(0).1)[1..]));
+}
+
+#[test]
 fn ordered_map_keeps_its_order_in_the_place_of_a_hash_map() {
     assert_one_encoding(|_| buffered(map::<HashMap<_, _>>("zam")));
     assert_keeps_order(&buffered(map::<IndexMap<_, _>>("zam")));
@@ -110,6 +149,9 @@ fn list_that_refuses_a_repeated_element_keeps_its_order_beside_a_hidden_hash_set
     }
     assert_keeps_order(&Point([3, 1, 2]));
     assert_one_encoding(|_| (Point([3, 1, 2]), buffered(HashSet::from([1, 2]))));
+    assert_one_encoding(|_| (Point([3, 1, 2]), buffered(HashSet::from([vec![1, 2], vec![2, 1]]))));
+    let sets = || [vec![9], vec![1, 2], vec![1, 2], vec![0]].map(HashSet::<u8>::from_iter).to_vec();
+    assert_one_encoding(|_| (Point([3, 1, 2]), buffered(sets())));
 }
 
 #[test]

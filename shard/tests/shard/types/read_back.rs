@@ -124,7 +124,7 @@ fn value_that_decoding_changes_is_not_stored() {
 }
 
 #[test]
-fn hash_set_that_looks_like_a_field_works_on_one_node_and_is_named() {
+fn hash_set_that_looks_like_a_field_is_stored_and_named() {
     #[derive(Default, Deserialize)]
     struct Tags {
         tags: HashSet<u8>,
@@ -142,6 +142,29 @@ fn hash_set_that_looks_like_a_field_works_on_one_node_and_is_named() {
         let problem = node.shards.unstable_encoding().unwrap();
         assert!(problem.starts_with(&format!("in {place}, `self.tags`")), "{problem}");
     }
+}
+
+#[test]
+fn hash_set_within_a_text_or_a_list_with_repeats_is_stored_and_hides_no_mistake() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    #[serde(from = "(String, Vec<char>)", into = "(String, Vec<char>)")]
+    struct Letters(HashSet<char>);
+    impl From<(String, Vec<char>)> for Letters {
+        fn from((text, _): (String, Vec<char>)) -> Self {
+            Self(text.chars().collect())
+        }
+    }
+    impl From<Letters> for (String, Vec<char>) {
+        fn from(Letters(set): Letters) -> Self {
+            (set.iter().collect(), set.iter().flat_map(|it| [*it; 2]).collect())
+        }
+    }
+    let letters = Letters(('a'..='z').collect());
+    let mut node = active::<Cell<Letters>>(builder::<Cell<Letters>>());
+    node.op(&here(), wire::command::<Cell<Letters>>(&letters).unwrap());
+    review(&mut node).unwrap();
+    assert!(node.shards.unstable_encoding().unwrap().contains("`self[0]`"));
+    assert_refused(&(letters, Swapped { from: 1, to: 2 }), "`self[1].from`");
 }
 
 /// A balance that its clones share. Its encoding may hide the lock.

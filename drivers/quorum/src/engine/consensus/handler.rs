@@ -363,7 +363,7 @@ mod tests {
         let header = Header { proposer: 1, ..header_after(&voter.engine.view.mark) };
         let finds_early = |voter: &mut Voter| {
             let (ticket, _) = voter.out.checks.pop().expect("a check was requested");
-            let verdict = Verdict::Ahead(std::time::Duration::from_secs(1));
+            let verdict = Verdict::Ahead(Duration::from_secs(1));
             voter.step(Input::Checked { ticket, verdict });
         };
         voter.receive_proposal((0, None), &header);
