@@ -176,7 +176,12 @@ fn run_whole_nodes(
 fn whole_nodes_reach_each_case_and_repeat_their_trace() {
     let mut reached = run_whole_nodes("replacements, seed 0", |trace| run_replacements(0, trace));
     for (driver, seeds) in [(Driver::Local, 20), (Driver::Raft, 12), (Driver::Quorum, 3)] {
-        for seed in 0..budget(seeds) {
+        for seed in 0..budget(seeds) + 30 {
+            // Few runs add a validator, and any new message changes which ones do.
+            let has_grown = reached.cases().any(|(case, _)| case == "further validators");
+            if seed >= budget(seeds) && (driver != Driver::Quorum || has_grown) {
+                break;
+            }
             let name = format!("mistakes with {driver:?}, seed {seed}");
             reached.add(&run_whole_nodes(&name, |trace| run_mistakes(driver, seed, trace)));
         }

@@ -9,7 +9,7 @@ use crate::envelope::open_op;
 /// `(type, id)`: removes the waiting effects up to that id, or one page. The reply is their number.
 pub const EFFECTS_DONE: u16 = 152;
 /// `(type, id, command)`: if that effect still waits, removes it and the earlier ones, and applies
-/// the command. The reply is as for a [`COMMAND`], and nil if the effect was gone.
+/// the command. The reply is as for any command, and nil if the effect was gone.
 pub const COMPLETE_EFFECT: u16 = 157;
 /// `(type, id)`: removes only that effect. The reply is whether it has waited.
 pub const DROP_EFFECT: u16 = 158;

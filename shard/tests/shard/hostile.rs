@@ -119,7 +119,9 @@ fn check_answers(payloads: Vec<Bytes>) -> Result<(), TestCaseError> {
                         | 140..=144
                         | 150
                         | 152
-                        | 153,
+                        | 153
+                        | 157
+                        | 158,
                 }),
                 _,
             ) => {}
