@@ -111,7 +111,7 @@ fn print_effect(id: &str, effect: &[u8], output: Output) -> Result<(), Failure> 
         message: format!("the effect {id} cannot be read: {problem}"),
     };
     let (AnyJson(value), bytes) = (wire::decode_request(effect).map_err(unreadable)?, effect.len());
-    let text = || format!("{id}\t{bytes} bytes\t{}", escaped(&value.to_string()));
+    let text = || format!("{id}\t{bytes} bytes\t{}", escaped(value.to_string()));
     print_as(output, || json!({ "id": id, "bytes": bytes, "value": value }), text)
 }
 
