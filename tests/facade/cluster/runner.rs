@@ -169,7 +169,7 @@ async fn command_needs_its_rights_but_no_limit_or_halt_stops_a_client() {
     let refused = bob.call::<()>(&own, wire::COMPLETE_EFFECT, &body, MINUTE).await;
     assert_eq!(refused.unwrap_err().kind(), ErrorKind::Denied);
 
-    limit(node, Some(1)).await;
+    limit(node, 1).await;
     run(&ann, handler);
     await_reports(node, &own, 2).await;
 
@@ -199,11 +199,10 @@ async fn refused_command_keeps_its_effect_and_repeats_no_call() {
 }
 
 /// Limits the writes per second and the bytes of each namespace to this number.
-async fn limit(node: &Node, number: Option<u64>) {
+async fn limit(node: &Node, number: u64) {
     let mut limit = Limit::default();
-    (limit.stored_bytes, limit.writes_per_second) =
-        (number, number.and_then(std::num::NonZero::new));
-    let limited = |it: &mut Policy| it.limit_namespaces(Pattern::all(), number.and(Some(limit)));
+    (limit.stored_bytes, limit.writes_per_second) = (Some(number), std::num::NonZero::new(number));
+    let limited = |it: &mut Policy| it.limit_namespaces(Pattern::all(), Some(limit));
     node.access().change(limited, MINUTE).await.unwrap();
 }
 

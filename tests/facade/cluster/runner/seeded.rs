@@ -197,7 +197,7 @@ async fn effects_run_in_order_and_are_repeated_only_by_a_new_runner() {
                         run.restart(id).await;
                     }
                 }
-                2 => limit(run.node(), rng.bool().then_some(1)).await,
+                2 => limit(run.node(), if rng.bool() { 1 } else { 1 << 20 }).await,
                 3 => {
                     // A group refuses a limit below its present size.
                     let _ = run.node().kv().set_state_limit(rng.u64(5000..12_000), MINUTE).await;
