@@ -89,7 +89,12 @@ impl Request {
     /// these are the bytes of release 0.1.2, unless those change by chance.
     fn repeatable(&self) -> Result<Vec<u8>, String> {
         let convert = |encoding| self.codec.convert(&self.bytes, encoding);
-        let (guessed, canonical) = (convert(Encoding::Guessed), convert(Encoding::Marked));
+        let guessed = convert(Encoding::Guessed);
+        // Without a hidden collection, no other bytes would be more stable.
+        if !self.codec.draft(&self.bytes)?.findings.need_echo() {
+            return guessed;
+        }
+        let canonical = convert(Encoding::Marked);
         let is_stable = || (0..DECODINGS_AS_PROOF).all(|_| convert(Encoding::Guessed) == guessed);
         if guessed != canonical && is_stable() { guessed } else { canonical }
     }

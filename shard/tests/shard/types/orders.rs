@@ -169,6 +169,10 @@ fn hashed_bytes_are_fixed() {
     let known = HashMap::<_, _>::from_iter(known);
     assert_eq!(bytes(&known), b"\xc1\x82\xa1b\0\xa2aa\0");
     assert_eq!(bytes(&BTreeSet::from([-1, 1])), b"\xc1\x92\xff\x01");
+    let json = Request::of(&serde_json::json!({ "aa": 0, "b": 0 })).unwrap();
+    let released =
+        Encoding::Guessed.encode(&wire::decode::<serde_json::Value>(json.bytes()).unwrap());
+    assert_eq!(json.without_defaults(), released.unwrap());
     let hidden = Flat { middle: 0, rest: known };
     assert_eq!(bytes(&hidden), b"\xc1\x83\xa6middle\0\xa2aa\0\xa1b\0");
     let released = b"\xc1\x83\xa6middle\0\xa1b\0\xa2aa\0";
