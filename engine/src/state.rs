@@ -302,7 +302,8 @@ impl GroupState {
                 true => Err(SKIPPED.into()),
                 false => self.machine.validate(frame),
             };
-            let frame_outcome = self.sessions.evaluate(content, position, self.log_time, validate);
+            let at = (self.log_time, self.protocol);
+            let frame_outcome = self.sessions.evaluate(content, position, at, validate);
             match frame_outcome {
                 FrameOutcome::Fresh => fresh.push(BatchFrame { slot, frame }),
                 _ => omitted.push(frame),

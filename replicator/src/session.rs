@@ -222,7 +222,9 @@ impl Session {
             frame.shard = frame.shard.in_group(proposal.group);
         }
         if proposal.start.needs_opening {
-            let opened = self.open(frame, proposal.signer.as_deref(), deadline).await;
+            let opened = self
+                .open(frame, (&ticket.pool, proposal.group), proposal.signer.as_deref(), deadline)
+                .await;
             if opened != Ok(true) {
                 proposal.end(false);
                 return opened.map(|_| Decision::Timeout);
@@ -278,24 +280,32 @@ impl Session {
     async fn open(
         &self,
         frame: &Frame,
+        (pool, group): (&Mutex<Pool>, GroupId),
         signer: Option<&Signer>,
         deadline: Instant,
     ) -> Result<bool, ProposeError> {
         loop {
             let open = match signer {
-                Some(signer) => signer.open_session(&frame.shard, &self.replicator.status()),
-                None => Ok(Frame::open_session(frame.id.session, frame.shard.clone())),
+                Some(signer) => {
+                    let open = signer.open_session(&frame.shard, &self.replicator.status());
+                    let open = lock(pool).opening(group, open.map_err(signing_error)?);
+                    open.ok_or(ProposeError::SessionEnded)?
+                }
+                None => Frame::open_session(frame.id.session, frame.shard.clone()),
             };
-            let open = open.map_err(signing_error)?;
             let left = deadline.saturating_duration_since(self.replicator.now());
-            match self.replicator.propose(open, left).await? {
+            match self.replicator.propose(open.clone(), left).await? {
                 Decision::Accept(_) => return Ok(true),
                 // The frame is not proposed. The next attempt retries the opening.
                 Decision::Timeout | Decision::Undecided => return Ok(false),
                 // The log time of an idle group was stale. This decision updated it, so retry.
                 Decision::Reject(Rejection::Expired)
-                    if signer.is_some() && self.replicator.now() < deadline => {}
+                    if signer.is_some() && self.replicator.now() < deadline =>
+                {
+                    lock(pool).forget_opening(group, &open)
+                }
                 Decision::Reject(rejection) => {
+                    lock(pool).replace_ended(group, frame.id).map_err(signing_error)?;
                     return Err(ProposeError::Invalid {
                         reason: format!("the session could not be opened: {rejection}"),
                     });

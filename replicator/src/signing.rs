@@ -62,7 +62,9 @@ impl Signer {
     ///
     /// `status` is that of the receiving node, and supplies the log time. In an idle group that
     /// time may be stale, and the frame is rejected as [expired](crate::Rejection::Expired). The
-    /// rejection updates the log time, so retry with a new status.
+    /// rejection updates the log time, so retry with a new status. After any other outcome, repeat
+    /// the same frame or take a new signer: the node may have lied about the time, in order to
+    /// replay the session then.
     ///
     /// # Errors
     ///

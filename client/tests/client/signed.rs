@@ -1,13 +1,17 @@
 //! Clients of a cluster that requires signed frames.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use quorate_certificate::{DecidedFrame, FaultModel, Genesis};
 use quorate_client::ClientConfig;
+use quorate_conformance::fake::{FakeReplicator, Script};
+use quorate_conformance::until_async;
 use quorate_driver_quorum::QuorumDriver;
 use quorate_replicator::{
-    Decision, Durability, Frame, FrameId, ProposeError, SessionError, ShardKey,
+    Decision, Durability, Frame, FrameId, LogTime, NodeId, ProposeError, Replicator, Session,
+    SessionError, ShardKey, Status,
 };
 use quorate_shard::kv::{Op, PutOptions, ReadOptions};
 
@@ -82,5 +86,44 @@ async fn unsigned_frame_error_mentions_genesis_file() {
     };
     assert!(reason.contains("not signed") && reason.contains("genesis_file"), "{reason}");
     client.close().await;
+    served.close().await;
+}
+
+/// Reports a log time in the future until it has got an open frame, and keeps that frame.
+#[derive(Debug)]
+struct FastClock(Arc<dyn Replicator>, Mutex<Option<Frame>>);
+
+#[async_trait]
+impl Script for FastClock {
+    fn inner(&self) -> Option<&dyn Replicator> {
+        Some(&*self.0)
+    }
+
+    async fn propose(&self, frame: Frame, within: Duration) -> Result<Decision, ProposeError> {
+        if let kept @ None = &mut *self.1.lock().unwrap() {
+            *kept = Some(frame);
+            return Ok(Decision::Timeout);
+        }
+        self.0.propose(frame, within).await
+    }
+
+    fn status(&self) -> Status {
+        let mut status = self.0.status();
+        if self.1.lock().unwrap().is_none() {
+            status.groups[0].log_time = LogTime::from_ms(1 << 40);
+        }
+        status
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn session_writes_nothing_under_an_id_that_a_node_could_open_later() {
+    let served = Served::open_kv(found, 4).await;
+    let node =
+        FakeReplicator::new(FastClock(served.cluster.node(NodeId::new(1)), Mutex::default()));
+    let (session, shard) = (Session::new(Arc::clone(&node) as _).unwrap(), shard());
+    let write = || session.propose(&shard, Op::put(b"k", b"").encode(), WITHIN);
+    until_async("a write", WITHIN, write, Result::is_ok).await.unwrap();
+    assert_ne!(node.1.lock().unwrap().as_ref().unwrap().id.session, session.id());
     served.close().await;
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_driver_api::msgpack;
+use quorate_driver_api::{ProtocolVersion, msgpack};
 use quorate_replicator::planted;
 use quorate_replicator::{
     Commit, Decision, Frame, FrameId, FrameRole, GroupId, LogTime, Position, Rejection, Reply,
@@ -34,6 +34,8 @@ pub use limits::SessionLimits;
 ///    Otherwise a late copy of its open frame would revive the session, and late copies of its
 ///    other frames would be applied again. No timeout would be long enough, because a paused
 ///    process can delay a copy indefinitely.
+/// 5. A validator can end that many sessions on purpose. From protocol version 6 on, a signed open
+///    frame is therefore refused if its session may have ended before the oldest remembered one.
 #[derive(Debug)]
 pub(crate) struct Sessions {
     limits: SessionLimits,
@@ -153,13 +155,13 @@ impl Sessions {
         &mut self,
         content: Content<'_>,
         position: Position,
-        now: LogTime,
+        (now, protocol): (LogTime, ProtocolVersion),
         validate: impl FnOnce(&Frame) -> Result<(), String>,
     ) -> FrameOutcome {
         let (frame, place) = (content.frame, GroupPosition::of(position));
         let limits = self.limits;
         match frame.role() {
-            FrameRole::OpenSession => self.open(frame, position, now),
+            FrameRole::OpenSession => self.open(frame, position, now, protocol),
             FrameRole::CloseSession => {
                 if self.end(frame.id.session, now) {
                     FrameOutcome::Session(position)
@@ -176,7 +178,13 @@ impl Sessions {
         }
     }
 
-    fn open(&mut self, frame: &Frame, position: Position, now: LogTime) -> FrameOutcome {
+    fn open(
+        &mut self,
+        frame: &Frame,
+        position: Position,
+        now: LogTime,
+        protocol: ProtocolVersion,
+    ) -> FrameOutcome {
         let id = frame.id.session;
         if let Some(session) = self.change(id, now) {
             return FrameOutcome::Session(session.opened.in_group(position.group));
@@ -188,11 +196,10 @@ impl Sessions {
         if frame.valid_until.is_some_and(|until| until < now) {
             return FrameOutcome::Rejected(Rejection::Expired);
         }
-        // The client got the log time from a node, which may have lied in order to replay the open
-        // frame later.
-        let latest = now.plus_ms(self.limits.idle_ms);
-        if frame.signed.is_some() && frame.valid_until.is_some_and(|until| until > latest) {
-            return FrameOutcome::Rejected(Rejection::Refused { reason: OPEN_FOR_LATER.into() });
+        if let Some(until) = frame.valid_until.filter(|_| frame.signed.is_some())
+            && let Err(rejection) = self.check_signed_opening(until, now, protocol)
+        {
+            return FrameOutcome::Rejected(rejection);
         }
         if self.table.len() >= self.limits.sessions_max {
             return FrameOutcome::NoRoom(Resource::Sessions, self.limits.sessions_max as u64);
@@ -207,6 +214,31 @@ impl Sessions {
         self.changed.push(id);
         self.expiry_checks.insert((now.plus_ms(self.limits.idle_ms), id));
         FrameOutcome::Session(position)
+    }
+
+    /// Rejects a signed open frame that is valid `until` a time at which it could be a replay.
+    fn check_signed_opening(
+        &self,
+        until: LogTime,
+        now: LogTime,
+        protocol: ProtocolVersion,
+    ) -> Result<(), Rejection> {
+        let is_strict = protocol >= ProtocolVersion::V6;
+        // Every release of the client chooses half of the idle timeout.
+        let validity_ms = if is_strict { self.limits.idle_ms / 2 } else { self.limits.idle_ms };
+        // The client got the log time from a node, which may have lied in order to replay the open
+        // frame later.
+        if until > now.plus_ms(validity_ms) {
+            return Err(Rejection::Refused { reason: OPEN_FOR_LATER.into() });
+        }
+        let may_have_forgotten = is_strict && self.ended.len() >= self.limits.sessions_max;
+        match self.by_end.first() {
+            // An honest client signs again, with a later time.
+            Some((oldest, _)) if may_have_forgotten && until <= oldest.plus_ms(validity_ms) => {
+                Err(Rejection::Expired)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns a live session for modification, and marks it as changed and used at `now`.
@@ -329,10 +361,60 @@ const OPEN_FOR_LATER: &str = "it opens a session and is valid for longer than on
 
 #[cfg(test)]
 mod tests {
-    use quorate_replicator::ShardKey;
+    use quorate_replicator::limits::SESSION_IDLE_MS;
+    use quorate_replicator::{CallSignature, ShardKey};
 
     use super::*;
     use crate::frames::hashed_frame::HashedFrame;
+
+    const START: (LogTime, ProtocolVersion) = (LogTime::ZERO, ProtocolVersion::NEWEST);
+
+    /// A table with room for two sessions, whose clients sign their open frames.
+    struct Signed(Sessions, ProtocolVersion);
+
+    impl Signed {
+        fn new(protocol: ProtocolVersion) -> Self {
+            let limits = SessionLimits { sessions_max: 2, ..SessionLimits::default() };
+            Self(Sessions::new(limits), protocol)
+        }
+
+        /// Opens, uses and closes a session at `now_ms`. Returns whether its write is applied.
+        fn applies(&mut self, number: u8, signed_at_ms: u64, now_ms: u64) -> bool {
+            let (session, shard) =
+                (SessionId::new([number; 16]), ShardKey::new("org", "ns").unwrap());
+            let signature = CallSignature { frames: 1, key: Bytes::new(), signature: Bytes::new() };
+            let mut open = Frame::open_session(session, shard.clone());
+            open.valid_until = Some(LogTime::from_ms(signed_at_ms + SESSION_IDLE_MS / 2));
+            open.signed = Some(Box::new(signature));
+            let write = Frame::new(FrameId { session, serial: 1 }, shard.clone(), "pay");
+            let (position, at) =
+                (Position::origin(GroupId::new(0)), (LogTime::from_ms(now_ms), self.1));
+            let frames = [open, write, Frame::close_session(session, shard)].map(HashedFrame::lazy);
+            frames.map(|it| self.0.evaluate(it.content(), position, at, |_| Ok(())))[1]
+                == FrameOutcome::Fresh
+        }
+    }
+
+    #[test]
+    fn forgotten_session_cannot_be_replayed_under_protocol_6() {
+        for (protocol, is_replayed) in [(ProtocolVersion::V5, true), (ProtocolVersion::V6, false)] {
+            let mut table = Signed::new(protocol);
+            assert!(table.applies(1, 0, 0) && table.applies(2, 0, 0) && table.applies(3, 1, 1));
+            assert_eq!(table.applies(1, 0, 1), is_replayed);
+        }
+    }
+
+    #[test]
+    fn opening_from_the_future_is_refused_because_it_would_outlast_its_tombstone() {
+        assert!(!Signed::new(ProtocolVersion::V6).applies(1, 1, 0));
+        assert!(Signed::new(ProtocolVersion::V5).applies(1, 1, 0));
+    }
+
+    #[test]
+    fn fast_turnover_of_sessions_refuses_no_new_one() {
+        let mut table = Signed::new(ProtocolVersion::V6);
+        assert!((1..100).all(|ms| table.applies(ms as u8, ms - 1, ms)));
+    }
 
     /// A client that missed the reply to a write needs its outcome. Long replies to other frames
     /// must not evict that reply.
@@ -343,8 +425,7 @@ mod tests {
         let (session, shard) = (SessionId::new([1; 16]), ShardKey::new("org", "ns").unwrap());
         let position = Position::origin(GroupId::new(0));
         let mut evaluate = |frame: Frame| {
-            sessions
-                .evaluate(HashedFrame::lazy(frame).content(), position, LogTime::ZERO, |_| Ok(()))
+            sessions.evaluate(HashedFrame::lazy(frame).content(), position, START, |_| Ok(()))
         };
         evaluate(Frame::open_session(session, shard.clone()));
         let id = |serial| FrameId { session, serial };
@@ -366,8 +447,7 @@ mod tests {
         let (session, shard) = (SessionId::new([1; 16]), ShardKey::new("org", "ns").unwrap());
         let mut evaluate = |frame: Frame| {
             let position = Position::origin(GroupId::new(0));
-            sessions
-                .evaluate(HashedFrame::lazy(frame).content(), position, LogTime::ZERO, |_| Ok(()))
+            sessions.evaluate(HashedFrame::lazy(frame).content(), position, START, |_| Ok(()))
         };
         evaluate(Frame::open_session(session, shard.clone()));
         let batch = Bytes::from(vec![7; 1 << 20]);

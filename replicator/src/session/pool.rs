@@ -33,6 +33,8 @@ pub(super) struct PooledSession {
     signer: Option<Arc<Signer>>,
     /// The groups in which the session is open, each with one of its shards.
     opened: BTreeMap<GroupId, ShardKey>,
+    /// The signed open frame for each group, until the group rejects it as expired.
+    openings: BTreeMap<GroupId, Frame>,
     next_serial: u64,
     /// One for each group, so that a group without a leader delays no other.
     windows: BTreeMap<GroupId, Window>,
@@ -124,6 +126,20 @@ impl Pool {
         }
     }
 
+    /// Returns the open frame to propose: an earlier one that may still be valid, or else `open`.
+    ///
+    /// A node may report a false log time, keep the frame, and replay the session at that time. A
+    /// session therefore writes only if the group has accepted its only valid open frame.
+    pub(super) fn opening(&mut self, group: GroupId, open: Frame) -> Option<Frame> {
+        Some(self.session(open.id.session)?.openings.entry(group).or_insert(open).clone())
+    }
+
+    pub(super) fn forget_opening(&mut self, group: GroupId, expired: &Frame) {
+        if let Some(session) = self.session(expired.id.session) {
+            session.openings.retain(|of, it| (*of, it.valid_until) != (group, expired.valid_until));
+        }
+    }
+
     pub(super) fn mark_opened(&mut self, group: GroupId, id: SessionId, shard: &ShardKey) {
         if let Some(session) = self.session(id) {
             session.opened.insert(group, shard.clone());
@@ -175,7 +191,14 @@ impl PooledSession {
             Some(signer) => signer.session(),
             None => SessionId::random()?,
         };
-        Ok(Self { id, signer, opened: BTreeMap::new(), next_serial: 1, windows: BTreeMap::new() })
+        Ok(Self {
+            id,
+            signer,
+            opened: BTreeMap::new(),
+            openings: BTreeMap::new(),
+            next_serial: 1,
+            windows: BTreeMap::new(),
+        })
     }
 
     /// Returns the frames that end the session in the groups in which it is open.
