@@ -72,6 +72,10 @@ pub enum ProblemKind {
     ScrubFailing,
     /// A replicated type has a part whose encoding the nodes cannot rely on.
     EncodingUnstable,
+    /// A validator has provably voted or proposed twice with its present key.
+    ValidatorEquivocated,
+    /// The groups have different validators, because a change has reached only some.
+    ValidatorsDiffer,
 }
 
 impl ProblemKind {
@@ -110,6 +114,8 @@ impl ProblemKind {
         Self::DamageMended,
         Self::ScrubFailing,
         Self::EncodingUnstable,
+        Self::ValidatorEquivocated,
+        Self::ValidatorsDiffer,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -148,6 +154,8 @@ impl ProblemKind {
             Self::DataDamaged => "data_damaged",
             Self::DamageMended => "damage_mended",
             Self::ScrubFailing => "scrub_failing",
+            Self::ValidatorEquivocated => "validator_equivocated",
+            Self::ValidatorsDiffer => "validators_differ",
         }
     }
 
@@ -257,6 +265,14 @@ impl ProblemKind {
             Self::ClusterSplit => {
                 "Writes to one part never reach the other. Stop the nodes of one part, and empty \
                  their data directories before they start again."
+            }
+            Self::ValidatorEquivocated => {
+                "It lies, runs twice, or was started from a copy of its disk. Remove it, or mend \
+                 the cause and change its key. `quorate audit` verifies the evidence."
+            }
+            Self::ValidatorsDiffer => {
+                "Let the operators approve the last change again. Until then, keep the old \
+                 validators and keys."
             }
             Self::VoterSilent => {
                 "Start that node. If it is gone for good, remove it before the next failure."

@@ -8,12 +8,12 @@
 //!
 //! The thresholds are those of the alert rules in `deploy/monitoring`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use quorate_replicator::limits::SESSIONS_MAX;
-use quorate_replicator::{BackupMetrics, Metrics, Problem, Replicator, Status, Transport};
+use quorate_replicator::{BackupMetrics, Metrics, Problem, Replicator, Status, Transport, Voting};
 use quorate_shard::{Shards, StateLimit};
 
 use crate::measurement::Sources;
@@ -116,6 +116,8 @@ impl Problems {
             metrics.damage.failure.clone().map(|it| (ProblemKind::ScrubFailing, it)),
             subscriptions(&metrics),
             added_groups(status),
+            offenders(status),
+            differing_validators(status),
             self.reports.overdue_backup(),
             #[cfg(feature = "quic")]
             self.certificate(),
@@ -218,6 +220,22 @@ fn subscriptions(metrics: &Metrics) -> Found {
         count => format!("{count} subscriptions have failed"),
     };
     Some((ProblemKind::SubscriptionFailed, message))
+}
+
+fn offenders(status: &Status) -> Found {
+    let of_groups = status.groups.iter().filter_map(|group| group.voting.as_ref());
+    let nodes: BTreeSet<_> = of_groups.flat_map(Voting::offenders).collect();
+    let names = nodes.iter().map(ToString::to_string).reduce(|all, next| all + " and " + &next)?;
+    Some((ProblemKind::ValidatorEquivocated, format!("{names} voted or proposed twice")))
+}
+
+fn differing_validators(status: &Status) -> Found {
+    let mut groups = status.groups.iter().filter_map(|it| Some((it.group, it.voting.as_ref()?)));
+    let (first, voting) = groups.next().filter(|_| status.members_may_lie())?;
+    let (other, _) = groups.find(|(_, other)| !other.has_voters_of(voting))?;
+    let message =
+        format!("the validators, their power or their keys differ between {first} and {other}");
+    Some((ProblemKind::ValidatorsDiffer, message))
 }
 
 fn added_groups(status: &Status) -> Found {

@@ -97,6 +97,22 @@ groups:
           summary: "The nodes of {{ $labels.job }} cannot rely on the encoding of a type."
           description: "The status names the field. Correct the program."
 
+      - alert: QuorateValidatorEquivocated
+        expr: max by (job) (quorate_problem{kind="validator_equivocated"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "A validator of {{ $labels.job }} has voted or proposed twice."
+          description: "The status names it. Remove it, or mend the cause and change its key."
+
+      - alert: QuorateValidatorsDiffer
+        expr: max by (job) (quorate_problem{kind="validators_differ"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The groups of {{ $labels.job }} have different validators."
+          description: "Let the operators approve the last change again."
+
       - alert: QuorateEffectsStuck
         expr: max by (job) (quorate_problem{kind=~"effects_waiting|effect_failing"}) == 1
         for: 5m

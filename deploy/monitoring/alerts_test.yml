@@ -251,6 +251,10 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="encoding_unstable"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="validator_equivocated"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="validators_differ"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="value_over_limit"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="effect_failing"}'
@@ -263,6 +267,8 @@ tests:
           - { labels: '{alertname="QuorateStateDiffers"}', value: 1 }
           - { labels: '{alertname="QuorateValueNotStorable"}', value: 1 }
           - { labels: '{alertname="QuorateEncodingUnstable"}', value: 1 }
+          - { labels: '{alertname="QuorateValidatorEquivocated"}', value: 1 }
+          - { labels: '{alertname="QuorateValidatorsDiffer"}', value: 1 }
           - { labels: '{alertname="QuorateValueOverLimit"}', value: 1 }
           - { labels: '{alertname="QuorateEffectsStuck"}', value: 1 }
 

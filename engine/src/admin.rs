@@ -5,7 +5,7 @@ mod requests;
 mod step_down;
 
 use quorate_driver_api::{Admin, Input, Now};
-use quorate_replicator::{AdminError, MemberChange, NodeId};
+use quorate_replicator::{AdminError, MemberChange, NodeId, planted};
 
 use crate::calls::completion::{Completion, ResponderId};
 use crate::effects::Sent;
@@ -89,15 +89,20 @@ impl Administration {
     /// Handles a request that node `from` forwarded under `ticket`.
     pub(crate) fn receive(
         &mut self,
-        from: NodeId,
+        (from, may_lie): (NodeId, bool),
         ticket: u64,
         admin: Admin,
         deadline: Now,
         leader: Option<NodeId>,
     ) -> Vec<Command> {
+        planted!(LiarAdministers, may_lie = false);
         let added = if matches!(admin, Admin::Change(MemberChange::Approve { .. })) {
             // An operator can approve a change only on behalf of their own node.
             let reason = "approvals cannot be forwarded; approve the change on each node".into();
+            Err(AdminError::Refused { reason })
+        } else if may_lie {
+            // Even a request that the engine refuses would connect this node to a stranger.
+            let reason = "a node takes admin requests only from its own operator".into();
             Err(AdminError::Refused { reason })
         } else if leader == Some(self.node) {
             self.requests.add_forwarded(from, ticket, deadline)
@@ -204,7 +209,7 @@ mod tests {
     #[test]
     fn leader_reaches_a_joining_node_first_and_executes_a_repeated_request_once() {
         let mut admin = Administration::new(node(1), 0);
-        let mut receive = || admin.receive(node(2), 7, add_node(), LATER, Some(node(1)));
+        let mut receive = || admin.receive((node(2), false), 7, add_node(), LATER, Some(node(1)));
         let [Command::Reach(list), Command::Input(Input::Admin { ticket, .. })] = &receive()[..]
         else {
             panic!("the request is not executed");

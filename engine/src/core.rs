@@ -210,7 +210,9 @@ impl<C: Responders> HostCore<C> {
 
     #[cold]
     fn route_admin_requests(&mut self, now: Now, effects: &mut Effects<C>) {
-        for command in self.admin.route(now, self.status.proposer()) {
+        // A proposer that may lie could report success, so the local engine answers instead.
+        let own = self.engine.may_members_lie.then_some(self.status.node);
+        for command in self.admin.route(now, own.or_else(|| self.status.proposer())) {
             match command {
                 Command::Reach(members) => effects.members = Some(members),
                 Command::Input(input) => self.engine.step(now, input),

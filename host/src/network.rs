@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -24,11 +24,17 @@ use crate::snapshots::{SnapshotReport, Snapshots};
 /// their sender.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 
+/// A process whose heartbeat is this late was frozen. Its peers have counted it as down by then, so
+/// they compare their clocks with it when it returns.
+const FROZEN_AFTER: Duration = Duration::from_secs(2);
+
 /// The network of a running node.
 pub(crate) struct Network {
     transport: Arc<dyn Transport>,
     snapshots: Arc<Snapshots>,
     liveness: Liveness,
+    /// The real time at which the round of the last heartbeat began.
+    heartbeat_at: Option<Instant>,
     peer_set: PeerSet,
     runtime: Handle,
 }
@@ -46,6 +52,7 @@ impl Network {
         snapshots: Arc<Snapshots>,
         answerer: Answerer,
         inspectors: Vec<Option<Arc<dyn Inspector>>>,
+        may_members_lie: bool,
         runtime: Handle,
         now: Duration,
     ) -> Self {
@@ -55,8 +62,9 @@ impl Network {
         let receiver =
             Receiver { inbox, answerer, inspectors, snapshots: Arc::clone(&snapshots), capacity };
         transport.receive(Arc::new(receiver));
-        let (liveness, peer_set) = (Liveness::new(now), PeerSet::new(transport.local_id()));
-        Self { transport, snapshots, liveness, peer_set, runtime }
+        let peer_set = PeerSet::new(transport.local_id()).among_liars(may_members_lie);
+        let (liveness, heartbeat_at) = (Liveness::new(now), None);
+        Self { transport, snapshots, liveness, heartbeat_at, peer_set, runtime }
     }
 
     /// Queues a packet for each recipient. A full queue drops the packet, as any network may, and
@@ -98,6 +106,15 @@ impl Network {
             }
         }
         gone
+    }
+
+    /// Returns for how long the process was frozen before the round that begins `now`, if it was.
+    #[inline]
+    pub(crate) fn frozen_for(&mut self, now: Duration) -> Option<Duration> {
+        let late = now.checked_sub(self.wake_at())?;
+        // The clock of a test may jump although the process runs.
+        let passed = self.heartbeat_at.replace(Instant::now())?.elapsed();
+        Some(late.min(passed)).filter(|time| *time >= FROZEN_AFTER)
     }
 
     /// Returns when to call [`tick`](Self::tick) again.

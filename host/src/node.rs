@@ -505,17 +505,27 @@ impl Replicator for HostNode {
             return Err(AdminError::Refused { reason });
         }
         let deadline = self.deadline(within);
+        let is_approval = matches!(change, MemberChange::Approve { .. });
         let change = |group| self.admin(group, Admin::Change(change.clone()), deadline);
-        // The first group decides whether the change is possible, and a retry completes the rest.
-        change(0).await?;
-        for first in (1..self.groups as usize).step_by(CHANGES_AT_ONCE) {
-            let groups = (first..self.groups as usize).take(CHANGES_AT_ONCE);
+        let (from, at_once) = if is_approval {
+            // No group may wait for another: the other operators may approve after this call.
+            (0, self.groups as usize)
+        } else {
+            // The first group decides if the change is possible, and a retry completes the rest.
+            change(0).await?;
+            (1, CHANGES_AT_ONCE)
+        };
+        for first in (from..self.groups as usize).step_by(at_once) {
+            let groups = (first..self.groups as usize).take(at_once);
             let changes = groups.map(|group| {
                 let changed = change(group);
                 async move { changed.await.err().map(|error| (group, error)) }
             });
             let failed = join_unordered(changes.collect()).await.into_iter().flatten();
             if let Some((group, error)) = failed.min_by_key(|(group, _)| *group) {
+                if group == 0 {
+                    return Err(error);
+                }
                 let reason = format!(
                     "the change is complete in {group} of {} groups; g{group}: {error}",
                     self.groups

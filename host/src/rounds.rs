@@ -103,6 +103,7 @@ impl Consumer<Command> for Rounds {
 impl Rounds {
     fn run(&mut self, commands: &mut Vec<Command>) -> Round {
         let now = self.clock.now();
+        self.check_freeze(now);
         for command in commands.drain(..) {
             self.handle(now, command);
         }

@@ -196,7 +196,9 @@ pub(crate) fn start(
     let network = env.transport.clone().zip(snapshots.clone()).map(|(transport, snapshots)| {
         let (shared, clock) = (Arc::clone(&shared), Arc::clone(&env.clock));
         let answerer = Answerer { shared, clock, transport: Arc::downgrade(&transport) };
-        Network::start(transport, snapshots, answerer, inspectors.clone(), runtime.clone(), now)
+        let may_lie = Capabilities::members_may_lie(driver.capabilities(), driver.name());
+        let (inspectors, runtime) = (inspectors.clone(), runtime.clone());
+        Network::start(transport, snapshots, answerer, inspectors, may_lie, runtime, now)
     });
     if network.is_some() {
         shared.watch_runtime(&runtime);

@@ -8,6 +8,8 @@ pub struct Voting {
     /// The voters with their power, the most powerful first.
     powers: Vec<(NodeId, u64)>,
     quorum: u64,
+    keys: u64,
+    offenders: Vec<NodeId>,
 }
 
 impl Voting {
@@ -15,12 +17,29 @@ impl Voting {
     pub fn new(powers: impl IntoIterator<Item = (NodeId, u64)>, quorum: u64) -> Self {
         let mut powers: Vec<_> = powers.into_iter().collect();
         powers.sort_unstable_by_key(|(node, power)| (std::cmp::Reverse(*power), *node));
-        Self { powers, quorum }
+        Self { powers, quorum, keys: 0, offenders: Vec::new() }
     }
 
     /// Describes voters of equal power, of which a majority decides.
     pub fn majority(voters: &[NodeId]) -> Self {
         Self::new(voters.iter().map(|node| (*node, 1)), voters.len() as u64 / 2 + 1)
+    }
+
+    /// Adds what an engine with signed votes knows: a checksum of the voters' `keys`, and the
+    /// `offenders`, whose present key has signed two conflicting messages.
+    #[must_use]
+    pub fn signed(self, keys: u64, offenders: Vec<NodeId>) -> Self {
+        Self { keys, offenders, ..self }
+    }
+
+    /// Returns the voters that have provably broken the protocol.
+    pub fn offenders(&self) -> &[NodeId] {
+        &self.offenders
+    }
+
+    /// Returns whether `other` has the same voters, with the same power and keys.
+    pub fn has_voters_of(&self, other: &Self) -> bool {
+        (&self.powers, self.keys) == (&other.powers, other.keys)
     }
 
     /// Returns how many more voters may fail, whichever they are, before the group stops. Returns

@@ -566,7 +566,7 @@ impl<'t> Cluster<'t> {
                 machine.failed_starts = 0;
                 machine.last_status = invariants::LastStatus::default();
                 machine.liveness = quorate_engine::Liveness::new(local);
-                machine.connect();
+                machine.connect(self.votes.is_some());
                 // A database may hold a commit that its process never learned of.
                 self.applied(machine_index)?;
                 self.machines[machine_index].delivered.clear();

@@ -63,6 +63,7 @@ mod coverage;
 mod damage;
 mod flag;
 mod follower;
+mod lies;
 mod load;
 #[cfg(feature = "cli")]
 mod lockstep;

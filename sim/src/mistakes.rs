@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::NodeId;
+use quorate_replicator::{Channel, NodeId, TransportExt as _};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::coverage::Coverage;
+use crate::lies;
 use crate::lockstep::in_paused_time;
 use crate::simulation::Driver;
 use crate::violation::{Checked, Violation, violation};
@@ -126,6 +127,7 @@ async fn panic(cluster: &mut Cluster<'_>, command: Command) -> Checked {
     }
     if cluster.driver == Driver::Quorum {
         cluster.until("a late node never halts", all_halt).await?;
+        claim_completion(cluster, first);
         skips_nothing(cluster, "on the word of one validator").await?;
         let waits =
             |it: &Cluster<'_>| it.status(first).halt.is_some_and(|it| it.contains("not agreed"));
@@ -141,6 +143,15 @@ async fn panic(cluster: &mut Cluster<'_>, command: Command) -> Checked {
     }
     cluster.start(first, Program::Usual).await?;
     cluster.until("the step is never skipped", |it| skipped(it) == before + it.ids.len()).await
+}
+
+/// Lets a halted validator claim that it has completed the step, if the others tolerate a liar.
+fn claim_completion(cluster: &mut Cluster<'_>, liar: NodeId) {
+    if let Some(panic) = cluster.note(liar).panic.filter(|_| cluster.ids.len() > 3) {
+        cluster.record("false claims of a completion");
+        let lie = lies::standing(panic.skip, "Completed").encode(cluster.group);
+        cluster.running[&liar].transport.broadcast(Channel::Control, &lie);
+    }
 }
 
 /// Waits, for a second at most, until a node has agreed to a skip but has not yet passed the step.

@@ -51,7 +51,7 @@ pub(crate) struct Node {
     pub(crate) replicator: Arc<dyn Replicator>,
     /// By group.
     clients: Vec<Client>,
-    transport: Arc<MemoryTransport>,
+    pub(crate) transport: Arc<MemoryTransport>,
     _activator: Activator,
 }
 

@@ -56,6 +56,8 @@ pub struct Group<D: EngineDriver, O = ()> {
     pub offered: Vec<Bytes>,
     /// The latency of each message.
     pub delay: Duration,
+    /// A node whose messages, in both directions, have this latency instead.
+    pub far: Option<(u64, Duration)>,
     /// How many more messages may be delivered; `None` for no limit.
     pub message_budget: Option<usize>,
     /// Whether hosts report each candidate as slightly early on its first validation.
@@ -100,6 +102,7 @@ impl<D: EngineDriver, O: Observer> Group<D, O> {
             decided: BTreeMap::new(),
             offered: Vec::new(),
             delay: Duration::ZERO,
+            far: None,
             message_budget: None,
             reports_early: false,
             stalls_log_time: None,
@@ -226,8 +229,15 @@ impl<D: EngineDriver, O: Observer> Group<D, O> {
 
     /// Sends an arbitrary message from `from` to the nodes in `to`.
     pub fn inject(&mut self, from: u64, to: &[u64], message: &Message) {
-        let (due, from) = (self.now + self.delay, NodeId::new(from));
-        self.messages.extend(to.iter().map(|to| (due, from, *to, message.clone())));
+        for to in to {
+            let far = self.far.filter(|(node, _)| [from, *to].contains(node));
+            let due = self.now + far.map_or(self.delay, |(_, delay)| delay);
+            let place = match self.far {
+                Some(_) => self.messages.partition_point(|(earlier, ..)| *earlier <= due),
+                None => self.messages.len(),
+            };
+            self.messages.insert(place, (due, NodeId::new(from), *to, message.clone()));
+        }
     }
 
     /// Makes an admin request at `node`, and returns its ticket.

@@ -27,6 +27,7 @@ pub(crate) mod opening;
 mod own_key;
 mod reads;
 mod send;
+mod shortfall;
 mod status;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -221,7 +222,7 @@ impl Engine for QuorumEngine {
     }
 
     fn voting(&self) -> Option<Voting> {
-        Some(status::voting(&self.view))
+        Some(status::voting(&self.view, &self.voting_status))
     }
 
     fn member_batches(&self, after: Index) -> Vec<DecidedBatch> {
@@ -235,7 +236,7 @@ impl Engine for QuorumEngine {
             peers: self.catch_up.peers(),
             voting_status: &self.voting_status,
             member_changes: &self.member_changes,
-            round: self.consensus.round(),
+            consensus: &self.consensus,
             fault: self.fault.as_deref(),
         };
         report.build()
@@ -333,7 +334,12 @@ impl QuorumEngine {
             PeerMessage::Attestation { index, signature } => {
                 self.catch_up.on_attestation(from, (index, signature), view, log, keys, out);
             }
+            // A node without a state still has a claim, but starts no height.
+            PeerMessage::Read { nonce: reads::ROLL_CALL } if view.is_state_lost => {}
             PeerMessage::Read { nonce } => reads::reply(from, nonce, self.claim(), view, out),
+            PeerMessage::Claim { nonce: reads::ROLL_CALL, height } => {
+                self.change_handler(out).on_roll_call(from, height);
+            }
             PeerMessage::Claim { nonce, height } => self.reads.on_claim(from, nonce, height),
             PeerMessage::Hello { incarnation, since } => {
                 let (directory, claim) = ((incarnation, since), self.consensus.claim(view));
@@ -389,6 +395,9 @@ impl QuorumEngine {
             return;
         }
         let height = message.height();
+        if message.voter().is_some() {
+            self.consensus.on_vote(from, height, message.is_precommit(), &self.view);
+        }
         if height < self.view.next() {
             return self.catch_up.notify_if_lagging(from, height, &self.view, out);
         }
@@ -433,6 +442,7 @@ impl QuorumEngine {
 
     fn change_handler<'a>(&'a mut self, out: &'a mut Output) -> ChangeHandler<'a> {
         ChangeHandler {
+            votes: self.votes() && !self.view.is_state_lost,
             state: &mut self.member_changes,
             view: &self.view,
             keys: &self.keys,

@@ -46,7 +46,8 @@ impl<C: Responders> HostCore<C> {
                 None => self.forwarder.refused(now, from, refused, &mut self.pool, completed),
             },
             Packet::Admin { ticket, within, admin } => {
-                for command in self.admin.receive(from, ticket, admin, now + within, proposer) {
+                let sender = (from, self.engine.may_members_lie);
+                for command in self.admin.receive(sender, ticket, admin, now + within, proposer) {
                     match command {
                         Command::Reach(members) => effects.members = Some(members),
                         Command::Input(input) => self.engine.queue(input),
@@ -84,6 +85,13 @@ impl<C: Responders> HostCore<C> {
             }
             self.engine.queue(input);
         }
+    }
+
+    /// Reports that the process did not run for this `time` before `now`, as during a pause of its
+    /// virtual machine. Log time leaves it out, because no client could renew a lease through it.
+    pub fn was_frozen(&mut self, now: Now, time: std::time::Duration) {
+        self.clock.leave_out(time);
+        self.clock.reading(now).into_iter().for_each(|reading| self.input(reading));
     }
 
     /// Queues the transport's hint that the process of `node` has died.

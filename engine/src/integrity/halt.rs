@@ -1,7 +1,7 @@
 //! Halts the replica at a panic of the application, and goes on once the members skip that step.
 
 use quorate_driver_api::{Now, ProtocolVersion};
-use quorate_replicator::{AdminError, MemberChange, NodeId, Position, planted};
+use quorate_replicator::{AdminError, MemberChange, NodeId, Position, Voting, planted};
 use quorate_storage::Index;
 
 use super::condition::{Change, HaltPhase};
@@ -130,6 +130,9 @@ impl Integrity {
     /// Takes the next steps towards a skip. Sends this node's standing if it `is_due` or new.
     fn vote(&mut self, now: Now, is_due: bool, mut panic: Panic, replica: Replica<'_>) {
         let (node, members) = (replica.status.node, replica.engine.get().status());
+        let voting =
+            || replica.engine.get().voting().unwrap_or_else(|| Voting::majority(&members.members));
+        let among_liars = replica.engine.may_members_lie.then(voting);
         panic.members.extend(members.members.into_iter().chain(members.learners));
         panic.members.sort_unstable();
         panic.members.dedup();
@@ -142,7 +145,13 @@ impl Integrity {
                 Some(index) if index == panic.skip.position.index => Standing::NeverCompleted,
                 _ => Standing::Unsure,
             };
-            match self.skip_vote.next(now, &panic, (node, standing), is_approved) {
+            match self.skip_vote.next(
+                now,
+                &panic,
+                (node, standing),
+                is_approved,
+                among_liars.as_ref(),
+            ) {
                 Next::Promise => panic.is_promised = true,
                 next => break (standing, next),
             }

@@ -71,6 +71,8 @@ impl Script {
         let state = state(if has("stateless") || has("behind") { 0 } else { 1 });
         let logged = has("replaying").then(|| entry(PANICS_AT, Body::Empty));
         let schedule = Compaction::new(config.checkpoint, config.retain, 0, Vec::new(), now);
+        let mut engine = EngineLoop::new(Box::new(engine), Output::default());
+        engine.may_members_lie = has("validator");
         Self {
             integrity: Integrity::new(Setup {
                 group: config.group,
@@ -82,7 +84,7 @@ impl Script {
             state,
             broken: None,
             status,
-            engine: EngineLoop::new(Box::new(engine), Output::default()),
+            engine,
             log: LogProgress::new(1, &[], false),
             checkpoints: Checkpoints::new(schedule, "".into()),
             stored: Note::default(),

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_driver_api::Now;
-use quorate_replicator::{NodeId, planted};
+use quorate_replicator::{NodeId, Voting, planted};
 
 use super::note::{Obstacle, Panic};
 use super::peer_message::Standing;
@@ -69,12 +69,14 @@ impl SkipVote {
         self.peers.values().any(|(_, at, is_approved)| *is_approved && now < *at + FRESH_FOR)
     }
 
+    /// `among_liars` has the power of the voters, if some of them may lie.
     pub(super) fn next(
         &self,
         now: Now,
         panic: &Panic,
         own: (NodeId, Standing),
         is_approved: bool,
+        among_liars: Option<&Voting>,
     ) -> Next {
         let of = |node: NodeId| match self.peers.get(&node) {
             _ if node == own.0 => Some(own.1),
@@ -84,8 +86,12 @@ impl SkipVote {
         let find = |standing| panic.members.iter().copied().find(|node| of(*node) == standing);
         let (completed, silent) = (find(Some(Standing::Completed)), find(None));
         planted!(SkippedWithoutAll, silent = None);
+        // The honest voters are a quorum. If the rest is none, one of them has completed the step.
+        let is_in_rest = |node| of(node) != Some(Standing::Completed);
+        let is_credible = among_liars.is_none_or(|it| it.failures_tolerated(is_in_rest).is_none());
+        planted!(OneCompletedStops, is_credible = true);
         match (completed, completed.or_else(|| find(Some(Standing::Unsure))), silent) {
-            (Some(node), ..) if !panic.is_promised => Next::Stop(node),
+            (Some(node), ..) if is_credible && !panic.is_promised => Next::Stop(node),
             (_, Some(node), _) => Next::Wait(Some(Obstacle::MayHaveCompleted(node))),
             (.., Some(node)) => Next::Wait(Some(Obstacle::Silent(node))),
             _ if panic.is_promised => match find(Some(Standing::NeverCompleted)) {

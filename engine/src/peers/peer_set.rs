@@ -12,13 +12,14 @@
 //!
 //! A lagging or joining node may meet a leader that its own log does not list yet, and must hear
 //! from that leader to catch up. Each process therefore advertises its member list, and nodes with
-//! an older list trust it.
+//! an older list trust it. Members that may lie do not: one could keep itself or a stranger
+//! connected for ever. Their logs carry proofs, so a node catches up from any member that it knows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_driver_api::Now;
-use quorate_replicator::{Member, MemberRole, NodeId};
+use quorate_replicator::{Member, MemberRole, NodeId, planted};
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +68,7 @@ impl MemberList {
 #[derive(Debug)]
 pub struct PeerSet {
     node: NodeId,
+    may_members_lie: bool,
     /// The members according to the local groups. Empty until a group reports its members.
     applied: MemberList,
     /// The list advertised by another process, if it is newer.
@@ -79,7 +81,20 @@ pub struct PeerSet {
 impl PeerSet {
     /// Creates a set with no known members.
     pub fn new(node: NodeId) -> Self {
-        Self { node, applied: MemberList::default(), advertised: None, leaving: BTreeMap::new() }
+        Self {
+            node,
+            may_members_lie: false,
+            applied: MemberList::default(),
+            advertised: None,
+            leaving: BTreeMap::new(),
+        }
+    }
+
+    /// Makes the set ignore the lists of other processes, if members may lie.
+    #[must_use]
+    pub fn among_liars(self, may_members_lie: bool) -> Self {
+        planted!(LiarListsMembers, may_members_lie = false);
+        Self { may_members_lie, ..self }
     }
 
     /// Records the member list that the local groups have applied, and returns the nodes to reach
@@ -119,7 +134,7 @@ impl PeerSet {
         let newest =
             self.advertised.as_ref().map_or(self.applied.since, |advertised| advertised.since);
         let fits = list.members.len() <= ADVERTISED_MAX && list.contains(self.node);
-        if list.since <= newest || !fits || !self.is_member(from) {
+        if self.may_members_lie || list.since <= newest || !fits || !self.is_member(from) {
             return None;
         }
         self.advertised = Some(list);

@@ -104,6 +104,11 @@ impl GroupClock {
         if was_behind { self.reading(now) } else { None }
     }
 
+    /// See [`LogClock::leave_out`].
+    pub(crate) fn leave_out(&mut self, time: Duration) {
+        self.clock.leave_out(time);
+    }
+
     /// Pauses the clock while the group can decide nothing.
     pub(crate) fn pause_if_down(&mut self, has_proposer: bool, engine: &dyn Engine, now: Now) {
         let is_running = if self.is_managed { !engine.is_log_time_paused() } else { has_proposer };

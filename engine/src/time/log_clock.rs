@@ -45,6 +45,11 @@ impl LogClock {
         (self.known, self.at) = (log_time, now);
     }
 
+    /// Does not count this much of the time since the last call.
+    pub(crate) fn leave_out(&mut self, time: Duration) {
+        self.at += time;
+    }
+
     /// Resumes or pauses the clock at `now`.
     pub(crate) fn set_running(&mut self, running: bool, now: Now) {
         if running == self.is_paused {

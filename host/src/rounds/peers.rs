@@ -10,6 +10,17 @@ use super::Rounds;
 use crate::peer_reports::Report;
 
 impl Rounds {
+    /// Notifies the cores if the process was frozen, before any of them reads its clock.
+    #[inline]
+    pub(super) fn check_freeze(&mut self, now: Duration) {
+        let network = self.network.as_mut().filter(|_| self.runtime_time.is_none());
+        if let Some(time) = network.and_then(|network| network.frozen_for(now)) {
+            tracing::warn!("{} did not run for {time:.1?}; it was paused or blocked", self.node);
+            self.groups.iter_mut().for_each(|slot| slot.core.was_frozen(now, time));
+            self.schedule.wake_all();
+        }
+    }
+
     /// Sends liveness packets, and tells the cores of peers that have gone silent.
     pub(super) fn check_peers(&mut self, now: Duration) {
         let Some(network) = &mut self.network else { return };

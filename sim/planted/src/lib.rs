@@ -205,6 +205,10 @@ bugs! {
         "validators vote for batches with any later time";
     WipedVotesAtOnce, "wiped-votes-at-once", Validators("lost-disks"),
         "a validator that lost its disk votes at heights where it may have voted";
+    LiarListsMembers, "liar-lists-members", Validators("forge"),
+        "a validator connects to the members that one peer lists";
+    LiarAdministers, "liar-administers", Validators("forge"),
+        "a validator executes the admin requests of a peer";
     ChangeTooEarly, "change-too-early", Validators("changes"),
         "changed validators are active one height early";
     LockIgnored, "lock-ignored", Validators("hidden-lock"),
@@ -248,6 +252,8 @@ bugs! {
         "a command is skipped while a member is down";
     ReplayTakenForFirst, "replay-taken-for-first", Mistakes,
         "an acknowledged command is skipped, because its replay panics";
+    OneCompletedStops, "one-completed-stops", ValidatorMistakes,
+        "a halted validator stops on the word of one peer";
     PromiseForgotten, "promise-forgotten", ValidatorMistakes,
         "a corrected program runs a command that its node has promised to skip";
     RewindKeepsWrites, "rewind-keeps-writes", Mistakes | ValidatorMistakes,

@@ -130,8 +130,8 @@ impl Machine {
     }
 
     /// Resets the transport to the configured peers.
-    pub(super) fn connect(&mut self) {
-        self.reach = PeerSet::new(self.id);
+    pub(super) fn connect(&mut self, may_members_lie: bool) {
+        self.reach = PeerSet::new(self.id).among_liars(may_members_lie);
         self.peers = self.others(&self.founders);
     }
 

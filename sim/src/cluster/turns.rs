@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_driver_quorum::simulation::awaits_confirmation;
 use quorate_engine::engine::Input;
 use quorate_engine::{Packet, Sent};
-use quorate_replicator::{Channel, LogTime, NodeId};
+use quorate_replicator::{Channel, LogTime, NodeId, Position};
 use quorate_storage::Tag;
 
 use super::Cluster;
@@ -17,6 +17,7 @@ use super::quorum::DRIFT_MS;
 use super::quorum::votes::Votes;
 use super::swarm::MS;
 use super::watched::Observation;
+use crate::lies;
 use crate::node::GROUP;
 use crate::violation::{Checked, violation};
 
@@ -320,6 +321,7 @@ impl Cluster<'_> {
                 self.send(machine_index, peer, Channel::Control, &bytes);
             }
         }
+        self.forge_packets(machine_index);
         self.queue.push(wake.max(self.now + MS), Event::Alive { machine_index, incarnation });
         if gone.is_empty() {
             return Ok(());
@@ -329,6 +331,20 @@ impl Cluster<'_> {
                 node.input(Input::Peer { node: peer, alive: false });
             }
         })
+    }
+
+    /// Sends false packets to all peers, if the node is a forger.
+    fn forge_packets(&mut self, machine_index: usize) {
+        if !self.is_byzantine(machine_index)
+            || !self.votes.as_ref().is_some_and(Votes::forges_packets)
+        {
+            return;
+        }
+        let position = Position { index: self.invariants.newest, ..Position::origin(GROUP) };
+        for peer in self.machines[machine_index].peers.repeat(3) {
+            let packet = lies::any(&mut self.rng, peer, position);
+            self.send(machine_index, peer, packet.channel(true), &packet.encode(GROUP));
+        }
     }
 
     /// Schedules a node's disk completions and its next wake-up.
@@ -427,6 +443,12 @@ impl Cluster<'_> {
         }
         if lies {
             return Ok(());
+        }
+        if machine.peers.contains(&lies::STRANGER) {
+            return violation(format!(
+                "{} connects to a node that only a liar has named",
+                machine.id
+            ));
         }
         machine.lacks_database &= node.awaits_snapshot();
         let status = node.status();

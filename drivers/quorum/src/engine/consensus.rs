@@ -11,6 +11,7 @@
 mod candidates;
 mod future_messages;
 mod handler;
+mod lateness;
 mod log_time;
 mod state;
 mod suspicion;

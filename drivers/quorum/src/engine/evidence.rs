@@ -6,7 +6,8 @@ use quorate_storage::Record;
 
 use crate::state_record::StateRecord;
 
-/// Maximum pieces of evidence kept per validator. The first ones are proof enough.
+/// Maximum pieces of evidence kept per validator. The first ones are proof enough, but one from a
+/// later epoch replaces the last, because the validator may have a new key.
 const EVIDENCE_PER_VALIDATOR: usize = 2;
 
 /// Access to the evidence in the state record, but not to the voting status next to it.
@@ -21,16 +22,19 @@ impl<'a> EvidenceStore<'a> {
     /// Stores new evidence, up to the limit per validator, and reports it to the host.
     pub(super) fn add(&mut self, found: Vec<Evidence>, chain: &ChainId, out: &mut Output) {
         let stored = &mut self.0.evidence;
-        let before = stored.len();
+        let before = out.evidence.len();
         for evidence in found {
-            let same = stored.iter().filter(|known| known.validator() == evidence.validator());
-            if stored.contains(&evidence) || same.count() >= EVIDENCE_PER_VALIDATOR {
-                continue;
+            let is_same = |known: &Evidence| known.validator() == evidence.validator();
+            let is_full = stored.iter().filter(|it| is_same(it)).count() >= EVIDENCE_PER_VALIDATOR;
+            match stored.iter().rposition(is_same).filter(|_| is_full) {
+                Some(last) if stored[last].epoch() < evidence.epoch() => drop(stored.remove(last)),
+                None if !stored.contains(&evidence) => {}
+                _ => continue,
             }
             out.evidence.push(evidence.encode().into());
             stored.push(evidence);
         }
-        if stored.len() > before {
+        if out.evidence.len() > before {
             out.write(false, Record::State(self.0.encode(chain)));
         }
     }

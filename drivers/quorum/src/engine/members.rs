@@ -6,8 +6,8 @@
 //!                        '--- quorum of approvals ---> decided at h ---> takes effect at h + 2
 //! ```
 //!
-//! A node approves a new validator only once that validator is reachable and nearly caught up. If
-//! all validators are needed, one that never starts would halt the group. A lagging node also waits
+//! A node approves a new validator only once that validator is reachable and nearly caught up. The
+//! new ones and those that vote now must be a quorum of the changed set. A lagging node also waits
 //! until it knows the current validators.
 //!
 //! Approvals are valid for one epoch and kept only in memory, so lost approvals must be requested
@@ -18,6 +18,7 @@
 mod approvals;
 mod list;
 mod preconditions;
+mod roll_call;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,7 @@ pub(super) use self::list::list;
 #[cfg(test)]
 pub(super) use self::preconditions::check_valid;
 use self::preconditions::{Blocker, Preconditions};
+use self::roll_call::RollCall;
 use super::timers::APPROVE;
 use super::view::View;
 use super::wakeup::Wakeup;
@@ -108,6 +110,8 @@ pub(super) struct ChangeHandler<'a> {
     pub(super) inspection: &'a Inspection,
     /// By how many heights this node lags; `None` if that is unknown.
     pub(super) lag: Option<u64>,
+    /// Whether this node votes.
+    pub(super) votes: bool,
     pub(super) wakeup: &'a mut Wakeup,
     pub(super) out: &'a mut Output,
 }
@@ -140,6 +144,12 @@ impl ChangeHandler<'_> {
     /// Records the height reported by a non-validator, which a pending change may add.
     pub(super) fn on_follower_status(&mut self, node: NodeId, height: u64) {
         self.state.preconditions.record_follower(node, height, self.view);
+        self.poll_requests();
+    }
+
+    /// Records that a validator votes, and is at this height.
+    pub(super) fn on_roll_call(&mut self, node: NodeId, height: u64) {
+        self.state.preconditions.roll_call.record(node, height, self.view);
         self.poll_requests();
     }
 
@@ -214,6 +224,8 @@ impl ChangeHandler<'_> {
                     .into();
             self.out.admin.push((ticket, Err(AdminError::Unfinished { reason })));
         }
+        // A validator may have failed since the last request.
+        self.state.preconditions.roll_call = RollCall::default();
         self.state.requests.push(AdminRequest {
             ticket,
             change_proposal: Arc::new(change_proposal),
@@ -259,7 +271,8 @@ impl ChangeHandler<'_> {
         if change_proposal.is_done(base) {
             return Ok(());
         }
-        self.state.preconditions.check(change_proposal, self.lag, view, self.keys)?;
+        self.state.preconditions.roll_call.ask(view, self.out);
+        self.state.preconditions.check(change_proposal, (self.lag, self.votes), view, self.keys)?;
         let key = own_key::find(base, view, self.keys);
         let key = key.ok_or_else(|| Blocker::Permanent(own_key::missing(view)))?;
         let approval = change_proposal.approve(&view.chain, base.epoch(), node, key);

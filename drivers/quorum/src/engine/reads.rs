@@ -18,6 +18,9 @@ use crate::message;
 /// Maximum pending read queries. The host issues one at a time, and retries if it gets no answer.
 const QUERIES_MAX: usize = 256;
 
+/// The nonce of a query that only asks which validators vote. No read has it.
+pub(super) const ROLL_CALL: u64 = 0;
+
 /// The reads that wait for claims.
 #[derive(Debug)]
 pub(super) struct Reads {
@@ -48,7 +51,7 @@ impl Reads {
         view: &View,
         out: &mut Output,
     ) {
-        self.nonce = self.nonce.wrapping_add(1);
+        self.nonce = self.nonce.checked_add(1).unwrap_or(ROLL_CALL + 1);
         let mut claims = BTreeMap::new();
         claims.extend(own_claim.map(|claim| (view.node, claim)));
         if self.queries.len() >= QUERIES_MAX

@@ -4,10 +4,15 @@ use quorate_driver_api::EngineStatus;
 use quorate_replicator::{NodeId, PeerStatus, Role, Voting};
 
 use super::catch_up::Peers;
+use super::consensus::Consensus;
 use super::members::MemberChanges;
+use super::shortfall::Shortfall;
 use super::view::View;
 use super::voting_status::VotingStatus;
 use crate::keys::Keys;
+
+const WAY_OUT: &str = "start them with their data and keys, or, if those are lost, see \"A cluster \
+                       that cannot decide\" in docs/quorum.md";
 
 /// The sources of a status report.
 pub(super) struct StatusReport<'a> {
@@ -16,8 +21,7 @@ pub(super) struct StatusReport<'a> {
     pub(super) peers: &'a Peers,
     pub(super) voting_status: &'a VotingStatus,
     pub(super) member_changes: &'a MemberChanges,
-    /// The round of the next height; 0 if that height has not started.
-    pub(super) round: u32,
+    pub(super) consensus: &'a Consensus,
     pub(super) fault: Option<&'a str>,
 }
 
@@ -28,7 +32,7 @@ impl StatusReport<'_> {
         let members = view.validators().validators().iter().map(|known| NodeId::new(known.node));
         EngineStatus {
             term: view.next(),
-            proposer: Some(view.proposer_of(self.round)),
+            proposer: Some(view.proposer_of(self.consensus.round())),
             decided: view.mark.height,
             members: members.collect(),
             peers: view.others().into_iter().map(|node| self.peer_status(node)).collect(),
@@ -67,7 +71,7 @@ impl StatusReport<'_> {
 
     /// Returns the reason why this node does not vote or is waiting for peers.
     fn reason(&self) -> Option<String> {
-        let Self { view, keys, round, .. } = *self;
+        let (view, keys, round) = (self.view, self.keys, self.consensus.round());
         if let Some(fault) = self.fault {
             return Some(fault.into());
         }
@@ -91,35 +95,33 @@ impl StatusReport<'_> {
         })
     }
 
-    /// Names the unreachable validators if there is no quorum without them.
+    /// Names the validators that are unreachable or do not vote, if the rest is no quorum.
     fn missing(&self) -> Option<String> {
-        let (validators, fault_model) = (self.view.validators(), self.view.fault_model);
-        let (mut power, mut silent) = (0, Vec::new());
-        for known in validators.validators() {
-            match NodeId::new(known.node) {
-                node if node == self.view.node || self.peers.is_alive(node) => power += known.power,
-                node => silent.push(node.to_string()),
-            }
-        }
-        if validators.is_quorum(power, fault_model) {
-            return None;
-        }
-        let total = validators.total_power();
-        let needed = total - fault_model.tolerates(total);
-        let have_one_each = total == validators.validators().len() as u64;
-        Some(format!(
-            "nothing can be decided: {needed} of {total} {} are needed; no contact with {}",
-            if have_one_each { "validators" } else { "votes" },
-            silent.join(" and ")
-        ))
+        let Self { view, peers, consensus, .. } = *self;
+        let shortfall = |takes_part: &dyn Fn(NodeId) -> bool| {
+            Shortfall::of(view.validators(), view.fault_model, |node| {
+                node == view.node || takes_part(node)
+            })
+        };
+        let (Shortfall { needed, missing }, lack) = match shortfall(&|node| peers.is_alive(node)) {
+            Some(unreachable) => (unreachable, "no contact with"),
+            None => (
+                shortfall(&|node| peers.is_alive(node) && !consensus.misses_vote_of(node, view))?,
+                "no votes from",
+            ),
+        };
+        Some(format!("nothing can be decided: {needed} are needed; {lack} {missing}; {WAY_OUT}"))
     }
 }
 
 /// Returns the power of the validators, and how much of it is a quorum.
-pub(super) fn voting(view: &View) -> Voting {
+pub(super) fn voting(view: &View, voting_status: &VotingStatus) -> Voting {
     let (validators, total) = (view.validators().validators(), view.validators().total_power());
     let powers = validators.iter().map(|known| (NodeId::new(known.node), known.power));
+    let keys = validators.iter().filter_map(|known| known.key.as_bytes().first_chunk());
+    let keys = keys.fold(0, |sum, key| sum ^ u64::from_le_bytes(*key));
     Voting::new(powers, total - view.fault_model.tolerates(total))
+        .signed(keys, voting_status.offenders())
 }
 
 #[cfg(test)]
@@ -138,13 +140,16 @@ mod tests {
             voter.engine.status().reason
         };
         let nobody_else = reason_when(1, true).expect("two peers are not connected yet");
-        assert!(nobody_else.ends_with("no contact with n2 and n3"), "{nobody_else}");
+        assert!(nobody_else.contains("no contact with n2 and n3"), "{nobody_else}");
         assert_eq!(reason_when(2, true), None, "one may fail");
         assert_eq!(reason_when(3, true), None);
         assert_eq!(reason_when(3, false), None);
         assert_eq!(
             reason_when(2, false).as_deref(),
-            Some("nothing can be decided: 3 of 4 validators are needed; no contact with n2 and n3")
+            Some(&*format!(
+                "nothing can be decided: 3 of 4 validators are needed; no contact with n2 and n3; \
+                 {WAY_OUT}"
+            ))
         );
     }
 }

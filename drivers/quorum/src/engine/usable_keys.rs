@@ -91,7 +91,7 @@ mod tests {
         let add = ValidatorChange::add(&genesis.key_chain(), 5, 1, &key(5)).unwrap();
         for change in [add, ValidatorChange::Remove { node: 4 }] {
             let change_proposal = ChangeProposal::new(vec![change], Vec::new()).unwrap();
-            assert_eq!(check_valid(&change_proposal, &founder.view, &founder.keys), Ok(()));
+            check_valid(&change_proposal, &founder.view, &founder.keys).unwrap();
         }
     }
 

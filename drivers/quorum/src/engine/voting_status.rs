@@ -55,13 +55,20 @@ pub(crate) const UNCONFIRMED: &str = "this node has a new directory";
 /// A directory id, and the height since which its node has been a validator.
 type Directory = (Incarnation, u64);
 
+/// Since when a node has continuously been a validator.
+#[derive(Clone, Copy, Debug, Default)]
+struct Term {
+    height: u64,
+    /// The first epoch of this term in which it had its present key.
+    key_epoch: u64,
+}
+
 /// The heights at which this node may vote, and the handshake that determines them.
 #[derive(Debug)]
 pub(super) struct VotingStatus {
     incarnation: Incarnation,
     record: StateRecord,
-    /// The height since which each node has continuously been a validator.
-    terms: BTreeMap<u64, u64>,
+    terms: BTreeMap<u64, Term>,
     /// The peers' answers about this node's directory.
     answers: BTreeMap<NodeId, Answer>,
     /// Since when more disks appear lost than the fault model tolerates.
@@ -95,6 +102,16 @@ impl VotingStatus {
     /// Returns the stored evidence, which shares a log record with the voting status.
     pub(super) fn evidence(&self) -> &[Evidence] {
         &self.record.evidence
+    }
+
+    /// Returns the validators with evidence against them since they have joined or got a new key.
+    pub(super) fn offenders(&self) -> Vec<NodeId> {
+        let has_offended = |(node, term): &(&u64, &Term)| {
+            self.evidence()
+                .iter()
+                .any(|it| it.validator() == **node && it.epoch() >= term.key_epoch)
+        };
+        self.terms.iter().filter(has_offended).map(|(node, _)| NodeId::new(*node)).collect()
     }
 
     pub(super) const fn evidence_store(&mut self) -> EvidenceStore<'_> {
@@ -281,7 +298,7 @@ impl VotingStatus {
     /// Returns the height since which `node` has continuously been a validator, or `None` if it is
     /// not in the latest known set.
     fn since(&self, node: NodeId) -> Option<u64> {
-        self.terms.get(&node.number()).copied()
+        self.terms.get(&node.number()).map(|term| term.height)
     }
 
     /// Sets the first height at which this node may vote. Returns false if more answers are needed.
@@ -317,14 +334,20 @@ impl VotingStatus {
     }
 }
 
-/// Returns the height since which each of the latest validators has continuously been one.
-fn terms(view: &View) -> BTreeMap<u64, u64> {
+/// Returns the term of each of the latest validators.
+fn terms(view: &View) -> BTreeMap<u64, Term> {
     let validators = view.mark.next_validators.validators().iter().map(|known| known.node);
     match view.mark.next_validators.epoch() {
-        0 => validators.map(|node| (node, 0)).collect(),
-        _ => {
+        0 => validators.map(|node| (node, Term::default())).collect(),
+        newest => {
             let history = view.mark.known_history(&view.genesis, view.group);
-            validators.filter_map(|node| Some((node, history.since(node)?))).collect()
+            let term = |node| {
+                let key = |epoch| Some(&history.of_epoch(epoch)?.get(node)?.key);
+                let key_epoch =
+                    (0..=newest).rev().take_while(|it| key(*it) == key(newest)).last()?;
+                Some((node, Term { height: history.since(node)?, key_epoch }))
+            };
+            validators.filter_map(term).collect()
         }
     }
 }

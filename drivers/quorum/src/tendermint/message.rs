@@ -1,5 +1,6 @@
 //! Consensus messages as the engine sees them, without the core's types.
 
+use malachitebft_core_types::VoteType;
 use quorate_certificate::{ChainId, Signature, ValueId};
 use quorate_driver_api::codec::{Malformed, Reader};
 
@@ -68,5 +69,9 @@ impl ConsensusMessage {
             WireMessage::Vote(vote) => Some(vote.message.validator.0),
             WireMessage::Proposal(_) | WireMessage::Polka(_) | WireMessage::Rounds(_) => None,
         }
+    }
+
+    pub(crate) fn is_precommit(&self) -> bool {
+        matches!(&self.0, WireMessage::Vote(vote) if vote.message.kind == VoteType::Precommit)
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_certificate::{ChangeProposal, FaultModel, Scheme, ValidatorChange};
 use quorate_driver_api::{Demand, EngineDriver, Opening, Output};
-use quorate_driver_quorum::simulation::Ballot;
+use quorate_driver_quorum::simulation::{self, Ballot};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
 use quorate_replicator::{GroupId, NodeId};
 use quorate_storage::Recovered;
@@ -163,6 +163,9 @@ fn wiped_node_does_not_vote_twice_at_first_height_of_epoch() {
     for node in 1..=5 {
         harness.approve(node, &remove);
     }
+    // They answer the roll call, and nothing else.
+    let present = simulation::claim(&harness.observer.genesis.chain(0), 0, 1);
+    (6..=7).for_each(|node| harness.inject(node, &[1, 2, 3, 4, 5], &present));
     let is_removed = |harness: &Harness| harness.status(4).members.len() == 6;
     assert!(harness.run(Duration::from_secs(60), is_removed));
     // Four of six validators cannot decide this height.

@@ -9,3 +9,4 @@ mod members;
 mod proposals;
 mod seam;
 mod signed;
+mod slow_proposers;

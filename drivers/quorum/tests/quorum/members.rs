@@ -530,6 +530,12 @@ fn equivocation_is_reported_and_evidence_is_stored() {
         assert_eq!(evidence.verify(&chain, harness.observer.genesis.validators()), Ok(()));
         assert_eq!(evidence.validator(), 2);
     }
+
+    let offenders = |harness: &Harness| harness.engine(1).voting().unwrap().offenders().to_vec();
+    harness.change(&add_five(&harness), &[1, 2, 3, 4]);
+    assert_eq!(offenders(&harness), [NodeId::new(2)]);
+    harness.change(&rotate_two(&harness), &[1, 2, 3, 4]);
+    assert_eq!(offenders(&harness), [], "the evidence concerns the old key");
 }
 
 /// All nodes lose power after a varying number of messages. Approvals are lost too, so the
@@ -589,4 +595,34 @@ fn decision_stored_only_in_checkpoint_is_served_to_lagging_peer() {
     harness.start(4);
     harness.offer();
     harness.settle(&[1, 2, 4]);
+}
+
+#[test]
+fn change_is_refused_if_the_new_quorum_needs_a_validator_that_does_not_vote() {
+    let mut harness = Harness::new(Scheme::Ed25519);
+    harness.offer();
+    harness.settle(&[1, 2, 3, 4]);
+    harness.stop(4);
+    for change in [remove(1), change_proposal(ValidatorChange::Power { node: 4, power: 2 })] {
+        let tickets = [1, 2, 3].map(|node| (node, harness.approve(node, &change)));
+        harness.run(Duration::from_secs(100), |_| false);
+        for (node, ticket) in tickets {
+            refused(&harness, node, ticket, "no votes from n4");
+        }
+    }
+    harness.change(&add_five(&harness), &[1, 2, 3]);
+    harness.change(&remove(4), &[1, 2, 3, 5]);
+}
+
+#[test]
+fn validators_that_cannot_decide_name_the_one_that_runs_without_voting() {
+    let mut harness = Harness::of(3, 3, FaultModel::Byzantine);
+    harness.offer();
+    harness.settle(&[1, 2, 3]);
+    harness.lose_disk(3);
+    harness.run(Duration::from_secs(10), |_| false);
+    for node in [1, 2] {
+        let reason = harness.status(node).reason.expect("it is not ready");
+        assert!(reason.contains("no votes from n3; start them"), "{reason}");
+    }
 }

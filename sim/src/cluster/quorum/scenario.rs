@@ -21,7 +21,7 @@ pub enum Scenario {
     Amnesia,
     /// A Byzantine validator sends its proposals to only some nodes.
     Withhold,
-    /// A Byzantine validator flips bits in its messages.
+    /// A Byzantine validator flips bits in its messages, and forges the packets of its host.
     Forge,
     /// A Byzantine validator replays other nodes' messages, and votes from another cluster with the
     /// same keys.

@@ -118,6 +118,11 @@ impl Votes {
         self.of.byzantine_nodes.contains(&node)
     }
 
+    /// Returns whether the liars also forge the packets of their hosts.
+    pub(crate) fn forges_packets(&self) -> bool {
+        self.of.scenario == Scenario::Forge
+    }
+
     /// Returns the nodes that run as two processes.
     pub(crate) fn twins(&self) -> Vec<NodeId> {
         match self.of.scenario {

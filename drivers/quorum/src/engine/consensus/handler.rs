@@ -43,6 +43,7 @@ impl ConsensusHandler<'_> {
     #[must_use]
     pub(crate) fn begin(&mut self) -> Option<Decision> {
         self.state.core = Some(Tendermint::new(self.params(), &self.state.timing));
+        self.state.began = self.view.now;
         self.run_core(Tendermint::start)
     }
 
@@ -164,6 +165,7 @@ impl ConsensusHandler<'_> {
         let candidate = self.state.candidates.get(&proposed.value);
         let is_change = candidate.is_some_and(|it| matches!(it.entry.body, Body::Members(_)));
         self.state.suspicion.suspects_proposer(is_change, self.view)
+            || self.state.lateness.is_proposer_slow(self.view)
     }
 
     /// Handles a proposal for the current height, which may carry its batch.
@@ -211,6 +213,7 @@ impl ConsensusHandler<'_> {
         let extends = extends_chain(&block.header, &block.body, self.view, self.calls);
         planted!(CandidatesUnjudged, extends = true);
         self.state.candidates.add(&proposed, block);
+        self.state.lateness.on_proposal(self.view);
         if !extends {
             return self.submit(proposed, false);
         }

@@ -1,5 +1,6 @@
 //! The state of consensus, and the operations that do not run the Tendermint core.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_certificate::{Header, ValueId};
@@ -9,6 +10,7 @@ use quorate_storage::{Body, Entry};
 
 use super::candidates::Candidates;
 use super::future_messages::{Buffered, FutureMessages};
+use super::lateness::Lateness;
 use super::log_time::Clock;
 use super::suspicion::Suspicion;
 use super::validity::next_header;
@@ -21,6 +23,9 @@ use crate::tendermint::{Tendermint, propose_timer};
 
 /// How long a woken proposer waits for local frames before it proposes an empty batch.
 const EMPTY_AFTER: Duration = Duration::from_millis(1);
+
+/// From this age of a height on, the status names the validators that have not voted.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// How a hint has changed the wait for the proposal of round 0. Each step happens once per height.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +45,11 @@ pub(crate) struct Consensus {
     pub(super) future_messages: FutureMessages,
     pub(super) clock: Clock,
     pub(super) suspicion: Suspicion,
+    pub(super) lateness: Lateness,
+    /// When the last height has started.
+    pub(super) began: Now,
+    /// The last height at which each validator has voted, as far as this node has heard.
+    voted: BTreeMap<NodeId, u64>,
     is_empty_timer_set: bool,
     first_wait: FirstWait,
 }
@@ -53,6 +63,9 @@ impl Consensus {
             future_messages: FutureMessages::default(),
             clock: Clock::default(),
             suspicion: Suspicion::default(),
+            lateness: Lateness::default(),
+            began: Now::ZERO,
+            voted: BTreeMap::new(),
             is_empty_timer_set: false,
             first_wait: FirstWait::Full,
         }
@@ -193,6 +206,22 @@ impl Consensus {
     /// Drops the clock reading of a former validator.
     pub(crate) fn forget_peer(&mut self, node: NodeId) {
         self.clock.forget(node);
+        self.voted.remove(&node);
+    }
+
+    /// Records a vote of `from`, which may be too late to count.
+    pub(crate) fn on_vote(&mut self, from: NodeId, height: u64, is_precommit: bool, view: &View) {
+        self.voted.insert(from, height);
+        if is_precommit {
+            self.lateness.on_precommit(from, height, view);
+        }
+    }
+
+    /// Returns whether the next height has stalled without a vote from `node`.
+    pub(crate) fn misses_vote_of(&self, node: NodeId, view: &View) -> bool {
+        let is_stalled =
+            self.is_running() && view.now >= self.began + self.timing.propose + STALLED_AFTER;
+        is_stalled && self.voted.get(&node).is_none_or(|height| *height < view.next())
     }
 
     /// Records that frames are waiting at this node.
@@ -208,6 +237,7 @@ impl Consensus {
         view: &View,
     ) {
         self.suspicion.on_decided(first_proposer, is_change_waiting, view);
+        self.lateness.on_decided(first_proposer, view);
     }
 
     /// Clears the state of the current height, and stores the evidence that it has produced.

@@ -7,7 +7,7 @@
 //! timeout.
 //!
 //! The same applies to a validator change that a quorum has approved, because the change may remove
-//! the proposer.
+//! the proposer, and to a proposer that is [slow](super::lateness).
 
 use std::time::Duration;
 

@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_certificate::{ChangeProposal, ValidatorChange};
+use quorate_certificate::{ChangeProposal, ValidatorChange, ValidatorSet};
 use quorate_driver_api::Now;
 use quorate_replicator::NodeId;
 
+use super::roll_call::RollCall;
+use crate::engine::shortfall::Shortfall;
 use crate::engine::view::View;
 use crate::engine::{own_key, usable_keys};
 use crate::keys::Keys;
@@ -14,7 +16,7 @@ use crate::keys::Keys;
 /// Maximum age of a new validator's last status. Non-validators send one every second.
 const STATUS_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Maximum number of heights by which a new validator may lag.
+/// Maximum number of heights by which a validator may lag, and still count for a change.
 const JOIN_LAG_MAX: u64 = 256;
 
 /// The reason why this node cannot approve a change proposal.
@@ -24,11 +26,12 @@ pub(super) enum Blocker {
     Temporary(String),
 }
 
-/// The progress of the nodes that a change may add.
+/// The progress of the validators, and of the nodes that a change may add.
 #[derive(Debug, Default)]
 pub(super) struct Preconditions {
     /// The time and height of the last status from each non-validator.
     followers: BTreeMap<NodeId, (Now, u64)>,
+    pub(super) roll_call: RollCall,
 }
 
 impl Preconditions {
@@ -45,7 +48,7 @@ impl Preconditions {
     pub(super) fn check(
         &self,
         change_proposal: &ChangeProposal,
-        lag: Option<u64>,
+        (lag, votes): (Option<u64>, bool),
         view: &View,
         keys: &Keys,
     ) -> Result<(), Blocker> {
@@ -53,17 +56,17 @@ impl Preconditions {
             let reason = "this node does not know the heights of its peers yet";
             return Err(Blocker::Temporary(reason.into()));
         };
-        if let Err(problem) = check_valid(change_proposal, view, keys) {
+        let changed = check_valid(change_proposal, view, keys).map_err(|problem| {
             let height = view.mark.height;
-            return Err(match lag {
+            match lag {
                 0 => Blocker::Permanent(problem),
                 lag => Blocker::Temporary(format!(
                     "this node is at height {height} and its peers are at {}, so its validator set \
                      may be out of date: {problem}",
                     height + lag
                 )),
-            });
-        }
+            }
+        })?;
         if view.mark.is_changing() {
             let reason = "another change is decided but has not taken effect yet";
             return Err(Blocker::Temporary(reason.into()));
@@ -73,7 +76,25 @@ impl Preconditions {
                 self.check_joining(NodeId::new(validator.node), view).map_err(Blocker::Temporary)
             }
             _ => Ok(()),
-        })
+        })?;
+        self.check_quorum(&changed, votes, view).map_err(Blocker::Temporary)
+    }
+
+    /// Checks that the `changed` validators could decide. Otherwise not even another change could
+    /// help them. The new ones have passed [`check_joining`](Self::check_joining).
+    fn check_quorum(&self, changed: &ValidatorSet, votes: bool, view: &View) -> Result<(), String> {
+        let is_near = |height: u64| height.saturating_add(JOIN_LAG_MAX) >= view.mark.height;
+        let takes_part = |node| match node == view.node {
+            true => votes,
+            false => !view.knows(node) || self.roll_call.height_of(node, view).is_some_and(is_near),
+        };
+        match Shortfall::of(changed, view.fault_model, takes_part) {
+            None => Ok(()),
+            Some(Shortfall { needed, missing }) => Err(format!(
+                "the change would stop the cluster: afterwards {needed} are needed, and there are \
+                 no votes from {missing}; first start or remove the validators that do not vote"
+            )),
+        }
     }
 
     /// Checks that a new validator is reachable and nearly caught up.
@@ -94,18 +115,20 @@ impl Preconditions {
 }
 
 /// Checks that the change is valid for the known validators and that this node can sign it.
+/// Returns the changed validators.
 pub(crate) fn check_valid(
     change_proposal: &ChangeProposal,
     view: &View,
     keys: &Keys,
-) -> Result<(), String> {
+) -> Result<ValidatorSet, String> {
     let base = &view.mark.next_validators;
     let changed = base.change(&view.genesis.key_chain(), change_proposal.changes());
-    usable_keys::check_change(base, &changed.map_err(|error| error.to_string())?)?;
+    let changed = changed.map_err(|error| error.to_string())?;
+    usable_keys::check_change(base, &changed)?;
     let known = base.get(view.node.number()).ok_or_else(|| {
         format!("{} is not a validator: only validators can approve a change", view.node)
     })?;
-    keys.of(&known.key).map(drop).ok_or_else(|| own_key::missing(view))
+    keys.of(&known.key).map(|_| changed).ok_or_else(|| own_key::missing(view))
 }
 
 #[cfg(test)]
@@ -123,13 +146,16 @@ mod tests {
         view.mark.height = JOIN_LAG_MAX + 1;
         let add = proposal(ValidatorChange::add(&view.genesis.key_chain(), 5, 1, &key(5)).unwrap());
         let (keys, mut preconditions) = (keys(&view), Preconditions::default());
-        assert!(preconditions.check(&add, Some(0), &view, &keys).is_err());
+        assert!(preconditions.check(&add, (Some(0), true), &view, &keys).is_err());
         for (height, age, is_met) in
             [(0, Duration::ZERO, false), (1, Duration::ZERO, true), (1, STATUS_AGE_MAX, false)]
         {
             preconditions.record_follower(NodeId::new(5), height, &view);
             view.now += age;
-            let checked = preconditions.check(&add, Some(0), &view, &keys);
+            for node in [2, 3] {
+                preconditions.roll_call.record(NodeId::new(node), view.mark.height, &view);
+            }
+            let checked = preconditions.check(&add, (Some(0), true), &view, &keys);
             assert_eq!(checked.is_ok(), is_met, "{checked:?}");
         }
     }
@@ -137,7 +163,8 @@ mod tests {
     #[test]
     fn only_up_to_date_node_refuses_invalid_change() {
         let (view, unknown) = (first_of_four(), proposal(ValidatorChange::Remove { node: 9 }));
-        let check = |lag| Preconditions::default().check(&unknown, lag, &view, &keys(&view));
+        let check =
+            |lag| Preconditions::default().check(&unknown, (lag, true), &view, &keys(&view));
         assert!(matches!(check(Some(0)), Err(Blocker::Permanent(_))));
         assert!(matches!(check(Some(1)), Err(Blocker::Temporary(_))));
         assert!(matches!(check(None), Err(Blocker::Temporary(_))));
