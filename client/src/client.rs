@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use quorate_events::EventStore;
 use quorate_lock::Locks;
 use quorate_replicator::{Event, NodeId, Replicator, Session, ShardKey, Status};
@@ -23,6 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::config::ClientConfig;
+use crate::confirm::Validators;
 use crate::error::ClientError;
 use crate::known_nodes::KnownNodes;
 use crate::link::Link;
@@ -119,7 +121,8 @@ impl Client {
             if genesis.is_some() { Timelines::ignored() } else { Timelines::compared() };
         let nodes = KnownNodes::new(config.nodes.clone(), &config.seeds);
         let links = Links::start(Arc::clone(&network), nodes, config.groups, timelines);
-        let link = links.current(Instant::now() + config.connect_within).await;
+        let deadline = Instant::now() + config.connect_within;
+        let link = links.current(deadline).await;
         let link = match link {
             Ok(link) => link,
             Err(no_link) => {
@@ -132,7 +135,8 @@ impl Client {
             }
         };
         let status = link.status();
-        if genesis.is_some() && !status.members_may_lie() {
+        // One node must not be able to turn away a client that confirms answers.
+        if genesis.is_some() && !config.confirm_answers && !status.members_may_lie() {
             links.close();
             network.close().await;
             return Err(ClientError::ProvesNothing { node: link.node, driver: status.driver });
@@ -140,14 +144,27 @@ impl Client {
         let groups = links.groups().expect("a node is connected");
         let trust = genesis.map(|genesis| Trust::new(genesis, config.known_changes.clone()));
         let trust = trust.map(|trust| Arc::new(trust.with_principal_key(principal_key)));
+        let confirming = trust.as_ref().filter(|_| config.confirm_answers);
+        let validators = confirming.map(|trust| Validators::start(&links, trust));
+        // Without enough validators, the client can still show the status.
+        let agreed =
+            OptionFuture::from(validators.as_ref().map(|it| it.has_custom_machine(deadline)));
+        let has_custom_machine = agreed.await.flatten().unwrap_or(link.has_custom_machine);
         let remote = |trust, marks_proposals| {
             let (network, links) = (Arc::clone(&network), Arc::clone(&links));
-            Arc::new(Remote::new(network, links, groups, trust, marks_proposals))
+            Arc::new(Remote::new(
+                network,
+                links,
+                groups,
+                trust,
+                validators.clone(),
+                marks_proposals,
+            ))
         };
         // The node refuses frames without the mark, so no write of `kv` reaches such a machine.
         // The guards of a database take their own operations, and refuse the others.
-        let unmarked = link.has_custom_machine.then(|| remote(trust.clone(), false));
-        let remote = remote(trust, link.has_custom_machine);
+        let unmarked = has_custom_machine.then(|| remote(trust.clone(), false));
+        let remote = remote(trust, has_custom_machine);
         if let Err(problem) = remote.find_known_changes(config.connect_within).await {
             remote.links().close();
             network.close().await;
@@ -159,7 +176,7 @@ impl Client {
         let locks = Locks::new(kv.clone()).map_err(ClientError::Random)?;
         let event_store = EventStore::new(kv.clone());
         let mut database = None;
-        if link.has_custom_machine {
+        if has_custom_machine {
             let session = Session::new(Arc::clone(&remote) as _).map_err(ClientError::Random)?;
             let kv =
                 Kv::with_reads(Arc::new(session), Arc::clone(&remote) as _).known_as(&principal);

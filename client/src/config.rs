@@ -44,6 +44,10 @@ pub struct ClientConfig {
     /// frame. Otherwise the client trusts the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub genesis_file: Option<PathBuf>,
+    /// Whether the client believes a reply or a read only if more than a third of the voting power
+    /// gives it. This needs `genesis_file`, `groups`, and all validators in `nodes`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub confirm_answers: bool,
     /// The key with which this client proves its name to validators, as written by `quorate access
     /// keygen`. Access rules under driver `quorum` need it, and a genesis with signed frames.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -87,6 +91,7 @@ impl Default for ClientConfig {
             certificate_file: "client.pem".into(),
             key_file: "client.key".into(),
             genesis_file: None,
+            confirm_answers: false,
             signing_key_file: None,
             known_changes: Vec::new(),
             groups: None,
@@ -139,6 +144,10 @@ impl ClientConfig {
 
     /// Reads `genesis_file`, if set.
     pub(crate) fn genesis(&self) -> Result<Option<Genesis>, ClientError> {
+        if self.confirm_answers && (self.genesis_file.is_none() || self.groups.is_none()) {
+            let problem = "this setting requires driver quorum; set genesis_file and groups";
+            return Err(ClientError::config("confirm_answers", problem));
+        }
         let Some(file) = &self.genesis_file else {
             if self.known_changes.is_empty() {
                 return Ok(None);

@@ -46,6 +46,7 @@ pub(crate) fn unmarked(request: Request) -> Request {
 pub(crate) fn reads_namespaces(request: &Request) -> bool {
     match request {
         Request::Query { question, .. } => !Guards::answers(question),
+        Request::Samples { read, .. } => reads_namespaces(read),
         Request::Get { .. }
         | Request::Scan { .. }
         | Request::Changes { .. }

@@ -21,12 +21,13 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::account::Share;
 use crate::authorizer::{AuthorizedReads, Authorizer, Barrier};
-use crate::custom_machine;
 use crate::life_cycle::LifeCycle;
 use crate::long_polls::{self, LongPolls};
+use crate::operator::Operator;
 use crate::problem_source::ProblemSource;
 use crate::proofs::{self, Proofs};
 use crate::protocol::{self, Answers, Request};
+use crate::{custom_machine, samples};
 
 /// Maximum calls in flight on one lane. Further requests stay unread.
 const LANE_CALLS_MAX: usize = 4096;
@@ -51,6 +52,7 @@ pub(crate) struct Dispatcher {
     /// `None` unless the state machine has a database.
     queries: Option<Arc<dyn Queries>>,
     life: LifeCycle,
+    operator: Operator,
 }
 
 /// The reason why a lane ended.
@@ -131,9 +133,9 @@ impl Dispatcher {
         capacity: Arc<Semaphore>,
         problems: Option<Arc<dyn ProblemSource>>,
         queries: Option<Arc<dyn Queries>>,
-        life: LifeCycle,
+        (life, operator): (LifeCycle, Operator),
     ) -> Self {
-        Self { replicator, client, proofs, capacity, problems, queries, life }
+        Self { replicator, client, proofs, capacity, problems, queries, life, operator }
     }
 
     /// Runs calls concurrently, and answers them in completion order.
@@ -246,8 +248,14 @@ impl Dispatcher {
                 }
                 // This lets the transport end the lane of a client that has turned out revoked.
                 tokio::task::yield_now().await;
-                self.call(number, within.saturating_sub(began.elapsed()), request, capacity, lane)
-                    .await
+                self.call(
+                    number,
+                    within.saturating_sub(began.elapsed()),
+                    request,
+                    Some(capacity),
+                    lane,
+                )
+                .await
             };
             return Some(Job::Right(held.map(Finished::Encoded).boxed()));
         }
@@ -275,13 +283,21 @@ impl Dispatcher {
                 let encoded = answer.map(move |it| protocol::answer(number, &it));
                 Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
             }
+            (Request::Samples { read, time }, client) => {
+                let encoded = Box::pin(self.sample(number, (time, within), *read, capacity, lane));
+                let encoded = match client {
+                    Some((client, _)) => client.account().by_turns(encoded).boxed(),
+                    None => encoded,
+                };
+                Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
+            }
             // Proposals keep their order.
             (read, Some((client, _))) if !read.is_proposal() => {
-                let encoded = Box::pin(self.call(number, within, read, capacity, lane));
+                let encoded = Box::pin(self.call(number, within, read, Some(capacity), lane));
                 Some(Job::Right(client.account().by_turns(encoded).map(Finished::Encoded).boxed()))
             }
             (other, _) => {
-                let encoded = self.call(number, within, other, capacity, lane);
+                let encoded = self.call(number, within, other, Some(capacity), lane);
                 Some(Job::Right(encoded.map(Finished::Encoded).boxed()))
             }
         }
@@ -330,13 +346,31 @@ impl Dispatcher {
         }
     }
 
+    /// Repeats a read for `time`, and returns the messages with its [samples].
+    async fn sample(
+        &self,
+        number: u64,
+        (time, within): (Duration, Duration),
+        read: Request,
+        _capacity: Capacity<'_>,
+        lane: &proofs::Lane,
+    ) -> Vec<Bytes> {
+        let Some(read) = samples::repeatable(read) else {
+            let reason = "only a read can be sampled".into();
+            return protocol::answer(number, &Err::<(), _>(ProposeError::Invalid { reason }));
+        };
+        let read =
+            || self.call(number, within, read.clone(), None, lane).map(|it| protocol::body(&it));
+        protocol::answer(number, &samples::take(time.min(within / 2), read).await)
+    }
+
     /// Executes one call, and returns the messages of its answer.
     async fn call(
         &self,
         number: u64,
         within: Duration,
         request: Request,
-        _capacity: Capacity<'_>,
+        _capacity: Option<Capacity<'_>>,
         lane: &proofs::Lane,
     ) -> Vec<Bytes> {
         let Self { replicator, client, proofs, .. } = self;
@@ -426,9 +460,11 @@ impl Dispatcher {
                 let page = async { reads()?.scan_org(&org, &scan, options).await };
                 protocol::answer(number, &page.await)
             }
-            Request::ChangeMembers(change) => {
-                protocol::answer(number, &replicator.change_members(change, within).await)
-            }
+            Request::ChangeMembers(change) => protocol::answer(
+                number,
+                &self.operator.change_members(&**replicator, change, within).await,
+            ),
+            Request::HasOperators => protocol::answer(number, &self.operator.is_required()),
             Request::Transfer { group, to } => {
                 protocol::answer(number, &replicator.transfer(group, to, within).await)
             }
@@ -467,6 +503,7 @@ impl Dispatcher {
             | Request::Taken
             | Request::Backup { .. }
             | Request::BackupWithOrigin { .. }
+            | Request::Samples { .. }
             | Request::ForCustomMachine(_) => {
                 let reason = "this lane accepts only calls; open another lane".into();
                 protocol::answer(number, &Err::<(), _>(ProposeError::Invalid { reason }))

@@ -20,7 +20,7 @@
 //!    [`Decision::Timeout`](quorate_replicator::Decision::Timeout).
 //! 4. **Verified accepts.** With a genesis configured, the client returns an accept only if a
 //!    quorum of validators decided that frame at that position. Otherwise it tries another node.
-//!    Replies, refusals and reads are not verified.
+//!    With [`confirm_answers`](ClientConfig::confirm_answers), it also compares replies and reads.
 //! 5. **Pipelining.** All calls share long-lived streams. Answers arrive in any order, and long
 //!    answers use a separate stream.
 //! 6. **Access rules.** The service reaches its node only through the [`Authorizer`] of the name in
@@ -33,6 +33,7 @@ mod backup;
 mod call;
 mod client;
 mod config;
+mod confirm;
 mod custom_machine;
 mod decoder;
 mod dispatch;
@@ -47,12 +48,14 @@ mod life_cycle;
 mod link;
 mod links;
 mod long_polls;
+mod operator;
 mod problem_source;
 mod proofs;
 mod protocol;
 mod reads;
 mod refusals;
 mod remote;
+mod samples;
 mod service;
 mod signing_key;
 mod status_schedule;

@@ -180,7 +180,16 @@ impl Link {
         if let Ok(answer) = self.calls.ask(&Request::Problems, deadline).await {
             status.problems = decode_all(&answer).unwrap_or_default();
         }
+        if !self.knows_protocol_6 {
+            status.has_operators = Some(false);
+        } else if let Ok(answer) = self.calls.ask(&Request::HasOperators, deadline).await {
+            status.has_operators = decode_all(&answer).ok();
+        }
         status
+    }
+
+    pub(crate) const fn lane_for(&self, request: &Request) -> &Calls {
+        if request.is_long() { &self.pages } else { &self.calls }
     }
 
     /// Returns the node's last reported status.

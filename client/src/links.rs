@@ -31,7 +31,7 @@ const STAGGER: Duration = Duration::from_millis(250);
 const OPEN_TIMEOUT: Duration = Duration::from_millis(5100);
 
 /// The pauses after all nodes have failed.
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
+pub(crate) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// How long an abandoned, lost or unreachable node is avoided while another one answers.
 const NODE_PAUSE: Duration = Duration::from_secs(1);

@@ -20,10 +20,10 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use quorate_replicator::{
     Accepted, BackupRequest, Consistency, Cursor, Event, Frame, FrameId, GroupId, MemberChange,
-    NodeId, Scope, ShardKey, Status, SubscriptionEnd, Timeline,
+    NodeId, ProposeError, ReadError, Scope, ShardKey, Status, SubscriptionEnd, Timeline,
 };
 use quorate_shard::envelope;
-use quorate_shard::kv::{OrgReadOptions, ReadOptions, Scan};
+use quorate_shard::kv::{KvReadError, OrgReadOptions, ReadOptions, Scan};
 use serde::{Deserialize, Serialize};
 
 use crate::decoder::decode_all;
@@ -200,6 +200,13 @@ pub(crate) enum Request {
     HistoryId,
     /// Requests the statement of the driver. Only a node with protocol version 6 knows this.
     Capabilities,
+    /// Repeats a read for this time. Only a node with protocol version 6 knows this request.
+    Samples {
+        read: Box<Self>,
+        time: Duration,
+    },
+    /// Asks whether the node names operators. Only a node with protocol version 6 knows this.
+    HasOperators,
 }
 
 /// The header and certificate of a decided batch.
@@ -339,6 +346,11 @@ pub(crate) fn answer(number: u64, answer: &impl Serialize) -> Vec<Bytes> {
     answers.take()
 }
 
+/// Joins the messages of an [`answer`] to its body.
+pub(crate) fn body(messages: &[Bytes]) -> Bytes {
+    Vec::from_iter(messages.iter().map(|message| &message[ANSWER_HEAD_BYTES..])).concat().into()
+}
+
 /// Encodes a height.
 pub(crate) fn height(height: &Height) -> Bytes {
     let mut body = Vec::with_capacity(1024);
@@ -416,7 +428,64 @@ fn millis(duration: Duration) -> u32 {
     u32::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX)
 }
 
+/// Classifies read errors for failover.
+pub(crate) trait Refusal: for<'de> Deserialize<'de> {
+    /// Returns the error of the node, as opposed to that of the request.
+    fn of_node(&self) -> Option<&ReadError>;
+}
+
+impl Refusal for ReadError {
+    fn of_node(&self) -> Option<&ReadError> {
+        Some(self)
+    }
+}
+
+impl Refusal for KvReadError {
+    fn of_node(&self) -> Option<&ReadError> {
+        if let Self::Read(error) = self { Some(error) } else { None }
+    }
+}
+
+/// Returns the error of a proposal whose request has this excessive size.
+pub(crate) fn too_large(size: usize) -> ProposeError {
+    let what = "request to a node in bytes".into();
+    ProposeError::TooLarge { what, size, limit: REQUEST_BYTES_MAX }
+}
+
+/// Like [`too_large`], for a read.
+pub(crate) fn too_large_read(size: usize) -> ReadError {
+    let problem = format!("the request has {size} bytes; the limit is {REQUEST_BYTES_MAX}");
+    ReadError::Unreachable { problem }
+}
+
 impl Request {
+    /// Returns the frames of a request for proved decisions.
+    pub(crate) fn proven_frames(&self) -> &[Frame] {
+        match self {
+            Self::ProposeProven(frame) => std::slice::from_ref(frame),
+            Self::ProposeManyProven(frames) => frames,
+            Self::ForCustomMachine(marked) => marked.proven_frames(),
+            _ => &[],
+        }
+    }
+
+    /// Whether the answer may be long.
+    pub(crate) const fn is_long(&self) -> bool {
+        matches!(
+            self,
+            Self::Scan { .. }
+                | Self::Changes { .. }
+                | Self::Orgs { .. }
+                | Self::Namespaces { .. }
+                | Self::ScanOrg { .. }
+                | Self::Samples { .. }
+                | Self::Query { .. }
+                | Self::ChangeMembers(_)
+                | Self::Transfer { .. }
+                | Self::MemberBatches { .. }
+        )
+    }
+
     pub(crate) const fn is_proposal(&self) -> bool {
         matches!(
             self,

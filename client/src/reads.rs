@@ -10,6 +10,7 @@ use quorate_shard::kv::{
 };
 use quorate_state::database::Queries;
 
+use crate::confirm::{merge_compacted, merge_of_query};
 use crate::protocol::Request;
 use crate::remote::Remote;
 use crate::watches;
@@ -51,7 +52,7 @@ impl Reads for Remote {
     ) -> Result<Changes, KvReadError> {
         let (shard, prefix) = (shard.clone(), Bytes::copy_from_slice(prefix));
         let request = Request::Changes { shard, from, prefix, max: count(max), options };
-        self.read(request, options.within).await
+        self.read_merged(request, options.within, merge_compacted).await
     }
 
     async fn next_changes(
@@ -69,8 +70,8 @@ impl Reads for Remote {
         question: Bytes,
         options: ReadOptions,
     ) -> Result<Bytes, KvReadError> {
-        let shard = shard.clone();
-        self.read(Request::Query { shard, question, options }, options.within).await
+        let (shard, merge) = (shard.clone(), merge_of_query(&question));
+        self.read_merged(Request::Query { shard, question, options }, options.within, merge).await
     }
 
     async fn waiting_query(

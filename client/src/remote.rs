@@ -17,8 +17,6 @@ use quorate_replicator::{
     ProposeError, ReadError, Replicator, Scope, ShardKey, Signer, Status, SubscribeError,
     Subscription, Tolerance,
 };
-use quorate_shard::kv::KvReadError;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::broadcast::error::RecvError;
 use tokio::task::JoinHandle;
@@ -27,9 +25,10 @@ use tracing::{field, trace_span};
 
 use crate::backup;
 use crate::call::Unanswered;
+use crate::confirm::{Merge, Validators};
 use crate::link::Link;
 use crate::links::{ConnectionState, Links, NoLink};
-use crate::protocol::{self, Malformed, REQUEST_BYTES_MAX, Request};
+use crate::protocol::{self, Malformed, REQUEST_BYTES_MAX, Refusal, Request};
 use crate::refusals::{Confirmer, FinalRefusal};
 use crate::subscribe;
 use crate::transport::Network;
@@ -56,6 +55,8 @@ pub(crate) struct Remote {
     /// Whether proposals are marked as meant for a [custom state machine](crate::custom_machine).
     marks_proposals: bool,
     confirmer: Confirmer,
+    /// Answers all proposals and reads, if the client confirms answers.
+    validators: Option<Arc<Validators>>,
     /// The last node that had changes which the connected one lacked. A watch needs it for many
     /// pages in a row.
     longer_history: Mutex<Option<Arc<Link>>>,
@@ -81,9 +82,7 @@ impl CallError {
         match self {
             Self::Deadline => ReadError::Timeout,
             Self::Unreachable(problem) => ReadError::Unreachable { problem },
-            Self::TooLarge(size) => ReadError::Unreachable {
-                problem: format!("the request has {size} bytes; the limit is {REQUEST_BYTES_MAX}"),
-            },
+            Self::TooLarge(size) => protocol::too_large_read(size),
             Self::Closed => ReadError::Closed,
         }
     }
@@ -129,6 +128,7 @@ impl Remote {
         links: Arc<Links>,
         groups: u32,
         trust: Option<Arc<Trust>>,
+        validators: Option<Arc<Validators>>,
         marks_proposals: bool,
     ) -> Self {
         let confirmer = Confirmer::new(Arc::clone(&links));
@@ -142,6 +142,7 @@ impl Remote {
             trust,
             marks_proposals,
             confirmer,
+            validators,
             longer_history,
             runtime_probe,
         }
@@ -174,6 +175,9 @@ impl Remote {
     /// Returns the last node's error if no node can.
     pub(crate) async fn find_known_changes(&self, within: Duration) -> Result<(), String> {
         let Some(trust) = &self.trust else { return Ok(()) };
+        if self.validators.is_some() && trust.has_known_changes() {
+            return Ok(());
+        }
         let deadline = Instant::now() + within;
         let mut asked = BTreeSet::new();
         loop {
@@ -214,8 +218,7 @@ impl Remote {
                 Some(link) => link,
                 None => Box::pin(self.wait_for_link(call)).await?,
             };
-            let calls = if is_long(request) { &link.pages } else { &link.calls };
-            match calls.ask(request, call.deadline).await {
+            match link.lane_for(request).ask(request, call.deadline).await {
                 Ok(body) => return Ok((body, link)),
                 Err(Unanswered::TooLarge(size)) => return Err(CallError::TooLarge(size)),
                 Err(Unanswered::Deadline) => return Err(CallError::Deadline),
@@ -275,7 +278,7 @@ impl Remote {
         link: &Link,
     ) -> Result<bool, String> {
         let Some(trust) = &self.trust else { return Ok(true) };
-        let frames = proven_frames(request);
+        let frames = request.proven_frames();
         if frames.len() != decisions.len() {
             return Err(format!("expected {} decisions, got {}", frames.len(), decisions.len()));
         }
@@ -311,7 +314,7 @@ impl Remote {
         let Some(trust) = &self.trust else { return true };
         let Some(refusal) = FinalRefusal::of(answer) else { return true };
         let groups: BTreeSet<_> =
-            proven_frames(request).iter().map(|frame| self.group(&frame.shard)).collect();
+            request.proven_frames().iter().map(|frame| self.group(&frame.shard)).collect();
         let given = (link.node, &refusal);
         Box::pin(self.confirmer.confirms::<T>((trust, &groups), request, given, call.deadline))
             .await
@@ -357,6 +360,9 @@ impl Remote {
         unknown: impl Fn() -> T,
     ) -> Result<T, ProposeError> {
         let mut call = Call::new(within);
+        if let Some(validators) = &self.validators {
+            return Box::pin(validators.propose(request, call.deadline, unknown())).await;
+        }
         let first = match self.ask(&mut call, request).await {
             Ok((Ok(decided), _)) if self.trust.is_none() => return Ok(decided),
             asked => asked,
@@ -425,10 +431,7 @@ impl Remote {
                 Err(CallError::Unreachable(problem)) => {
                     return Err(ProposeError::Unreachable { problem });
                 }
-                Err(CallError::TooLarge(size)) => {
-                    let what = "request to a node in bytes".into();
-                    return Err(ProposeError::TooLarge { what, size, limit: REQUEST_BYTES_MAX });
-                }
+                Err(CallError::TooLarge(size)) => return Err(protocol::too_large(size)),
                 Err(CallError::Closed) => {
                     return Err(ProposeError::Closed { submitted: call.may_have_been_read });
                 }
@@ -463,12 +466,32 @@ impl Remote {
     }
 
     /// Retries a read until it is answered or times out.
-    pub(crate) async fn read<T: DeserializeOwned, E: From<ReadError> + Refusal>(
+    pub(crate) fn read<T: DeserializeOwned, E: From<ReadError> + Refusal>(
         &self,
         request: Request,
         within: Duration,
+    ) -> impl Future<Output = Result<T, E>> {
+        self.read_merged(request, within, |_, _| None)
+    }
+
+    /// If the client confirms answers, waits for the end of a long poll, and returns `true`.
+    pub(crate) async fn awaited_by_all(&self, poll: &Request, within: Duration) -> bool {
+        let Some(validators) = &self.validators else { return false };
+        Box::pin(validators.await_poll(poll, Call::new(within).deadline)).await;
+        true
+    }
+
+    /// Like [`read`](Self::read), for an answer that may differ between honest nodes.
+    pub(crate) async fn read_merged<T: DeserializeOwned, E: From<ReadError> + Refusal>(
+        &self,
+        request: Request,
+        within: Duration,
+        merge: Merge<T>,
     ) -> Result<T, E> {
         let mut call = Call::new(within);
+        if let Some(validators) = &self.validators {
+            return Box::pin(validators.read(&request, call.deadline, merge)).await;
+        }
         loop {
             match self.ask::<Result<T, E>>(&mut call, &request).await {
                 Ok((Err(error), link)) => match error.of_node() {
@@ -526,50 +549,6 @@ impl Remote {
             }
             Err(CallError::Closed) => Err(AdminError::Closed),
         }
-    }
-}
-
-/// Returns the frames of a request for proved decisions.
-fn proven_frames(request: &Request) -> &[Frame] {
-    match request {
-        Request::ProposeProven(frame) => std::slice::from_ref(frame),
-        Request::ProposeManyProven(frames) => frames,
-        Request::ForCustomMachine(marked) => proven_frames(marked),
-        _ => &[],
-    }
-}
-
-/// Whether the answer may be long.
-fn is_long(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Scan { .. }
-            | Request::Changes { .. }
-            | Request::Orgs { .. }
-            | Request::Namespaces { .. }
-            | Request::ScanOrg { .. }
-            | Request::Query { .. }
-            | Request::ChangeMembers(_)
-            | Request::Transfer { .. }
-            | Request::MemberBatches { .. }
-    )
-}
-
-/// Classifies read errors for failover.
-pub(crate) trait Refusal: for<'de> Deserialize<'de> {
-    /// Returns the error of the node, as opposed to that of the request.
-    fn of_node(&self) -> Option<&ReadError>;
-}
-
-impl Refusal for ReadError {
-    fn of_node(&self) -> Option<&ReadError> {
-        Some(self)
-    }
-}
-
-impl Refusal for KvReadError {
-    fn of_node(&self) -> Option<&ReadError> {
-        if let Self::Read(error) = self { Some(error) } else { None }
     }
 }
 
@@ -689,6 +668,7 @@ impl Replicator for Remote {
         let mut status = last.expect("a client receives a status when it connects");
         let state = self.runtime_problem().map_or(state, ConnectionState::Connecting);
         status.health = state.health(status.health);
+        self.validators.iter().for_each(|it| it.correct_log_times(&mut status));
         if self.trust.is_some() && !status.members_may_lie() {
             // The genesis says that this node may lie, also about its driver.
             status.capabilities = Some(Capabilities::new(Tolerance::Lies, &[]));

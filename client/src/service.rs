@@ -26,6 +26,7 @@ use crate::authorizer::{Authorizer, redact};
 use crate::backup;
 use crate::dispatch::{Call, Dispatcher, LaneEnd, ended, next};
 use crate::life_cycle::{LifeCycle, Stage};
+use crate::operator::Operator;
 use crate::problem_source::ProblemSource;
 use crate::proofs::Proofs;
 use crate::protocol::{self, Notice, Request, SubscriptionMessage};
@@ -68,6 +69,7 @@ pub struct Service {
     /// The remaining byte budget for requests in flight.
     capacity: Arc<Semaphore>,
     life: LifeCycle,
+    operators: Vec<String>,
 }
 
 impl Service {
@@ -87,6 +89,7 @@ impl Service {
             queries: None,
             network: None,
             life: LifeCycle::default(),
+            operators: Vec::new(),
             replicator,
             shards: None,
             access_staleness_max: Authorizer::STALENESS_MAX,
@@ -98,6 +101,15 @@ impl Service {
     #[must_use]
     pub fn problems(mut self, source: Arc<dyn ProblemSource>) -> Self {
         self.problems = Some(source);
+        self
+    }
+
+    /// Accepts changes of members only from the clients with these
+    /// [keys](quorate_transport_network::CertificateInfo::key_id), whatever the access rules say.
+    /// An empty list leaves that to the rules.
+    #[must_use]
+    pub fn operators(mut self, key_ids: Vec<String>) -> Self {
+        self.operators = key_ids;
         self
     }
 
@@ -137,6 +149,7 @@ impl Service {
                 Request::Capabilities => {
                     protocol::answer(call.number, &self.replicator.status().capabilities)
                 }
+                Request::HasOperators => protocol::answer(call.number, &!self.operators.is_empty()),
                 _ if self.life.stage().admits(false) => return Ok(Some(call)),
                 Request::Watch => return Ok(Some(call)),
                 Request::ProtocolVersions | Request::MemberData | Request::Problems => {
@@ -322,6 +335,7 @@ impl Service {
             Some(authorizer) => Arc::clone(&authorizer.replicator) as _,
             None => Arc::clone(&self.replicator),
         };
+        let operator = Operator::of(&lane, &self.operators, &self.replicator);
         let (mut sender, mut receiver) = lane.split();
         let served = match self.first_call(&mut sender, &mut receiver).await {
             Ok(Some(Call { number, request: Request::Watch, within, .. })) => {
@@ -368,7 +382,7 @@ impl Service {
                     capacity,
                     self.problems.clone(),
                     self.queries.clone(),
-                    self.life.clone(),
+                    (self.life.clone(), operator),
                 );
                 dispatcher.serve(call, &mut sender, &mut receiver).await
             }

@@ -4,7 +4,8 @@
 //!   proposed frame == frame in the proof --path--> header <--signed-- a quorum of validators
 //! ```
 //!
-//! A proof shows that a frame was decided at its position. Replies and reads are not verified.
+//! A proof shows that a frame was decided at its position. Replies and reads have no proof,
+//! but can be [confirmed](crate::confirm).
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -109,12 +110,41 @@ impl Trust {
 
     /// Returns whether an honest validator of `group` must be among `nodes`.
     pub(crate) fn includes_honest(&self, group: GroupId, nodes: &[NodeId]) -> bool {
+        let (power, total) = self.power(group, nodes);
+        self.genesis.fault_model().has_honest(power, total)
+    }
+
+    pub(crate) fn is_quorum(&self, group: GroupId, nodes: &[NodeId]) -> bool {
+        let (power, total) = self.power(group, nodes);
+        self.genesis.fault_model().is_quorum(power, total)
+    }
+
+    /// Returns the power of `nodes` among the newest validators, and the total power.
+    fn power(&self, group: GroupId, nodes: &[NodeId]) -> (u64, u64) {
         self.of(group, |Validators { history, .. }| {
             let newest = history.at(u64::MAX);
             let validators = nodes.iter().filter_map(|node| newest.get(node.number()));
-            let power = validators.map(|validator| validator.power).sum();
-            history.fault_model().has_honest(power, newest.total_power())
+            (validators.map(|validator| validator.power).sum(), newest.total_power())
         })
+    }
+
+    /// Returns whether some node has proved the known validator change of each group.
+    pub(crate) fn has_known_changes(&self) -> bool {
+        let mut known = (0..).map(GroupId::new).zip(&self.known_changes);
+        known.all(|(group, known)| self.of(group, |it| it.history.changed()) >= known.height)
+    }
+
+    /// Fetches the known validator changes that are still missing, and the new ones of `group`.
+    pub(crate) async fn catch_up(
+        &self,
+        group: GroupId,
+        link: &Link,
+        within: Duration,
+    ) -> Result<(), String> {
+        if !self.has_known_changes() {
+            self.knows_changes(link, within).await?;
+        }
+        self.learn(group, link, within).await.map(drop)
     }
 
     /// Verifies that `frame` was decided at the position in `commit`, and stores the full proof in

@@ -12,10 +12,11 @@ use quorate_shard::limits::PAGE_KEYS_MAX;
 use quorate_shard::{Refusal, envelope};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::confirm::merge_compacted;
 use crate::link::Link;
 use crate::long_polls;
-use crate::protocol::{self, Request};
-use crate::remote::{Refusal as _, Remote};
+use crate::protocol::{self, Refusal as _, Request};
+use crate::remote::Remote;
 
 /// How long a search waits for nodes that have not said whether they have the changes.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -30,7 +31,15 @@ pub(crate) async fn next_changes(
     poll: &LongPoll,
     options: ReadOptions,
 ) -> Result<Changes, KvReadError> {
-    match long_poll(remote, shard, poll, options).await {
+    let query =
+        Request::Query { shard: shard.clone(), question: long_polls::encode(poll), options };
+    let within = options.within.saturating_add(poll.wait);
+    if remote.awaited_by_all(&query, within).await {
+        let page =
+            remote.read_merged(plain_read(shard, poll, options), options.within, merge_compacted);
+        return page.await.map_err(|error| outlast_node(remote, error));
+    }
+    match long_poll(remote, (query, within), shard, poll, options).await {
         Ok(Changes::Compacted { oldest }) => tokio::select! {
             page = search(remote, shard, poll, options, oldest) => Ok(page),
             () = remote.links().closed() => Err(ReadError::Closed.into()),
@@ -46,18 +55,22 @@ pub(crate) async fn waiting_query(
     query: &WaitingQuery,
     options: ReadOptions,
 ) -> Result<Bytes, KvReadError> {
-    let send = async |question, within| {
-        let request = Request::Query { shard: shard.clone(), question, options };
+    let request = |question| Request::Query { shard: shard.clone(), question, options };
+    let send = async |request, within| {
         let reply = remote.read::<Bytes, KvReadError>(request, within).await;
         reply.map_err(|error| outlast_node(remote, error))
     };
-    let reply = send(query.encode(), options.within.saturating_add(query.wait)).await?;
+    let (poll, within) = (request(query.encode()), options.within.saturating_add(query.wait));
+    if remote.awaited_by_all(&poll, within).await {
+        return send(request(query.query.clone()), options.within).await;
+    }
+    let reply = send(poll, within).await?;
     // A node of release a58d63e cannot wait.
     if let Ok(Err(Refusal::UnknownKind { kind: WaitingQuery::KIND })) =
         envelope::open_answer(&reply)
     {
         query.pause().await;
-        return send(query.query.clone(), options.within).await;
+        return send(request(query.query.clone()), options.within).await;
     }
     Ok(reply)
 }
@@ -74,13 +87,11 @@ fn outlast_node(remote: &Remote, error: KvReadError) -> KvReadError {
 
 async fn long_poll(
     remote: &Remote,
+    (query, within): (Request, Duration),
     shard: &ShardKey,
     poll: &LongPoll,
     options: ReadOptions,
 ) -> Result<Changes, KvReadError> {
-    let query =
-        Request::Query { shard: shard.clone(), question: long_polls::encode(poll), options };
-    let within = options.within.saturating_add(poll.wait);
     let reply = remote.read::<Bytes, KvReadError>(query, within).await?;
     let malformed = |problem: String| KvReadError::Answer { problem };
     match envelope::open_answer(&reply).map_err(|error| malformed(error.to_string()))? {

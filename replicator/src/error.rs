@@ -244,6 +244,13 @@ pub enum ReadError {
          and start all nodes, and remove node.protocol_max"
     )]
     NoHistoryId,
+    /// A client that confirms answers has found too few validators that agree.
+    #[error("the validators have not confirmed any answer in time: {problem}")]
+    #[serde(rename = "Unreachable", skip_deserializing)]
+    Unconfirmed {
+        /// Which nodes have answered.
+        problem: String,
+    },
 }
 
 impl ReadError {
@@ -254,7 +261,8 @@ impl ReadError {
             | Self::TooStale { .. }
             | Self::Overloaded { .. }
             | Self::NotJoined { .. }
-            | Self::Moving { .. } => ErrorKind::Unavailable,
+            | Self::Moving { .. }
+            | Self::Unconfirmed { .. } => ErrorKind::Unavailable,
             Self::Unreachable { problem } => ErrorKind::Unavailable.unless_denial(problem),
             Self::NoCheckpoint | Self::NoProof { .. } | Self::NoHistoryId => ErrorKind::Conflict,
             // The forgotten decision may have been a rejection.

@@ -55,3 +55,6 @@ mod tests {
 /// Begins the name of a revocation that covers all keys of a client. Policies store it.
 #[doc(hidden)]
 pub const REVOKED_CLIENT: &str = "all keys of client ";
+
+/// Precedes the id of a key that is revoked only if it is a client's. Nodes store this text.
+pub const REVOKED_IF_CLIENT: &str = "client key ";

@@ -96,6 +96,10 @@ pub struct Status {
     // Released clients refuse a status with more fields, so clients ask for this one separately.
     #[serde(skip)]
     pub capabilities: Option<Capabilities>,
+    /// Whether the node approves changes of validators only for the operators that it names. It is
+    /// known wherever `problems` are.
+    #[serde(skip)]
+    pub has_operators: Option<bool>,
 }
 
 fn is_zero(number: &u32) -> bool {
@@ -130,6 +134,7 @@ impl Status {
             added_groups: 0,
             problems,
             capabilities: None,
+            has_operators: None,
         }
     }
 

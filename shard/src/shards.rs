@@ -78,6 +78,16 @@ impl Shards {
     ///
     /// Same as [`read`](Self::read).
     pub fn query(&self, shard: &ShardKey, query: &[u8]) -> Result<Bytes, ReadError> {
+        self.answer(shard, query, false)
+    }
+
+    /// Like [`query`](Self::query); see [`is_compared`](crate::kv::ReadOptions::is_compared).
+    pub(crate) fn answer(
+        &self,
+        shard: &ShardKey,
+        query: &[u8],
+        is_compared: bool,
+    ) -> Result<Bytes, ReadError> {
         if is_revocations_query(query) {
             return Ok(self.policies.answer_revocations(query));
         }
@@ -103,7 +113,9 @@ impl Shards {
             envelope::begin_answer(&mut answer);
             let types = (&self.extensions.types.0, &*world.types);
             let answered = catching(|| match reads::reads_value(query) {
-                true => reads::answer(types, (kind, body), position, view, &mut answer),
+                true => {
+                    reads::answer(types, (kind, body), position, is_compared, view, &mut answer)
+                }
                 false => extension.query(kind, body, view, &mut answer),
             });
             answered.map_err(|panic| Refusal::failed_query(&panic))??;

@@ -18,6 +18,7 @@ mod suite;
 mod volume;
 
 mod authorizer;
+mod confirmed;
 mod conformance;
 mod dropped;
 mod gets;

@@ -34,20 +34,20 @@ const WITHIN: Duration = Duration::from_secs(60);
 const NODES: usize = 4;
 
 /// Returns the genesis and keys shared by all clusters of this size, except the foreign one.
-fn validating(nodes: usize) -> &'static (Genesis, Vec<Arc<SigningKey>>) {
+pub(crate) fn validating(nodes: usize) -> &'static (Genesis, Vec<Arc<SigningKey>>) {
     static VALIDATORS: [OnceLock<(Genesis, Vec<Arc<SigningKey>>)>; NODES + 1] =
         [const { OnceLock::new() }; NODES + 1];
     VALIDATORS[nodes].get_or_init(|| validators(nodes as u64, FaultModel::Byzantine))
 }
 
-fn found(nodes: u64, durability: Durability, maker: Maker) -> QuorumCluster {
+pub(crate) fn found(nodes: u64, durability: Durability, maker: Maker) -> QuorumCluster {
     let (genesis, keys) = validating(nodes as usize);
     let driver = new_driver(genesis, keys);
     QuorumCluster::with_driver((driver, quorum_config()), nodes, durability, maker)
 }
 
 /// A client's configuration that names a genesis, and the directory that holds it.
-fn trusting(genesis: &Genesis) -> (ClientConfig, TempDir) {
+pub(crate) fn trusting(genesis: &Genesis) -> (ClientConfig, TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("genesis.toml");
     std::fs::write(&file, genesis.to_toml()).unwrap();
@@ -208,7 +208,7 @@ async fn set_lies(served: &Served<QuorumDriver>, lies: &[Option<Lie>]) {
     }
 }
 
-fn was_sent<T>(answer: &Result<T, ProposeError>) -> bool {
+pub(crate) fn was_sent<T>(answer: &Result<T, ProposeError>) -> bool {
     !matches!(answer, Err(ProposeError::Unreachable { .. }))
 }
 

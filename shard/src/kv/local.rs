@@ -38,10 +38,11 @@ impl Local {
         &self,
         shard: &ShardKey,
         query: Bytes,
+        is_compared: bool,
     ) -> Result<Bytes, ReadError> {
         let gate = Arc::clone(&self.shards.world_of(shard)?.read_gate);
         let (this, shard) = (self.clone(), shard.clone());
-        gate.run(Box::new(move || this.query(&shard, &query))).await
+        gate.run(Box::new(move || this.shards.answer(&shard, &query, is_compared))).await
     }
 
     /// Returns the namespace's revision, or 0 if it was never changed.

@@ -42,11 +42,20 @@ pub struct ReadOptions {
     pub at_least: u64,
     /// How long to wait. Defaults to two seconds.
     pub within: Duration,
+    /// Whether the caller compares the encoded answers of several nodes. A node then sorts the hash
+    /// tables in the answer of a replicated type. Clients need not set this.
+    #[serde(skip)]
+    pub is_compared: bool,
 }
 
 impl Default for ReadOptions {
     fn default() -> Self {
-        Self { consistency: Consistency::Linearizable, at_least: 0, within: DEFAULT_TIMEOUT }
+        Self {
+            consistency: Consistency::Linearizable,
+            at_least: 0,
+            within: DEFAULT_TIMEOUT,
+            is_compared: false,
+        }
     }
 }
 
@@ -346,7 +355,7 @@ impl Reads for Applied {
         self.refresh(shard, options).await?;
         if reads_value(&query) {
             self.read(Some(shard), options.within, || self.local.revision(shard)).await?;
-            return Ok(Box::pin(self.local.slow_query(shard, query)).await?);
+            return Ok(Box::pin(self.local.slow_query(shard, query, options.is_compared)).await?);
         }
         let answer = || {
             if !group_query::is_query(&query) {
@@ -461,7 +470,7 @@ impl Applied {
 
     /// Waits until the applied state is as fresh as `options` requires.
     async fn refresh(&self, shard: &ShardKey, options: ReadOptions) -> Result<(), KvReadError> {
-        let ReadOptions { consistency, at_least, within } = options;
+        let ReadOptions { consistency, at_least, within, .. } = options;
         self.cooperate(consistency).await;
         // Most reads name no revision, and need neither the clock nor the shard's revision.
         if at_least == 0 {

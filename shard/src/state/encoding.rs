@@ -104,6 +104,15 @@ impl Encoding {
         draft.and_then(|it| it.unsorted(&echo::<T>)).map_err(|error| error.to_string())
     }
 
+    /// Encodes the answer to a read. Sorting can be slow, so it is done only if it `is_compared`.
+    pub(super) fn encode_read<T: Serialize + DeserializeOwned>(
+        self,
+        value: &T,
+        is_compared: bool,
+    ) -> Result<Vec<u8>, String> {
+        if is_compared { self.encode_limited(value) } else { self.encode_answer(value) }
+    }
+
     pub(super) fn encode_with(
         self,
         value: &impl Serialize,

@@ -25,8 +25,8 @@ pub trait Query<T>: Serialize + DeserializeOwned + 'static {
     fn answer(self, value: &T) -> Self::Answer;
 }
 
-/// Answers an encoded query.
-type Answer<T> = fn(&T, &[u8]) -> Result<Vec<u8>, String>;
+/// Answers an encoded query, with canonical bytes if the flag is set.
+type Answer<T> = fn(&T, &[u8], bool) -> Result<Vec<u8>, String>;
 
 /// The queries of a type.
 pub struct Queries<T> {
@@ -46,12 +46,12 @@ impl<T> Queries<T> {
     ///
     /// If another query has the same name.
     pub fn add<Q: Query<T>>(&mut self) -> &mut Self {
-        let before = self.answers.insert(Q::NAME, |value, query| {
+        let before = self.answers.insert(Q::NAME, |value, query, is_compared| {
             let encoding = Encoding::of(query);
             let query: Q = decode_request(query)
                 .map_err(|problem| format!("query `{}` cannot be decoded: {problem}", Q::NAME))?;
             encoding
-                .encode_answer(&query.answer(value))
+                .encode_read(&query.answer(value), is_compared)
                 .map_err(|problem| format!("the answer to query `{}` {problem}", Q::NAME))
         });
         assert!(before.is_none(), "two queries are named `{}`", Q::NAME);

@@ -25,12 +25,13 @@ pub(crate) fn answer(
     (registry, types): (&Registry, &GroupTypes),
     (kind, body): (u16, &[u8]),
     position: Option<Position>,
+    is_compared: bool,
     view: ShardView<'_>,
     answer: &mut Vec<u8>,
 ) -> Result<(), Refusal> {
     if let Some(position) = position {
         let ((kind, body), mut inner): ((_, &ByteString), _) = (decode_body(body)?, Vec::new());
-        self::answer((registry, types), (kind, body), None, view, &mut inner)?;
+        self::answer((registry, types), (kind, body), None, is_compared, view, &mut inner)?;
         write_body(answer, &(position, ByteString::new(&inner)));
         return Ok(());
     }
@@ -44,7 +45,7 @@ pub(crate) fn answer(
     if kind == QUERY {
         let (name, query, body): (_, &str, &ByteString) = decode_body(body)?;
         let encoded = read(name, &|value| {
-            (registry.get(name)?.answer)(value, query, body).unwrap_or_else(|| {
+            (registry.get(name)?.answer)(value, query, body, is_compared).unwrap_or_else(|| {
                 Err(format!(
                     "type `{name}` has no query `{query:.64}`; add it in `Replicated::queries`"
                 ))
@@ -56,7 +57,9 @@ pub(crate) fn answer(
         let encoding = if kind == VALUE { Encoding::Plain } else { Encoding::Marked };
         let encoded = read(name, &|value| {
             let advice = "read a part of it with a query";
-            value.download(encoding).map_err(|it| format!("the value of `{name}` {it}; {advice}"))
+            value
+                .download(encoding, is_compared)
+                .map_err(|it| format!("the value of `{name}` {it}; {advice}"))
         })?;
         let revision = row::revision(view.get(TABLE, name.as_bytes()));
         write_body(answer, &(revision, ByteString::new(&encoded)));

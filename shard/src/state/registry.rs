@@ -30,7 +30,8 @@ type Restore = fn(&Arc<Pairs>, Encoding) -> Result<(Box<dyn Value>, Image), Stri
 type Create = fn(Option<&[u8]>) -> Result<Box<dyn Value>, String>;
 
 /// Answers the query with a name and a body, or returns `None` if the type has no such query.
-type Answer = Box<dyn Fn(&dyn Value, &str, &[u8]) -> Option<Result<Vec<u8>, String>> + Send + Sync>;
+type Answer =
+    Box<dyn Fn(&dyn Value, &str, &[u8], bool) -> Option<Result<Vec<u8>, String>> + Send + Sync>;
 
 /// A [`Replicated`] type.
 pub(crate) struct Type {
@@ -91,9 +92,9 @@ impl Type {
                     .map(|(value, image)| (Box::new(value) as _, image))
             },
             check_command: |command| decode_request::<T::Command>(command).map(drop),
-            answer: Box::new(move |value, name, query| {
+            answer: Box::new(move |value, name, query, is_compared| {
                 let value = (value as &dyn Any).downcast_ref().expect("a name has one type");
-                Some(answers.get(name)?(value, query))
+                Some(answers.get(name)?(value, query, is_compared))
             }),
         }
     }

@@ -28,7 +28,7 @@ pub(crate) trait Value: Any + Send + Sync {
     fn migrate(&mut self, from: u32, to: u32, context: Context);
 
     /// Encodes the whole value for a client. The error continues a sentence.
-    fn download(&self, encoding: Encoding) -> Result<Vec<u8>, String>;
+    fn download(&self, encoding: Encoding, is_compared: bool) -> Result<Vec<u8>, String>;
 
     fn sketch(&self, encoding: Encoding) -> Result<Sketch, String>;
 }
@@ -60,8 +60,8 @@ impl<T: Replicated> Value for T {
         }
     }
 
-    fn download(&self, encoding: Encoding) -> Result<Vec<u8>, String> {
-        encoding.encode_answer(self)
+    fn download(&self, encoding: Encoding, is_compared: bool) -> Result<Vec<u8>, String> {
+        encoding.encode_read(self, is_compared)
     }
 
     fn sketch(&self, encoding: Encoding) -> Result<Sketch, String> {

@@ -6,8 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use quorate_replicator::ClusterId;
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
+    SanType,
 };
 use rustls::pki_types::PrivateKeyDer;
 
@@ -158,6 +159,49 @@ impl Authority {
         validity: Validity,
     ) -> Result<Issued, CredentialError> {
         let key = KeyPair::generate()?;
+        Ok(Issued {
+            certificate_pem: self.sign(&key, subject, hosts, validity)?,
+            key_pem: Secret(key.serialize_pem()),
+            authority_pem: self.certificate_pem.clone(),
+        })
+    }
+
+    /// Generates a private key and a PKCS #10 request for it, both in PEM format. The holder keeps
+    /// the key, and sends the request to the authority, which [certifies](Self::certify) it.
+    ///
+    /// # Errors
+    ///
+    /// The key cannot be generated.
+    pub fn new_request() -> Result<(Secret, String), CredentialError> {
+        let key = KeyPair::generate()?;
+        let request = parameters("quorate", Validity::days(0)).serialize_request(&key)?.pem()?;
+        Ok((Secret(key.serialize_pem()), request))
+    }
+
+    /// Like [`issue_for_hosts`](Self::issue_for_hosts), for the key of a PKCS #10 request, of which
+    /// nothing else counts. Returns the certificate in PEM format.
+    ///
+    /// # Errors
+    ///
+    /// The request is malformed or not signed with its key, or a name is not ASCII.
+    pub fn certify(
+        &self,
+        request_pem: &str,
+        subject: &Subject,
+        hosts: &[&str],
+        validity: Validity,
+    ) -> Result<String, CredentialError> {
+        let request = CertificateSigningRequestParams::from_pem(request_pem)?;
+        self.sign(&request.public_key, subject, hosts, validity)
+    }
+
+    fn sign(
+        &self,
+        key: &impl PublicKeyData,
+        subject: &Subject,
+        hosts: &[&str],
+        validity: Validity,
+    ) -> Result<String, CredentialError> {
         let mut params = parameters(&subject.short_name(), validity);
         let uri = subject.to_string().try_into()?;
         params.subject_alt_names = vec![SanType::URI(uri)];
@@ -176,12 +220,8 @@ impl Authority {
             Subject::Client { .. } => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         params.use_authority_key_identifier_extension = true;
-        let certificate = params.signed_by(&key, &self.issuer()?)?;
-        Ok(Issued {
-            certificate_pem: certificate.pem(),
-            key_pem: Secret(key.serialize_pem()),
-            authority_pem: self.certificate_pem.clone(),
-        })
+        params.serial_number = Some(random_serial());
+        Ok(params.signed_by(key, &self.issuer()?)?.pem())
     }
 
     /// Returns the authority's certificate in PEM format. Every node and client needs it.
@@ -255,7 +295,7 @@ impl Issued {
     }
 }
 
-/// The default follows from the key, which two authorities of one name may both certify.
+/// The default follows from the key, which may be certified more than once.
 fn random_serial() -> rcgen::SerialNumber {
     fastrand::u64(1 << 62..1 << 63).into()
 }

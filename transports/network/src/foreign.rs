@@ -10,6 +10,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
+use crate::revocation::is_revoked_for_clients;
 use crate::{CertificateInfo, CredentialError, Identity, Subject, certificate, files, pem};
 
 /// The authorities outside of the cluster that a port trusts.
@@ -60,7 +61,7 @@ impl ForeignAuthorities {
             .principals
             .get(&info.common_name)
             .and_then(|name| Subject::client(node.cluster(), name).ok());
-        let is_allowed = |id: &String| !node.revoked().contains(id);
+        let is_allowed = |id: &String| !is_revoked_for_clients(id, node.revoked());
         let is_trusted = !info.is_revoked(node.revoked())
             && others.iter().all(|der| certificate::key_id(der).is_ok_and(|id| is_allowed(&id)))
             && self.verifiers.iter().any(|(id, verifier)| {

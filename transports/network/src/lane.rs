@@ -17,11 +17,11 @@ use bytes::Bytes;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use crate::explain;
 use crate::frame_stream::{FrameStream, StreamError};
 use crate::packing::{Packing, own_head};
 use crate::protocol::{CloseCode, Connection, ConnectionError, Ended, RecvStream, SendStream};
 use crate::wire::Messages;
+use crate::{certificate, explain};
 
 /// Either end of a connection that carries lanes.
 #[derive(Debug)]
@@ -139,6 +139,11 @@ impl Lane {
         let opened = carrier.connection.open_bi().await;
         let (send, recv) = opened.map_err(|error| carrier.lost(&error))?;
         Ok(Self::new(carrier, send, recv, Some(permit)))
+    }
+
+    /// Returns the [id](crate::CertificateInfo::key_id) of the TLS key of the other end.
+    pub fn remote_key_id(&self) -> Option<String> {
+        certificate::key_id(self.sender.carrier.connection.certificates().first()?).ok()
     }
 
     /// Splits the lane into halves that separate tasks can use.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use humantime_serde::re::humantime;
-use quorate_replicator::key_file::REVOKED_CLIENT;
+use quorate_replicator::key_file::{REVOKED_CLIENT, REVOKED_IF_CLIENT};
 
 use crate::{CertificateInfo, Subject};
 
@@ -33,6 +33,15 @@ impl CertificateInfo {
     /// Returns whether one of `revocations` covers this certificate.
     pub fn is_revoked(&self, revocations: &BTreeSet<String>) -> bool {
         let until = self.subject.as_ref().and_then(|subject| subject.revoked_until(revocations));
-        revocations.contains(&self.key_id) || Some(self.not_before) <= until
+        let is_key_revoked = match self.subject {
+            Some(Subject::Node { .. }) => revocations.contains(&self.key_id),
+            _ => is_revoked_for_clients(&self.key_id, revocations),
+        };
+        is_key_revoked || Some(self.not_before) <= until
     }
+}
+
+/// Returns whether a key is revoked on which no node depends.
+pub(crate) fn is_revoked_for_clients(key_id: &str, revocations: &BTreeSet<String>) -> bool {
+    revocations.contains(key_id) || revocations.contains(&format!("{REVOKED_IF_CLIENT}{key_id}"))
 }

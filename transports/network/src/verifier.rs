@@ -219,14 +219,14 @@ impl PeerVerifier {
             let whose = whose(der);
             return Err(format!("{whose} was made with the secret, which admits only nodes"));
         }
-        let is_revoked = |der: &[u8]| {
-            !self.revoked.is_empty()
-                && CertificateInfo::from_der(der).is_ok_and(|it| it.is_revoked(&self.revoked))
-        };
-        if is_revoked(der) {
+        if !self.revoked.is_empty()
+            && CertificateInfo::from_der(der).is_ok_and(|it| it.is_revoked(&self.revoked))
+        {
             return Err(format!("{} is revoked", whose(der)));
         }
-        if issuer.is_some_and(|issuer| is_revoked(issuer)) {
+        if issuer
+            .is_some_and(|it| certificate::key_id(it).is_ok_and(|id| self.revoked.contains(&id)))
+        {
             return Err(format!("the secret that made {} is revoked; use the new one", whose(der)));
         }
         if self.revoked.contains(&authority.key_id) {

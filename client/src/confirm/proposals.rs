@@ -1,0 +1,176 @@
+//! Proposes frames through all validators, and compares their decisions and replies.
+//!
+//! The session applies a frame once, whichever copy is decided. A node that gets its copy late has
+//! forgotten a long reply, so the honest nodes give at most two answers. They have more than two
+//! thirds of the power, so one of the two is always confirmed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use quorate_replicator::{Decision, Frame, FrameRole, NodeId, Proof, ProposeError};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, timeout_at};
+
+use super::validators::{RETRY_PAUSE, Validators};
+use crate::call::Unanswered;
+use crate::link::Link;
+use crate::links::NoLink;
+use crate::protocol::{self, Request};
+use crate::trust::Decisions;
+
+/// How long confirmed accepts wait for their proofs. A liar can delay the check of its own.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The decisions that one node reports for the frames of a call.
+type Report = (Arc<Link>, Vec<Decision>);
+
+impl Validators {
+    /// Returns `unknown`, in which each confirmed decision has replaced its timeout.
+    pub(crate) async fn propose<T: DeserializeOwned + Decisions>(
+        &self,
+        request: &Request,
+        deadline: Instant,
+        mut unknown: T,
+    ) -> Result<T, ProposeError> {
+        self.ready(deadline).await.map_err(|no_link| match no_link {
+            NoLink::Closed => ProposeError::Closed { submitted: false },
+            NoLink::Unreachable(problem) => ProposeError::Unreachable { problem },
+        })?;
+        let reports = self.unless_closed(self.gather::<T>(request, deadline)).await;
+        let reports = reports.ok_or(ProposeError::Closed { submitted: true })??;
+        let proofs_until = Instant::now() + PROOF_TIMEOUT;
+        for (at, (frame, decision)) in
+            request.proven_frames().iter().zip(unknown.decisions()).enumerate()
+        {
+            *decision = self.agreed(&reports, at).cloned().unwrap_or(Decision::Timeout);
+            let agreeing = Vec::from_iter(reports.iter().filter(|it| it.1[at] == *decision));
+            if let Decision::Accept(commit) = decision {
+                commit.proof = self.first_proof((at, frame), agreeing, proofs_until).await;
+            }
+        }
+        Ok(unknown)
+    }
+
+    /// Collects reports until they confirm all decisions or an error, or until the deadline.
+    async fn gather<T: DeserializeOwned + Decisions>(
+        &self,
+        request: &Request,
+        deadline: Instant,
+    ) -> Result<Vec<Report>, ProposeError> {
+        let ask = |node, pause| self.ask(node, request, (pause, deadline));
+        let mut asked =
+            FuturesUnordered::from_iter(self.listed.iter().map(|node| ask(*node, Duration::ZERO)));
+        let (frames, mut reports, mut errors) =
+            (request.proven_frames(), Vec::new(), BTreeMap::new());
+        while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
+            let (body, link) = match answer {
+                Ok(answer) => answer,
+                Err(Unanswered::TooLarge(size)) => return Err(protocol::too_large(size)),
+                Err(_) => continue,
+            };
+            errors.remove(&link.node);
+            match protocol::decode::<Result<T, ProposeError>>(&body) {
+                Ok(Ok(mut decided)) => {
+                    let decisions = decided.decisions();
+                    reports.extend(
+                        (decisions.len() == frames.len()).then(|| (link, decisions.to_vec())),
+                    );
+                    if (0..frames.len()).all(|at| self.agreed(&reports, at).is_some()) {
+                        return Ok(reports);
+                    }
+                }
+                Ok(Err(error)) => {
+                    errors.insert(link.node, error.clone());
+                    if let Some(error) = self.final_error(error, &errors, frames) {
+                        // The session may have ended between two copies of a frame.
+                        return if self.proves_any(frames, &reports).await {
+                            Ok(reports)
+                        } else {
+                            Err(error)
+                        };
+                    }
+                    asked.push(ask(link.node, RETRY_PAUSE));
+                }
+                Err(malformed) => {
+                    tracing::warn!(node = %link.node, "cannot decode the answer: {malformed}")
+                }
+            }
+        }
+        for (node, error) in errors {
+            tracing::warn!(%node, error = ?error.to_string(), "a write is not confirmed");
+        }
+        Ok(reports)
+    }
+
+    /// Returns the confirmed decision on the frame at the place `at`, if there is one.
+    fn agreed<'a>(&self, reports: &'a [Report], at: usize) -> Option<&'a Decision> {
+        reports.iter().map(|(_, decisions)| &decisions[at]).find(|decision| {
+            let agreeing = reports.iter().filter(|it| it.1[at] == **decision);
+            matches!(decision, Decision::Accept(_) | Decision::Reject(_))
+                && self.include_honest(agreeing.map(|(link, _)| link.node))
+        })
+    }
+
+    /// Returns the error that ends the call, if `error` is one. An overload never is: any other
+    /// node may still propose the frames.
+    fn final_error(
+        &self,
+        error: ProposeError,
+        errors: &BTreeMap<NodeId, ProposeError>,
+        frames: &[Frame],
+    ) -> Option<ProposeError> {
+        let agreeing = || errors.iter().filter(|it| *it.1 == error).map(|it| *it.0);
+        let is_close = matches!(frames, [only] if only.role() == FrameRole::CloseSession);
+        match &error {
+            ProposeError::SessionEnded if is_close && self.include_honest(agreeing()) => {
+                Some(error)
+            }
+            _ if !self.is_quorum(agreeing()) => None,
+            ProposeError::SessionEnded
+            | ProposeError::TooLarge { .. }
+            | ProposeError::Invalid { .. } => Some(error),
+            ProposeError::Faulted { cause, .. } => {
+                Some(ProposeError::Faulted { cause: cause.clone(), submitted: true })
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether some node proves that one of the mutations was decided.
+    async fn proves_any(&self, frames: &[Frame], reports: &[Report]) -> bool {
+        let until = Instant::now() + PROOF_TIMEOUT;
+        for (at, frame) in frames.iter().enumerate() {
+            if frame.role() == FrameRole::Mutation
+                && self.first_proof((at, frame), Vec::from_iter(reports), until).await.is_some()
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Returns the first valid proof of a frame. No node has one for a frame that has left the log.
+    async fn first_proof(
+        &self,
+        (at, frame): (usize, &Frame),
+        reports: Vec<&Report>,
+        until: Instant,
+    ) -> Option<Proof> {
+        let mut checks = FuturesUnordered::new();
+        for (link, decisions) in reports {
+            checks.push(async move {
+                let mut commit = decisions[at].clone().accepted()?;
+                let path = commit.proof.take()?.to_bytes();
+                self.trust.verify(frame, &mut commit, &path, link, PROOF_TIMEOUT).await.ok()?;
+                commit.proof
+            });
+        }
+        loop {
+            if let Some(proof) = timeout_at(until, checks.next()).await.ok()?? {
+                return Some(proof);
+            }
+        }
+    }
+}

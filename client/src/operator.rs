@@ -1,0 +1,58 @@
+//! Lets only the operators of a node ask it for changes of members, if it names any.
+//!
+//! A key identifies an operator. A name would not: the authority can certify any name, and the
+//! administrator can give it any right.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_replicator::{AdminError, MemberChange, Replicator};
+use quorate_shard::access::Denial;
+use quorate_transport_network::Lane;
+
+/// Whether the client of a lane is an operator of this node.
+#[derive(Debug)]
+pub(crate) enum Operator {
+    /// The node names none, so the access rules decide.
+    NotRequired,
+    /// It needs no right, so it gets the node's own replicator.
+    Yes(Arc<dyn Replicator>),
+    No,
+}
+
+impl Operator {
+    pub(crate) fn of(lane: &Lane, operators: &[String], node: &Arc<dyn Replicator>) -> Self {
+        if operators.is_empty() {
+            Self::NotRequired
+        } else if lane.remote_key_id().is_some_and(|key| operators.contains(&key)) {
+            Self::Yes(Arc::clone(node))
+        } else {
+            Self::No
+        }
+    }
+
+    pub(crate) const fn is_required(&self) -> bool {
+        !matches!(self, Self::NotRequired)
+    }
+
+    /// `authorized` has the rights of the client.
+    pub(crate) async fn change_members(
+        &self,
+        authorized: &dyn Replicator,
+        change: MemberChange,
+        within: Duration,
+    ) -> Result<(), AdminError> {
+        // The answer says what an unfinished change waits for, so it must arrive in time.
+        let is_approval = matches!(change, MemberChange::Approve { .. });
+        let within =
+            if is_approval { within - (within / 10).min(Duration::from_secs(1)) } else { within };
+        match self {
+            Self::NotRequired => authorized.change_members(change, within).await,
+            Self::Yes(node) => node.change_members(change, within).await,
+            Self::No => {
+                let denial = Denial::forbidden("the key of this client is not in node.operators");
+                Err(AdminError::Refused { reason: denial.to_string() })
+            }
+        }
+    }
+}
