@@ -1,5 +1,6 @@
 //! Verifies the log of a stopped `quorum` node, trusting only the genesis.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -100,6 +101,7 @@ impl StoredAuditError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Directory { .. } | Self::Driver { .. } | Self::Group { .. } => ErrorKind::Invalid,
+            Self::Audit(AuditError::Tip { .. }) => ErrorKind::Conflict,
             Self::Log { .. } | Self::Differs { .. } | Self::Audit(_) | Self::Export { .. } => {
                 ErrorKind::Fault
             }
@@ -109,6 +111,7 @@ impl StoredAuditError {
     /// Returns `true` if the data failed verification, and `false` if the audit could not run.
     pub const fn is_refusal(&self) -> bool {
         matches!(self, Self::Audit(_) | Self::Differs { .. })
+            && !matches!(self, Self::Audit(AuditError::Tip { .. }))
     }
 }
 
@@ -133,16 +136,34 @@ pub fn stored(
     let group = options.group.number();
     let writer = export.map(|export| HistoryWriter::new(export, genesis, group));
     let mut writer = writer.transpose().map_err(export_error)?;
-    let audited = walk(data_dir, genesis, options, |item, decided| match (&mut writer, item) {
-        (Some(writer), LogItem::TrimmedChange) => writer.change(decided).map_err(export_error),
-        (Some(writer), LogItem::Batch(_)) => writer.batch(decided).map_err(export_error),
-        (None, _) => Ok(()),
-    })?;
+    let audited =
+        walk(&open(data_dir)?, genesis, options, |item, decided| match (&mut writer, item) {
+            (Some(writer), LogItem::TrimmedChange) => writer.change(decided).map_err(export_error),
+            (Some(writer), LogItem::Batch(_)) => writer.batch(decided).map_err(export_error),
+            (None, _) => Ok(()),
+        })?;
     if let Some(mut writer) = writer {
         audited.evidence.iter().try_for_each(|it| writer.evidence(it)).map_err(export_error)?;
         writer.end(audited.first, audited.height, &audited.id).map_err(export_error)?;
     }
     Ok(audited)
+}
+
+/// Like [`stored`], for all groups from `first` on. The iterator verifies one group at each step.
+///
+/// # Errors
+///
+/// The directory cannot be opened. Each item has the first failure of its group.
+pub fn stored_groups(
+    data_dir: &Path,
+    genesis: &Genesis,
+    first: GroupId,
+) -> Result<impl Iterator<Item = Result<AuditReport, StoredAuditError>>, StoredAuditError> {
+    let stored = open(data_dir)?;
+    let groups = (first.number()..stored.groups).map(GroupId::new);
+    Ok(groups.map(move |group| {
+        walk(&stored, genesis, &AuditOptions { group, tip: None }, |_, _| Ok(()))
+    }))
 }
 
 /// Returns the newest decided frame that matches `wanted`, with the proof of its decision.
@@ -167,7 +188,7 @@ pub fn prove(
     };
     let mut changes = Vec::new();
     let mut found = None;
-    walk(data_dir, genesis, options, |item, decided| {
+    walk(&open(data_dir)?, genesis, options, |item, decided| {
         match item {
             LogItem::TrimmedChange | LogItem::Batch(BodyKind::Members) => {
                 changes.push(copy(decided))
@@ -203,13 +224,13 @@ enum LogItem {
 /// Checks the validator changes that precede the retained log, then the decided batches, and then
 /// the stored evidence.
 fn walk(
-    data_dir: &Path,
+    stored: &Stored<'_>,
     genesis: &Genesis,
     options: &AuditOptions,
     mut each: impl FnMut(LogItem, Decided<'_>) -> Result<(), StoredAuditError>,
 ) -> Result<AuditReport, StoredAuditError> {
     let AuditOptions { group, tip } = options;
-    let StoredGroup { reader, mark, state } = open(data_dir, *group)?;
+    let (Stored { data_dir, reader, .. }, mark) = (stored, stored.mark(*group)?);
     let group = Group::new(group.number());
     let first = reader.first(group).max(1);
     let audit = match first {
@@ -228,7 +249,7 @@ fn walk(
         }
     };
     let mut audit = audit.require_tip(*tip);
-    for_each_decided(&reader, group, first, |entry, proof| {
+    for_each_decided(reader, group, first, |entry, proof| {
         let (kind, body) = kind_and_body(entry);
         let decided = Decided { header: &entry.head, body, certificate: proof };
         let header = audit.add(decided)?;
@@ -243,7 +264,7 @@ fn walk(
         }
         each(LogItem::Batch(kind), decided)
     })?;
-    for evidence in evidence_in(data_dir, genesis, group, state.as_ref())? {
+    for evidence in evidence_in(data_dir, genesis, group, stored.states.get(&group))? {
         audit.evidence(evidence)?;
     }
     Ok(audit.finish()?)
@@ -321,16 +342,32 @@ fn kind_and_body(entry: &Entry) -> (BodyKind, &[u8]) {
     }
 }
 
-/// The stored data of one group.
-struct StoredGroup {
+/// A data directory that is open for reading.
+struct Stored<'a> {
+    data_dir: &'a Path,
+    opened: DataDir,
+    groups: u32,
     reader: LogReader,
-    /// The engine's metadata in the newest checkpoint; empty if there is no checkpoint.
-    mark: Bytes,
-    /// The engine's state in the log.
-    state: Option<Bytes>,
+    /// The state of each engine in the log.
+    states: BTreeMap<Group, Bytes>,
 }
 
-fn open(data_dir: &Path, group: GroupId) -> Result<StoredGroup, StoredAuditError> {
+impl Stored<'_> {
+    /// Returns the engine's metadata in the newest checkpoint; empty if there is no checkpoint.
+    fn mark(&self, group: GroupId) -> Result<Bytes, StoredAuditError> {
+        if group.number() >= self.groups {
+            let directory = self.data_dir.display().to_string();
+            return Err(StoredAuditError::Group { directory, groups: self.groups, group });
+        }
+        let (group, mode) = (Group::new(group.number()), CheckpointMode::ReadOnly);
+        let checkpoint =
+            CheckpointStore::open(self.opened.disk(), group, mode, CHECKPOINT_CACHE_BYTES)
+                .map_err(|error| unusable(self.data_dir, error.to_string()))?;
+        Ok(checkpoint.latest().map(|meta| meta.mark).unwrap_or_default())
+    }
+}
+
+fn open(data_dir: &Path) -> Result<Stored<'_>, StoredAuditError> {
     let directory = data_dir.display().to_string();
     let failed = |error: DataDirError| StoredAuditError::Directory {
         directory: directory.clone(),
@@ -343,18 +380,11 @@ fn open(data_dir: &Path, group: GroupId) -> Result<StoredGroup, StoredAuditError
         return Err(StoredAuditError::Driver { directory, driver: identity.driver });
     }
     let groups = identity.groups;
-    if group.number() >= groups {
-        return Err(StoredAuditError::Group { directory, groups, group });
-    }
+
     let mut opened = DataDir::open(disk, &identity, DataMode::ReadOnly, [0; 16]).map_err(failed)?;
     // These floors keep recovery from loading entries into memory. The reader streams them later.
     let floors = (0..groups).map(|group| (Group::new(group), Index::MAX)).collect();
-    let (log, mut recovered) = opened.open_log(LogConfig::default(), 0, floors).map_err(failed)?;
-    let group = Group::new(group.number());
-    let mode = CheckpointMode::ReadOnly;
-    let checkpoint = CheckpointStore::open(opened.disk(), group, mode, CHECKPOINT_CACHE_BYTES)
-        .map_err(|error| unusable(data_dir, error.to_string()))?;
-    let mark = checkpoint.latest().map(|meta| meta.mark).unwrap_or_default();
-    let state = recovered.remove(&group).and_then(|recovered| recovered.state);
-    Ok(StoredGroup { reader: log.reader(), mark, state })
+    let (log, recovered) = opened.open_log(LogConfig::default(), 0, floors).map_err(failed)?;
+    let states = recovered.into_iter().filter_map(|(group, it)| Some((group, it.state?))).collect();
+    Ok(Stored { data_dir, opened, groups, reader: log.reader(), states })
 }

@@ -312,6 +312,7 @@ impl NodeBuilder {
                 reports,
                 revocations,
                 tasks,
+                operators: config.node.operators.clone(),
                 #[cfg(feature = "quic")]
                 life,
                 #[cfg(all(feature = "raft", feature = "quic"))]

@@ -73,6 +73,7 @@ pub struct Node<S: ?Sized = Namespaces> {
     problems: Arc<Problems>,
     revocations: Arc<Revocations>,
     tasks: Tasks,
+    operators: Vec<String>,
     #[cfg(feature = "quic")]
     life: Arc<crate::life::Life>,
     /// `None` unless the node has a cluster's secret.
@@ -100,6 +101,7 @@ pub(crate) struct Opened {
     pub(crate) reports: Arc<Reports>,
     pub(crate) revocations: Arc<Revocations>,
     pub(crate) tasks: Tasks,
+    pub(crate) operators: Vec<String>,
     #[cfg(feature = "quic")]
     pub(crate) life: Arc<crate::life::Life>,
     #[cfg(all(feature = "raft", feature = "quic"))]
@@ -145,6 +147,7 @@ impl Node<()> {
             problems,
             revocations: opened.revocations,
             tasks: opened.tasks,
+            operators: opened.operators,
             #[cfg(feature = "quic")]
             life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]
@@ -201,6 +204,7 @@ impl Node<Namespaces> {
             problems,
             revocations: opened.revocations,
             tasks: opened.tasks,
+            operators: opened.operators,
             #[cfg(feature = "quic")]
             life: opened.life,
             #[cfg(all(feature = "raft", feature = "quic"))]
@@ -353,6 +357,7 @@ impl<S: ?Sized> Node<S> {
             .queries(self.database.as_ref().map(|link| Arc::clone(&link.queries)))
             .problems(Arc::clone(&self.problems) as _)
             .addresses(&network)
+            .operators(self.operators.clone())
             .life_cycle(self.life.cycle.clone());
         network.serve_clients(Arc::new(service));
         Ok(())
@@ -437,6 +442,7 @@ impl<S: ?Sized> Node<S> {
     /// Returns the current status of the node, with its [problems](Status::problems).
     pub fn status(&self) -> Status {
         let mut status = self.replicator.status();
+        status.has_operators = Some(!self.operators.is_empty());
         status.problems = self.problems.find(&status);
         #[cfg(feature = "quic")]
         {

@@ -2,11 +2,16 @@
 //!
 //! The node also keeps them in a file, because it accepts connections before it has replayed its
 //! log.
+//!
+//! A node that names its operators narrows each new revocation to clients, until they approve it.
+//! One administrator could otherwise cut off validators, which no later write could undo. The
+//! replicated policy is the same on all nodes.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use quorate_replicator::key_file::{REVOKED_CLIENT, REVOKED_IF_CLIENT};
 use quorate_replicator::{OpenError, Transport};
 use quorate_shard::Shards;
 use quorate_shard::access::{Policy, PolicyObserver};
@@ -27,18 +32,29 @@ pub(crate) struct Revocations {
     known: watch::Sender<BTreeSet<String>>,
     /// Weak, because the transport owns the services that own the shards.
     transport: Option<Weak<dyn Transport>>,
+    /// The keys that may be refused for nodes and issuers, or `None` for all.
+    approved: Option<Vec<String>>,
 }
 
 impl Revocations {
+    fn new(config: &Config, transport: Option<&Arc<dyn Transport>>) -> Self {
+        let (known, transport) = (watch::Sender::default(), transport.map(Arc::downgrade));
+        let approved =
+            (!config.node.operators.is_empty()).then(|| config.node.approved_revocations.clone());
+        Self { known, transport, approved }
+    }
+
     /// Begins with the stored revocations, and adds those of each policy as it is applied.
     pub(crate) fn load(
         config: &Config,
         transport: Option<&Arc<dyn Transport>>,
         shards: Option<&Shards>,
     ) -> Result<Arc<Self>, OpenError> {
-        let (known, transport) = (watch::Sender::default(), transport.map(Arc::downgrade));
-        let revocations = Arc::new(Self { known, transport });
-        revocations.add(note_file::read(config, FILE)?.unwrap_or_default().lines());
+        let revocations = Arc::new(Self::new(config, transport));
+        let stored = note_file::read(config, FILE)?.unwrap_or_default();
+        revocations.add(stored.lines());
+        revocations
+            .add_of_policy(stored.lines().filter_map(|it| it.strip_prefix(REVOKED_IF_CLIENT)));
         if let Some(shards) = shards {
             shards.observe_policies(Arc::clone(&revocations) as _);
         }
@@ -48,6 +64,16 @@ impl Revocations {
     /// Returns the revocations, and each later set.
     pub(crate) fn watch(&self) -> watch::Receiver<BTreeSet<String>> {
         self.known.subscribe()
+    }
+
+    /// Like [`add`](Self::add), but narrows those that lack an approval.
+    fn add_of_policy<'a>(&self, revocations: impl Iterator<Item = &'a str>) -> usize {
+        let Some(approved) = &self.approved else { return self.add(revocations) };
+        let narrowed = Vec::from_iter(revocations.map(|it| {
+            let is_whole = it.starts_with(REVOKED_CLIENT) || approved.iter().any(|id| id == it);
+            if is_whole { it.to_owned() } else { format!("{REVOKED_IF_CLIENT}{it}") }
+        }));
+        self.add(narrowed.iter().map(String::as_str))
     }
 
     /// Returns how many of `revocations` were new.
@@ -100,8 +126,15 @@ impl Revocations {
 
 impl PolicyObserver for Revocations {
     fn observe(&self, policy: &Policy) {
-        if let new @ 1.. = self.add(policy.revocations()) {
-            tracing::info!("the node refuses {new} more revoked keys");
+        if let new @ 1.. = self.add_of_policy(policy.revocations()) {
+            let exception = self
+                .approved
+                .as_ref()
+                .map(|_| "; those of nodes and issuers only if node.approved_revocations has them");
+            tracing::info!(
+                "the node refuses {new} more revoked keys{}",
+                exception.unwrap_or_default()
+            );
         }
     }
 }
@@ -112,6 +145,8 @@ impl PolicyObserver for Revocations {
 ///
 /// The file cannot be written.
 pub async fn store_revocations(config: &Config, policy: &Policy) -> std::io::Result<()> {
-    let text = policy.revocations().flat_map(|it| [it, "\n"]).collect();
+    let revocations = Revocations::new(config, None);
+    revocations.add_of_policy(policy.revocations());
+    let text = revocations.known.borrow().iter().flat_map(|it| [it, "\n"]).collect();
     NoteFile::new(config, FILE).write(text).await.map_err(std::io::Error::other)
 }

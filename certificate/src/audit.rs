@@ -10,6 +10,7 @@ use crate::decided::Decided;
 use crate::evidence::{Evidence, EvidenceError};
 use crate::genesis::Genesis;
 use crate::header::{BodyKind, Header, ValueId};
+use crate::validator::ValidatorSet;
 use crate::validator_history::{HistoryError, ValidatorHistory};
 
 /// Maximum number of indexes whose claimed history hash is kept for comparison with later headers.
@@ -56,6 +57,8 @@ pub struct AuditReport {
     pub id: ValueId,
     /// The epoch of the validators of the next height.
     pub epoch: u64,
+    /// The validators after the last change.
+    pub validators: ValidatorSet,
     /// The validator changes, ordered by height.
     pub changes: Vec<AuditedChange>,
     /// Verified evidence of misbehaviour. Other misbehaviour may have gone unrecorded.
@@ -146,8 +149,11 @@ pub enum AuditError {
         /// The height of the expected tip.
         wanted: u64,
     },
-    /// The history does not contain the height of the expected tip.
-    #[error("the history does not contain the expected tip at height {height}")]
+    /// The history begins after the expected tip, which it can neither confirm nor refute.
+    #[error(
+        "the history is valid, but was trimmed beyond the tip at height {height}, so it can \
+         neither confirm nor refute that tip; check it against an older export"
+    )]
     Tip {
         /// The height of the expected tip.
         height: u64,
@@ -331,6 +337,7 @@ impl Audit {
             height,
             id,
             epoch,
+            validators: validators.at(u64::MAX).clone(),
             changes: self.changes.clone(),
             evidence: self.evidence.clone(),
         })

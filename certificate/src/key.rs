@@ -8,7 +8,7 @@ use aws_lc_rs::signature::{
     ED25519, Ed25519KeyPair, KeyPair, ML_DSA_65, ML_DSA_65_SIGNING, ParsedPublicKey, PqdsaKeyPair,
 };
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::codec::{Malformed, Reader, Writer, from_hex, hash, hex};
 use crate::curve;
@@ -196,8 +196,8 @@ impl fmt::Debug for SigningKey {
 }
 
 /// The key that verifies a validator's signatures. Cloning is cheap.
-#[derive(Clone, Deserialize)]
-#[serde(try_from = "String")]
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
 pub struct PublicKey(Arc<Parsed>);
 
 struct Parsed {

@@ -21,7 +21,9 @@ use crate::operating::access::arguments::{ACCESS_HELP, AccessCommand};
 use crate::operating::namespace_args::{NAMESPACE_HELP, NamespaceCommand};
 use crate::running::etcd_args::{EtcdGatewayArgs, EtcdImportArgs};
 use crate::running::serve_args::ServeArgs;
-use crate::setup::arguments::{CertsCommand, InitClusterArgs, InitNodeArgs};
+use crate::setup::arguments::{
+    CertsCommand, InitClusterArgs, InitNodeArgs, InitValidatorArgs, InstallArgs,
+};
 use crate::stored_data::backup::arguments::{
     BACKUP_HELP, BackupArgs, RECOVER_HELP, RESTORE_HELP, RecoverArgs, RestoreArgs,
 };
@@ -284,7 +286,9 @@ at every node in the client configuration, and return once it is active.";
 
 const VALIDATOR_HELP: &str = "\
 Examples:
-  quorate init-node n5=10.0.0.5:7410 --authority cluster          create n5 and n5/join.change
+  quorate validator init n5=10.0.0.5:7410 --out n5                create keys, and n5/n5.card
+  quorate validator install n5.bundle --into n5                   add the authority's answer
+  quorate validator join --config n5/node.toml --out n5.change    ask to become a validator
   quorate validator new-key --config n2/node.toml --out n2.change create a new key for n2
   quorate validator show n2.change                                print the change
   quorate --connect client.toml member approve n2.change          approve it";
@@ -432,7 +436,7 @@ pub(crate) struct AuditArgs {
     /// Require that the history reaches this height, and has this hash there
     #[arg(long, value_name = "HEIGHT:HASH")]
     pub(crate) tip: Option<Tip>,
-    /// The group to audit in a data directory [default: 0]
+    /// Audit only this group of a data directory [default: all; --tip and --export concern group 0]
     #[arg(long, value_name = "GROUP")]
     pub(crate) group: Option<u32>,
     /// Write the verified history to a new file, which can be audited anywhere
@@ -558,6 +562,16 @@ pub(crate) enum MemberCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ValidatorCommand {
+    /// Create your own keys for a node, and a card with the public ones
+    Init(InitValidatorArgs),
+    /// Check the authority's answer to your card, and complete the node's directory with it
+    Install(InstallArgs),
+    /// Create the change that adds the configured node, as a new validator or a returning one
+    Join {
+        /// The change file to create
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
     /// Create the configured node's next key in its next_key_file, and the change that activates it
     NewKey {
         /// Signature scheme; all validators must switch together [default: the current scheme]

@@ -128,7 +128,7 @@ pub(crate) fn run(
         Command::Import(arguments) => in_runtime(import::run(spec()?, arguments, within, output)),
         Command::Export(arguments) => in_runtime(export::run(spec()?, arguments, within)),
         Command::Kv(KvCommand::Get { shard, key, proof: Some(file), .. }) => {
-            proof::write(global, shard, key, file, output)
+            proof::write(global, machine, shard, key, file, output)
         }
         Command::Kv(command) => in_runtime(kv::run(spec()?, command, within, output)),
         Command::Watch(arguments) => in_runtime(watch::run(spec()?, arguments, within, output)),

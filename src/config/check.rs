@@ -98,6 +98,7 @@ impl Config {
         if sorted.len() != founders.len() || founders.contains(&0) {
             return Err(self.problem_with("node.founders", "must be distinct ids of 1 or more"));
         }
+        self.check_operators()?;
         if self.cluster.has_secret() {
             self.check_secret()?;
         }
@@ -105,6 +106,26 @@ impl Config {
         let problem = problem.or_else(|| self.cluster.problem());
         let problem = problem.or_else(|| self.etcd.problem(&self.http));
         problem.map_or(Ok(()), |(key, problem)| Err(self.problem_with(key, problem)))
+    }
+
+    fn check_operators(&self) -> Result<(), ConfigError> {
+        let is_id = |id: &String| {
+            id.len() == 64 && id.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'))
+        };
+        for (key, ids) in [
+            ("node.operators", &self.node.operators),
+            ("node.approved_revocations", &self.node.approved_revocations),
+        ] {
+            if !ids.iter().all(is_id) {
+                let problem = "must list the ids of keys, as `quorate certs show` prints them";
+                return Err(self.problem_with(key, problem));
+            }
+            if !ids.is_empty() && self.driver.kind == "raft" {
+                let problem = "protects nothing under driver raft, whose members trust each other";
+                return Err(self.problem_with(key, problem));
+            }
+        }
+        Ok(())
     }
 
     fn check_secret(&self) -> Result<(), ConfigError> {

@@ -54,6 +54,11 @@ pub struct NodeConfig {
     ///
     /// It needs the cluster's secret or driver `quorum`, and `create_if_missing`.
     pub rejoin_if_damaged: bool,
+    /// Driver `quorum`: the ids of the TLS keys of this node's operators. The node then approves
+    /// changes only for them, and refuses a revoked node or issuer only with their approval.
+    pub operators: Vec<String>,
+    /// With `operators`: the ids of the keys of nodes and issuers whose revocation they approve.
+    pub approved_revocations: Vec<String>,
     /// The pause between two slow reads of all files, which find damage early. Zero turns them off.
     #[serde(with = "crate::duration")]
     pub scrub_interval: Duration,
@@ -81,6 +86,8 @@ impl Default for NodeConfig {
             open_within: Duration::from_secs(300),
             create_if_missing: true,
             rejoin_if_damaged: false,
+            operators: Vec::new(),
+            approved_revocations: Vec::new(),
             scrub_interval: Duration::from_secs(24 * 60 * 60),
             protocol_max: ProtocolVersion::NEWEST.number(),
             inline_rounds: true,

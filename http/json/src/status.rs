@@ -26,6 +26,8 @@ pub struct Status {
     /// The timeline of the node's data: `first`, or the id that a restore or a recovery gave it.
     /// It is equal on all nodes that have data.
     timeline: Option<String>,
+    /// Whether the node approves changes of validators only for the operators that it names.
+    has_operators: Option<bool>,
     /// Conditions that need an operator, although the node may be ready.
     problems: Vec<NodeProblem>,
     groups: Vec<Group>,
@@ -106,6 +108,7 @@ impl From<quorate::Status> for Status {
         Self {
             node: status.node.number(),
             timeline: status.timeline().map(|timeline| timeline.id.to_string()),
+            has_operators: status.has_operators,
             problems: status.problems.into_iter().map(NodeProblem::from).collect(),
             version: status.version,
             driver: status.driver,

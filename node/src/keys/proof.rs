@@ -2,30 +2,34 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate::access::operation_of;
 use quorate::audit::{AuditOptions, StoredAuditError, prove};
-use quorate::builtin;
 use quorate::certificate::{
     DecidedFrame, Genesis, PROOF_BYTES_MAX, PROOF_MAGIC, ProvenFrame, VerifiedProof, hex,
 };
 use quorate::kv::{Op, TransactionOp};
+use quorate::{Bytes, ReadError, builtin};
 use quorate::{Config, GroupId, ShardKey};
 use serde_json::{Value, json};
 
 use crate::cli::{Global, Output};
 use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
 use crate::nodes::open;
+use crate::plug_ins;
 use crate::setup::founding::QUORUM;
 use crate::terminal::output::print_as;
 use crate::terminal::output_file::{Access, write_new};
 use crate::terminal::stderr::eprint_line;
 
-/// Saves and prints a proof of the newest decided write of a key, from a stopped node's data.
+/// Saves and prints a proof of the write of a key's present value, from a stopped node's data.
 pub(crate) fn write(
     global: &Global,
+    machine: &Machine,
     shard: &ShardKey,
     key: &str,
     to: &Path,
@@ -45,11 +49,17 @@ pub(crate) fn write(
         )));
     }
     let genesis = builtin::genesis(&config).map_err(open::failure)?;
+    // The log also has the writes that were refused when they were applied.
+    let value = present_value(&config, machine, shard, key)?;
     let wanted = |frame: &ProvenFrame| {
-        frame.shard == shard.as_str() && puts(&frame.payload, key.as_bytes()).is_some()
+        frame.shard == shard.as_str()
+            && value.as_ref().is_some_and(|value| puts(&frame.payload, (key.as_bytes(), value)))
     };
     let Some(proof) = newest(&config, &genesis, wanted)? else {
-        eprint_line(&format!("this node's log has no decided write of key {key:?} in {shard}\n"));
+        let cause = if value.is_some() { "it was trimmed" } else { "the key does not exist" };
+        eprint_line(&format!(
+            "this node's log has no decided write of key {key:?} in {shard} to prove: {cause}\n"
+        ));
         return Ok(Exit::Problems);
     };
     // Verify the proof as its recipient will.
@@ -83,18 +93,43 @@ fn newest(
     Ok(None)
 }
 
-/// Returns the value that an operation puts for a key; in a transaction, the last such value.
-fn puts<'a>(payload: &'a [u8], wanted: &[u8]) -> Option<&'a [u8]> {
-    match Op::decode(operation_of(payload)).ok()? {
-        Op::Put { key, value, .. } if key == wanted => Some(value),
-        Op::Transaction(transaction) => {
-            let ops = transaction.otherwise.iter().rev().chain(transaction.then.iter().rev());
-            ops.copied().find_map(|op| match op {
-                TransactionOp::Put { key, value, .. } if key == wanted => Some(value),
-                _ => None,
-            })
+/// Replays the data of the stopped node, and reads a key.
+fn present_value(
+    config: &Config,
+    machine: &Machine,
+    shard: &ShardKey,
+    key: &str,
+) -> Result<Option<Bytes>, Failure> {
+    let Machine::Shards(extend) = machine else { return Ok(None) };
+    let states = Mutex::new(Vec::new());
+    let replayed = plug_ins::drivers().verify_with(config, &|_| {
+        let (machine, shards) = extend(builtin::offline_shards(config)).build();
+        states.lock().unwrap_or_else(PoisonError::into_inner).push(shards);
+        Box::new(machine)
+    });
+    replayed.map_err(open::failure)?;
+    let mut found = Vec::new();
+    for shards in states.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        match shards.kv().get(shard, key.as_bytes()) {
+            // Another group has the namespace.
+            Err(ReadError::Moving { .. }) => {}
+            got => found.push(got.map_err(Failure::data)?),
         }
-        _ => None,
+    }
+    Ok(found.into_iter().max_by_key(|got| got.revision).and_then(|got| Some(got.entry?.value)))
+}
+
+/// Returns whether an operation puts this key and value, in any branch of a transaction.
+fn puts(payload: &[u8], wanted: (&[u8], &[u8])) -> bool {
+    match Op::decode(operation_of(payload)) {
+        Ok(Op::Put { key, value, .. }) => (key, value) == wanted,
+        Ok(Op::Transaction(transaction)) => {
+            let mut ops = transaction.then.iter().chain(transaction.otherwise.iter());
+            ops.any(
+                |op| matches!(*op, TransactionOp::Put { key, value, .. } if (key, value) == wanted),
+            )
+        }
+        _ => false,
     }
 }
 
@@ -132,6 +167,7 @@ fn report(shown: &VerifiedProof, output: Output) -> Result<(), Failure> {
         || {
             json!({
                 "ok": true,
+                "effect_proved": false,
                 "genesis": hex(genesis),
                 "group": group,
                 "height": height,
@@ -153,7 +189,8 @@ fn report(shown: &VerifiedProof, output: Output) -> Result<(), Failure> {
                  at       height {height}, slot {slot}, group g{group}\n\
                  frame    {}:{serial}\n\
                  batch    {}\n\
-                 genesis  {}",
+                 genesis  {}\n\
+                 effect   not proved: a condition, a limit or an access rule may have refused it",
                 hex(session),
                 hex(id),
                 hex(genesis)

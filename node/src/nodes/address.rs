@@ -4,9 +4,11 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
 use quorate::{IdError, NodeId, builtin, host_port};
+use serde::{Deserialize, Serialize};
 
 /// A node and where others reach it, as `n1=HOST:PORT`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
 pub(crate) struct NodeAt {
     pub(crate) node: NodeId,
     pub(crate) address: Address,
@@ -16,6 +18,20 @@ impl NodeAt {
     /// Formats it as a shell argument. Unquoted brackets of an IPv6 address would be a pattern.
     pub(crate) fn argument(&self) -> String {
         format!("{}={}", self.node, builtin::shell_word(self.address.to_string()))
+    }
+}
+
+impl From<NodeAt> for String {
+    fn from(NodeAt { node, address }: NodeAt) -> Self {
+        format!("{node}={address}")
+    }
+}
+
+impl TryFrom<String> for NodeAt {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
     }
 }
 

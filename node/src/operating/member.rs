@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use quorate::certificate::{ChangeProposal, ValidatorChange};
 use quorate::{
-    AdminError, Client, ClientConfig, GroupId, Health, MemberChange, MemberRole, NodeId, Status,
+    AdminError, Client, ClientConfig, ErrorKind, GroupId, Health, MemberChange, MemberRole, NodeId,
+    Status,
 };
 use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::cli::{MemberArgs, MemberCommand, Output};
-use crate::exit::{Exit, Failure, is_forbidden};
+use crate::exit::{Exit, Failure};
 use crate::nodes::address::NodeAt;
 use crate::nodes::cluster_status::{NOT_ASKED, STATUS_TIMEOUT, addresses, members, newest};
 use crate::nodes::target::{TargetSpec, connect, list_members};
@@ -118,27 +119,28 @@ async fn approve(
     for (node, address) in &config.nodes {
         let mut alone = config.clone();
         alone.nodes = [(*node, address.clone())].into();
+        alone.confirm_answers = false;
         let (node, change) = (*node, change.clone());
         asked.spawn(async move {
             let answer = match connect(alone).await {
                 Ok(client) => {
                     let answer = client.replicator().change_members(change, within).await;
                     client.close().await;
-                    answer.map_err(|error| error.to_string())
+                    answer.map_err(|error| (error.kind(), error.to_string()))
                 }
-                Err(failure) => Err(failure.message),
+                Err(failure) => Err((ErrorKind::Unavailable, failure.message)),
             };
             (node, answer)
         });
     }
-    let answers: BTreeMap<NodeId, Result<(), String>> =
+    let answers: BTreeMap<NodeId, Result<(), (ErrorKind, String)>> =
         asked.join_all().await.into_iter().collect();
     let is_done = answers.values().any(Result::is_ok);
     print_done(
         output,
         || {
             let nodes = answers.iter().map(|(node, answer)| {
-                let problem = answer.as_ref().err();
+                let problem = answer.as_ref().err().map(|(_, problem)| problem);
                 json!({ "node": node.number(), "problem": problem })
             });
             json!({
@@ -150,7 +152,7 @@ async fn approve(
         || {
             let lines = answers.iter().map(|(node, answer)| match answer {
                 Ok(()) => format!("{:<6} the change is active", node.to_string()),
-                Err(problem) => format!("{:<6} {problem}", node.to_string()),
+                Err((_, problem)) => format!("{:<6} {problem}", node.to_string()),
             });
             format!("{change_proposal}\n{}", lines.collect::<Vec<_>>().join("\n"))
         },
@@ -162,7 +164,10 @@ async fn approve(
         return Ok(Exit::Done);
     }
     let mut problems = answers.values().filter_map(|answer| answer.as_ref().err());
-    if let Some(denial) = problems.find(|problem| is_forbidden(problem)) {
+    // The nodes of other operators deny a client whose own node has approved.
+    let is_pending = problems.clone().any(|(kind, _)| *kind == ErrorKind::OutcomeUnknown);
+    if let Some((_, denial)) = problems.find(|(kind, _)| *kind == ErrorKind::Denied && !is_pending)
+    {
         return Err(Failure::service(denial));
     }
     Err(Failure::service(

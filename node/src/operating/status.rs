@@ -142,6 +142,7 @@ fn cluster_text(statuses: &Statuses) -> String {
         text += &format!("{:<6} {NOT_ASKED}\n", node.to_string());
     }
     text += &split_text(statuses);
+    text += &operators_text(known());
     text += &problems_text(known());
     let groups: BTreeSet<_> =
         known().flat_map(|status| status.groups.iter().map(|group| group.group)).collect();
@@ -176,6 +177,18 @@ fn cluster_text(statuses: &Statuses) -> String {
     // The caller adds the final newline.
     text.truncate(text.trim_end().len());
     text
+}
+
+/// Says which validators approve a change for any administrator.
+fn operators_text<'a>(statuses: impl Iterator<Item = &'a Status>) -> String {
+    let open = statuses.filter(|it| it.members_may_lie() && it.has_operators == Some(false));
+    match Vec::from_iter(open.map(|status| status.node.to_string())).join(", ") {
+        nodes if nodes.is_empty() => nodes,
+        nodes => format!(
+            "\nno operators on {nodes}: any administrator, or without access rules any client, can \
+             approve changes there and cut off validators; see node.operators\n"
+        ),
+    }
 }
 
 fn split_text(statuses: &Statuses) -> String {

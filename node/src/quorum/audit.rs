@@ -4,9 +4,11 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
-use quorate::audit::{AuditOptions, StoredAuditError, stored};
+use quorate::audit::{AuditOptions, StoredAuditError, stored, stored_groups};
 use quorate::builtin;
-use quorate::certificate::{AuditReport, Genesis, HistoryFileError, Tip, audit_history, hex};
+use quorate::certificate::{
+    AuditError, AuditReport, Genesis, HistoryFileError, Tip, audit_history, hex,
+};
 use quorate::{Config, GroupId};
 use serde_json::json;
 
@@ -28,6 +30,7 @@ pub(crate) fn run(
 ) -> Result<Exit, Failure> {
     let AuditArgs { path, genesis, tip, group, export } = arguments;
     let given = genesis.as_deref().map(read_genesis).transpose()?;
+    let mut others = Vec::new();
     let audited = match path {
         Some(path) if !path.is_dir() => {
             let directory_flags = [
@@ -65,10 +68,16 @@ pub(crate) fn run(
         }
         path => {
             let (data_dir, genesis) = stored_in(config, path.as_deref(), given)?;
+            if group.is_none() {
+                others = other_groups(&data_dir, &genesis)?;
+            }
+            if !others.is_empty() && (tip.is_some() || export.is_some()) {
+                eprint_line("--tip and --export concern only g0; use --group for the others\n");
+            }
             directory(&data_dir, &genesis, *tip, group.unwrap_or(0), export.as_deref())?
         }
     };
-    report(&audited, output)?;
+    report(&audited, &others, output)?;
     Ok(Exit::Done)
 }
 
@@ -95,6 +104,9 @@ fn file(
     let tip = tip.map(|tip| (tip.height, tip.id));
     audit_history(BufReader::new(from), genesis, tip).map_err(|error| match error {
         HistoryFileError::Read { .. } => Failure::usage(format!("{}: {error}", path.display())),
+        HistoryFileError::Audit(AuditError::Tip { .. }) => {
+            Failure::data(format!("{}: {error}", path.display()))
+        }
         error => refused(path, &error),
     })
 }
@@ -135,6 +147,16 @@ fn directory(
     Ok(audited)
 }
 
+/// Verifies all groups but the first.
+fn other_groups(data_dir: &Path, genesis: &Genesis) -> Result<Vec<AuditReport>, Failure> {
+    let audits = stored_groups(data_dir, genesis, GroupId::new(1)).map_err(Failure::data)?;
+    let failure = |group: u32, error: StoredAuditError| match error.is_refusal() {
+        true => refused(data_dir, &format_args!("g{group}: {error}")),
+        false => Failure::data(format_args!("g{group}: {error}")),
+    };
+    (1..).zip(audits).map(|(group, audit)| audit.map_err(|error| failure(group, error))).collect()
+}
+
 /// Creates a new file. An existing one may be an audit record, and is never overwritten.
 fn create(path: &Path) -> Result<BufWriter<File>, Failure> {
     let file = File::create_new(path).map_err(|error| {
@@ -170,75 +192,101 @@ fn stored_in(
     Ok((data_dir, genesis))
 }
 
-fn report(audited: &AuditReport, output: Output) -> Result<(), Failure> {
+/// Scripts match the lines and fields of the first group, so those of the `others` look different.
+fn report(audited: &AuditReport, others: &[AuditReport], output: Output) -> Result<(), Failure> {
+    let differing =
+        others.iter().filter(|it| it.validators.validators() != audited.validators.validators());
+    let differing = Vec::from_iter(differing.map(|it| it.group));
+    let json = || {
+        let mut json = as_json(audited);
+        json["other_groups"] = others.iter().map(as_json).collect();
+        json["groups_with_other_validators"] = differing.clone().into();
+        json
+    };
+    print_as(output, json, || {
+        let mut text = as_text(audited);
+        for other in others {
+            text += "\n";
+            text.extend(as_text(other).lines().map(|line| format!("\ng{}: {line}", other.group)));
+        }
+        text
+    })?;
+    for group in differing {
+        eprint_line(&format!(
+            "warning: g{group} has other validators than g0; approve the last change again\n"
+        ));
+    }
+    Ok(())
+}
+
+fn as_json(audited: &AuditReport) -> serde_json::Value {
     let AuditReport {
         genesis, group, first, inherited, height, id, epoch, changes, evidence, ..
     } = audited;
-    print_as(
-        output,
-        || {
-            json!({
-                "ok": true,
-                "genesis": hex(genesis),
-                "group": group,
-                "first": first,
-                "inherited": inherited.map(|state| hex(&state)),
-                "height": height,
-                "id": hex(id),
-                "epoch": epoch,
-                "changes": changes.iter().map(|change| json!({
-                    "height": change.height,
-                    "id": hex(&change.id),
-                    "change": change.words,
-                    "approved_by": change.approved_by,
-                })).collect::<Vec<_>>(),
-                "evidence": evidence.iter().map(|it| json!({
-                    "node": it.validator(),
-                    "deed": it.description(),
-                    "height": it.height(),
-                    "round": it.round(),
-                })).collect::<Vec<_>>(),
-            })
-        },
-        || {
-            let what = match (first, height, inherited) {
-                (0, ..) => "nothing has been decided yet".to_owned(),
-                (1, height, _) => format!("all {height} heights are decided by their validators"),
-                (first, height, Some(state)) => format!(
-                    "all heights, {first} to {height}, are decided by their validators; they \
-                     continue from another driver's state at index {}, with history hash {}",
-                    first - 1,
-                    hex(state)
-                ),
-                (first, height, None) => format!(
-                    "heights {first} to {height} are decided by their validators; earlier heights \
-                     are not included"
-                ),
-            };
-            let mut text = format!(
-                "{what}\ngenesis  {}\ngroup    g{group}\nepoch    {epoch}\ntip      {}",
-                hex(genesis),
-                Tip { height: *height, id: *id }
-            );
-            for change in changes {
-                let approved = change.approved_by.iter().map(|node| format!("n{node}"));
-                let approved = approved.collect::<Vec<_>>().join(", ");
-                text += &format!(
-                    "\nchange   {}: {}, approved by {approved}",
-                    Tip { height: change.height, id: change.id },
-                    change.words
-                );
-            }
-            for it in evidence {
-                text += &format!(
-                    "\nevidence n{} {} at height {}, round {}",
-                    it.validator(),
-                    it.description(),
-                    it.height(),
-                    it.round()
-                );
-            }
-            text
-        },
-    )
+    json!({
+        "ok": true,
+        "genesis": hex(genesis),
+        "group": group,
+        "first": first,
+        "inherited": inherited.map(|state| hex(&state)),
+        "height": height,
+        "id": hex(id),
+        "epoch": epoch,
+        "changes": changes.iter().map(|change| json!({
+            "height": change.height,
+            "id": hex(&change.id),
+            "change": change.words,
+            "approved_by": change.approved_by,
+        })).collect::<Vec<_>>(),
+        "evidence": evidence.iter().map(|it| json!({
+            "node": it.validator(),
+            "deed": it.description(),
+            "height": it.height(),
+            "round": it.round(),
+        })).collect::<Vec<_>>(),
+    })
+}
+
+fn as_text(audited: &AuditReport) -> String {
+    let AuditReport {
+        genesis, group, first, inherited, height, id, epoch, changes, evidence, ..
+    } = audited;
+    let what = match (first, height, inherited) {
+        (0, ..) => "nothing has been decided yet".to_owned(),
+        (1, height, _) => format!("all {height} heights are decided by their validators"),
+        (first, height, Some(state)) => format!(
+            "all heights, {first} to {height}, are decided by their validators; they \
+             continue from another driver's state at index {}, with history hash {}",
+            first - 1,
+            hex(state)
+        ),
+        (first, height, None) => format!(
+            "heights {first} to {height} are decided by their validators; earlier heights \
+             are not included"
+        ),
+    };
+    let mut text = format!(
+        "{what}\ngenesis  {}\ngroup    g{group}\nepoch    {epoch}\ntip      {}",
+        hex(genesis),
+        Tip { height: *height, id: *id }
+    );
+    for change in changes {
+        let approved = change.approved_by.iter().map(|node| format!("n{node}"));
+        let approved = approved.collect::<Vec<_>>().join(", ");
+        text += &format!(
+            "\nchange   {}: {}, approved by {approved}",
+            Tip { height: change.height, id: change.id },
+            change.words
+        );
+    }
+    for it in evidence {
+        text += &format!(
+            "\nevidence n{} {} at height {}, round {}",
+            it.validator(),
+            it.description(),
+            it.height(),
+            it.round()
+        );
+    }
+    text
 }

@@ -29,18 +29,16 @@ pub(crate) fn change_proposal(
     ChangeProposal::new(changes, addresses).map_err(Failure::usage)
 }
 
-/// Writes the change that adds a node, beside its new key.
-pub(crate) fn write_join(
-    directory: &Path,
+/// Returns the change that adds a node.
+pub(crate) fn join(
     genesis: &Genesis,
     at: &NodeAt,
     key: &SigningKey,
-) -> Result<(), Failure> {
+) -> Result<ChangeProposal, Failure> {
     let node = at.node.number();
     let add = ValidatorChange::add(&genesis.key_chain(), node, JOIN_POWER, key);
     let add = add.map_err(Failure::service)?;
-    let change_proposal = change_proposal(vec![add], vec![(node, at.address.to_string())])?;
-    write(&directory.join(JOIN_FILE), &change_proposal)
+    change_proposal(vec![add], vec![(node, at.address.to_string())])
 }
 
 /// Merges the changes in these files into one proposal.

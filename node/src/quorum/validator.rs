@@ -3,19 +3,21 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate::Config;
 use quorate::builtin;
-use quorate::certificate::{ChangeProposal, NewKey, SigningKey, ValidatorChange};
+use quorate::certificate::{ChangeProposal, NewKey, PublicKey, SigningKey, ValidatorChange, hex};
+use quorate::{Config, NodeId};
 use serde_json::json;
 
 use crate::cli::{Global, Output, ValidatorCommand};
 use crate::exit::{Exit, Failure};
+use crate::nodes::address::NodeAt;
 use crate::nodes::open;
 use crate::nodes::target::TargetSpec;
 use crate::nodes::within::Within;
 use crate::quorum::change_file::{self, change_proposal, read_all};
 use crate::quorum::voting_power;
 use crate::setup::founding::QUORUM;
+use crate::setup::own_keys;
 use crate::terminal::output::{print_as, print_done};
 use crate::terminal::output_file::{Access, write_new};
 use crate::terminal::stderr::eprint_line;
@@ -26,14 +28,11 @@ pub(crate) fn run(
     output: Output,
 ) -> Result<Exit, Failure> {
     match command {
+        ValidatorCommand::Init(arguments) => own_keys::init(arguments, output),
+        ValidatorCommand::Install(arguments) => own_keys::install(arguments, output),
+        ValidatorCommand::Join { out } => join(&of_validator(config()?)?, out, output),
         ValidatorCommand::NewKey { scheme, out } => {
-            let config = config()?;
-            if config.driver.kind != QUORUM {
-                return Err(Failure::usage(format!(
-                    "driver {} has no validators; this command needs driver {QUORUM}",
-                    config.driver.kind
-                )));
-            }
+            let config = of_validator(config()?)?;
             let (setup, next) = builtin::validator(&config).map_err(open::failure)?;
             if setup.next_key.is_some() {
                 return Err(Failure::usage(format!(
@@ -79,6 +78,56 @@ pub(crate) fn run(
     }
 }
 
+fn of_validator(config: Config) -> Result<Config, Failure> {
+    if config.driver.kind != QUORUM {
+        return Err(Failure::usage(format!(
+            "driver {} has no validators; this command needs driver {QUORUM}",
+            config.driver.kind
+        )));
+    }
+    Ok(config)
+}
+
+/// Writes the change that adds the configured node with its newest key.
+fn join(config: &Config, out: &Path, output: Output) -> Result<Exit, Failure> {
+    let ((setup, _), node) =
+        (builtin::validator(config).map_err(open::failure)?, NodeId::new(config.node.id));
+    let address = builtin::network(config).map_err(Failure::usage)?.peers.remove(&node);
+    let address = address.ok_or_else(|| {
+        Failure::usage(format!(
+            "list the address of {node} itself among the peers of its transport"
+        ))
+    })?;
+    let at = NodeAt { node, address: address.parse().map_err(Failure::usage)? };
+    let change_proposal =
+        change_file::join(&setup.genesis, &at, &setup.next_key.unwrap_or(setup.key))?;
+    change_file::write(out, &change_proposal)?;
+    made(&change_proposal, out, output, || {
+        format!("made {}: {}", out.display(), details(&change_proposal))
+    })
+}
+
+/// Returns each key that a change introduces, with its node.
+fn new_keys(change_proposal: &ChangeProposal) -> impl Iterator<Item = (u64, &PublicKey)> {
+    change_proposal.changes().iter().flat_map(|change| match change {
+        ValidatorChange::Add { validator, .. } => vec![(validator.node, &validator.key)],
+        ValidatorChange::RotateKey(new) => vec![(new.node, &new.key)],
+        ValidatorChange::Scheme { keys, .. } => {
+            keys.iter().map(|new| (new.node, &new.key)).collect()
+        }
+        _ => Vec::new(),
+    })
+}
+
+/// Describes a change with the values that operators compare: its keys, and its digest.
+fn details(change_proposal: &ChangeProposal) -> String {
+    let key = |(node, key): (u64, &PublicKey)| {
+        format!("\nkey      n{node} {} {}", key.scheme(), hex(&key.fingerprint()))
+    };
+    let keys: String = new_keys(change_proposal).map(key).collect();
+    format!("{change_proposal}{keys}\ndigest   {}", hex(&change_proposal.digest()))
+}
+
 /// Prints what files would change, and with --connect what that would do to the cluster.
 pub(crate) async fn show(
     global: &Global,
@@ -87,11 +136,11 @@ pub(crate) async fn show(
     output: Output,
 ) -> Result<Exit, Failure> {
     let change_proposal = read_all(files)?;
-    print_as(
-        output,
-        || json!({ "change": change_proposal.to_string() }),
-        || change_proposal.to_string(),
-    )?;
+    let key = |(node, key): (u64, &PublicKey)| json!({ "node": node, "scheme": key.scheme().to_string(), "key": hex(&key.fingerprint()) });
+    let (keys, digest) =
+        (Vec::from_iter(new_keys(&change_proposal).map(key)), hex(&change_proposal.digest()));
+    let json = || json!({ "change": change_proposal.to_string(), "keys": keys, "digest": digest });
+    print_as(output, json, || details(&change_proposal))?;
     if global.connect.is_some()
         && let TargetSpec::Remote(config) = within.apply_to(TargetSpec::of(global)?)
         && let Some(warning) = voting_power::warning(&config, &change_proposal).await

@@ -18,7 +18,7 @@ pub(crate) struct InitClusterArgs {
     /// Driver raft: the first nodes of a cluster that forms and heals itself; all share one secret
     #[arg(
         long,
-        required_unless_present = "nodes",
+        required_unless_present_any = ["nodes", "cards"],
         value_delimiter = ',',
         value_name = "HOST:PORT,.."
     )]
@@ -31,9 +31,13 @@ pub(crate) struct InitClusterArgs {
         conflicts_with = "founders"
     )]
     pub(crate) nodes: Vec<NodeAt>,
+    /// Driver quorum: the cards of validators that have made their own keys; each gets a bundle
+    #[arg(long, value_delimiter = ',', value_name = "FILE,..")]
+    #[arg(conflicts_with_all = ["founders", "nodes", "from", "scheme"])]
+    pub(crate) cards: Vec<PathBuf>,
     /// With --founders: how long they may found the cluster
     #[arg(long, value_name = "TIME", default_value = "1day")]
-    #[arg(conflicts_with_all = ["nodes", "from"], value_parser = humantime::parse_duration)]
+    #[arg(conflicts_with_all = ["nodes", "cards", "from"], value_parser = humantime::parse_duration)]
     pub(crate) found_within: Duration,
     /// The directory to create; if it exists, it must be empty
     #[arg(long, value_name = "DIR")]
@@ -67,35 +71,73 @@ pub(crate) struct InitClusterArgs {
     #[arg(long, value_delimiter = ',', value_name = "HOST,..", value_parser = host_name)]
     pub(crate) http_hosts: Vec<String>,
     /// With --founders: serve HTTPS on this port, as in 7480
-    #[arg(long, value_name = "PORT", conflicts_with = "nodes")]
+    #[arg(long, value_name = "PORT", conflicts_with_all = ["nodes", "cards"])]
     pub(crate) http: Option<NonZeroU16>,
     /// With --founders: serve the etcd API on this port, as in 2379
-    #[arg(long, value_name = "PORT", conflicts_with = "nodes")]
+    #[arg(long, value_name = "PORT", conflicts_with_all = ["nodes", "cards"])]
     pub(crate) etcd: Option<NonZeroU16>,
     /// With --founders: back up each hour to this bucket, or to a directory that all nodes mount
-    #[arg(long, value_name = "URL", conflicts_with = "nodes")]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["nodes", "cards"])]
     pub(crate) backup: Option<String>,
     /// With --founders: the first access rule makes this client the administrator; others need
     /// rules
-    #[arg(long, value_name = "NAME", conflicts_with = "nodes")]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["nodes", "cards"])]
     pub(crate) admin: Option<String>,
     /// With --founders: keep the settings and tokens of this node.toml [default: that beside
     /// --from]
-    #[arg(long, value_name = "FILE", conflicts_with = "nodes")]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "cards"])]
     pub(crate) like: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct InitNodeArgs {
     /// An id that the cluster has never used, and the address at which peers reach the node
-    #[arg(value_name = "n4=HOST:PORT")]
-    pub(crate) node: NodeAt,
+    #[arg(value_name = "n4=HOST:PORT", required_unless_present = "card")]
+    pub(crate) node: Option<NodeAt>,
+    /// Driver quorum: answer the card of a validator that has made its own keys, with a bundle
+    #[arg(long, value_name = "FILE", conflicts_with = "node")]
+    pub(crate) card: Option<PathBuf>,
+    /// With --card: the id is known, because its owner renews its TLS certificates or returns
+    #[arg(long, conflicts_with = "node")]
+    pub(crate) again: bool,
+    /// Driver quorum: the present signature scheme [default: that of the genesis]
+    #[arg(long, value_name = "WORD", conflicts_with = "card")]
+    pub(crate) scheme: Option<Scheme>,
     /// The output directory of init-cluster, which holds the certificate authority
     #[arg(long, value_name = "DIR")]
     pub(crate) authority: PathBuf,
     /// Validity of the node's TLS certificate
     #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = validity_days())]
     pub(crate) validity_days: u32,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InitValidatorArgs {
+    /// The id of your node, and the address at which the others reach it
+    #[arg(value_name = "n1=HOST:PORT")]
+    pub(crate) node: NodeAt,
+    /// The directory of the node; if it exists, it must be empty
+    #[arg(long, value_name = "DIR")]
+    pub(crate) out: PathBuf,
+    /// The signature scheme of the cluster: ed25519, ml-dsa-65 or hybrid
+    #[arg(long, value_name = "WORD", default_value = "ed25519")]
+    pub(crate) scheme: Scheme,
+    /// Your clients besides the operator; the cluster knows each as NAME@n1
+    #[arg(long, value_delimiter = ',', value_name = "NAME,..", default_value = "client")]
+    pub(crate) clients: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct InstallArgs {
+    /// The bundle that the holder of the authority has made for your card
+    #[arg(value_name = "FILE")]
+    pub(crate) bundle: PathBuf,
+    /// The directory that `validator init` has made
+    #[arg(long, value_name = "DIR")]
+    pub(crate) into: PathBuf,
+    /// The node was a founder, has been removed, and returns with new keys
+    #[arg(long)]
+    pub(crate) returning: bool,
 }
 
 #[derive(Debug, Subcommand)]

@@ -159,11 +159,13 @@ fn as_text(file: &str, info: &CertificateInfo, now: SystemTime) -> String {
         None => info.common_name.clone(),
     };
     format!(
-        "{file}\nsubject      {subject}\nissuer       {}\nholds from   {}\nholds until  {}, {}",
+        "{file}\nsubject      {subject}\nissuer       {}\nholds from   {}\nholds until  {}, {}\n\
+         key id       {}",
         info.issuer,
         moment(info.not_before),
         moment(info.not_after),
         left(info, now),
+        info.key_id,
     )
 }
 

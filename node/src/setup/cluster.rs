@@ -9,6 +9,7 @@
 //! DIR/genesis.toml        with driver quorum: the genesis, for auditors
 //! DIR/n1/                 node.toml, node.pem, node.key, authority.pem;
 //!                         with driver quorum also genesis.toml, validator.key
+//! DIR/n1.bundle           instead of n1/, for a validator that has made its own keys
 //! DIR/client/             client.toml, client.pem, client.key, authority.pem
 //! ```
 //!
@@ -42,7 +43,7 @@ use crate::terminal::output_file::{self, Access, OutputFile};
 const CLUSTER_FILE: &str = "cluster.toml";
 
 /// The TLS certificate of the authority, also in the directory of each node and client.
-const AUTHORITY_FILE: &str = "authority.pem";
+pub(crate) const AUTHORITY_FILE: &str = "authority.pem";
 
 /// The directory that all nodes share, if they have a secret.
 pub(crate) const SHARED_DIRECTORY: &str = "node";
@@ -143,7 +144,13 @@ impl Cluster {
             )),
             _ => wrong(&error),
         })?;
-        let file: ClusterFile = toml::from_str(&text).map_err(|error| wrong(&error))?;
+        Ok(Self { has_secret: directory.join(SECRET_FILE).exists(), ..Self::parse(&path, &text)? })
+    }
+
+    /// Parses the `text` of a `cluster.toml`, which comes from the file at `path`.
+    pub(crate) fn parse(path: &Path, text: &str) -> Result<Self, Failure> {
+        let wrong = |problem: &dyn std::fmt::Display| Failure::file(path, problem);
+        let file: ClusterFile = toml::from_str(text).map_err(|error| wrong(&error))?;
         let id = file.id.parse().map_err(|error: IdError| wrong(&error))?;
         let mut nodes = BTreeMap::new();
         for (node, address) in &file.nodes {
@@ -162,7 +169,7 @@ impl Cluster {
             from: None,
             needs_switch: false,
             founding: None,
-            has_secret: directory.join(SECRET_FILE).exists(),
+            has_secret: false,
         })
     }
 
@@ -200,6 +207,10 @@ impl Cluster {
 
     /// Writes or replaces `cluster.toml`.
     pub(crate) fn write(&self, directory: &Path) -> Result<(), Failure> {
+        replace(&directory.join(CLUSTER_FILE), self.to_toml())
+    }
+
+    fn to_toml(&self) -> String {
         let mut text = format!(
             "# Describes the cluster. `quorate init-node` and `quorate certs renew` read it.\n\n\
              id       = \"{}\"\n\
@@ -218,7 +229,12 @@ impl Cluster {
         for (node, address) in &self.nodes {
             writeln!(text, "{node} = \"{address}\"").expect("writing to a String cannot fail");
         }
-        replace(&directory.join(CLUSTER_FILE), text)
+        text
+    }
+
+    /// Returns whether each node of a new cluster gets its keys from the authority.
+    pub(crate) fn has_node_directories(&self) -> bool {
+        !self.has_secret && self.founding.as_ref().is_none_or(|it| it.cards.is_empty())
     }
 
     /// Returns whether a single validator founds the cluster with an empty data directory.
@@ -237,7 +253,7 @@ impl Cluster {
 }
 
 /// Atomically replaces a file that is not secret.
-fn replace(path: &Path, text: impl AsRef<[u8]>) -> Result<(), Failure> {
+pub(crate) fn replace(path: &Path, text: impl AsRef<[u8]>) -> Result<(), Failure> {
     output_file::replace(path, text.as_ref()).map_err(|error| Failure::file(path, &error))
 }
 

@@ -7,12 +7,13 @@ use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate::certificate::{FaultModel, Genesis, Scheme, SigningKey, Validator};
+use quorate::certificate::{FaultModel, Genesis, PublicKey, Scheme, SigningKey, Validator, hex};
 use quorate::{ClusterId, Config, NodeId, builtin};
 
 use crate::exit::Failure;
 use crate::nodes::address::NodeAt;
-use crate::quorum::change_file::write_join;
+use crate::quorum::change_file::{self, JOIN_FILE};
+use crate::setup::card::Card;
 use crate::terminal::output_file::{Access, write_new};
 
 /// The driver whose members are validators.
@@ -53,6 +54,8 @@ impl Default for GenesisOptions {
 pub(crate) struct Founding {
     pub(crate) genesis: Genesis,
     keys: Arc<BTreeMap<NodeId, SigningKey>>,
+    /// The founders that have made their own keys.
+    pub(crate) cards: Vec<Card>,
 }
 
 impl Founding {
@@ -68,17 +71,36 @@ impl Founding {
         founders: &[NodeId],
         choice: GenesisOptions,
     ) -> Result<Self, Failure> {
-        let GenesisOptions { fault_model, scheme, signed_frames, rotate_every } = choice;
         let mut keys = BTreeMap::new();
         for node in nodes {
-            keys.insert(node, SigningKey::generate(scheme).map_err(Failure::service)?);
+            keys.insert(node, SigningKey::generate(choice.scheme).map_err(Failure::service)?);
         }
         let founding = keys.iter().filter(|(node, _)| founders.contains(node));
-        let validators = founding.map(|(node, key)| Validator {
-            node: node.number(),
-            power: 1,
-            key: key.public().clone(),
-        });
+        let founding =
+            Self::of_keys(cluster, founding.map(|(node, key)| (*node, key.public())), choice)?;
+        Ok(Self { keys: Arc::new(keys), ..founding })
+    }
+
+    /// Makes the owners of the cards validators of equal power.
+    pub(crate) fn of_cards(
+        cluster: ClusterId,
+        cards: Vec<Card>,
+        mut choice: GenesisOptions,
+    ) -> Result<Self, Failure> {
+        choice.scheme = cards.first().map_or(choice.scheme, |card| card.validator_key.scheme());
+        let keys = cards.iter().map(|card| (card.node.node, &card.validator_key));
+        let founding = Self::of_keys(cluster, keys, choice)?;
+        Ok(Self { cards, ..founding })
+    }
+
+    fn of_keys<'a>(
+        cluster: ClusterId,
+        keys: impl Iterator<Item = (NodeId, &'a PublicKey)>,
+        choice: GenesisOptions,
+    ) -> Result<Self, Failure> {
+        let GenesisOptions { fault_model, scheme, signed_frames, rotate_every } = choice;
+        let validators =
+            keys.map(|(node, key)| Validator { node: node.number(), power: 1, key: key.clone() });
         let drift = Config::default().limits.log_time_drift_max;
         let drift_ms = u64::try_from(drift.as_millis()).unwrap_or(u64::MAX);
         let validators = validators.collect();
@@ -89,23 +111,27 @@ impl Founding {
             Some(heights) => genesis.with_rotate_every(heights),
             None => genesis,
         };
-        Ok(Self { genesis, keys: Arc::new(keys) })
+        Ok(Self::without_keys(genesis))
     }
 
     /// Wraps only the genesis, which is all that a client needs.
     pub(crate) fn without_keys(genesis: Genesis) -> Self {
-        Self { genesis, keys: Arc::default() }
+        Self { genesis, keys: Arc::default(), cards: Vec::new() }
     }
 
-    /// Generates a key for a joining node, in the signature scheme of the genesis.
+    /// Generates a key for a joining node, by default in the signature scheme of the genesis.
     ///
     /// # Errors
     ///
     /// The system's random source fails.
-    pub(crate) fn joining(genesis: Genesis, node: NodeId) -> Result<Self, Failure> {
-        let key = SigningKey::generate(genesis.validators().scheme());
+    pub(crate) fn joining(
+        genesis: Genesis,
+        node: NodeId,
+        scheme: Option<Scheme>,
+    ) -> Result<Self, Failure> {
+        let key = SigningKey::generate(scheme.unwrap_or_else(|| genesis.validators().scheme()));
         let keys = [(node, key.map_err(Failure::service)?)].into();
-        Ok(Self { genesis, keys: Arc::new(keys) })
+        Ok(Self { keys: Arc::new(keys), ..Self::without_keys(genesis) })
     }
 
     /// Writes the genesis into a directory.
@@ -124,8 +150,24 @@ impl Founding {
         if self.genesis.validators().get(at.node.number()).is_some() {
             return Ok(());
         }
-        write_join(directory, &self.genesis, at, key)
+        change_file::write(&directory.join(JOIN_FILE), &change_file::join(&self.genesis, at, key)?)
     }
+}
+
+/// Describes what the founders agree to.
+pub(crate) fn describe(genesis: &Genesis) -> String {
+    let (validators, frames) =
+        (genesis.validators(), if genesis.signed_frames() { "signed" } else { "unsigned" });
+    let founder = |Validator { node, power, key }: &Validator| {
+        format!("\nfounder  n{node}, power {power}, key {}", hex(&key.fingerprint()))
+    };
+    format!(
+        "genesis  {}\nrules    fault model {}, scheme {}, {frames} frames{}",
+        hex(&genesis.hash()),
+        genesis.fault_model(),
+        validators.scheme(),
+        String::from_iter(validators.validators().iter().map(founder))
+    )
 }
 
 pub(crate) fn read_genesis(path: &Path) -> Result<Genesis, Failure> {

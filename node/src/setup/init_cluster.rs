@@ -16,13 +16,14 @@ use crate::nodes::address::NodeAt;
 use crate::program;
 use crate::quorum::change_file::JOIN_FILE;
 use crate::setup::arguments::{InitClusterArgs, InitNodeArgs};
+use crate::setup::card::{Bundle, Card};
 use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE};
 use crate::setup::cluster::issuer::Issuer;
 use crate::setup::cluster::services::Services;
 use crate::setup::cluster::{
     Cluster, RETIRED_FILE, REVOKED_FILE, SECRET_FILE, SHARED_DIRECTORY, creation,
 };
-use crate::setup::founding::{Founding, GENESIS_FILE, GenesisOptions, QUORUM};
+use crate::setup::founding::{self, Founding, GENESIS_FILE, GenesisOptions, QUORUM};
 use crate::setup::tolerance;
 use crate::terminal::output::print_done;
 use crate::terminal::stderr::eprint_line;
@@ -40,14 +41,23 @@ pub(crate) fn cluster(
     output: Output,
 ) -> Result<Exit, Failure> {
     let InitClusterArgs { founders, out, from, validity_days, clients, .. } = arguments;
-    let driver = driver.unwrap_or(DRIVER);
-    let nodes =
-        &if founders.is_empty() { arguments.nodes.clone() } else { numbered(arguments, driver)? };
+    let cards =
+        arguments.cards.iter().map(|file| Card::read(file)).collect::<Result<Vec<_>, _>>()?;
+    let driver = driver.unwrap_or(if cards.is_empty() { DRIVER } else { QUORUM });
+    let nodes = &match (&founders[..], &cards[..]) {
+        ([], []) => arguments.nodes.clone(),
+        ([], cards) if driver == QUORUM => cards.iter().map(|card| card.node.clone()).collect(),
+        ([], _) => return Err(Failure::usage(format!("--cards needs driver {QUORUM}"))),
+        _ => numbered(arguments, driver)?,
+    };
     let choice = choice(arguments, driver)?;
     let mut cluster = match from {
         Some(directory) => creation::describe_grown(nodes, driver, directory, choice, machine)?,
         None => creation::describe(nodes, driver, choice)?,
     };
+    if !cards.is_empty() {
+        cluster.founding = Some(Founding::of_cards(cluster.id, cards, choice)?);
+    }
     cluster.http_hosts.clone_from(&arguments.http_hosts);
     cluster.transport.clone_from(&arguments.transport);
     check_clients(clients)?;
@@ -79,7 +89,7 @@ pub(crate) fn cluster(
                 "cluster": cluster.id.to_string(),
                 "directory": out.display().to_string(),
                 "secret": cluster.has_secret.then(|| out.join(SECRET_FILE).display().to_string()),
-                "nodes": cluster.nodes.keys().filter(|_| !cluster.has_secret).map(|node| {
+                "nodes": cluster.nodes.keys().filter(|_| cluster.has_node_directories()).map(|node| {
                     out.join(node.to_string()).join(NODE_FILE).display().to_string()
                 }).collect::<Vec<_>>(),
                 "clients": clients.iter().map(|client| {
@@ -87,9 +97,17 @@ pub(crate) fn cluster(
                 }).collect::<Vec<_>>(),
             })
         },
-        || match cluster.has_secret {
-            true => next_steps_with_secret(&cluster, arguments),
-            false => next_steps(&cluster, out, clients),
+        || match &cluster.founding {
+            Some(Founding { genesis, cards, .. }) if !cards.is_empty() => {
+                format!(
+                    "made {}\n{}\n\n{}",
+                    out.display(),
+                    founding::describe(genesis),
+                    bundles_to_send(cards, out)
+                )
+            }
+            _ if cluster.has_secret => next_steps_with_secret(&cluster, arguments),
+            _ => next_steps(&cluster, out, clients),
         },
     );
     Ok(Exit::Done)
@@ -128,11 +146,20 @@ fn choice(arguments: &InitClusterArgs, driver: &str) -> Result<GenesisOptions, F
 
 /// Creates the directory of a node that will join a cluster.
 pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Failure> {
-    let InitNodeArgs { node, authority, validity_days } = arguments;
+    let InitNodeArgs { authority, validity_days, scheme, .. } = arguments;
     let mut cluster = Cluster::load(authority)?;
+    if cluster.driver != QUORUM && (scheme.is_some() || arguments.card.is_some()) {
+        return Err(Failure::usage(format!(
+            "--card and --scheme need a cluster of driver {QUORUM}"
+        )));
+    }
+    if let Some(card) = &arguments.card {
+        return answer_card(cluster, Card::read(card)?, arguments, output);
+    }
+    let node = arguments.node.as_ref().expect("the command line has a node or a card");
     cluster.add(node)?;
     if let Some(Founding { genesis, .. }) = cluster.read_founding(authority)? {
-        cluster.founding = Some(Founding::joining(genesis, node.node)?);
+        cluster.founding = Some(Founding::joining(genesis, node.node, *scheme)?);
     }
     let directory = authority.join(node.node.to_string());
     if directory.exists() {
@@ -186,6 +213,47 @@ pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Fai
         },
     );
     Ok(Exit::Done)
+}
+
+/// Writes the bundle for a validator that joins, returns, or renews its TLS certificates.
+fn answer_card(
+    mut cluster: Cluster,
+    card: Card,
+    arguments: &InitNodeArgs,
+    output: Output,
+) -> Result<Exit, Failure> {
+    let (InitNodeArgs { authority, validity_days, again, .. }, node) = (arguments, card.node.node);
+    if cluster.nodes.remove(&node).is_some() && !again {
+        return Err(Failure::usage(format!(
+            "the cluster has had a node {node} already; if this card really comes from its owner, \
+             pass --again"
+        )));
+    }
+    cluster.add(&card.node)?;
+    let genesis = founding::read_genesis(&authority.join(GENESIS_FILE))?;
+    let bundle = Issuer::load(&cluster, authority)?.bundle(&card, &genesis, *validity_days)?;
+    cluster.write(authority)?;
+    bundle.write(authority)?;
+    let file = authority.join(Bundle::file_name(node)).display().to_string();
+    print_done(
+        output,
+        || json!({ "node": node.number(), "bundle": file }),
+        || bundles_to_send(&[card], authority),
+    );
+    Ok(Exit::Done)
+}
+
+fn bundles_to_send(cards: &[Card], directory: &Path) -> String {
+    let line = |card: &Card| {
+        let clients = Vec::from_iter(card.client_requests.keys().map(|name| card.principal(name)));
+        let file = directory.join(Bundle::file_name(card.node.node));
+        format!("\n   {}   # {}, {}", file.display(), card.node.address, clients.join(", "))
+    };
+    let lines: String = cards.iter().map(line).collect();
+    format!(
+        "send each bundle to its owner, who runs `{} validator install`:{lines}",
+        program::name()
+    )
 }
 
 /// Refuses client names that collide with other entries of the cluster directory.

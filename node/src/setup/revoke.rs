@@ -246,7 +246,27 @@ async fn revoke(
     // next certificate of a revoked client is valid, too.
     tokio::time::sleep(WRITE_LEASE + CLOCK_RATE_MARGIN).await;
     remaining(arguments, &keys).iter().for_each(|advice| eprint_line(advice));
+    check_in_effect(client, &keys).await?;
     Ok(entries)
+}
+
+/// Fails if the revocation of a node's or an issuer's key still needs the approval of operators.
+async fn check_in_effect(client: &Client, keys: &[CertificateInfo]) -> Result<(), Failure> {
+    let of_nodes = keys.iter().filter(|key| !matches!(key.subject, Some(Subject::Client { .. })));
+    let ids = Vec::from_iter(of_nodes.map(|key| &key.key_id));
+    if ids.is_empty() || !client.replicator().status().members_may_lie() {
+        return Ok(());
+    }
+    let statuses = client.statuses(STATUS_TIMEOUT).await;
+    if !statuses.iter().flat_map(|(_, status)| status).any(|it| it.has_operators == Some(true)) {
+        return Ok(());
+    }
+    let message = format!(
+        "the revocation is stored, but a node with operators refuses the key of a node or an \
+         issuer only with their approval: each must add {ids:?} to node.approved_revocations, and \
+         restart its node"
+    );
+    Err(Failure { exit: Exit::Problems, message })
 }
 
 /// Removes a member. An unknown id is an error, unless it `is_known` from a certificate.

@@ -50,5 +50,6 @@ mod tutorial;
 mod txn;
 #[cfg(feature = "http")]
 mod typed_config;
+mod validators;
 mod watch;
 mod within;

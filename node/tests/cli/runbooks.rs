@@ -14,10 +14,11 @@ use crate::common::process::{Process, free_addresses, through};
 use crate::common::writer::Observer;
 use crate::common::{TestDir, UNICODE};
 
-const PAGES: [&str; 7] = [
+const PAGES: [&str; 8] = [
     include_str!("../../../README.md"),
     include_str!("../../../docs/operating.md"),
     include_str!("../../../docs/by-hand.md"),
+    include_str!("../../../docs/consortium.md"),
     include_str!("../../../docs/backup.md"),
     include_str!("../../../docs/http.md"),
     include_str!("../../../docs/access.md"),
@@ -167,6 +168,35 @@ scenarios! {
         Shell("for n in 2 3; do ssh root@10.0.0.$n systemctl stop quorate@node; done"),
         Shell("if quorate backup /backup/survivor --within 3s; then false; fi"),
         Shell("quorate backup /backup/survivor --local"),
+    ],
+    organisations_with_their_own_keys_found_and_change_a_cluster: [
+        Block("Found it", 0),
+        Block("Found it", 1),
+        Shell("export QUORATE_CONNECT=host1/state/n1/client/client.toml"),
+        WRITE,
+        // No client approves but the operator of a node, whatever its name.
+        Shell("quorate certs renew --authority cluster --client operator@n1"),
+        Shell("quorate --connect cluster/op*/client.toml member remove n4 || test $? = 5"),
+        // Revocations of validators and of the authority wait for the operators.
+        Shell("cp host3/state/n3/node.pem 3.pem; cp host2/state/n2/node.pem 2.pem"),
+        Shell("for it in 2 3 cluster/authority; do quorate certs revoke $it.pem --force \
+               && false || test $? = 1; done"),
+        Shell("ssh root@10.0.0.1 systemctl restart quorate@n1"),
+        Members(&[1, 2, 3, 4]),
+        // That of a client does not.
+        Shell("quorate certs revoke host2/state/n2/client/client.pem"),
+        Shell("quorate --connect host2/state/n2/client/client.toml status --within 2s 2>&1 \
+               | grep revoked"),
+        Block("Add and remove a validator", 0),
+        Members(&[1, 2, 3, 4, 5]),
+        Block("Add and remove a validator", 1),
+        Members(&[1, 2, 3, 5]),
+        READ,
+        Shell("if grep -l 'PRIVATE\\|secret' *.card cluster/*.bundle; then false; fi"),
+        Shell(r#"id=$(quorate certs show 3.pem | sed -n 's|^key id *||p')
+                 sed -i "s|^operators.*|&\napproved_revocations=['$id']|" host1/state/n1/node.toml"#),
+        Shell("ssh root@10.0.0.1 systemctl restart quorate@n1"),
+        Shell("until grep \"n3's certificate is revoked\" host1/journal; do sleep 1; done"),
     ],
     validators_and_their_keys_change: [
         Block("Validators", 0),

@@ -15,14 +15,15 @@ pub(crate) const NODE_FILE: &str = "node.toml";
 /// The configuration in the directory of a client.
 pub(crate) const CLIENT_FILE: &str = "client.toml";
 
-/// The configuration of a node.
-pub(super) fn node_toml(cluster: &Cluster, at: &NodeAt) -> String {
+/// The configuration of a node. `operator` is the id of a key.
+pub(crate) fn node_toml(cluster: &Cluster, at: &NodeAt, operator: Option<&str>) -> String {
     let NodeAt { node, address } = at;
     let data_dir = match &cluster.from {
         Some((from, directory)) if from == node => directory.display().to_string(),
         _ => "data".into(),
     };
     let (program, transport) = (program::name(), &cluster.transport);
+    let operators = operator.map(|id| format!("operators = [{id:?}]\n")).unwrap_or_default();
     let rejoin = if cluster.driver == QUORUM { "rejoin_if_damaged = true\n" } else { "" };
     let mut text = format!(
         "# {node} of cluster {}. Always start it with `{program} serve --config {NODE_FILE}`.\n\
@@ -32,7 +33,7 @@ pub(super) fn node_toml(cluster: &Cluster, at: &NodeAt) -> String {
          id       = {}\n\
          cluster  = \"{}\"\n\
          founders = {:?}\n\
-         data_dir = {data_dir:?}\n{rejoin}\n\
+         data_dir = {data_dir:?}\n{rejoin}{operators}\n\
          [driver]\n\
          kind = \"{}\"\n\n\
          {}[shard]\n\
@@ -101,7 +102,8 @@ fn driver_toml(cluster: &Cluster) -> String {
 }
 
 /// The configuration of a client.
-pub(super) fn client_toml(cluster: &Cluster, name: &str) -> String {
+pub(crate) fn client_toml(cluster: &Cluster, name: &str, confirms: bool) -> String {
+    let confirm = if confirms { "confirm_answers  = true\n" } else { "" };
     let genesis = match cluster.founding {
         Some(_) => format!("genesis_file     = \"{GENESIS_FILE}\"\n"),
         None => String::new(),
@@ -114,7 +116,7 @@ pub(super) fn client_toml(cluster: &Cluster, name: &str) -> String {
          certificate_file = \"client.pem\"\n\
          key_file         = \"client.key\"\n\
          groups           = {}\n\
-         {genesis}{}",
+         {genesis}{confirm}{}",
         cluster.id,
         cluster.groups,
         cluster.transport_line()

@@ -127,7 +127,7 @@ fn checked(cluster: Cluster, nodes: &[NodeAt]) -> Result<Cluster, Failure> {
     }
     if let Some(first) = nodes.first() {
         // Report configuration errors now, and not at the node's first start.
-        let config = Config::builder().text(NODE_FILE, node_toml(&cluster, first)).build();
+        let config = Config::builder().text(NODE_FILE, node_toml(&cluster, first, None)).build();
         let checked = config.and_then(|config| plug_ins::builder(&config).check());
         checked.map_err(|error| Failure::usage(format!("--driver {driver}: {error}")))?;
     }
@@ -159,12 +159,15 @@ pub(crate) fn create(
         cluster.write(directory)?;
         if let Some(founding) = &cluster.founding {
             founding.write_genesis(directory)?;
+            for card in &founding.cards {
+                issuer.bundle(card, &founding.genesis, days)?.write(directory)?;
+            }
         }
         if let Some((services, found_until)) = shared {
             issuer.new_secret(directory, found_until)?;
             services.write(&directory.join(super::SHARED_DIRECTORY))?;
         }
-        for (node, address) in cluster.nodes.iter().filter(|_| !cluster.has_secret) {
+        for (node, address) in cluster.nodes.iter().filter(|_| cluster.has_node_directories()) {
             let node = NodeAt { node: *node, address: address.clone() };
             issuer.node(&directory.join(node.node.to_string()), &node, days)?;
         }

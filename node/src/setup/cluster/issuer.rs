@@ -1,11 +1,13 @@
 //! The certificate authority of a cluster, and the directories that it issues.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use quorate::certificate::Genesis;
 use quorate::tls::{Authority, CertificateInfo, ClusterSecret, Issued, Subject, Validity};
 
 use super::configs::{NODE_FILE, client_toml, node_toml, shared_toml};
@@ -15,6 +17,7 @@ use super::{
 };
 use crate::exit::Failure;
 use crate::nodes::address::NodeAt;
+use crate::setup::card::{Bundle, Card};
 use crate::setup::founding;
 use crate::terminal::output_file::{self, Access, OutputDirectory, OutputFile};
 use crate::terminal::stderr::eprint_line;
@@ -170,13 +173,54 @@ impl<'a> Issuer<'a> {
         let subject = Subject::node(self.cluster.id, at.node);
         let issued = self.issue(&subject, days)?;
         let founding = self.cluster.founding.as_ref();
-        self.directory(directory, "node", &issued, &node_toml(self.cluster, at), |directory| {
-            let Some(founding) = founding else { return Ok(()) };
-            founding.write_node(directory, at)?;
-            match self.cluster.begins_alone() && self.cluster.founders == [at.node] {
-                true => founding::permit(directory),
-                false => Ok(()),
-            }
+        self.directory(
+            directory,
+            "node",
+            &issued,
+            &node_toml(self.cluster, at, None),
+            |directory| {
+                let Some(founding) = founding else { return Ok(()) };
+                founding.write_node(directory, at)?;
+                match self.cluster.begins_alone() && self.cluster.founders == [at.node] {
+                    true => founding::permit(directory),
+                    false => Ok(()),
+                }
+            },
+        )
+    }
+
+    /// Certifies the TLS keys on a card.
+    pub(crate) fn bundle(
+        &self,
+        card: &Card,
+        genesis: &Genesis,
+        days: u32,
+    ) -> Result<Bundle, Failure> {
+        let wrong = |error: &dyn Display| {
+            Failure::usage(format!("the card of {}: {error}", card.node.node))
+        };
+        let certify = |subject, request| {
+            let (hosts, validity) = (self.hosts_of(&subject), self.validity(&subject, days));
+            self.authority
+                .certify(request, &subject, &hosts, validity)
+                .map_err(|error| wrong(&error))
+        };
+        let mut client_certificates = BTreeMap::new();
+        for (name, request) in &card.client_requests {
+            let subject = Subject::client(self.cluster.id, &card.principal(name));
+            client_certificates
+                .insert(name.clone(), certify(subject.map_err(|error| wrong(&error))?, request)?);
+        }
+        Ok(Bundle {
+            node: card.node.clone(),
+            cluster: self.cluster.to_toml(),
+            genesis: genesis.to_toml(),
+            authority: self.trusted_by("node"),
+            node_certificate: certify(
+                Subject::node(self.cluster.id, card.node.node),
+                &card.node_request,
+            )?,
+            client_certificates,
         })
     }
 
@@ -185,7 +229,7 @@ impl<'a> Issuer<'a> {
         let subject = Subject::client(self.cluster.id, name).map_err(Failure::usage)?;
         let issued = self.issue(&subject, days)?;
         let founding = self.cluster.founding.as_ref();
-        let config = client_toml(self.cluster, name);
+        let config = client_toml(self.cluster, name, false);
         self.directory(directory, "client", &issued, &config, |directory| {
             founding.map_or(Ok(()), |founding| founding.write_genesis(directory))
         })
@@ -245,14 +289,18 @@ impl<'a> Issuer<'a> {
         Ok(())
     }
 
-    fn issue(&self, subject: &Subject, days: u32) -> Result<Issued, Failure> {
+    fn validity(&self, subject: &Subject, days: u32) -> Validity {
         let mut validity = Validity::days(days);
         // Peers refuse a TLS certificate once its authority has expired.
         validity.not_after = self.until.map_or(validity.not_after, |at| validity.not_after.min(at));
         if let Some(until) = subject.revoked_until(&self.revocations) {
             validity.not_before = validity.not_before.max(until + Duration::from_secs(1));
         }
-        let hosts = self.hosts_of(subject);
+        validity
+    }
+
+    fn issue(&self, subject: &Subject, days: u32) -> Result<Issued, Failure> {
+        let (hosts, validity) = (self.hosts_of(subject), self.validity(subject, days));
         let issued = match (subject, &self.previous) {
             // Through a node issuer that both authorities sign, the holders of either accept it.
             (Subject::Node { node, .. }, Some(_)) => {
@@ -329,7 +377,7 @@ fn hide_keys_from_git(directory: &Path) -> Result<(), Failure> {
 
 /// Creates a directory that gets its final name once `fill` succeeds. An existing directory that is
 /// not empty stays unchanged.
-pub(super) fn create_atomically(
+pub(crate) fn create_atomically(
     directory: &Path,
     fill: impl FnOnce(&Path) -> Result<(), Failure>,
 ) -> Result<(), Failure> {

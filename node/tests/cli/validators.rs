@@ -1,0 +1,117 @@
+//! What the operators and auditors of validators can rely on.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+
+use crate::common::process::Cluster;
+use crate::common::wait::wait_for_outcome;
+use crate::common::writer::Observer;
+use crate::common::{Ended, TestDir, refused};
+
+fn run(place: &TestDir, line: &str) -> Ended {
+    place.run_bare(&Vec::from_iter(line.split(' ')))
+}
+
+#[test]
+fn approvals_in_turn_change_all_groups() {
+    let cluster = Cluster::new(2, "quorum").with_patient_client();
+    for file in [cluster.node_toml(1), cluster.node_toml(2), cluster.client_toml()] {
+        let text = fs::read_to_string(&file).unwrap().replace("groups           =", "groups =");
+        fs::write(file, text.replace("groups = 1", "groups = 3")).unwrap();
+    }
+    let nodes = cluster.serve_all();
+    assert!(cluster.run(&["status", "--within", "2m"]).out.contains("no operators on n1, n2"));
+    let approve = |node, within: &str| {
+        let line = ["member", "power", "n1", "2", "--within", within];
+        Ended::of(cluster.command_of(&cluster.client_of(&[node]), &line))
+    };
+    wait_for_outcome(|within| approve(1, within), |it| it.out.contains("this node has approved"));
+    assert_eq!(approve(2, "2m").code, 0);
+    cluster.close(nodes);
+
+    let audit = run(&cluster.place, "audit --config cluster/n2/node.toml -o json").json();
+    let groups = [&audit, &audit["other_groups"][0], &audit["other_groups"][1]];
+    assert_eq!(groups.map(|group| group["epoch"].as_u64()), [Some(1); 3], "{audit}");
+}
+
+#[test]
+fn log_time_leaves_out_an_outage_by_frozen_nodes() {
+    const OUTAGE: Duration = Duration::from_secs(5);
+    for driver in ["quorum", "raft"] {
+        let cluster = Cluster::new(2, driver).with_patient_client();
+        let (began, nodes) = (Instant::now(), cluster.serve_all());
+        let observer = Observer::new(&cluster.client_toml());
+        let log_time_after = |earlier| {
+            cluster.ok(&["kv", "put", "a/b", "k", "v", "--within", "2m"]);
+            observer.wait_for("the write", |all| {
+                all.iter().map(|it| it.groups[0].log_time.as_ms()).max().filter(|it| *it > earlier)
+            })
+        };
+        let before = log_time_after(0);
+        nodes.iter().for_each(|node| node.signal(Signal::STOP));
+        std::thread::sleep(OUTAGE);
+        nodes.iter().for_each(|node| node.signal(Signal::CONT));
+        let log_time = Duration::from_millis(log_time_after(before));
+        assert!(log_time + OUTAGE / 2 < began.elapsed(), "{driver}: {log_time:?}");
+    }
+}
+
+#[test]
+fn refused_put_has_no_proof_and_an_old_tip_is_no_forgery() {
+    let place = TestDir::new();
+    let quorum =
+        |line: &str| run(&place, &format!("--driver quorum --data-dir data --within 2m {line}"));
+    // The history of the validator begins above height 1, as that of a trimmed log does.
+    place.ok("--data-dir data kv put land/owners field eve");
+    place.ok("--data-dir data driver switch --to quorum");
+    assert_eq!(quorum("kv put land/owners house ann").code, 0);
+    for key in ["house", "castle"] {
+        assert_eq!(quorum(&format!("kv put land/owners {key} bob --if-revision 77")).code, 1);
+    }
+    refused(&quorum("kv get land/owners castle --proof proof"), 1, &["does not exist"]);
+    assert_eq!(quorum("kv get land/owners house --proof proof").code, 0);
+    let shown = place.ok("audit proof");
+    assert!(shown.contains("= \"ann\"") && shown.contains("effect   not proved"), "{shown}");
+
+    assert_eq!(quorum("audit --export history").code, 0);
+    for audited in ["data", "history"] {
+        let with_tip =
+            |height| quorum(&format!("audit {audited} --tip {height}:{}", "0".repeat(64)));
+        refused(&with_tip(1), 3, &["neither confirm nor refute"]);
+        refused(&with_tip(1000), 1, &["its tail is missing"]);
+    }
+}
+
+#[test]
+fn bundle_with_another_key_is_not_installed() {
+    let place = TestDir::new();
+    let card = |directory| {
+        place.ok(&format!("validator init n1=127.0.0.1:1 --scheme hybrid --out {directory}"));
+        let text = fs::read_to_string(place.path(&format!("{directory}/n1.card"))).unwrap();
+        text.parse::<toml::Table>().unwrap()
+    };
+    let (own, false_one) = (card("own"), card("false"));
+    for field in ["validator_key", "node_request", "client_requests"] {
+        let mut swapped = own.clone();
+        swapped[field] = false_one[field].clone();
+        place.write("swapped.card", swapped.to_string());
+        place.ok(&format!("init-cluster --cards swapped.card --out {field}"));
+        refused(
+            &run(&place, &format!("validator install {field}/n1.bundle --into own")),
+            2,
+            &["your"],
+        );
+        assert!(!place.path("own/node.pem").exists());
+    }
+
+    place.ok("init-cluster --cards own/n1.card --out cluster");
+    place.ok("validator install cluster/n1.bundle --into own");
+    place.ok("config check --config own/node.toml");
+    refused(&run(&place, "init-node --card false/n1.card --authority cluster"), 2, &["--again"]);
+    place.ok("init-node --card own/n1.card --authority cluster --again");
+    assert!(place.ok("validator install cluster/n1.bundle --into own").contains("replaced"));
+    let other_cluster = run(&place, "validator install validator_key/n1.bundle --into own");
+    refused(&other_cluster, 2, &["another genesis"]);
+}
