@@ -17,6 +17,7 @@ use rustls::pki_types::CertificateDer;
 
 use crate::congestion::flush_close;
 use crate::probe::{self, Writes};
+use crate::socket::Refusals;
 use crate::windows;
 
 /// The code with which a stream is reset.
@@ -38,11 +39,12 @@ pub(crate) struct QuicConnection {
     /// Whether this end is a client.
     is_client: bool,
     writes: Arc<Writes>,
+    refusals: Refusals,
 }
 
 impl QuicConnection {
-    pub(crate) fn new(connection: quinn::Connection, is_client: bool) -> Self {
-        Self { connection, is_client, writes: Arc::default() }
+    pub(crate) fn new(connection: quinn::Connection, is_client: bool, refusals: Refusals) -> Self {
+        Self { connection, is_client, writes: Arc::default(), refusals }
     }
 
     fn sending(&self, stream: quinn::SendStream) -> Box<dyn SendStream> {
@@ -119,7 +121,7 @@ impl Connection for QuicConnection {
             true => self.arrived(),
             false => self.connection.stats().udp_rx.datagrams,
         };
-        probe::refusal(&self.connection, &self.writes, answers).await;
+        probe::refusal(&self.connection, &self.writes, &self.refusals, answers).await;
     }
 }
 

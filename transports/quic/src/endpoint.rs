@@ -18,6 +18,7 @@ use quorate_transport_network::{Identity, Limits};
 use crate::connection::{QuicConnection, lost};
 use crate::handshake_limit::LimitedServer;
 use crate::runtime::OwnedRuntime;
+use crate::socket::Refusals;
 use crate::{datagrams, socket, windows};
 
 /// The maximum number of buffered bytes for one connection that awaits admission.
@@ -55,6 +56,7 @@ struct QuicEndpoint {
     endpoint: quinn::Endpoint,
     local_addr: SocketAddr,
     is_client: bool,
+    refusals: Refusals,
     limits: Limits,
     dials: Mutex<quinn::ClientConfig>,
 }
@@ -73,12 +75,14 @@ impl QuicEndpoint {
             None => (EndpointConfig::default(), None),
         };
         config.max_udp_payload_size(datagrams::BYTES_MAX).expect("QUIC allows this size");
-        let endpoint = quinn::Endpoint::new(config, server, socket, Arc::new(OwnedRuntime(tasks)))?;
+        let ((refusals, socket), runtime) = (Refusals::of(socket)?, Arc::new(OwnedRuntime(tasks)));
+        let endpoint = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
         let dials = Mutex::new(dial_config(identity, limits));
         Ok(Self {
             endpoint,
             local_addr,
             is_client: identity.node().is_none(),
+            refusals,
             limits: limits.clone(),
             dials,
         })
@@ -92,7 +96,7 @@ impl Endpoint for QuicEndpoint {
     }
 
     async fn accept(&self) -> Option<Box<dyn Incoming>> {
-        Some(Box::new(QuicIncoming(self.endpoint.accept().await?)))
+        Some(Box::new(QuicIncoming(self.endpoint.accept().await?, self.refusals.clone())))
     }
 
     async fn connect(&self, address: SocketAddr) -> Result<Arc<dyn Connection>, ConnectionError> {
@@ -101,7 +105,8 @@ impl Endpoint for QuicEndpoint {
             .endpoint
             .connect_with(config, address, SERVER_NAME)
             .map_err(|error| ConnectionError::Other(format!("cannot be dialled: {error}")))?;
-        Ok(Arc::new(QuicConnection::new(connecting.await.map_err(lost)?, self.is_client)))
+        let connection = connecting.await.map_err(lost)?;
+        Ok(Arc::new(QuicConnection::new(connection, self.is_client, self.refusals.clone())))
     }
 
     async fn was_reset_by_death(&self, _: SocketAddr) -> bool {
@@ -110,7 +115,8 @@ impl Endpoint for QuicEndpoint {
     }
 
     fn set_identity(&self, identity: &Identity) {
-        self.endpoint.set_server_config(Some(server_config(identity, &self.limits)));
+        self.endpoint
+            .set_server_config(identity.node().map(|_| server_config(identity, &self.limits)));
         *self.dials.lock().unwrap_or_else(PoisonError::into_inner) =
             dial_config(identity, &self.limits);
     }
@@ -124,7 +130,7 @@ impl Endpoint for QuicEndpoint {
     }
 }
 
-struct QuicIncoming(quinn::Incoming);
+struct QuicIncoming(quinn::Incoming, Refusals);
 
 impl Incoming for QuicIncoming {
     fn remote_address(&self) -> SocketAddr {
@@ -145,10 +151,10 @@ impl Incoming for QuicIncoming {
     }
 
     fn accept(self: Box<Self>) -> Pending<Result<Arc<dyn Connection>, ConnectionError>> {
-        let connecting = self.0.accept();
+        let (connecting, refusals) = (self.0.accept(), self.1);
         Box::pin(async move {
             let connection = connecting.map_err(lost)?.await.map_err(lost)?;
-            Ok(Arc::new(QuicConnection::new(connection, false)) as _)
+            Ok(Arc::new(QuicConnection::new(connection, false, refusals)) as _)
         })
     }
 }

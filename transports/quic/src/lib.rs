@@ -25,6 +25,8 @@ mod congestion;
 mod connection;
 mod datagrams;
 mod endpoint;
+#[cfg(target_os = "linux")]
+mod error_queue;
 mod handshake_limit;
 #[cfg(target_os = "linux")]
 mod linux_socket;

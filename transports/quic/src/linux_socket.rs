@@ -13,7 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
 use quinn::{AsyncUdpSocket, UdpPoller};
@@ -21,15 +21,20 @@ use tokio::net::unix::pipe;
 use tokio::time::Sleep;
 
 use crate::datagrams;
+use crate::error_queue::ErrorQueue;
 
 /// How long a sender waits for a full send buffer if it cannot watch the socket.
 const SEND_PAUSE: Duration = Duration::from_millis(1);
+
+/// How often a send is repeated, because it may have failed with the error of an earlier one.
+const SEND_RETRIES_MAX: usize = 3;
 
 #[derive(Debug)]
 pub(crate) struct LinuxSocket {
     socket: UdpSocket,
     state: UdpSocketState,
     readable: pipe::Receiver,
+    errors: ErrorQueue,
     /// Whether a send found the buffer full, and no sender has waited for space since.
     is_full: AtomicBool,
 }
@@ -39,7 +44,29 @@ impl LinuxSocket {
         // This also makes the socket non-blocking.
         let state = UdpSocketState::new((&socket).into())?;
         let readable = pipe::Receiver::from_owned_fd_unchecked(socket.try_clone()?.into())?;
-        Ok(Self { socket, state, readable, is_full: AtomicBool::new(false) })
+        let errors = ErrorQueue::enable(&socket);
+        Ok(Self { socket, state, readable, errors, is_full: AtomicBool::new(false) })
+    }
+
+    /// Returns when a port has last refused a datagram.
+    pub(crate) fn last_refusal(&self, by: SocketAddr) -> Option<Instant> {
+        self.errors.drain(&self.socket);
+        self.errors.last_refusal(by)
+    }
+
+    /// The only error is `WouldBlock`. Other failures count as packet loss.
+    fn send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        for _ in 0..SEND_RETRIES_MAX {
+            match self.state.try_send((&self.socket).into(), transmit) {
+                // The queue of the network device has dropped it.
+                Err(error) if error.raw_os_error() == Some(nix::libc::ENOBUFS) => return Ok(()),
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                    self.errors.drain(&self.socket)
+                }
+                sent => return sent,
+            }
+        }
+        self.state.send((&self.socket).into(), transmit)
     }
 
     fn watch_writable(&self) -> io::Result<pipe::Sender> {
@@ -53,9 +80,7 @@ impl AsyncUdpSocket for LinuxSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        // The only error is `WouldBlock`. Other failures count as packet loss.
-        let sent = self.state.send((&self.socket).into(), transmit);
-        sent.inspect_err(|_| self.is_full.store(true, Ordering::Relaxed))
+        self.send(transmit).inspect_err(|_| self.is_full.store(true, Ordering::Relaxed))
     }
 
     fn poll_recv(
@@ -69,13 +94,15 @@ impl AsyncUdpSocket for LinuxSocket {
             let mut received = 0;
             // `WouldBlock` clears the readiness, unless a datagram has arrived meanwhile. Other
             // errors concern single datagrams, and must not end the endpoint.
-            let _ = self.readable.try_io(|| {
+            let tried = self.readable.try_io(|| {
                 received = self.state.recv((&self.socket).into(), buffers, meta)?;
                 let may_have_more = received >= buffers.len().min(quinn::udp::BATCH_SIZE);
                 if may_have_more { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
             });
             if received > 0 {
                 return Poll::Ready(Ok(received));
+            } else if tried.is_err_and(|error| error.kind() != io::ErrorKind::WouldBlock) {
+                self.errors.drain(&self.socket);
             }
         }
     }
@@ -181,5 +208,30 @@ mod tests {
             poll_fn(|context| poller.as_mut().poll_writable(context)).await.unwrap();
         }
         assert!(pollers[0].as_mut().poll_writable(&mut context).is_ready());
+    }
+
+    #[tokio::test]
+    async fn closed_port_is_noted_and_costs_another_peer_no_datagram() {
+        let (socket, peer) = (bound(), bound());
+        // A connected socket keeps its port, which refuses all other senders.
+        let closed = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let (dead, alive) = (closed.local_addr().unwrap(), peer.local_addr().unwrap());
+        closed.connect(dead).unwrap();
+        for number in 0..100 {
+            for destination in [dead, alive] {
+                let (ecn, segment_size, src_ip) = (None, None, None);
+                socket
+                    .try_send(&Transmit {
+                        destination,
+                        ecn,
+                        contents: &[number],
+                        segment_size,
+                        src_ip,
+                    })
+                    .unwrap();
+            }
+            assert_eq!(receive(&peer).await, [number]);
+        }
+        assert_eq!([dead, alive].map(|port| socket.last_refusal(port).is_some()), [true, false]);
     }
 }

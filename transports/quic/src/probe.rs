@@ -1,24 +1,32 @@
 //! Notices that the process at the other end of a connection has died.
 //!
-//! QUIC ignores the ICMP error with which a machine refuses a datagram for a closed port. A
-//! connected UDP socket reports it. So while an answer is overdue, such a socket sends single bytes
-//! to the remote address, which a live node drops.
+//! QUIC ignores the ICMP error with which a machine refuses a datagram for a closed port. Such
+//! an error counts here while an answer is overdue. It has two sources:
+//!
+//! 1. The connection's own datagrams. A busy one uses up the few errors that a machine sends.
+//! 2. *Probes* from a connected socket: single bytes, which a live node drops. A client that waits
+//!    for an answer sends nothing else.
 
 use std::future::pending;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::net::UdpSocket;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+
+use crate::socket::Refusals;
 
 /// The first probe follows a write by this much, plus two round trips. The pauses then double.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// No probe follows a longer pause, because the timeouts take over.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// How long a refusal counts. After this time, Linux sends another one.
+const REFUSAL_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Tells the prober that a stream has been written.
 #[derive(Debug, Default)]
@@ -41,17 +49,23 @@ impl Writes {
     }
 }
 
-/// Waits until the remote port refuses a probe. `answers` grows whenever the remote end is heard.
+/// Waits until the remote port refuses a datagram. `answers` grows when the remote end is heard.
 pub(crate) async fn refusal(
     connection: &quinn::Connection,
     writes: &Writes,
+    refusals: &Refusals,
     answers: impl Fn() -> u64,
 ) {
     let first_pause = || PAUSE_MIN + 2 * connection.rtt();
-    let Ok(socket) = connected(connection.remote_address()).await else { return pending().await };
+    let began = Instant::now();
+    let was_refused = || {
+        let last = refusals.last(connection.remote_address());
+        last.is_some_and(|at| at > began && at.elapsed() < REFUSAL_AGE_MAX)
+    };
+    let mut socket = connected(connection.remote_address()).await.ok();
     // A NAT or a firewall may refuse all senders but the connection's own.
-    if is_refused(&socket, first_pause()).await {
-        return pending().await;
+    if is_refused(socket.as_ref(), first_pause()).await {
+        socket = None;
     }
     loop {
         writes.next().await;
@@ -59,7 +73,7 @@ pub(crate) async fn refusal(
         sleep(pause).await;
         while answers() == before && pause <= PAUSE_MAX {
             pause *= 2;
-            if is_refused(&socket, pause).await && answers() == before {
+            if was_refused() || is_refused(socket.as_ref(), pause).await && answers() == before {
                 return;
             }
         }
@@ -76,8 +90,9 @@ async fn connected(to: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Sends a probe, and returns whether it is refused `within` the time.
-async fn is_refused(socket: &UdpSocket, within: Duration) -> bool {
+async fn is_refused(socket: Option<&UdpSocket>, within: Duration) -> bool {
     let refused = async {
+        let Some(socket) = socket else { return pending().await };
         let error = match socket.send(&[0]).await {
             Ok(_) => socket.recv(&mut [0]).await.err(),
             Err(error) => Some(error),

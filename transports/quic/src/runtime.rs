@@ -8,9 +8,6 @@ use std::time::Instant;
 use quinn::{AsyncTimer, AsyncUdpSocket, TokioRuntime};
 use quorate_transport_network::protocol::TaskSet;
 
-#[cfg(target_os = "linux")]
-use crate::linux_socket::LinuxSocket;
-
 /// A tokio adapter that tracks quinn's tasks. quinn does not report when its tasks end, and keeps
 /// those of unresponsive connections running for seconds.
 #[derive(Debug)]
@@ -25,12 +22,6 @@ impl quinn::Runtime for OwnedRuntime {
         self.0.spawn(future);
     }
 
-    #[cfg(target_os = "linux")]
-    fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(LinuxSocket::new(socket)?))
-    }
-
-    #[cfg(not(target_os = "linux"))]
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         TokioRuntime.wrap_udp_socket(socket)
     }

@@ -1,9 +1,15 @@
-//! UDP sockets whose receive buffer can absorb bursts.
+//! UDP sockets whose receive buffer can absorb bursts, and which know the ports that refuse them.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Instant;
 
+use quinn::AsyncUdpSocket;
 use quinn::udp::UdpSocketState;
+
+#[cfg(target_os = "linux")]
+use crate::linux_socket::LinuxSocket;
 
 /// The requested receive buffer. All connections share it, and Linux's default of 208 KiB drops
 /// packets well before a single stream has used its window.
@@ -22,6 +28,34 @@ pub(crate) fn bind(address: SocketAddr) -> io::Result<UdpSocket> {
         bytes /= 2;
     }
     Ok(socket)
+}
+
+/// The ports that have refused the datagrams of a socket. Only Linux reports them.
+#[derive(Clone, Debug)]
+pub(crate) struct Refusals(#[cfg(target_os = "linux")] std::sync::Weak<LinuxSocket>);
+
+#[cfg(target_os = "linux")]
+impl Refusals {
+    /// Prepares `socket` for quinn.
+    pub(crate) fn of(socket: UdpSocket) -> io::Result<(Self, Arc<dyn AsyncUdpSocket>)> {
+        let socket = Arc::new(LinuxSocket::new(socket)?);
+        Ok((Self(Arc::downgrade(&socket)), socket))
+    }
+
+    pub(crate) fn last(&self, by: SocketAddr) -> Option<Instant> {
+        self.0.upgrade()?.last_refusal(by)
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+impl Refusals {
+    pub(crate) fn of(socket: UdpSocket) -> io::Result<(Self, Arc<dyn AsyncUdpSocket>)> {
+        Ok((Self(), quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket)?))
+    }
+
+    pub(crate) fn last(&self, _: SocketAddr) -> Option<Instant> {
+        None
+    }
 }
 
 #[cfg(all(test, target_os = "linux"))]
