@@ -23,6 +23,7 @@ mod csv;
 mod cursor;
 mod header;
 mod json_array;
+mod json_layout;
 mod mapping;
 mod operation;
 mod pass;
@@ -426,7 +427,10 @@ impl Import<'_> {
             let is_evicted =
                 matches!(&outcome.answer, Answer::Accepted(it) if it.reply == Reply::Forgotten);
             let refusal = match outcome.answer {
-                Answer::Accepted(commit) => operation::refusal(&commit.reply),
+                Answer::Accepted(commit) => {
+                    self.summary.replaced += u64::from(operation::has_replaced(&commit.reply));
+                    operation::refusal(&commit.reply)
+                }
                 Answer::Rejected(reason) => Some(reason),
             };
             if is_evicted || refusal.as_deref().is_some_and(operation::is_rate_limit) {

@@ -83,3 +83,24 @@ fn quotes_between_tabs_are_text_unless_the_file_needs_quoting() {
         assert_eq!(names("input.tsv", content, options).0, expected, "{content:?}");
     }
 }
+
+#[test]
+fn nested_object_on_a_line_of_its_own_is_no_record() {
+    let user = |id| {
+        format!(
+            "{{\"id\": {id}, \"name\": \"Ada\", \"boss\":\n  {{\"id\": 9, \"name\": \"\"}}\n}}\n"
+        )
+    };
+    assert_eq!(names("users.json", &[7, 8].map(user).concat(), &[]).0, ["Ada", "Ada"]);
+    let place = TestDir::new();
+    let cut = place.write("cut.json", user(7).trim_end_matches("}\n"));
+    refused(&place.import(&cut, &["--into", "o/n", "--key", "id"]), 2, &["ends before"]);
+}
+
+#[test]
+fn row_numbers_are_skipped_and_replaced_records_are_counted() {
+    let place = TestDir::new();
+    let file = place.write("pandas.csv", ",id,name\n0,7,Ada\n1,8,Bob\n2,7,Eve\nlabel,9,Max\n");
+    let summary = place.import(&file, &["--into", "o/n", "--key", "id"]).json();
+    assert_eq!(["accepted", "replaced", "bad_lines"].map(|it| &summary[it]), [3, 1, 1]);
+}

@@ -1,4 +1,4 @@
-//! Splits a JSON array into its elements, and holds only one of them in memory.
+//! Splits a JSON array, or a sequence of objects, into its elements, and holds only one in memory.
 
 use std::io::BufRead;
 
@@ -13,22 +13,24 @@ pub(super) struct Elements<R> {
     cursor: Cursor<R>,
     buffer: Vec<u8>,
     is_closed: bool,
+    is_array: bool,
 }
 
 impl<R: BufRead> Elements<R> {
-    /// Reads the opening bracket.
+    /// Reads the opening bracket of an array.
     pub(super) fn new(reader: R) -> Result<Self, Unreadable> {
         let mut cursor = Cursor::new(reader);
         cursor.skip_while(is_space)?;
-        if !cursor.skip(b'[')? {
+        let is_array = cursor.skip(b'[')?;
+        if !is_array && cursor.peek()? != Some(b'{') {
             return Err(cursor
                 .location()
-                .problem("expected `[`, which begins a JSON array")
+                .problem("expected `[`, which begins a JSON array, or `{`")
                 .into());
         }
         cursor.skip_while(is_space)?;
         let is_closed = cursor.skip(b']')?;
-        Ok(Self { cursor, buffer: Vec::new(), is_closed })
+        Ok(Self { cursor, buffer: Vec::new(), is_closed, is_array })
     }
 
     pub(super) const fn bytes(&self) -> u64 {
@@ -39,7 +41,7 @@ impl<R: BufRead> Elements<R> {
     pub(super) fn next(&mut self) -> Result<Option<(Location, &[u8])>, Unreadable> {
         self.cursor.skip_while(is_space)?;
         let start = self.cursor.location();
-        if self.is_closed {
+        if self.is_closed || !self.is_array && self.cursor.peek()?.is_none() {
             return match self.cursor.peek()? {
                 None => Ok(None),
                 Some(_) => Err(start.problem("unexpected text after the end of the array").into()),
@@ -52,10 +54,11 @@ impl<R: BufRead> Elements<R> {
             (_, None) if self.buffer.len() > LINE_BYTES_MAX => {
                 start.problem(format!("the element is longer than {LINE_BYTES_MAX} bytes"))
             }
+            (_, None) if !self.is_array => start.problem("the file ends before this object does"),
             (_, None) => self.cursor.location().problem("the file ends before the array does"),
             (Err(_), Some(_)) => start.problem("expected an element"),
             (Ok(_), Some(end)) => {
-                self.is_closed = end == b']';
+                self.is_closed = self.is_array && end == b']';
                 return Ok(Some((start, &self.buffer)));
             }
         };
@@ -71,7 +74,11 @@ impl<R: BufRead> Elements<R> {
         {
             match byte {
                 _ if strings.contains(byte) => {}
-                b',' | b']' if depth == 0 => return Ok(Some(byte)),
+                b',' | b']' if depth == 0 && self.is_array => return Ok(Some(byte)),
+                b'}' | b']' if depth == 1 && !self.is_array => {
+                    self.buffer.push(byte);
+                    return Ok(Some(byte));
+                }
                 b'{' | b'[' => depth += 1,
                 b'}' | b']' => depth = depth.saturating_sub(1),
                 _ => {}
@@ -90,14 +97,14 @@ pub(super) fn minified(json: &[u8]) -> Vec<u8> {
 
 /// Tracks which bytes of a JSON text are in strings.
 #[derive(Debug, Default)]
-struct Strings {
-    is_open: bool,
+pub(super) struct Strings {
+    pub(super) is_open: bool,
     is_escaped: bool,
 }
 
 impl Strings {
     /// Returns whether the next byte of the text belongs to a string.
-    fn contains(&mut self, byte: u8) -> bool {
+    pub(super) fn contains(&mut self, byte: u8) -> bool {
         let was_open = self.is_open;
         self.is_open ^= byte == b'"' && !self.is_escaped;
         self.is_escaped = was_open && byte == b'\\' && !self.is_escaped;

@@ -111,7 +111,11 @@ impl Mapping {
         if fields.len() < named {
             return Err(format!("has {} fields, but the header has {named}", fields.len()));
         }
-        if let Some(at) = (0..fields.len()).find(|at| is_unnamed(*at) && !fields[*at].is_empty()) {
+        // pandas and R number the rows in a first column without a name.
+        let is_numbered = fields.first().is_some_and(|it| it.parse::<u64>().is_ok());
+        if let Some(at) = (usize::from(is_numbered)..fields.len())
+            .find(|at| is_unnamed(*at) && !fields[*at].is_empty())
+        {
             return Err(format!(
                 "field {} has no name in the header; name it, or quote a field that contains the \
                  delimiter",

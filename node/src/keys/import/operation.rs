@@ -39,6 +39,12 @@ pub(crate) fn refusal(reply: &Reply) -> Option<String> {
     }
 }
 
+/// Returns whether a put has found a value under its key.
+pub(crate) fn has_replaced(reply: &Reply) -> bool {
+    let reply = reply.bytes().map(kv::Reply::decode);
+    matches!(reply, Some(Ok(kv::Reply::Put { revision, created })) if created < revision)
+}
+
 /// Returns whether a later attempt may succeed where one was refused for `reason`.
 pub(crate) fn is_rate_limit(reason: &str) -> bool {
     denial(reason).is_some_and(|denial| denial.kind == DenialKind::RateLimit)

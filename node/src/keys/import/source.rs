@@ -8,6 +8,7 @@ use super::csv::{Dialect, Rows};
 use super::cursor::{Location, Unreadable};
 use super::header::Header;
 use super::json_array::Elements;
+use super::json_layout;
 use super::mapping::Mapping;
 use crate::cli::{ImportArgs, ImportFormat};
 use crate::exit::Failure;
@@ -85,11 +86,16 @@ impl<'a> Source<'a> {
 
     /// Returns the choices in reading the file that its user should know.
     pub(super) fn notes(&self) -> Vec<String> {
-        let Reader::Table { header, .. } = &self.reader else { return Vec::new() };
+        let Reader::Table { header, columns, .. } = &self.reader else { return Vec::new() };
         let (path, line) = (self.path.display(), header.lines_above + 1);
         let title = format!("{path}: the header is in line {line}; the lines above it are skipped");
         let quotes = format!("{path}: quotes are kept as text; `--format csv` removes them");
-        let notes = [(header.skips_text, title), (header.dialect == Dialect::TSV, quotes)];
+        let numbers = format!("{path}: the first column has no name; its row numbers are skipped");
+        let notes = [
+            (columns[0].is_empty(), numbers),
+            (header.skips_text, title),
+            (header.dialect == Dialect::TSV, quotes),
+        ];
         notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
     }
 
@@ -120,8 +126,17 @@ impl Reader {
             start if start.starts_with(UTF8_MARK) => reader.consume(UTF8_MARK.len()),
             _ => {}
         }
-        let start = reader.buffer();
-        Ok(match arguments.format.unwrap_or_else(|| detect(&arguments.file, start, mapping)) {
+        let mut format =
+            arguments.format.unwrap_or_else(|| detect(&arguments.file, reader.buffer(), mapping));
+        if arguments.format.is_none() && format == ImportFormat::Ndjson {
+            // A nested object on a line of its own would pass for a record.
+            let start = reader.stream_position()?;
+            if json_layout::spans_lines(&mut reader)? {
+                format = ImportFormat::Json;
+            }
+            reader.seek(SeekFrom::Start(start))?;
+        }
+        Ok(match format {
             ImportFormat::Ndjson => Self::Lines(Lines::new(reader)),
             ImportFormat::Json => Self::Array { elements: Elements::new(reader)?, count: 0 },
             ImportFormat::Csv | ImportFormat::Tsv => Self::table(reader, arguments, mapping)?,

@@ -25,6 +25,8 @@ pub(crate) struct Summary {
     /// Frames that were proposed and answered.
     pub(crate) frames: u64,
     pub(crate) accepted: u64,
+    /// Puts whose key had a value, from an earlier record or from before the import.
+    pub(crate) replaced: u64,
     /// Decided as rejected, or refused by the state.
     pub(crate) rejected: u64,
     /// The first reason of a rejection that names a missing right.
@@ -54,6 +56,7 @@ impl Summary {
             refused_before: false,
             frames: 0,
             accepted: 0,
+            replaced: 0,
             rejected: 0,
             denial: None,
             timeouts: 0,
@@ -80,6 +83,7 @@ impl Summary {
             "refused_before": self.refused_before,
             "frames": self.frames,
             "accepted": self.accepted,
+            "replaced": self.replaced,
             "rejected": self.rejected,
             "timeouts": self.timeouts,
             "bad_lines": self.bad_lines,
@@ -122,7 +126,11 @@ impl fmt::Display for Summary {
         writeln!(f, "bytes        {}", self.bytes)?;
         writeln!(f, "driver       {}", self.driver)?;
         writeln!(f, "durability   {}", self.durability)?;
-        write!(f, "elapsed      {:.3} s", self.elapsed.as_secs_f64())
+        write!(f, "elapsed      {:.3} s", self.elapsed.as_secs_f64())?;
+        if self.replaced > 0 {
+            write!(f, "\nreplaced     {}", self.replaced)?;
+        }
+        Ok(())
     }
 }
 
