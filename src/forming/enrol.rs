@@ -50,7 +50,8 @@ async fn attempt(
     let within = config.node.open_within;
     let has_set_data_aside = DamagedNode::is_marked(&RealDisk::new(&config.node.data_dir));
     let (transport, network) = settings.bind(NodeId::new(0), BTreeMap::new())?;
-    let newcomer = Newcomer::new(settings.own.clone(), settings.secret.founders().to_vec());
+    let mut newcomer = Newcomer::new(settings.own.clone(), settings.secret.founders().to_vec());
+    newcomer.advertise(settings.cluster.advertise.clone());
     let listener =
         Arc::new(Listener { own: settings.own.encode(), newcomer: Mutex::new(newcomer) });
     network.answer_introductions(Arc::clone(&listener) as _);
@@ -137,7 +138,8 @@ impl Listener {
 
 impl Introductions for Listener {
     fn answer(&self, message: &[u8]) -> Result<Bytes, String> {
-        self.newcomer().hear(&Introduction::decode(message).map_err(|error| error.to_string())?);
+        self.newcomer()
+            .hear_dialler(&Introduction::decode(message).map_err(|error| error.to_string())?);
         Ok(self.own.clone())
     }
 }

@@ -29,6 +29,9 @@ pub struct Newcomer {
     joining: Option<NodeId>,
     /// Whether a node of a founded cluster has probed this address.
     is_probed: bool,
+    /// The address that its operator has named, and whether another process has dialled it.
+    advertised: Option<String>,
+    is_dialled: bool,
 }
 
 /// How a newcomer begins.
@@ -53,7 +56,26 @@ pub fn founder_ids(count: usize) -> Vec<NodeId> {
 impl Newcomer {
     /// `own` has no node.
     pub const fn new(own: Introduction, founders: Vec<String>) -> Self {
-        Self { own, founders, member: None, joining: None, is_probed: false }
+        Self {
+            own,
+            founders,
+            member: None,
+            joining: None,
+            is_probed: false,
+            advertised: None,
+            is_dialled: false,
+        }
+    }
+
+    /// Names the address of this node. Behind a NAT, it may be unable to dial that itself.
+    pub fn advertise(&mut self, address: String) {
+        self.advertised = Some(address);
+    }
+
+    /// Takes in the introduction of a process that has dialled this one.
+    pub fn hear_dialler(&mut self, theirs: &Introduction) {
+        self.is_dialled |= theirs.process != self.own.process;
+        self.hear(theirs);
     }
 
     /// Takes in an introduction or an answer.
@@ -101,8 +123,13 @@ impl Newcomer {
             });
         }
         let answer = |address: &String| answers.get(address)?.as_ref().ok();
-        let is_own =
-            |address: &&String| answer(address).is_some_and(|it| it.process == self.own.process);
+        // The other founders dial only the founders' addresses, which confirms the operator's word.
+        let advertised =
+            self.advertised.as_ref().filter(|_| self.is_dialled || founders.len() == 1);
+        let is_own = |address: &&String| match answer(address) {
+            Some(answer) => answer.process == self.own.process,
+            None => advertised == Some(address),
+        };
         let listed = || founders.iter().copied().zip(&self.founders);
         let own: Vec<_> = listed().filter(|(_, address)| is_own(address)).collect();
         let obstacle = match (&own[..], self.joining) {
@@ -115,9 +142,9 @@ impl Newcomer {
             _ if !may_found => "its secret does not permit a founding, or no longer; for a new \
                                 cluster, run `quorate init-cluster` again"
                 .into(),
-            ([], _) => "no address of a founder leads to it".into(),
+            ([], _) => "no address of a founder leads to it (behind NAT, set --advertise)".into(),
             ([(node, _)], _) => {
-                let founders = listed().filter(|(_, it)| answer(it).is_some());
+                let founders = listed().filter(|(_, it)| answer(it).is_some() || is_own(it));
                 let founders: Vec<_> = founders.map(|(node, _)| node).collect();
                 let are_all = founders.len() == self.founders.len();
                 planted!(FoundsWithSome, are_all = true);
@@ -191,5 +218,20 @@ mod tests {
         let joining = Introduction { node: Some(joined), ..empty(1) };
         let refusal = decide([Some(joining), Some(empty(2)), Some(empty(3))], true).unwrap_err();
         assert!(refusal.contains("founds none"), "{refusal}");
+    }
+
+    #[test]
+    fn advertised_address_counts_once_the_node_is_dialled_unless_another_one_answers_there() {
+        let founders = ["a:1", "b:1"].map(String::from);
+        let mut newcomer = Newcomer::new(empty(2), founders.to_vec());
+        newcomer.advertise("b:1".into());
+        let decide = |newcomer: &Newcomer, at_own| {
+            let answers = founders.clone().into_iter().zip([Ok(empty(1)), at_own]).collect();
+            newcomer.decide(&answers, true, &mut fastrand::Rng::new()).ok().map(|it| it.node)
+        };
+        assert_eq!(decide(&newcomer, Err("down".into())), None);
+        newcomer.hear_dialler(&empty(1));
+        assert_eq!(decide(&newcomer, Err("down".into())), Some(node(2)));
+        assert_eq!(decide(&newcomer, Ok(empty(3))), None);
     }
 }
