@@ -106,6 +106,7 @@ impl Batcher {
         // A deadline of the state machine needs a batch to advance log time, even an empty one.
         let is_due = pool.placed() == 0
             && (self.allowance.must_advance
+                || self.upgrade.is_due(state.protocol(), engine.get())
                 || clock.batch_due(state).is_some_and(|at| at <= clock.estimate(now)));
         let mut needs_batch = is_due || markers.are_wanted();
         if !needs_batch && !pool.has_idle() && pool.oldest_copy_at().is_none() {

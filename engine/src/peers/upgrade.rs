@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   all members support a version  ->  this node accepts it, and would vote for it
-//!   all members accept it          ->  this node proposes it
+//!   all members accept it          ->  this node proposes it, if need be in an empty batch
 //! ```
 //!
 //! 1. Every node gathers the announcements itself, so a lying proposer cannot raise the version.
@@ -61,6 +61,15 @@ impl Upgrade {
             return current;
         }
         current.max(self.lowest(&members(engine), |it| it.accepted.min(it.supported)))
+    }
+
+    /// Returns whether the group needs a batch in order to rise, because a member that fails later
+    /// would hold it back. A single node can rise with any write.
+    #[inline]
+    pub(crate) fn is_due(&self, current: ProtocolVersion, engine: &dyn Engine) -> bool {
+        current < self.supported
+            && self.announced.values().any(|it| it.accepted > current.number())
+            && self.proposed(current, engine) > current
     }
 
     /// Returns the newest version that all members are known to support.

@@ -99,7 +99,7 @@ type Situation = Vec<(Option<u8>, Vec<NodeId>)>;
 /// Spaces the attempts after a refusal, because each writes to the log.
 ///
 /// The pauses double, but the attempts go on: members agree on a protocol version only some time
-/// after they have changed, and only while something is written.
+/// after they have changed.
 #[derive(Default)]
 struct Pace {
     situation: Situation,
