@@ -7,11 +7,11 @@ use std::time::{Duration, SystemTime};
 use quorate_replicator::ClusterId;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
-    SanType,
+    DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
 };
-use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::signing::{self, Name};
 use crate::{CertificateInfo, CredentialError, Secret, Subject, certificate, files, pem};
 
 /// How far certificates are backdated, so that a node whose clock is behind accepts them.
@@ -45,21 +45,19 @@ impl Authority {
     /// The name is not valid in a certificate.
     pub fn create(name: &str, validity: Validity) -> Result<Self, CredentialError> {
         // This name is signed into certificates, and must not change.
-        Self::named(&format!("quorate authority {name}"), validity)
-    }
-
-    fn named(common_name: &str, validity: Validity) -> Result<Self, CredentialError> {
+        let params = of_authority(&format!("quorate authority {name}"), validity);
         let key = KeyPair::generate()?;
-        Ok(Self {
-            certificate_pem: of_authority(common_name, validity).self_signed(&key)?.pem(),
-            key,
-        })
+        Ok(Self { certificate_pem: params.self_signed(&key)?.pem(), key })
     }
 
     /// Creates the authority that replaces this one, with the same name and a new key.
     #[doc(hidden)]
     pub fn successor(&self, validity: Validity) -> Result<Self, CredentialError> {
-        Self::named(&self.info()?.common_name, validity)
+        let (name, key) = (Name::of(&self.der()?)?, KeyPair::generate()?);
+        Ok(Self {
+            certificate_pem: signing::self_sign(&of_authority("", validity), &name, &key)?,
+            key,
+        })
     }
 
     /// Certifies the key of `successor`. OpenSSL tries only the first path, which this leads on to
@@ -68,14 +66,15 @@ impl Authority {
         let (own, next) = (self.info()?, successor.info()?);
         let validity =
             Validity { not_before: next.not_before, not_after: own.not_after.min(next.not_after) };
-        let mut params = of_authority(&next.common_name, validity);
+        let mut params = of_authority("", validity);
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(random_serial());
-        Ok(params.signed_by(&successor.key, &self.issuer()?)?.pem())
+        let name = Name::of(&successor.der()?)?;
+        signing::sign(&params, &successor.key, Some(&name), (&self.der()?, &self.key))
     }
 
     fn info(&self) -> Result<CertificateInfo, CredentialError> {
-        CertificateInfo::from_der(&pem::certificates(&self.certificate_pem)?[0])
+        CertificateInfo::from_der(&self.der()?)
     }
 
     /// Generates the key of a node issuer, and returns it with a certificate from each authority.
@@ -93,7 +92,7 @@ impl Authority {
             params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
             params.use_authority_key_identifier_extension = true;
             params.serial_number = Some(random_serial());
-            chain_pem += &params.signed_by(&key, &authority.issuer()?)?.pem();
+            chain_pem += &signing::sign(&params, &key, None, (&authority.der()?, &authority.key))?;
         }
         Ok((Secret(key.serialize_pem()), chain_pem))
     }
@@ -117,12 +116,14 @@ impl Authority {
         let key =
             KeyPair::try_from(&key).map_err(|error| CredentialError::in_file(key_file, error))?;
         let authority = Self { certificate_pem, key };
-        authority.issuer().map_err(|error| match error {
-            CredentialError::Making { problem } => {
-                CredentialError::in_file(certificate_file, problem)
-            }
-            other => other,
-        })?;
+        let info = authority.info().map_err(|it| CredentialError::in_file(certificate_file, it))?;
+        if info.key_id != certificate::sha256_hex(&authority.key.subject_public_key_info()) {
+            let problem = format!(
+                "it is not the key of the first certificate in {}",
+                certificate_file.display()
+            );
+            return Err(CredentialError::in_file(key_file, problem));
+        }
         Ok(authority)
     }
 
@@ -221,7 +222,7 @@ impl Authority {
         };
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(random_serial());
-        Ok(params.signed_by(key, &self.issuer()?)?.pem())
+        signing::sign(&params, key, None, (&self.der()?, &self.key))
     }
 
     /// Returns the authority's certificate in PEM format. Every node and client needs it.
@@ -234,8 +235,8 @@ impl Authority {
         Secret(self.key.serialize_pem())
     }
 
-    fn issuer(&self) -> Result<Issuer<'_, &KeyPair>, CredentialError> {
-        Ok(Issuer::from_ca_cert_pem(&self.certificate_pem, &self.key)?)
+    fn der(&self) -> Result<CertificateDer<'static>, CredentialError> {
+        Ok(pem::certificates(&self.certificate_pem)?.swap_remove(0))
     }
 }
 

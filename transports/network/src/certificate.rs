@@ -73,6 +73,17 @@ pub(crate) fn common_names(der: &[u8]) -> Option<(String, String)> {
     Some((common_name(&certificate), printable(issuer)))
 }
 
+/// Returns the common name of the subject, unchanged.
+pub(crate) fn exact_common_name(der: &[u8]) -> Option<String> {
+    let certificate = parse(der).ok()?;
+    let name = certificate.subject().iter_common_name().next()?;
+    name.as_str().ok().map(String::from)
+}
+
+pub(crate) fn is_before_version_3(der: &[u8]) -> bool {
+    parse(der).is_ok_and(|it| it.version() != x509_parser::x509::X509Version::V3)
+}
+
 /// Returns the expiry time of any certificate, including an authority's.
 pub(crate) fn not_after(der: &[u8]) -> Result<SystemTime, CredentialError> {
     validity(der).map(|(_, not_after)| not_after)
@@ -90,7 +101,7 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().take(400).map(|c| if c.is_control() { '?' } else { c }).collect()
 }
 
-fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CredentialError> {
+pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CredentialError> {
     if der.len() > CERTIFICATE_BYTES_MAX {
         return Err(CredentialError::Malformed {
             problem: format!("it has {} bytes; the limit is {CERTIFICATE_BYTES_MAX}", der.len()),

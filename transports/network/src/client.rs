@@ -29,9 +29,6 @@ const THIS_CLIENT: &str = "this client";
 ///
 /// Only the per-connection limits apply to a client: windows, timeouts and the number of lanes.
 ///
-/// A client cannot reload its TLS certificate. To renew the certificate, create a new client and
-/// close this one.
-///
 /// ```
 /// # use std::sync::Arc;
 /// # use quorate_replicator::{BulkOffer, BulkSink, Bytes, Channel, ClusterId};
@@ -86,7 +83,8 @@ const THIS_CLIENT: &str = "this client";
 #[derive(Debug)]
 pub struct NetworkClient<P: ?Sized> {
     name: ClientName,
-    identity: Identity,
+    // Locked after `sockets`.
+    identity: Mutex<Identity>,
     limits: Limits,
     tasks: Arc<TaskSet>,
     // Locked briefly, never across an await.
@@ -129,7 +127,7 @@ impl<P: Protocol + Default> NetworkClient<P> {
         };
         Ok(Self {
             name: ClientName::new(name),
-            identity,
+            identity: identity.into(),
             limits,
             tasks: Arc::default(),
             sockets: Mutex::default(),
@@ -142,6 +140,30 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
     /// Returns the client name from the TLS certificate.
     pub fn name(&self) -> &ClientName {
         &self.name
+    }
+
+    /// Uses a new TLS certificate, key or authority for future connections.
+    ///
+    /// # Errors
+    ///
+    /// The identity is not this client's. The current one stays in use.
+    pub fn reload_identity(&self, identity: Identity) -> Result<(), NetworkError> {
+        let (sockets, mut own) = (self.sockets(), self.identity());
+        if identity.subject() != own.subject() {
+            let problem = format!(
+                "the certificate belongs to {}, not to {}",
+                identity.subject(),
+                own.subject()
+            );
+            return Err(NetworkError::Config { problem });
+        }
+        sockets.v4.iter().chain(&sockets.v6).for_each(|it| it.set_identity(&identity));
+        *own = identity;
+        Ok(())
+    }
+
+    fn identity(&self) -> MutexGuard<'_, Identity> {
+        self.identity.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Dials the node at `host:port`, and returns after the hello exchange.
@@ -228,7 +250,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
             StreamError::Lost(error) => lost(&who, &error),
             other => away(CloseCode::Protocol, format!("{who} sent no valid hello: {other}")),
         };
-        let cluster = self.identity.cluster();
+        let cluster = self.identity().cluster();
         let name = self.name.as_str().to_owned();
         let hello = ClientHello { protocol: PROTOCOL, cluster, name }.encode();
         let stall_timeout = self.limits.stall_timeout;
@@ -272,7 +294,7 @@ impl<P: Protocol + ?Sized> NetworkClient<P> {
         }
         let endpoint = self
             .protocol
-            .bind((from, 0).into(), &self.identity, &self.limits, Arc::clone(&self.tasks))
+            .bind((from, 0).into(), &self.identity(), &self.limits, Arc::clone(&self.tasks))
             .map_err(|error| ConnectError::Socket { from, problem: error.to_string() })?;
         Ok(Arc::clone(cached.insert(endpoint)))
     }

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, Error, RootCertStore};
 
 use crate::revocation::is_revoked_for_clients;
 use crate::{CertificateInfo, CredentialError, Identity, Subject, certificate, files, pem};
@@ -48,27 +48,33 @@ impl ForeignAuthorities {
     }
 
     /// Returns the client that a certificate stands for, if its name is mapped, and for how long.
-    /// Returns `None` unless the chain is valid, and `node` has revoked no part of it.
+    /// Returns `None` for a certificate of another authority, and the reason if the chain is
+    /// invalid, or `node` has revoked a part of it.
     pub fn check(
         &self,
         chain: &[CertificateDer<'_>],
         node: &Identity,
-    ) -> Option<(Option<Subject>, Duration)> {
+    ) -> Option<Result<(Option<Subject>, Duration), String>> {
         let (first, others) = chain.split_first()?;
         let mut info = CertificateInfo::from_der(first).ok()?;
         // Such an authority can write any of the cluster's subjects into a certificate.
-        info.subject = self
-            .principals
-            .get(&info.common_name)
-            .and_then(|name| Subject::client(node.cluster(), name).ok());
+        info.subject = certificate::exact_common_name(first)
+            .and_then(|name| Subject::client(node.cluster(), self.principals.get(&name)?).ok());
         let is_allowed = |id: &String| !is_revoked_for_clients(id, node.revoked());
-        let is_trusted = !info.is_revoked(node.revoked())
-            && others.iter().all(|der| certificate::key_id(der).is_ok_and(|id| is_allowed(&id)))
-            && self.verifiers.iter().any(|(id, verifier)| {
-                is_allowed(id)
-                    && verifier.verify_client_cert(first, others, UnixTime::now()).is_ok()
+        let is_unrevoked = !info.is_revoked(node.revoked())
+            && others.iter().all(|der| certificate::key_id(der).is_ok_and(|id| is_allowed(&id)));
+        let mut reason = None;
+        for (id, verifier) in &self.verifiers {
+            reason = Some(match verifier.verify_client_cert(first, others, UnixTime::now()) {
+                Ok(_) if is_unrevoked && is_allowed(id) => {
+                    let left = info.not_after.duration_since(SystemTime::now()).ok()?;
+                    return Some(Ok((info.subject, left)));
+                }
+                Ok(_) => format!("the certificate of CN={} is revoked", info.common_name),
+                Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => continue,
+                Err(error) => node.verifier.explain(first, &error),
             });
-        let left = info.not_after.duration_since(SystemTime::now()).ok()?;
-        is_trusted.then_some((info.subject, left))
+        }
+        reason.map(Err)
     }
 }

@@ -12,6 +12,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::{TLS12, TLS13};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 
+use crate::verifier::rejection;
 use crate::{CredentialError, ForeignAuthorities, Identity, files, pem};
 
 impl Identity {
@@ -107,7 +108,10 @@ impl ClientCertVerifier for OptionalClient {
         self.node.verifier.verify_client_cert(end_entity, intermediates, now).or_else(|error| {
             let chain = [std::slice::from_ref(end_entity), intermediates].concat();
             let checked = self.foreign.as_ref().and_then(|it| it.check(&chain, &self.node));
-            checked.map(|_| ClientCertVerified::assertion()).ok_or(error)
+            checked
+                .ok_or(error)?
+                .map(|_| ClientCertVerified::assertion())
+                .map_err(|it| rejection(&it))
         })
     }
 

@@ -29,8 +29,7 @@ pub struct Identity {
     /// The private key as an HMAC key, from which other secrets are derived.
     pub(crate) source: hmac::Key,
     subject: Subject,
-    not_after: SystemTime,
-    authority_not_after: SystemTime,
+    expiry: Expiry,
 }
 
 impl Identity {
@@ -70,12 +69,13 @@ impl Identity {
         let source = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
         let key = CertifiedKey::from_der(chain, key, &provider)
             .map_err(|error| unusable(format!("the private key does not match: {error}")))?;
-        let authority_not_after = authorities.iter().map(|der| certificate::not_after(der));
-        let authority_not_after =
-            authority_not_after.collect::<Result<Vec<_>, _>>()?.into_iter().max();
+        let of_authorities = authorities.iter().map(|der| end_and_warning(der));
+        let of_authority = of_authorities.collect::<Result<Vec<_>, _>>()?.into_iter().max();
         let issuers = key.cert.iter().filter(|der| certificate::issues_nodes_of(der).is_some());
-        let of_issuer = issuers.filter_map(|der| certificate::not_after(der).ok()).max();
-        let authority_not_after = authority_not_after.into_iter().chain(of_issuer).min();
+        let of_issuer = issuers.filter_map(|der| end_and_warning(der).ok()).max();
+        let own @ (certificate, certificate_warning) = end_and_warning(&key.cert[0])?;
+        let (authority, authority_warning) =
+            of_authority.into_iter().chain(of_issuer).min_by_key(|(end, _)| *end).unwrap_or(own);
         let verifier = PeerVerifier::new(certified.subject.cluster(), &authorities, &provider)?;
         verifier.check_own(&key.cert).map_err(unusable)?;
         Ok(Self {
@@ -83,8 +83,7 @@ impl Identity {
             verifier: Arc::new(verifier),
             provider,
             source,
-            not_after: certified.not_after,
-            authority_not_after: authority_not_after.unwrap_or(certified.not_after),
+            expiry: Expiry { certificate, authority, certificate_warning, authority_warning },
             subject: certified.subject,
         })
     }
@@ -125,7 +124,7 @@ impl Identity {
 
     /// Returns the certificate's expiry time. The authority may expire earlier.
     pub fn not_after(&self) -> SystemTime {
-        self.not_after
+        self.expiry.certificate
     }
 
     /// Returns for how much longer this identity trusts the certificate of an open connection.
@@ -186,7 +185,7 @@ impl Identity {
 
     /// Returns the expiry times of the certificate and its authority.
     pub fn expiry(&self) -> Expiry {
-        Expiry { certificate: self.not_after, authority: self.authority_not_after }
+        self.expiry
     }
 }
 
@@ -203,10 +202,10 @@ impl Issued {
 
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { subject, not_after, .. } = self;
+        let Self { subject, expiry, .. } = self;
         f.debug_struct("Identity")
             .field("subject", &format_args!("{subject}"))
-            .field("not_after", not_after)
+            .field("not_after", &expiry.certificate)
             .finish_non_exhaustive()
     }
 }
@@ -219,6 +218,17 @@ pub struct Expiry {
     pub certificate: SystemTime,
     /// When the last of the trusted authorities expires, or the secret if that comes first.
     pub authority: SystemTime,
+    /// From when the renewal of the local certificate is overdue: in the last quarter of its
+    /// lifetime, and at most 30 days before its end. Issuers renew at the last third.
+    pub certificate_warning: SystemTime,
+    /// The same for the authority.
+    pub authority_warning: SystemTime,
+}
+
+fn end_and_warning(der: &[u8]) -> Result<(SystemTime, SystemTime), CredentialError> {
+    const NOTICE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+    let (start, end) = certificate::validity(der)?;
+    Ok((end, end - NOTICE_MAX.min(end.duration_since(start).unwrap_or_default() / 4)))
 }
 
 impl Expiry {

@@ -65,11 +65,13 @@ mod peer;
 mod pem;
 pub mod protocol;
 mod queue;
+mod renewals;
 mod resolve;
 mod revocation;
 mod runtime_check;
 mod secret;
 mod serve_clients;
+mod signing;
 mod status;
 mod subject;
 mod task_set;
@@ -101,4 +103,7 @@ pub use status::{ClientStatus, Direction, NetworkStatus, PeerStatus, Refusal, Tr
 pub use subject::{CLIENT_NAME_BYTES_MAX, ClientName, Subject, SubjectError};
 pub use transport::NetworkTransport;
 #[doc(hidden)]
-pub use {certificate::sha256_hex, names::has_only_ipv6, revocation::client_revocation};
+pub use {
+    certificate::sha256_hex, names::has_only_ipv6, renewals::Renewals,
+    revocation::client_revocation, status::Refusals,
+};

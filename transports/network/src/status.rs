@@ -135,7 +135,7 @@ pub struct TransferStatus {
 
 /// Recent refusals, and the rate limiter for logging them.
 #[derive(Debug, Default)]
-pub(crate) struct Refusals {
+pub struct Refusals {
     latest: VecDeque<Refusal>,
     total: u64,
     /// When the log's burst allowance will be fully restored.
@@ -149,7 +149,7 @@ impl Refusals {
     ///
     /// Returns `Some` if the caller should log it: the pair of host and reason is new, and the rate
     /// limit allows a line. The value is the number of lines suppressed before this one.
-    pub(crate) fn note(&mut self, now: Duration, from: SocketAddr, reason: &str) -> Option<u64> {
+    pub fn note(&mut self, now: Duration, from: SocketAddr, reason: &str) -> Option<u64> {
         self.total += 1;
         let same = |refusal: &Refusal| refusal.from.ip() == from.ip() && refusal.reason == reason;
         let found = self.latest.iter().position(same).and_then(|at| self.latest.remove(at));
@@ -175,7 +175,8 @@ impl Refusals {
         self.latest.iter().cloned().collect()
     }
 
-    pub(crate) fn total(&self) -> u64 {
+    /// Returns the number of all refusals.
+    pub fn total(&self) -> u64 {
         self.total
     }
 }

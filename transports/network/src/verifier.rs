@@ -262,7 +262,7 @@ impl PeerVerifier {
     }
 
     /// Describes a certificate error, with a suggested fix.
-    fn explain(&self, der: &[u8], error: &Error) -> String {
+    pub(crate) fn explain(&self, der: &[u8], error: &Error) -> String {
         let whose = whose(der);
         let issuer =
             certificate::common_names(der).map_or_else(|| "?".into(), |(_, issuer)| issuer);
@@ -299,6 +299,10 @@ impl PeerVerifier {
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
                 format!("{whose} has the wrong key usage ({problem}); reissue it for a node")
             }
+            _ if certificate::is_before_version_3(der) => format!(
+                "{whose} is not of X.509 version 3; issue it again with an extension, such as \
+                 extendedKeyUsage=clientAuth"
+            ),
             other => format!("{whose} is refused: {other}"),
         }
     }
@@ -315,11 +319,13 @@ impl PeerVerifier {
         chain: Result<Trust, String>,
         dialled: bool,
     ) -> Result<(), Error> {
-        chain.and_then(|_| self.check_subject(certificate, dialled)).map_err(|reason| {
-            let reason = RejectReason(certificate::printable(&reason));
-            Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(reason))))
-        })
+        chain.and_then(|_| self.check_subject(certificate, dialled)).map_err(|it| rejection(&it))
     }
+}
+
+pub(crate) fn rejection(reason: &str) -> Error {
+    let reason = RejectReason(certificate::printable(reason));
+    Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(reason))))
 }
 
 impl ServerCertVerifier for PeerVerifier {
