@@ -247,6 +247,9 @@ impl NodeBuilder {
         };
         let node = NodeId::new(config.node.id);
         let members = config.node.members();
+        #[cfg(feature = "quic")]
+        let renewals =
+            transport.is_none().then(|| crate::network::renewals(&config)).transpose()?;
         let transport = match transport {
             Some(transport) => Some(transport),
             None => transports.open_configured(&config).await?,
@@ -288,6 +291,11 @@ impl NodeBuilder {
             #[cfg(feature = "quic")]
             if let Some(network) = transport.as_ref().and_then(crate::network::transport) {
                 tasks.spawn(Arc::clone(&revocations).follow(network.identities()));
+                let (network, reports) = (Arc::downgrade(&network), Arc::clone(&reports));
+                let reload = move || {
+                    network.upgrade().map_or(Ok(()), |it| crate::network::reload(&it, &reports))
+                };
+                tasks.spawn(renewals.unwrap_or_default().follow("the node", reload));
             }
             #[cfg(feature = "quic")]
             let life = Life::start(

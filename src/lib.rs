@@ -160,7 +160,9 @@ pub mod tls {
         Secret, Subject, SubjectError, Validity,
     };
     #[doc(hidden)]
-    pub use quorate_transport_network::{ForeignAuthorities, client_revocation, sha256_hex};
+    pub use quorate_transport_network::{
+        ForeignAuthorities, Refusals, Renewals, client_revocation, sha256_hex,
+    };
 }
 
 /// Former name of [`NetworkConfig`].

@@ -9,11 +9,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use async_trait::async_trait;
 use quorate_replicator::{ClusterId, NodeId, Transport};
 use quorate_transport_network::protocol::Protocol;
-use quorate_transport_network::{Identity, NetworkConfig, NetworkTransport};
+use quorate_transport_network::{
+    Identity, NetworkConfig, NetworkError, NetworkTransport, Renewals,
+};
 use quorate_transport_quic::{Quic, QuicTransport};
 use quorate_transport_tcp::{Tcp, TcpTransport};
 
-use crate::{Config, ConfigError, TransportKind};
+use crate::problems::Reports;
+use crate::{Config, ConfigError, ProblemKind, TransportKind};
 
 /// A network transport over either protocol.
 pub(crate) type Network = NetworkTransport<dyn Protocol>;
@@ -69,6 +72,23 @@ impl Named for Tcp {
 /// Returns the table that the configured network transport reads.
 pub(crate) fn settings(config: &Config) -> Result<NetworkConfig, ConfigError> {
     table(config, if config.transport_table() == "tcp" { "tcp" } else { "quic" })
+}
+
+/// Returns the TLS files from which the configured transport loads its identity.
+pub(crate) fn renewals(config: &Config) -> Result<Renewals, ConfigError> {
+    if !matches!(&*config.transport.kind, "quic" | "tcp") {
+        return Ok(Renewals::default());
+    }
+    let NetworkConfig { authority_file, certificate_file, key_file, .. } = &settings(config)?;
+    Ok(Renewals::of([authority_file, certificate_file, key_file]))
+}
+
+/// Reads these files again. A failure becomes a problem of the node, until the next success.
+pub(crate) fn reload(network: &Network, reports: &Reports) -> Result<(), NetworkError> {
+    let reloaded = network.reload();
+    let message = |error| format!("cannot reload the TLS certificates: {error}");
+    reports.set(ProblemKind::CertificateReloadFailed, reloaded.as_ref().err().map(message));
+    reloaded
 }
 
 /// Returns the table `[transport.name]` with its paths resolved, or the defaults.

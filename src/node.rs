@@ -498,7 +498,7 @@ impl<S: ?Sized> Node<S> {
     }
 
     /// Reloads the configured TLS certificate files, or the cluster's secret. Only new connections
-    /// use the new certificates.
+    /// use the new certificates. The node also does this by itself, within seconds of a change.
     ///
     /// # Errors
     ///
@@ -513,13 +513,8 @@ impl<S: ?Sized> Node<S> {
             return checked
                 .map_err(|problem| NodeError::Transport { kind: network.kind().into(), problem });
         }
-        let reloaded = network.reload();
-        let failure = reloaded.as_ref().err();
-        let message = failure.map(|error| format!("cannot reload the TLS certificates: {error}"));
-        self.report_problem(ProblemKind::CertificateReloadFailed, message);
-        reloaded.map_err(|error| NodeError::Transport {
-            kind: network.kind().into(),
-            problem: error.to_string(),
+        crate::network::reload(&network, &self.problems.reports).map_err(|error| {
+            NodeError::Transport { kind: network.kind().into(), problem: error.to_string() }
         })
     }
 
@@ -646,10 +641,20 @@ pub(crate) async fn wait_for_replay(
 #[cfg(feature = "quic")]
 fn measure_accounts(shards: Shards) -> impl Fn() -> Vec<Measurement> {
     move || {
-        let waits = shards.accountant::<crate::account::Accounts>().waits();
-        let help = "Calls that waited, because their principal had used up its share of the node.";
-        Vec::from_iter(
-            (waits > 0).then(|| Measurement::counter("quorate_account_waits", help, waits)),
-        )
+        let accounts = shards.accountant::<crate::account::Accounts>();
+        let mut all = vec![
+            Measurement::counter(
+                "quorate_account_waits",
+                "Calls that waited, because their principal had used up its share of the node.",
+                accounts.waits(),
+            ),
+            Measurement::counter(
+                "quorate_account_evictions",
+                "Stalled clients that were disconnected, because others needed their memory.",
+                accounts.evictions(),
+            ),
+        ];
+        all.retain(|it| it.value > 0);
+        all
     }
 }

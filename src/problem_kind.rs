@@ -76,6 +76,10 @@ pub enum ProblemKind {
     ValidatorEquivocated,
     /// The groups have different validators, because a change has reached only some.
     ValidatorsDiffer,
+    /// The node has disconnected stalled clients in the last minute.
+    ClientsStalled,
+    /// A key space of the etcd API refuses all calls, because it is being imported.
+    EtcdImportUnfinished,
 }
 
 impl ProblemKind {
@@ -116,6 +120,8 @@ impl ProblemKind {
         Self::EncodingUnstable,
         Self::ValidatorEquivocated,
         Self::ValidatorsDiffer,
+        Self::ClientsStalled,
+        Self::EtcdImportUnfinished,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -156,6 +162,8 @@ impl ProblemKind {
             Self::ScrubFailing => "scrub_failing",
             Self::ValidatorEquivocated => "validator_equivocated",
             Self::ValidatorsDiffer => "validators_differ",
+            Self::EtcdImportUnfinished => "etcd_import_unfinished",
+            Self::ClientsStalled => "clients_stalled",
         }
     }
 
@@ -269,6 +277,12 @@ impl ProblemKind {
             Self::ValidatorEquivocated => {
                 "It lies, runs twice, or was started from a copy of its disk. Remove it, or mend \
                  the cause and change its key. `quorate audit` verifies the evidence."
+            }
+            Self::ClientsStalled => {
+                "Look for clients that are paused or cut off, or that leave a watch unread."
+            }
+            Self::EtcdImportUnfinished => {
+                "Run `quorate etcd-import` with --finish, or with --abort."
             }
             Self::ValidatorsDiffer => {
                 "Let the operators approve the last change again. Until then, keep the old \

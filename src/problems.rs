@@ -121,6 +121,8 @@ impl Problems {
             self.reports.overdue_backup(),
             #[cfg(feature = "quic")]
             self.certificate(),
+            #[cfg(feature = "quic")]
+            shards.and_then(stalled_clients),
         ];
         let mut found = lock(&self.reports.failures).clone();
         found.extend(observed.into_iter().flatten());
@@ -132,17 +134,20 @@ impl Problems {
 
     #[cfg(feature = "quic")]
     fn certificate(&self) -> Found {
-        const DAYS_MIN: u64 = 30;
         let expiry = crate::network::transport(self.transport.as_ref()?)?.status().expiry;
-        let owner = if expiry.certificate <= expiry.authority {
-            "node"
-        } else {
-            "secret or of the authority"
-        };
-        let left = expiry.left(SystemTime::now());
+        let (now, both) = (
+            SystemTime::now(),
+            [
+                ("node", expiry.certificate, expiry.certificate_warning),
+                ("secret or of the authority", expiry.authority, expiry.authority_warning),
+            ],
+        );
+        let overdue = both.into_iter().filter(|(.., warning)| now >= *warning);
+        let (owner, end, _) = overdue.min_by_key(|(_, end, _)| *end)?;
+        let left = end.duration_since(now).unwrap_or_default();
         let when = match left.as_secs() / (24 * 60 * 60) {
-            DAYS_MIN.. => return None,
             _ if left.is_zero() => "has expired".into(),
+            0 if left.as_secs() < 60 * 60 => "expires within an hour".into(),
             0 => "expires within a day".into(),
             days => format!("expires within {} days", days + 1),
         };
@@ -186,6 +191,12 @@ fn state(limits: &[StateLimit]) -> Found {
         _ => return None,
     };
     Some((kind, format!("the state of {group} takes {share} % of its limit")))
+}
+
+#[cfg(feature = "quic")]
+fn stalled_clients(shards: &Shards) -> Found {
+    let accounts = shards.accountant::<crate::account::Accounts>();
+    Some((ProblemKind::ClientsStalled, accounts.recent_eviction()?))
 }
 
 fn sessions(status: &Status) -> Found {

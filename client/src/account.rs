@@ -1,17 +1,18 @@
 //! What each principal takes of a node's memory and time, on all ports together.
 //!
-//! A principal that has used up a part of its *account* waits. No other principal does.
-//! `docs/access.md` has the numbers.
+//! A principal that has used up a part of its *account* waits. No other principal does. Its
+//! stalled clients give way to the others. `docs/access.md` has the numbers.
 
 mod budget;
 mod lease;
 mod pace;
+mod stalls;
+mod tally;
 mod turns;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_shard::effort::Accountant;
@@ -19,7 +20,9 @@ use quorate_shard::effort::Accountant;
 pub use budget::{Budget, Share};
 use lease::Lease;
 pub use lease::WRITE_LEASE;
-use pace::Pace;
+use pace::{Pace, Rivalry};
+pub use stalls::{Holder, Transfer, Transfers};
+use tally::Tally;
 use turns::Turns;
 
 /// The number of accounts at which a node forgets those that are unused.
@@ -43,9 +46,13 @@ pub struct Account {
     pub messages: Budget,
     /// The bytes of events that are queued for streams.
     pub events: Budget,
+    /// The transfers that keep requests from ending.
+    pub of_requests: Transfers,
+    /// The transfers of responses and messages.
+    pub of_responses: Transfers,
     pub(crate) proposals: Budget,
     /// Held by the one slow query that may run.
-    pub(crate) slow_query: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) slow_query: Budget,
     pub(crate) pace: Pace,
     pub(crate) lease: Lease,
     turns: Arc<Turns>,
@@ -53,23 +60,27 @@ pub struct Account {
 
 impl Default for Account {
     fn default() -> Self {
-        Self::new(&Arc::default())
+        Self::new("this gateway", &Accounts::default())
     }
 }
 
 impl Account {
-    fn new(waits: &Arc<AtomicU64>) -> Self {
-        let budget = |size| Budget::new(size, Arc::clone(waits));
+    fn new(owner: &str, Accounts { tally, rivalry, .. }: &Accounts) -> Self {
+        let (of_requests, of_responses) = Default::default();
+        let input = |size| Budget::new(size, &of_requests, owner, tally);
+        let output = |size| Budget::new(size, &of_responses, owner, tally);
         Self {
-            requests: budget(256 << 20),
-            calls: budget(64 << 20),
-            responses: budget(256 << 20),
-            streams: budget(144 << 10),
-            messages: budget(64 << 20),
-            events: budget(256 << 20),
-            proposals: budget(PROPOSAL_BYTES_MAX),
-            slow_query: Arc::default(),
-            pace: Pace::new(Arc::clone(waits)),
+            requests: input(256 << 20),
+            calls: output(64 << 20),
+            responses: output(256 << 20),
+            streams: output(144 << 10),
+            messages: output(64 << 20),
+            events: output(256 << 20),
+            proposals: input(PROPOSAL_BYTES_MAX),
+            slow_query: input(1),
+            pace: Pace::new(input(1), rivalry, tally),
+            of_requests,
+            of_responses,
             lease: Lease::default(),
             turns: Arc::default(),
         }
@@ -85,24 +96,37 @@ impl Account {
 #[derive(Debug, Default)]
 pub struct Accounts {
     all: Mutex<BTreeMap<Box<str>, Arc<Account>>>,
-    waits: Arc<AtomicU64>,
+    tally: Arc<Tally>,
+    rivalry: Arc<Rivalry>,
 }
 
 impl Accounts {
     /// Returns how often a call has waited for the account of its principal.
     pub fn waits(&self) -> u64 {
-        self.waits.load(Relaxed)
+        self.tally.waits.load(Relaxed)
+    }
+
+    /// Returns how many stalled clients were disconnected.
+    pub fn evictions(&self) -> u64 {
+        self.tally.evictions.load(Relaxed)
+    }
+
+    /// Describes an eviction of the last minute.
+    pub fn recent_eviction(&self) -> Option<String> {
+        self.tally.recent_report()
     }
 
     pub(crate) fn of(&self, principal: &str) -> Arc<Account> {
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.all);
         if let Some(known) = all.get(principal) {
             return Arc::clone(known);
         }
         if all.len().is_multiple_of(ACCOUNTS_KEPT) {
             all.retain(|_, it| Arc::strong_count(it) > 1 || it.pace.has_debt());
         }
-        Arc::clone(all.entry(principal.into()).or_insert_with(|| Account::new(&self.waits).into()))
+        Arc::clone(
+            all.entry(principal.into()).or_insert_with(|| Account::new(principal, self).into()),
+        )
     }
 }
 
@@ -110,4 +134,13 @@ impl Accountant for Accounts {
     fn charge(&self, principal: &str, work: Duration) {
         self.of(principal).pace.charge(work);
     }
+
+    fn note_write(&self, principal: &str) {
+        self.rivalry.note_use(principal);
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    // No update can panic halfway, so poisoning is harmless.
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

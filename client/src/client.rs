@@ -16,8 +16,8 @@ use quorate_shard::state::Emits;
 use quorate_shard::state::Replicated;
 use quorate_state::database::{self, Database};
 use quorate_state::{EffectHandler, State, Types, run_effects};
-use quorate_transport_network::Identity;
 use quorate_transport_network::Subject;
+use quorate_transport_network::{Identity, Renewals};
 use quorate_watch::{Watch, WatchError, WatchOptions};
 use tokio::sync::broadcast;
 use tokio::task::JoinSet;
@@ -69,7 +69,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to the first node that answers.
+    /// Connects to the first node that answers. The client notices when its TLS files are renewed.
     ///
     /// # Errors
     ///
@@ -79,10 +79,16 @@ impl Client {
     ///
     /// Dropping the future cancels the attempt.
     pub async fn connect(config: ClientConfig) -> Result<Self, ClientError> {
-        let ClientConfig { authority_file, certificate_file, key_file, .. } = &config;
-        let identity = Identity::load(authority_file, certificate_file, key_file);
-        let identity = identity.map_err(|error| ClientError::Identity(error.to_string()))?;
-        Self::connect_as(identity, config).await
+        let files = [&config.authority_file, &config.certificate_file, &config.key_file];
+        let (renewals, [authority, certificate, key]) =
+            (Renewals::of(files), files.map(Clone::clone));
+        let load = move || Identity::load(&authority, &certificate, &key);
+        let identity = load().map_err(|error| ClientError::Identity(error.to_string()))?;
+        let client = Self::connect_as(identity, config).await?;
+        let network = Arc::clone(&client.network);
+        let reload = move || network.reload_identity(load()?);
+        client.remote.links().spawn(renewals.follow("the client", reload));
+        Ok(client)
     }
 
     /// Like [`connect`](Self::connect), but takes the identity instead of reading it from files.

@@ -17,9 +17,8 @@ use quorate_replicator::{Consistency, Decision, GroupId, ProposeError, Replicato
 use quorate_shard::kv::{ReadOptions, Reads as _, answer_query};
 use quorate_state::database::Queries;
 use quorate_transport_network::{LaneReceiver, LaneSender};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::account::Share;
+use crate::account::{Budget, Holder, Share};
 use crate::authorizer::{AuthorizedReads, Authorizer, Barrier};
 use crate::life_cycle::LifeCycle;
 use crate::long_polls::{self, LongPolls};
@@ -38,6 +37,9 @@ const WRITE_BYTES: usize = 1 << 20;
 /// How much longer than its timeout a proposal waits for a node that is resuming.
 const HOLD_MARGIN: Duration = Duration::from_secs(1);
 
+/// How much longer than its timeout a call waits for capacity. Its lane then ends.
+const CAPACITY_MARGIN: Duration = Duration::from_secs(10);
+
 /// Executes the calls of one lane. It has no handle that could bypass the rights of its client.
 #[derive(Debug)]
 pub(crate) struct Dispatcher {
@@ -47,7 +49,7 @@ pub(crate) struct Dispatcher {
     client: Option<Authorizer>,
     proofs: Arc<Proofs>,
     /// The remaining byte budget for the requests in flight of all clients.
-    capacity: Arc<Semaphore>,
+    capacity: Budget,
     problems: Option<Arc<dyn ProblemSource>>,
     /// `None` unless the state machine has a database.
     queries: Option<Arc<dyn Queries>>,
@@ -87,18 +89,18 @@ pub(crate) async fn next(receiver: &mut LaneReceiver) -> Result<Option<Call>, La
 }
 
 /// What a call takes of the budget of all clients, and of its own account.
-type Capacity<'a> = (SemaphorePermit<'a>, Share);
+type Capacity = (Share, Share);
 
 /// A linearizable get that needs only a read barrier.
-struct Get<'a> {
+struct Get {
     number: u64,
     shard: ShardKey,
     key: Bytes,
-    _capacity: Capacity<'a>,
+    _capacity: Capacity,
 }
 
 /// The gets whose barrier has not begun, by group and timeout.
-type OpenGets<'a> = BTreeMap<(GroupId, Duration), Vec<Get<'a>>>;
+type OpenGets = BTreeMap<(GroupId, Duration), Vec<Get>>;
 
 /// Work that runs concurrently with other work of its lane: a proposal `P`, or anything else.
 ///
@@ -108,7 +110,7 @@ type Job<'a, P> = Either<P, BoxFuture<'a, Finished<'a>>>;
 /// The result of a [`Job`].
 enum Finished<'a> {
     Proposed(u64, Result<Decision, ProposeError>),
-    Barrier(&'a AuthorizedReads, Vec<Get<'a>>, Barrier),
+    Barrier(&'a AuthorizedReads, Vec<Get>, Barrier),
     /// The answers of gets that could not share their barrier after all.
     Separate(Vec<Vec<Bytes>>),
     Encoded(Vec<Bytes>),
@@ -130,7 +132,7 @@ impl Dispatcher {
         replicator: Arc<dyn Replicator>,
         client: Option<Authorizer>,
         proofs: Arc<Proofs>,
-        capacity: Arc<Semaphore>,
+        capacity: Budget,
         problems: Option<Arc<dyn ProblemSource>>,
         queries: Option<Arc<dyn Queries>>,
         (life, operator): (LifeCycle, Operator),
@@ -161,7 +163,7 @@ impl Dispatcher {
                 biased;
                 Some(admitted) = OptionFuture::from(waiting.as_mut()) => {
                     waiting = None;
-                    admitted
+                    admitted.ok_or("a call has waited for capacity beyond its deadline")?
                 }
                 call = next(receiver),
                     if open && waiting.is_none() && unanswered < LANE_CALLS_MAX =>
@@ -188,10 +190,10 @@ impl Dispatcher {
                     let mut next: Option<Finished<'_>> = Some(finished);
                     while let Some(finished) = next {
                         unanswered -= finished.calls();
-                        Self::answer(finished, &mut answers, sender).await?;
+                        self.answer(finished, &mut answers, sender).await?;
                         next = running.next().now_or_never().flatten();
                     }
-                    sender.send(answers.take()).await.map_err(ended)?;
+                    self.send(sender, answers.take()).await?;
                     continue;
                 }
             };
@@ -202,28 +204,46 @@ impl Dispatcher {
         Ok(())
     }
 
-    fn try_admit(&self, call: &Call) -> Option<Capacity<'_>> {
+    fn try_admit(&self, call: &Call) -> Option<Capacity> {
         let share = match &self.client {
             Some(client) => client.account().requests.try_take(call.weight())?,
             None => Share::default(),
         };
-        Some((self.capacity.try_acquire_many(call.bytes).ok()?, share))
+        Some((self.capacity.try_take(call.bytes as usize)?, share))
     }
 
     /// Waits for capacity for a call.
-    async fn admit(&self, call: Call) -> (Call, Capacity<'_>) {
-        let share = self.client.as_ref().map(|it| it.account().requests.take(call.weight()));
-        let share = OptionFuture::from(share).await.unwrap_or_default();
-        let capacity = self.capacity.acquire_many(call.bytes).await;
-        (call, (capacity.expect("the semaphore is never closed"), share))
+    async fn admit(&self, call: Call) -> Option<(Call, Capacity)> {
+        let within = call.within.saturating_add(CAPACITY_MARGIN);
+        let share = match &self.client {
+            Some(client) => client.account().requests.take(call.weight(), within).await?,
+            None => Share::default(),
+        };
+        let common = self.capacity.take(call.bytes as usize, within).await?;
+        Some((call, (common, share)))
+    }
+
+    /// Sends answers. The lane's calls stand still meanwhile, and keep their shares.
+    async fn send(&self, sender: &mut LaneSender, answers: Vec<Bytes>) -> Result<(), LaneEnd> {
+        let evicted = async {
+            let holder = Holder::default();
+            let _common = self.capacity.transfers.begin(&holder);
+            let _own = self.client.as_ref().map(|it| it.account().of_requests.begin(&holder));
+            holder.evicted().await;
+        };
+        tokio::select! {
+            biased;
+            sent = sender.send(answers) => sent.map_err(ended),
+            () = evicted => Err("the client does not read its answers".into()),
+        }
     }
 
     /// Returns the job for a call, or adds the call to `gets`.
     fn plan<'a>(
         &'a self,
         Call { number, request, within, .. }: Call,
-        capacity: Capacity<'a>,
-        gets: &mut OpenGets<'a>,
+        capacity: Capacity,
+        gets: &mut OpenGets,
         lane: &'a proofs::Lane,
         polls: Option<&'a LongPolls<'_>>,
     ) -> Option<Job<'a, impl Future<Output = Finished<'a>> + use<'a>>> {
@@ -306,7 +326,7 @@ impl Dispatcher {
     /// Runs one barrier for gets of the same group.
     async fn barrier<'a>(
         reads: &'a AuthorizedReads,
-        gets: Vec<Get<'a>>,
+        gets: Vec<Get>,
         within: Duration,
     ) -> Finished<'a> {
         let barrier = reads.barrier(&gets[0].shard, within).await;
@@ -323,6 +343,7 @@ impl Dispatcher {
 
     /// Adds the answers of a job to `answers`, and sends each write that fills.
     async fn answer(
+        &self,
         finished: Finished<'_>,
         answers: &mut Answers,
         sender: &mut LaneSender,
@@ -335,13 +356,13 @@ impl Dispatcher {
                 for get in gets {
                     answers.push(get.number, &reads.get_after(&barrier, &get.shard, &get.key));
                     if let Some(write) = full_write(answers) {
-                        sender.send(write).await.map_err(ended)?;
+                        self.send(sender, write).await?;
                     }
                 }
             }
         }
         match full_write(answers) {
-            Some(write) => sender.send(write).await.map_err(ended),
+            Some(write) => self.send(sender, write).await,
             None => Ok(()),
         }
     }
@@ -352,7 +373,7 @@ impl Dispatcher {
         number: u64,
         (time, within): (Duration, Duration),
         read: Request,
-        _capacity: Capacity<'_>,
+        _capacity: Capacity,
         lane: &proofs::Lane,
     ) -> Vec<Bytes> {
         let Some(read) = samples::repeatable(read) else {
@@ -370,7 +391,7 @@ impl Dispatcher {
         number: u64,
         within: Duration,
         request: Request,
-        _capacity: Option<Capacity<'_>>,
+        _capacity: Option<Capacity>,
         lane: &proofs::Lane,
     ) -> Vec<Bytes> {
         let Self { replicator, client, proofs, .. } = self;

@@ -255,6 +255,11 @@ impl Links {
         self.task().abort_all();
         self.state.send_replace(ConnectionState::Closed);
     }
+
+    /// Runs `task` until the client closes.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.task().spawn(task);
+    }
 }
 
 /// A link or node to stop using.

@@ -1,6 +1,6 @@
 //! The node's side: serves client requests.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -22,6 +22,7 @@ use quorate_transport_network::{
 use tokio::sync::{Mutex, Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
+use crate::account::Budget;
 use crate::authorizer::{Authorizer, redact};
 use crate::backup;
 use crate::dispatch::{Call, Dispatcher, LaneEnd, ended, next};
@@ -67,7 +68,8 @@ pub struct Service {
     /// Knows the addresses of the members. It owns this service.
     network: Option<Weak<NetworkTransport<dyn Protocol>>>,
     /// The remaining byte budget for requests in flight.
-    capacity: Arc<Semaphore>,
+    capacity: OnceLock<Budget>,
+    request_bytes_total: usize,
     life: LifeCycle,
     operators: Vec<String>,
 }
@@ -93,7 +95,8 @@ impl Service {
             replicator,
             shards: None,
             access_staleness_max: Authorizer::STALENESS_MAX,
-            capacity: Arc::new(Semaphore::new(REQUEST_BYTES_TOTAL)),
+            capacity: OnceLock::new(),
+            request_bytes_total: REQUEST_BYTES_TOTAL,
         }
     }
 
@@ -229,7 +232,7 @@ impl Service {
     /// The default is 256 MiB. A value below the maximum message size is raised to that size.
     #[must_use]
     pub fn request_bytes_total(mut self, bytes: usize) -> Self {
-        self.capacity = Arc::new(Semaphore::new(bytes.max(MESSAGE_BYTES_MAX)));
+        self.request_bytes_total = bytes.max(MESSAGE_BYTES_MAX);
         self
     }
 
@@ -374,7 +377,11 @@ impl Service {
                 backup::serve(&*replicator, request, within, true, &mut sender).await
             }
             Ok(Some(call)) => {
-                let (proofs, capacity) = (Arc::clone(&self.proofs), Arc::clone(&self.capacity));
+                let accounts = self.shards.as_ref().map(Shards::accountant);
+                let capacity = self
+                    .capacity
+                    .get_or_init(|| Budget::common(self.request_bytes_total, accounts));
+                let (proofs, capacity) = (Arc::clone(&self.proofs), capacity.clone());
                 let dispatcher = Dispatcher::new(
                     replicator,
                     authorizer,

@@ -105,6 +105,21 @@ groups:
           summary: "A validator of {{ $labels.job }} has voted or proposed twice."
           description: "The status names it. Remove it, or mend the cause and change its key."
 
+      - alert: QuorateClientsStalled
+        expr: quorate_problem{kind="clients_stalled"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has disconnected stalled clients."
+          description: "`quorate status` has the details."
+
+      - alert: QuorateEtcdImportUnfinished
+        expr: quorate_problem{kind="etcd_import_unfinished"} == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "An import from etcd is unfinished."
+          description: "`quorate status` has the details."
+
       - alert: QuorateValidatorsDiffer
         expr: max by (job) (quorate_problem{kind="validators_differ"}) == 1
         for: 5m
@@ -381,8 +396,8 @@ groups:
           description: "Its log names the principal with the most. Raise http.connections_max."
 
       - alert: QuorateCertificateExpiring
-        expr: quorate_certificate_expiry_time_seconds - time() < 30 * 86400
+        expr: quorate_problem{kind="certificate_expiring"} == 1
         labels: { severity: warning }
         annotations:
-          summary: "The {{ $labels.certificate }} certificate on {{ $labels.instance }} expires."
-          description: "It expires within 30 days. See “Certificates” in docs/operating.md."
+          summary: "A certificate on {{ $labels.instance }} expires."
+          description: "Its renewal is overdue. See “Certificates” in docs/operating.md."

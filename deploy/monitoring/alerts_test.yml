@@ -255,6 +255,10 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="validators_differ"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="etcd_import_unfinished"}'
+        values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="clients_stalled"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="value_over_limit"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="effect_failing"}'
@@ -269,6 +273,8 @@ tests:
           - { labels: '{alertname="QuorateEncodingUnstable"}', value: 1 }
           - { labels: '{alertname="QuorateValidatorEquivocated"}', value: 1 }
           - { labels: '{alertname="QuorateValidatorsDiffer"}', value: 1 }
+          - { labels: '{alertname="QuorateEtcdImportUnfinished"}', value: 1 }
+          - { labels: '{alertname="QuorateClientsStalled"}', value: 1 }
           - { labels: '{alertname="QuorateValueOverLimit"}', value: 1 }
           - { labels: '{alertname="QuorateEffectsStuck"}', value: 1 }
 
@@ -385,8 +391,8 @@ tests:
   - name: a certificate that expires in a day
     interval: 1m
     input_series:
-      - series: 'quorate_certificate_expiry_time_seconds{job="quorate",instance="n1",certificate="node"}'
-        values: 86400x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="certificate_expiring"}'
+        values: 1x120
     promql_expr_test:
       - expr: *firing
         eval_time: 2h

@@ -6,16 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::LifeCycle;
-use quorate::tls::Subject;
+use quorate::tls::{CertificateInfo, Subject};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::{CertificateError, Error as TlsError};
 
 use crate::auth::Principal;
 use crate::credentials::Credentials;
+use crate::refused_certificates::RefusedCertificates;
 use crate::slots::{Slot, Slots};
 use crate::stall::StallGuard;
 
@@ -81,6 +83,7 @@ impl Handshake {
 pub(crate) struct Acceptor {
     pub(crate) credentials: Arc<Credentials>,
     pub(crate) slots: Arc<Slots>,
+    pub(crate) refused: Arc<RefusedCertificates>,
     pub(crate) client_timeout: Duration,
     pub(crate) is_closing: watch::Receiver<bool>,
     pub(crate) life: LifeCycle,
@@ -191,19 +194,37 @@ async fn open(stream: TcpStream, acceptor: &Acceptor) -> io::Result<(Box<dyn Soc
     let Some(tls) = acceptor.credentials.tls() else {
         return Ok((Box::new(StallGuard::new(stream, stall_timeout)), Handshake::Anonymous));
     };
+    let client = stream.peer_addr()?;
+    let refuse = |reason: &String| acceptor.refused.note(client, reason);
     let mut first = [0];
     stream.peek(&mut first).await?;
     let socket = StallGuard::new(stream, stall_timeout);
     if first != [TLS_HANDSHAKE] {
         return Ok((Box::new(socket), Handshake::Omitted));
     }
-    let socket = tls.accept(socket).await?;
+    let socket = tls.accept(socket).await.inspect_err(|it| refusal(it).iter().for_each(refuse))?;
     let handshake = match socket.get_ref().1.peer_certificates() {
         Some(chain @ [_, ..]) => {
-            let (subject, _) = acceptor.credentials.trust(chain).map_err(io::Error::other)?;
+            let (subject, _) =
+                acceptor.credentials.trust(chain).inspect_err(refuse).map_err(io::Error::other)?;
+            if subject.is_none()
+                && let Ok(CertificateInfo { common_name, .. }) =
+                    CertificateInfo::from_der(&chain[0])
+            {
+                refuse(&format!("etcd.client_names lacks its certificate's name {common_name:?}"));
+            }
             Handshake::Certified { subject, chain: chain.to_vec() }
         }
         _ => Handshake::Anonymous,
     };
     Ok((Box::new(socket), handshake))
+}
+
+/// Returns why a handshake has refused a certificate, if that is the `error`.
+fn refusal(error: &io::Error) -> Option<String> {
+    match error.get_ref()?.downcast_ref()? {
+        TlsError::InvalidCertificate(CertificateError::Other(reason)) => Some(reason.to_string()),
+        error @ TlsError::InvalidCertificate(_) => Some(error.to_string()),
+        _ => None,
+    }
 }

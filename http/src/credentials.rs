@@ -4,12 +4,15 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use quorate::tls::{CertificateInfo, ForeignAuthorities, Identity, Subject};
+use quorate::tls::{CertificateInfo, ForeignAuthorities, Identity, Renewals, Subject};
 use quorate::{
-    Config, EtcdConfig, HttpConfig, HttpTls, NetworkConfig, NodeError, ProblemKind, builtin,
+    ClientConfig, Config, EtcdConfig, HttpConfig, HttpTls, NetworkConfig, NodeError, ProblemKind,
+    builtin,
 };
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -25,8 +28,11 @@ use crate::tokens::Tokens;
 pub(crate) struct Credentials {
     /// The settings that name the files; `None` if the server does not authenticate.
     sources: Option<(HttpConfig, NetworkConfig)>,
-    /// Whether the node issues its own TLS certificate, so that no file has it.
-    has_secret: bool,
+    /// Present if the node issues its own TLS certificate. It stands in until the node has started.
+    provisional: Option<Identity>,
+    renewals: Renewals,
+    /// Whether the last reload of the tokens has failed.
+    has_stale_tokens: AtomicBool,
     /// Whether the TLS handshake offers HTTP/2.
     has_http2: bool,
     /// The further TLS settings, if this is the port of the etcd API.
@@ -43,21 +49,42 @@ pub(crate) struct Credentials {
 
 impl Credentials {
     pub(crate) fn load(config: &Config) -> Result<Self, ServerError> {
-        let has_secret = config.cluster.has_secret();
-        Self::load_from(&config.http, builtin::network(config)?, has_secret, None)
+        Self::load_from(config, None, None)
     }
 
-    /// `network` names the files of the server's own identity, unless it `has_secret`. Only a
-    /// `port` has HTTP/2.
+    /// The server has the identity of the node, or of a `client`. Only a `port` has HTTP/2.
     pub(crate) fn load_from(
-        http: &HttpConfig,
-        network: NetworkConfig,
-        has_secret: bool,
+        config: &Config,
+        client: Option<&ClientConfig>,
         port: Option<EtcdConfig>,
     ) -> Result<Self, ServerError> {
-        let sources = Some((http.clone(), network));
-        let (has_http2, etcd) = (port.is_some(), port.unwrap_or_default());
-        let credentials = Self { sources, has_secret, has_http2, etcd, ..Self::default() };
+        let mut network = NetworkConfig::default();
+        match client {
+            None => network = builtin::network(config)?,
+            Some(client) => {
+                network.authority_file.clone_from(&client.authority_file);
+                network.certificate_file.clone_from(&client.certificate_file);
+                network.key_file.clone_from(&client.key_file);
+            }
+        }
+        let (http, has_http2, etcd) =
+            (config.http.clone(), port.is_some(), port.unwrap_or_default());
+        let has_secret = http.tls == HttpTls::On && client.is_none() && config.cluster.has_secret();
+        let provisional = has_secret.then(|| builtin::nameless_identity(config)).transpose()?;
+        let files = [
+            &network.authority_file,
+            &network.certificate_file,
+            &network.key_file,
+            &http.certificate_file,
+            &http.key_file,
+            &etcd.certificate_file,
+            &etcd.key_file,
+            &etcd.client_authority_file,
+        ];
+        let renewals = Renewals::of(files.into_iter().filter(|_| http.tls == HttpTls::On));
+        let sources = Some((http, network));
+        let credentials =
+            Self { sources, provisional, renewals, has_http2, etcd, ..Self::default() };
         credentials.reload()?;
         Ok(credentials)
     }
@@ -81,18 +108,30 @@ impl Credentials {
     /// Reads the files again. A failure becomes a problem of `node`, until the next success.
     pub(crate) fn reload_and_report(&self, node: Option<&AnyNode>) -> Result<(), ServerError> {
         let reloaded = self.reload();
-        if let Some(node) = node {
-            let failure = reloaded.as_ref().err();
-            let message = failure.map(|error| format!("the HTTP server cannot reload: {error}"));
-            node.report_problem(ProblemKind::HttpReloadFailed, message);
-        }
+        node.into_iter().for_each(|node| report(node, &reloaded));
         reloaded
+    }
+
+    /// Reads the TLS certificates again whenever their files have changed.
+    pub(crate) async fn follow_files(self: Arc<Self>, node: Option<Weak<AnyNode>>) {
+        let renewals = self.renewals.clone();
+        let reload = move || {
+            let reloaded = self.sources.iter().try_for_each(|(http, it)| self.reload_tls(http, it));
+            if let Some(node) = node.as_ref().and_then(Weak::upgrade)
+                && !self.has_stale_tokens.load(Relaxed)
+            {
+                report(&node, &reloaded);
+            }
+            reloaded
+        };
+        renewals.follow("a port", reload).await;
     }
 
     fn reload(&self) -> Result<(), ServerError> {
         let Some((http, network)) = &self.sources else { return Ok(()) };
         // An expired certificate must not keep an operator from revoking a token.
         let tokens = self.reload_tokens(http);
+        self.has_stale_tokens.store(tokens.is_err(), Relaxed);
         self.reload_tls(http, network).and(tokens)
     }
 
@@ -110,11 +149,10 @@ impl Credentials {
         let load =
             |file| ForeignAuthorities::load(file, self.etcd.principals().unwrap_or_default());
         let foreign = if_set(&self.etcd.client_authority_file).map(load).transpose()?.map(Arc::new);
-        let node = match (self.has_secret, self.of_node()) {
-            (true, Some(node)) => (*node).clone(),
-            // `follow` comes before the first connection.
-            (true, None) => return Ok(()),
-            (false, _) => {
+        let node = match (&self.provisional, self.of_node()) {
+            (Some(_), Some(node)) => (*node).clone(),
+            (Some(provisional), None) => provisional.clone(),
+            (None, _) => {
                 let NetworkConfig { authority_file, certificate_file, key_file, .. } = network;
                 Identity::load(authority_file, certificate_file, key_file)?
             }
@@ -154,7 +192,7 @@ impl Credentials {
     ) -> Result<impl Future<Output = ()> + use<>, ServerError> {
         let mut revocations = revocations.map(|it| self.revocations.get_or_init(|| it).clone());
         let mut identities = identities.map(|it| self.node.get_or_init(|| it).clone());
-        if self.has_secret && identities.is_none() && node.is_some() {
+        if self.provisional.is_some() && identities.is_none() && node.is_some() {
             let problem = "the node was opened without the cluster's secret".into();
             return Err(NodeError::Transport { kind: "none".into(), problem }.into());
         }
@@ -170,8 +208,7 @@ impl Credentials {
                 if let (Err(error), Some(node)) =
                     (credentials.take_identity(), node.as_ref().and_then(Weak::upgrade))
                 {
-                    let message = format!("the HTTP server cannot reload: {error}");
-                    node.report_problem(ProblemKind::HttpReloadFailed, Some(message));
+                    report(&node, &Err(error));
                 }
             }
         })
@@ -181,7 +218,11 @@ impl Credentials {
         let Some((http, network)) = &self.sources else { return Ok(()) };
         let is_outdated = |own: &Identity| matches!(self.with_revocations(own), Cow::Owned(_));
         let has_revoked = self.tls.borrow().as_ref().is_some_and(|(_, own)| is_outdated(own));
-        if has_revoked || self.has_secret { self.reload_tls(http, network) } else { Ok(()) }
+        if has_revoked || self.provisional.is_some() {
+            self.reload_tls(http, network)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the TLS side of the server, or `None` if it speaks plain HTTP.
@@ -203,7 +244,7 @@ impl Credentials {
             _ if info.is_revoked(own.revoked()) => Err("the certificate is revoked".into()),
             Ok(left) => Ok((info.subject, left)),
             Err(reason) => {
-                self.foreign.borrow().as_ref().and_then(|it| it.check(chain, &own)).ok_or(reason)
+                self.foreign.borrow().as_ref().and_then(|it| it.check(chain, &own)).ok_or(reason)?
             }
         }
     }
@@ -275,6 +316,11 @@ impl fmt::Debug for Credentials {
             .field("required", &self.are_required())
             .finish_non_exhaustive()
     }
+}
+
+fn report(node: &AnyNode, reloaded: &Result<(), ServerError>) {
+    let message = |error| format!("the HTTP server cannot reload: {error}");
+    node.report_problem(ProblemKind::HttpReloadFailed, reloaded.as_ref().err().map(message));
 }
 
 /// Waits for the next value. Returns `false` if there can be none.

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::{Body, HttpBody as _};
@@ -20,7 +21,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate::Stage;
 use quorate::access::ROOT;
-use quorate::account::Account;
+use quorate::account::{Account, Holder};
 use quorate::tls::Subject;
 
 use crate::auth::{self, Principal};
@@ -31,11 +32,15 @@ use crate::origin::AllowedHosts;
 use crate::routes::{self, Routers};
 use crate::slots::{Activity, Claim, Slot};
 use crate::state::AppState;
+use crate::upload::Upload;
 use crate::v1::body::BODY_BYTES_MAX;
 use crate::v1::{conditions, idempotency, path, sse};
 
 /// Lets a browser run nothing from a response. A page sets its own policy.
 const DEFAULT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
+
+/// How long a request waits for room in the account of its principal.
+const ACCOUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The router, the token and the account of a request.
 type Admitted = (Router, Option<ValidToken>, Option<Arc<Account>>);
@@ -229,17 +234,28 @@ fn claim(state: Option<&AppState>, path: &str) -> Claim {
 async fn route((router, token, account): Admitted, request: Request, is_stream: bool) -> Response {
     let is_read = path::is_read(request.method(), request.uri().path());
     let routed = async {
+        let call = async |request| {
+            let Ok(response) = TowerToHyperService::new(router).call(request).await;
+            response
+        };
+        let Some(account) = &account else { return call(request).await };
         let bytes =
             request.body().size_hint().upper().unwrap_or(u64::MAX).min(BODY_BYTES_MAX as u64);
-        let call = pin!(TowerToHyperService::new(router).call(request));
-        let Ok(response) = match &account {
-            Some(account) => {
-                let _share = account.requests.take(bytes as usize).await;
-                account.by_turns(call).await
-            }
-            None => call.await,
+        let Some(_share) = account.requests.take(bytes as usize, ACCOUNT_TIMEOUT).await else {
+            return ApiError::new(
+                Code::Overloaded,
+                "this principal has too many requests in flight",
+            )
+            .into_response();
         };
-        response
+        let holder = Holder::default();
+        let call = pin!(call(request.map(|it| Upload::wrap(it, &account.of_requests, &holder))));
+        let stalled = || ApiError::interrupted(is_read, Code::Overloaded, "the body has stalled");
+        tokio::select! {
+            biased;
+            response = account.by_turns(call) => response,
+            () = holder.evicted() => stalled().into_response(),
+        }
     };
     let Some(mut token) = token else { return routed.await };
     let response = tokio::select! {

@@ -49,6 +49,7 @@ mod observation;
 mod origin;
 mod page;
 mod port;
+mod refused_certificates;
 mod routes;
 mod served;
 mod server;
@@ -59,6 +60,7 @@ mod stall;
 mod state;
 mod threads;
 mod tokens;
+mod upload;
 mod v1;
 
 pub use auth::Principal;

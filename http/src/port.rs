@@ -20,10 +20,9 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use quorate::account::Holder;
 use quorate::tls::Subject;
-use quorate::{
-    ClientConfig, Config, EtcdConfig, HttpTls, Measurement, NetworkConfig, Node, Stage, builtin,
-};
+use quorate::{ClientConfig, Config, EtcdConfig, HttpTls, Measurement, Node, Stage, builtin};
 use tokio::sync::watch;
 
 use crate::coalesce::Coalesced;
@@ -111,19 +110,9 @@ impl Port {
         etcd: EtcdConfig,
     ) -> Result<Self, ServerError> {
         config.check()?;
-        let (network, has_secret) = match client {
-            None => (builtin::network(config)?, config.cluster.has_secret()),
-            Some(client) => {
-                let mut network = NetworkConfig::default();
-                network.authority_file.clone_from(&client.authority_file);
-                network.certificate_file.clone_from(&client.certificate_file);
-                network.key_file.clone_from(&client.key_file);
-                (network, false)
-            }
-        };
         let mut config = config.clone();
         config.http.tls = tls;
-        let credentials = Credentials::load_from(&config.http, network, has_secret, Some(etcd))?;
+        let credentials = Credentials::load_from(&config, client, Some(etcd))?;
         Listener::new(&config, address, credentials)
             .map(|listener| Self { listener, guard: Guard::default() })
     }
@@ -229,7 +218,9 @@ async fn speak(
 ) -> io::Result<()> {
     let (closing, timeout) = (client.closing(), client.0.accepted.acceptor.client_timeout);
     let removed = client.0.accepted.acceptor.life.until(Stage::has_ended);
-    let service = service_fn(move |request: Request<Incoming>| {
+    let holder = &Holder::default();
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(holder.clone());
         let (client, is_http2) = (client.clone(), request.version() == Version::HTTP_2);
         let mut response = match client.0.accepted.handshake {
             Handshake::Omitted => {
@@ -272,6 +263,7 @@ async fn speak(
         biased;
         // Clients spread their calls over all addresses that accept a connection.
         () = removed => return Ok(()),
+        () = holder.evicted() => return Err(io::Error::other("the client has stalled")),
         () = closing => connection.as_mut().graceful_shutdown(),
         ended = &mut connection => return ended.map_err(io::Error::other),
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 
-use quorate::{Config, HttpConfig, HttpTls, Node, builtin};
+use quorate::{Config, HttpConfig, HttpTls, Node};
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -15,6 +15,7 @@ use crate::credentials::Credentials;
 use crate::gate::Gate;
 use crate::guard::Guard;
 use crate::origin::AllowedHosts;
+use crate::refused_certificates::RefusedCertificates;
 use crate::routes::Routers;
 use crate::served::{AnyNode, Served};
 use crate::slots::Slots;
@@ -70,10 +71,15 @@ impl Listener {
     /// As [`bind`](Self::bind).
     pub fn check(config: &Config) -> Result<(), ServerError> {
         if !config.etcd.listen.is_empty() {
-            let (network, etcd) = (builtin::network(config)?, Some(config.etcd.clone()));
-            Credentials::load_from(&config.http, network, config.cluster.has_secret(), etcd)?;
+            let mut config = config.clone();
+            config.http.tls = config.etcd.tls;
+            Credentials::load_from(&config, None, Some(config.etcd.clone()))?;
         }
-        Credentials::load(config).map(drop)
+        if config.etcd.listen.is_empty() || !config.http.listen.is_empty() {
+            Credentials::load(config)?;
+        }
+        AllowedHosts::of(config)?;
+        Ok(())
     }
 
     pub(crate) fn new(
@@ -134,10 +140,12 @@ impl Listener {
         let (closing, is_closing) = watch::channel(false);
         let credentials = Arc::new(credentials);
         tokio::spawn(credentials.follow(revocations, identities, node)?);
+        tokio::spawn(Arc::clone(&credentials).follow_files(node.map(Arc::downgrade)));
         let acceptor = Arc::new(Acceptor {
             credentials: Arc::clone(&credentials),
             slots: Slots::new(name, config.connections_max as usize),
             client_timeout: config.client_timeout,
+            refused: RefusedCertificates::of(name, node),
             is_closing,
             life,
         });

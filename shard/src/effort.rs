@@ -22,4 +22,7 @@ pub trait Effort {
 pub trait Accountant: Any + Debug + Send + Sync {
     /// Called on the thread that applies batches.
     fn charge(&self, principal: &str, work: Duration);
+
+    /// Called there for each operation. One of the node itself has an empty name.
+    fn note_write(&self, principal: &str);
 }

@@ -1,18 +1,33 @@
 //! A bounded amount, mostly of bytes, of which calls take shares.
+//!
+//! While less than a quarter is left, the budget evicts [stalled](super::stalls) holders.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{sleep, timeout};
+
+use super::stalls::Transfers;
+use super::tally::Tally;
+
+/// The pause between two rounds of evictions, in which the evicted give their shares back.
+const EVICTION_PAUSE: Duration = Duration::from_millis(50);
 
 /// The amount. Calls that wait for it are served in order.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Budget {
     left: Arc<Semaphore>,
     /// A larger need counts as this large, so that it is possible, and leaves room for others.
     share_max: usize,
-    waits: Arc<AtomicU64>,
+    /// With less than this left, the budget is *low*.
+    reserve: usize,
+    pub(crate) transfers: Transfers,
+    is_evicting: Arc<AtomicBool>,
+    owner: Arc<str>,
+    tally: Arc<Tally>,
 }
 
 /// A part of one budget. Dropping it gives that back.
@@ -20,8 +35,22 @@ pub struct Budget {
 pub struct Share(Option<OwnedSemaphorePermit>);
 
 impl Budget {
-    pub(super) fn new(size: usize, waits: Arc<AtomicU64>) -> Self {
-        Self { left: Arc::new(Semaphore::new(size)), share_max: size / 4, waits }
+    pub(super) fn new(size: usize, transfers: &Transfers, owner: &str, tally: &Arc<Tally>) -> Self {
+        Self {
+            left: Arc::new(Semaphore::new(size)),
+            share_max: size.div_ceil(4),
+            reserve: size.div_ceil(4),
+            transfers: transfers.clone(),
+            is_evicting: Arc::default(),
+            owner: owner.into(),
+            tally: Arc::clone(tally),
+        }
+    }
+
+    /// Returns a budget for all principals, of which one call may take everything.
+    pub(crate) fn common(size: usize, accounts: Option<&super::Accounts>) -> Self {
+        let tally = accounts.map(|it| Arc::clone(&it.tally)).unwrap_or_default();
+        Self { share_max: size, ..Self::new(size, &Transfers::default(), "this node", &tally) }
     }
 
     /// Makes `share` cover `amount`, unless the budget lacks that now.
@@ -31,9 +60,12 @@ impl Budget {
         if missing == 0 {
             return true;
         }
-        let Ok(more) = Arc::clone(&self.left).try_acquire_many_owned(missing as u32) else {
-            return false;
-        };
+        let more = Arc::clone(&self.left).try_acquire_many_owned(missing as u32);
+        // A task of its own, because a stalled client stops the polls of its waiting calls.
+        if (more.is_err() || self.is_low()) && !self.is_evicting.swap(true, SeqCst) {
+            tokio::spawn(self.clone().evict_while_low());
+        }
+        let Ok(more) = more else { return false };
         match &mut share.0 {
             Some(permit) => permit.merge(more),
             None => share.0 = Some(more),
@@ -47,20 +79,41 @@ impl Budget {
         self.try_cover(&mut share, amount).then_some(share)
     }
 
-    /// Waits for a share. The caller must hold none, or two could wait for each other.
+    /// Waits for a share, at most `within`. The caller must hold none, or two could wait for each
+    /// other.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe.
-    pub async fn take(&self, amount: usize) -> Share {
+    pub async fn take(&self, amount: usize, within: Duration) -> Option<Share> {
         if let Some(share) = self.try_take(amount) {
-            return share;
+            return Some(share);
         }
-        self.waits.fetch_add(1, Relaxed);
+        self.tally.waits.fetch_add(1, SeqCst);
+        let taken = Arc::clone(&self.left).acquire_many_owned(amount.min(self.share_max) as u32);
         // The semaphore is never closed.
-        Share(
-            Arc::clone(&self.left).acquire_many_owned(amount.min(self.share_max) as u32).await.ok(),
-        )
+        Some(Share(Box::pin(timeout(within, taken)).await.ok()?.ok()))
+    }
+
+    /// A waiting call has taken all that was left.
+    fn is_low(&self) -> bool {
+        self.left.available_permits() < self.reserve
+    }
+
+    /// Each round may evict twice as many holders as the last.
+    async fn evict_while_low(self) {
+        let mut evicted = 0;
+        loop {
+            sleep(EVICTION_PAUSE).await;
+            self.is_evicting.store(false, SeqCst);
+            if !self.is_low() || self.is_evicting.swap(true, SeqCst) {
+                return;
+            }
+            evicted = self.transfers.evict((2 * evicted).max(1));
+            if evicted > 0 {
+                self.tally.count_evictions(&self.owner, evicted);
+            }
+        }
     }
 }
 
@@ -69,6 +122,51 @@ impl Share {
     pub fn shrink_to(&mut self, amount: usize) {
         if let Some(permit) = &mut self.0 {
             drop(permit.split(permit.num_permits().saturating_sub(amount)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::JoinHandle;
+
+    use super::*;
+    use crate::account::Holder;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    /// Holds a quarter until it is evicted, and advances at this `interval`.
+    async fn hold(budget: &Budget, holder: Holder, interval: Duration) -> JoinHandle<()> {
+        let (share, transfer) = (budget.try_take(1).unwrap(), budget.transfers.begin(&holder));
+        let task = tokio::spawn(async move {
+            while timeout(interval, holder.evicted()).await.is_err() {
+                transfer.advance();
+            }
+            drop(share);
+        });
+        sleep(MINUTE).await;
+        task
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_low_budget_evicts_and_only_the_holder_that_has_stalled_longest() {
+        let (budget, mut holders) = (Budget::common(4, None), Vec::new());
+        for interval in [MINUTE / 60, MINUTE * 60, MINUTE * 60, MINUTE * 60] {
+            assert!(!holders.iter().any(JoinHandle::is_finished));
+            holders.push(hold(&budget, Holder::default(), interval).await);
+        }
+        let evicted = || Vec::from_iter(holders.iter().map(JoinHandle::is_finished));
+        assert_eq!(evicted(), [false, true, false, false]);
+        assert!(budget.take(4, MINUTE).await.is_none(), "a slow reader keeps its share");
+        assert_eq!(evicted(), [false, true, true, true]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn transfers_of_one_holder_may_take_turns_but_none_may_stop() {
+        for (interval, is_evicted) in [(MINUTE / 10, false), (MINUTE, true)] {
+            let (budget, holder) = (Budget::common(2, None), Holder::default());
+            hold(&budget, holder.clone(), MINUTE / 60).await;
+            assert_eq!(hold(&budget, holder, interval).await.is_finished(), is_evicted);
         }
     }
 }

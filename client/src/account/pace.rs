@@ -1,58 +1,146 @@
 //! Limits the share of the time for which a principal's costly writes hold up all others.
 //!
 //! Every node measures these writes as it applies them, whichever node has proposed them. Each
-//! adds to the principal's *debt*, which time pays off.
+//! adds to the principal's *debt*, which time pays off. The debt counts in full only while the
+//! principal has a *rival*: another one that writes through any node, or reads at this one.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// The debt for a write, as a multiple of the time that it took.
-const DEBT_FACTOR: u32 = 16;
+use super::tally::Tally;
+use super::{Budget, Share, lock};
 
-/// A principal with less debt does not wait.
-const DEBT_FREE: Duration = Duration::from_millis(100);
+/// The maximum is below the usual deadline of a call, so that one large delete fails no later write.
+const BESIDE_RIVALS: Terms =
+    Terms { factor: 16, free: Duration::from_millis(100), max: Duration::from_secs(4) };
 
-/// Below the usual deadline of a call, so that one large delete fails no later write.
-const DEBT_MAX: Duration = Duration::from_secs(4);
+/// Only seconds of such writes without a pause cause a wait. Other nodes may have readers.
+const ALONE: Terms = Terms { factor: 2, free: Duration::from_secs(4), max: Duration::from_secs(5) };
+
+/// The most debt for one write, which is therefore free if there is no rival.
+const CHARGE_MAX: Duration = ALONE.free;
+
+/// How long a rival counts after its last call, and the pause that ends a series of costly writes.
+const MEMORY: Duration = Duration::from_secs(10);
+
+struct Terms {
+    /// The debt for a write, as a multiple of the time that it took.
+    factor: u32,
+    /// A principal with less debt does not wait.
+    free: Duration,
+    max: Duration,
+}
+
+impl Terms {
+    fn charge(&self, paid_at: &mut Instant, work: Duration, now: Instant) {
+        *paid_at = (now.max(*paid_at) + CHARGE_MAX.min(work * self.factor)).min(now + self.max);
+    }
+}
+
+/// Knows when two principals have last used a node one after the other.
+#[derive(Debug, Default)]
+pub(super) struct Rivalry {
+    hasher: RandomState,
+    last_user: AtomicU64,
+    changed_at: Mutex<Option<Instant>>,
+}
+
+impl Rivalry {
+    pub(super) fn note_use(&self, principal: &str) {
+        let user = self.hasher.hash_one(principal);
+        if self.last_user.swap(user, Relaxed) != user {
+            *lock(&self.changed_at) = Some(Instant::now());
+        }
+    }
+}
+
+/// The beginning of a series of costly writes, and when it is paid under each of the terms.
+#[derive(Clone, Copy, Debug)]
+struct Series {
+    began: Instant,
+    beside_rivals: Instant,
+    alone: Instant,
+}
 
 #[derive(Debug)]
 pub(crate) struct Pace {
-    paid_at: Mutex<Option<Instant>>,
-    queue: tokio::sync::Mutex<()>,
-    waits: Arc<AtomicU64>,
+    series: Mutex<Option<Series>>,
+    /// Has room for one write.
+    queue: Budget,
+    rivalry: Arc<Rivalry>,
+    tally: Arc<Tally>,
 }
 
 impl Pace {
-    pub(super) fn new(waits: Arc<AtomicU64>) -> Self {
-        Self { paid_at: Mutex::default(), queue: tokio::sync::Mutex::default(), waits }
+    pub(super) fn new(queue: Budget, rivalry: &Arc<Rivalry>, tally: &Arc<Tally>) -> Self {
+        Self {
+            series: Mutex::default(),
+            queue,
+            rivalry: Arc::clone(rivalry),
+            tally: Arc::clone(tally),
+        }
+    }
+
+    pub(crate) fn note_read(&self, principal: &str) {
+        self.rivalry.note_use(principal);
     }
 
     pub(super) fn charge(&self, work: Duration) {
-        let (mut paid_at, now) =
-            (self.paid_at.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        *paid_at =
-            Some((paid_at.map_or(now, |at| at.max(now)) + work * DEBT_FACTOR).min(now + DEBT_MAX));
+        let (mut series, now) = (lock(&self.series), Instant::now());
+        series.take_if(|it| it.beside_rivals + MEMORY + work < now);
+        let series = series.get_or_insert(Series { began: now, beside_rivals: now, alone: now });
+        BESIDE_RIVALS.charge(&mut series.beside_rivals, work, now);
+        ALONE.charge(&mut series.alone, work, now);
     }
 
-    fn debt(&self) -> Duration {
-        let paid_at = *self.paid_at.lock().unwrap_or_else(PoisonError::into_inner);
-        paid_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(Instant::now()))
+    /// Returns the debt, and the part of it that is not free.
+    fn debt(&self) -> (Duration, Duration) {
+        let Some(series) = *lock(&self.series) else { return Default::default() };
+        let now = Instant::now();
+        let (paid_at, terms) = match *lock(&self.rivalry.changed_at) {
+            Some(at) if at > series.began && now < at + MEMORY => {
+                (series.beside_rivals, BESIDE_RIVALS)
+            }
+            _ => (series.alone, ALONE),
+        };
+        let debt = paid_at.saturating_duration_since(now);
+        (debt, debt.saturating_sub(terms.free))
     }
 
     pub(crate) fn has_debt(&self) -> bool {
-        self.debt() > DEBT_FREE
+        !self.debt().1.is_zero()
     }
 
-    /// Waits until the debt is small. The next caller waits for the guard, so that the cost of
-    /// this write is known by then. There is none once all is paid.
-    pub(crate) async fn wait(&self) -> Option<tokio::sync::MutexGuard<'_, ()>> {
-        self.waits.fetch_add(1, Relaxed);
-        let turn = self.queue.lock().await;
-        if let Some(excess) = self.debt().checked_sub(DEBT_FREE) {
-            tokio::time::sleep(excess).await;
+    /// Waits until the debt is small. The next caller waits for the share, at most `within`, so that
+    /// the cost of this write is known by then. The share is empty once all is paid.
+    pub(crate) async fn wait(&self, within: Duration) -> Option<Share> {
+        let turn = self.queue.take(1, within).await?;
+        if self.has_debt() {
+            self.tally.waits.fetch_add(1, Relaxed);
+            tokio::time::sleep(self.debt().1).await;
         }
-        (!self.debt().is_zero()).then_some(turn)
+        Some(if self.debt().0.is_zero() { Share::default() } else { turn })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_shard::effort::Accountant as _;
+
+    use super::*;
+    use crate::account::Accounts;
+
+    #[test]
+    fn costly_write_delays_its_principal_only_once_another_one_calls() {
+        let accounts = Accounts::default();
+        ["bob", "ann"].iter().for_each(|name| accounts.note_write(name));
+        accounts.charge("ann", Duration::from_secs(60));
+        for (caller, is_paced) in [("ann", false), ("bob", true), ("ann", true)] {
+            accounts.note_write(caller);
+            assert_eq!(accounts.of("ann").pace.has_debt(), is_paced);
+        }
     }
 }

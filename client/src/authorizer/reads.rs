@@ -14,7 +14,7 @@ use quorate_shard::kv::{
 };
 use quorate_shard::limits::PAGE_KEYS_MAX;
 use quorate_shard::state::wire;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::rights::{Need, Rights, refused};
 
@@ -159,9 +159,8 @@ impl AuthorizedReads {
         let Rights { account, applied, shards, .. } = &*self.rights;
         // The empty key cannot exist, so this only passes the barrier.
         applied.get(shard, b"", options).await?;
-        let turn = timeout(options.within, Arc::clone(&account.slow_query).lock_owned()).await;
-        let turn =
-            turn.map_err(|_| ReadError::Overloaded { resource: Resource::Reads, limit: 1 })?;
+        let turn = account.slow_query.take(1, options.within).await;
+        let turn = turn.ok_or(ReadError::Overloaded { resource: Resource::Reads, limit: 1 })?;
         // The reads that have waited for the last one come first.
         tokio::task::yield_now().await;
         let (held, shards, shard) =

@@ -94,13 +94,14 @@ impl AuthorizedReplicator {
         }
         let left = || within.saturating_sub(began.elapsed());
         let admitted = async {
-            let turn = if wait.is_paced { account.pace.wait().await } else { None };
-            (turn, account.proposals.take(wait.bytes).await)
+            let turn =
+                if wait.is_paced { account.pace.wait(within).await? } else { Share::default() };
+            Some((turn, account.proposals.take(wait.bytes, within).await?))
         };
         // A caller that has given up would learn only that the outcome is unknown.
         match timeout(left() - left() / 8, admitted).await {
-            Ok(held) => Ok(Some((held, left()))),
-            Err(_) => Err(ProposeError::Overloaded {
+            Ok(Some(held)) => Ok(Some((held, left()))),
+            _ => Err(ProposeError::Overloaded {
                 resource: Resource::Bytes,
                 limit: PROPOSAL_BYTES_MAX as u64,
             }),

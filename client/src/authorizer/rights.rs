@@ -111,6 +111,9 @@ impl Rights {
         if !self.shards.has_policy() {
             return Ok(());
         }
+        if need.shard().is_some_and(|shard| *shard != *STATUS) {
+            self.account.pace.note_read(&self.principal);
+        }
         let check = |policy: &Arc<Policy>| need.check(policy, &self.principal);
         match need.shard() {
             Some(shard) => check(&self.shards.policy(shard)),

@@ -77,14 +77,16 @@ impl ShardMachine {
         outcomes: &Outcomes,
     ) -> Start {
         let next = Start(Instant::now(), self.core.removals);
+        let Some(accountant) = self.shards.accountant.get() else { return next };
+        let principal = Attributed::decode(&frame.payload).map(|it| it.principal);
+        accountant.note_write(principal.unwrap_or_default());
         let reply_bytes = outcomes.replies().last().map_or(0, |reply| reply.len());
         // That includes a small write which has waited for a slow query.
         let has_held_up =
             self.shards.occupancy().has(&frame.shard) && next.0 - began > HOLD_UP_FREE;
         if (next.1 < removals || reply_bytes > REPLY_BYTES_FREE || has_held_up)
-            && let Some(Attributed { principal, .. }) = Attributed::decode(&frame.payload)
+            && let Some(principal) = principal
             && !self.core.access.policy().allows_all(principal, Right::Admin)
-            && let Some(accountant) = self.shards.accountant.get()
         {
             accountant.charge(principal, next.0 - began + REPLY_BYTE_TIME * reply_bytes as u32);
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use quorate::account::Share;
+use quorate::account::{Holder, Share};
 use quorate::{HttpTls, Kv};
 use quorate_http::axum::extract::Request;
 use quorate_http::axum::http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
@@ -30,6 +30,7 @@ use crate::respond::{Outgoing, Reply, respond};
 use crate::routes::{self, Call, Route};
 use crate::strangers::Strangers;
 use crate::tenant::{SMALL_BYTES_MAX, Shared, Tenant, WITHIN};
+use crate::unsent::Recipient;
 use crate::watch::hub::Hubs;
 use crate::wire::{self, Encoding, Input, MESSAGE_BYTES_MAX, Messages};
 use crate::{compactor, health};
@@ -40,6 +41,9 @@ const TENANTS_MAX: usize = 1024;
 /// About the memory of a running call, and of an unsent response, without their messages.
 const CALL_BYTES: usize = 16 << 10;
 const RESPONSE_BYTES: usize = 4 << 10;
+
+/// A message up to this size, such as the answer to a keep-alive, never waits behind events.
+const TINY_BYTES_MAX: usize = 128;
 
 /// What the requests of one principal share.
 type Admitted = (Arc<Hubs>, Arc<Leader>);
@@ -85,11 +89,13 @@ impl Front {
             return Box::pin(health::probe(request.uri(), &self.kv, self.shared.node.as_deref()))
                 .await;
         }
-        let reply = self.run(encoding, request, &client).await;
+        let holder = request.extensions().get::<Holder>().cloned().unwrap_or_default();
+        let mut recipient = Recipient { holder, transfers: None };
+        let reply = self.run(encoding, request, &client, &mut recipient).await;
         if let Err(status) = &reply {
             self.shared.stats.count_failure(status.code());
         }
-        respond(encoding, reply)
+        respond(encoding, reply, recipient)
     }
 
     async fn run(
@@ -97,6 +103,7 @@ impl Front {
         encoding: Encoding,
         request: Request,
         client: &Connection,
+        recipient: &mut Recipient,
     ) -> Result<Reply, Status> {
         // No web page can make a browser send gRPC, whose clients put other things in the host.
         if encoding == Encoding::Json {
@@ -132,6 +139,7 @@ impl Front {
             .iter()
             .any(|name| head.headers.get(*name).is_some_and(|value| value == "true"));
         let tenant = Arc::clone(&hubs.tenant);
+        recipient.transfers = Some(tenant.account.of_responses.clone());
         let url = (route.method() == "MemberList").then(|| self.url(&head)).flatten();
         let call = Call { hubs, input, message: Bytes::new(), url };
         let allowed =
@@ -143,7 +151,8 @@ impl Front {
         }
         let seat =
             tenant.account.streams.try_take(route.lasts().into()).ok_or(TOO_MANY_REQUESTS)?;
-        let (waits, executed) = (route.waits(), pin!(self.execute(route, &tenant, call)));
+        let waits = route.waits();
+        let executed = pin!(self.execute(route, &tenant, call, &recipient.holder));
         let reply = tokio::select! {
             biased;
             // A client takes these errors to mean that nothing was written, and may repeat a write.
@@ -173,6 +182,7 @@ impl Front {
         route: &Route,
         tenant: &Tenant,
         mut call: Call,
+        holder: &Holder,
     ) -> Result<Reply, Status> {
         let account = &tenant.account;
         if let Some(authorizer) = &tenant.authorizer {
@@ -181,7 +191,11 @@ impl Front {
         let mut request = account.requests.try_take(CALL_BYTES).ok_or(TOO_MANY_REQUESTS)?;
         if !route.takes_many() {
             let (account, mut share) = (Arc::clone(account), Share::default());
-            let has_room = move |bytes| account.requests.try_cover(&mut share, bytes);
+            let transfer = account.of_requests.begin(holder);
+            let has_room = move |bytes| {
+                transfer.advance();
+                account.requests.try_cover(&mut share, bytes)
+            };
             let message = timeout(self.client_timeout, call.input.one(MESSAGE_BYTES_MAX, has_room));
             call.message = message.await.map_err(|_| TIMED_OUT)??;
         }
@@ -192,9 +206,9 @@ impl Front {
         if route.lasts() {
             // It counts among the streams.
             request.shrink_to(call.message.len());
-        } else if !account.calls.try_cover(&mut small, RESPONSE_BYTES + SMALL_BYTES_MAX) {
-            let room = timeout(WITHIN, account.calls.take(RESPONSE_BYTES + SMALL_BYTES_MAX));
-            small = room.await.map_err(|_| TOO_MANY_REQUESTS)?;
+        } else {
+            let room = account.calls.take(RESPONSE_BYTES + SMALL_BYTES_MAX, WITHIN);
+            small = room.await.ok_or(TOO_MANY_REQUESTS)?;
         }
         let mut reply = (route.handler)(call).await?;
         if let Reply::One(one) = &mut reply {
@@ -202,7 +216,11 @@ impl Front {
             if !tenant.try_cover(&mut one.share, one.bytes) {
                 return Err(TIMED_OUT.into());
             } else if route.lasts() {
-                small = account.calls.take(RESPONSE_BYTES + one.bytes).await;
+                small = account
+                    .calls
+                    .take(RESPONSE_BYTES + one.bytes, WITHIN)
+                    .await
+                    .ok_or(TIMED_OUT)?;
             }
             if one.bytes <= SMALL_BYTES_MAX {
                 small.shrink_to(RESPONSE_BYTES + one.bytes);
@@ -300,10 +318,15 @@ async fn next_covered(
     let Some(mut next) = account.by_turns(messages.next()).await.transpose()? else {
         return Ok(None);
     };
-    if next.bytes <= SMALL_BYTES_MAX {
-        next.share = account.messages.take(next.bytes).await;
-    } else if !tenant.try_cover(&mut next.share, next.bytes) {
-        next.share = account.responses.take(next.bytes).await;
+    let budget = match next.bytes {
+        ..=TINY_BYTES_MAX if account.messages.try_cover(&mut next.share, next.bytes) => None,
+        ..=TINY_BYTES_MAX => Some(&account.calls),
+        bytes if bytes <= SMALL_BYTES_MAX => Some(&account.messages),
+        bytes => (!tenant.try_cover(&mut next.share, bytes)).then_some(&account.responses),
+    };
+    if let Some(budget) = budget {
+        // After this error, a client opens the stream again.
+        next.share = budget.take(next.bytes, WITHIN).await.ok_or(TIMED_OUT)?;
     }
     Ok(Some(next))
 }

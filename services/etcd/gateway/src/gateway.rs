@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quorate::tls::{CertificateInfo, Subject};
@@ -158,9 +158,19 @@ impl Gateway {
             node.measure("etcd", move || stats.measure());
             tokio::spawn(until_ready(Arc::downgrade(node), Arc::clone(&is_starting)));
         }
-        let (config, failures) = (self.config.etcd, Mutex::default());
-        let shared =
-            Arc::new(Shared { config, stats, node: node.clone(), is_starting, cluster, failures });
+        let (config, (failures, closed)) = (self.config.etcd, Default::default());
+        let shared = Arc::new(Shared {
+            config,
+            stats,
+            node: node.clone(),
+            is_starting,
+            cluster,
+            failures,
+            closed,
+        });
+        if node.is_some() {
+            tokio::spawn(crate::unfinished_imports::report(Arc::downgrade(&shared)));
+        }
         let front = Arc::new(Front::new(Arc::clone(&shared), &self.config.http, kv, client));
         let answer = move |request, client| Arc::clone(&front).answer(request, client);
         let server = self.port.serve("etcd", node.as_ref(), answer)?;

@@ -6,6 +6,7 @@
 
 mod connection;
 mod error;
+mod origin;
 mod source;
 mod target;
 
@@ -16,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate::etcd::protocol::KeyValue;
 use quorate::{Kv, ShardKey};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 pub use connection::SourceOptions;
 pub use error::ImportError;
@@ -25,6 +26,8 @@ use target::Target;
 
 /// The shortest time for which a cut-over looks for writers of the source.
 const QUIET_FOR: Duration = Duration::from_secs(2);
+
+const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
 
 /// What an import is doing.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +64,7 @@ pub struct Importer<R> {
 ///
 /// The key space is in use, or the cluster fails.
 pub async fn abort(kv: Kv, shard: ShardKey, within: Duration) -> Result<(), ImportError> {
-    Target::begin(kv, shard, within).await?.abort().await
+    Target::open(kv, shard, within).await?.begin().await?.abort().await
 }
 
 impl<R: FnMut(Progress)> Importer<R> {
@@ -69,7 +72,7 @@ impl<R: FnMut(Progress)> Importer<R> {
     ///
     /// # Errors
     ///
-    /// The key space is in use, or a side fails.
+    /// The key space is in use or has the keys of another source, or a side fails.
     pub async fn begin(
         options: SourceOptions,
         kv: Kv,
@@ -77,20 +80,45 @@ impl<R: FnMut(Progress)> Importer<R> {
         within: Duration,
         report: R,
     ) -> Result<Self, ImportError> {
-        let source = Source::connect(options, within).await?;
-        Ok(Self { source, target: Target::begin(kv, shard, within).await?, report })
+        let mut source = Source::connect(options, within).await?;
+        let target = Target::open(kv, shard, within).await?;
+        if target.has_unfinished_import().await? {
+            origin::check(&mut source, &target).await?;
+        }
+        Ok(Self { source, target: target.begin().await?, report })
     }
 
-    /// Copies the keys, and then their changes.
+    /// Copies the keys, and then their changes. It waits for a source that has failed.
     ///
     /// # Errors
     ///
-    /// A side fails, or another run takes over.
+    /// The cluster fails, the source returns with other keys, or another run takes over.
     pub async fn follow(mut self) -> Result<Infallible, ImportError> {
         loop {
             match self.copy_and_follow().await {
                 Err(ImportError::Compacted) => self.target.flush().await?,
+                Err(ImportError::Source { problem }) => self.wait_for_source(problem).await?,
                 ended => return ended,
+            }
+        }
+    }
+
+    async fn wait_for_source(&mut self, mut problem: String) -> Result<(), ImportError> {
+        let mut logged = String::new();
+        loop {
+            if logged != problem {
+                tracing::warn!("waits for the source, which cannot be read: {problem}");
+                logged = problem;
+            }
+            self.target.flush().await?;
+            sleep(RECONNECT_PAUSE).await;
+            let connected = async {
+                self.source.reconnect().await?;
+                origin::check(&mut self.source, &self.target).await
+            };
+            match connected.await {
+                Err(ImportError::Source { problem: next }) => problem = next,
+                connected => return connected,
             }
         }
     }
@@ -177,6 +205,9 @@ impl<R: FnMut(Progress)> Importer<R> {
             };
             let wanted = theirs.pairs.pop_front_if(|_| order.is_le());
             let found = ours.pairs.pop_front_if(|_| order.is_ge());
+            if let Some(found) = &found {
+                origin::check_successor(found, wanted.as_ref(), revision)?;
+            }
             done += u64::from(wanted.is_some());
             if wanted != found
                 && let Some(change) = wanted.or_else(|| Some(removal(found?.key)))

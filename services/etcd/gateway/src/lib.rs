@@ -58,6 +58,8 @@ mod stats;
 mod strangers;
 mod tenant;
 mod txn;
+mod unfinished_imports;
+mod unsent;
 mod watch;
 mod wire;
 

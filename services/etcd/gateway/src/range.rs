@@ -5,7 +5,6 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, stream};
 use quorate::account::Share;
 use quorate::etcd::protocol::{self, KeyRange, KeyValue, Page, Range, SortBy};
-use tokio::time::timeout;
 use tonic::Status;
 
 use crate::errors::{COMPACTED, EMPTY_KEY, INVALID_SORT, TOO_MANY_REQUESTS};
@@ -107,8 +106,8 @@ pub(crate) async fn range(
             // With the largest share, the next attempt cannot run short.
             Ok(None) => {
                 drop(share);
-                let largest = timeout(WITHIN, tenant.account.responses.take(usize::MAX));
-                share = largest.await.map_err(|_| TOO_MANY_REQUESTS)?;
+                let largest = tenant.account.responses.take(usize::MAX, WITHIN);
+                share = largest.await.ok_or(TOO_MANY_REQUESTS)?;
             }
             Err(it) if request.revision <= 0 && COMPACTED.is(&it) && restarts < RESTARTS_MAX => {
                 restarts += 1;
@@ -157,7 +156,7 @@ pub(crate) fn stream(
     }
     let next = async |(tenant, mut pager): (Arc<Tenant>, Pager)| {
         let bytes = if pager.total.next.is_some() { PAGE_BYTES_MAX } else { 0 };
-        let share = tenant.account.responses.take(bytes).await;
+        let share = tenant.account.responses.take(bytes, WITHIN).await.ok_or(TOO_MANY_REQUESTS)?;
         while let Some(pairs) = pager.next(&tenant).await? {
             let response = match &pager.total.next {
                 None => pager.response(&tenant, pairs)?,

@@ -9,7 +9,7 @@ use hyper::body::Frame;
 use prost::Message;
 use quorate::account::Share;
 use quorate_http::axum::body::Body;
-use quorate_http::axum::http::header::CONTENT_TYPE;
+use quorate_http::axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use quorate_http::axum::http::{HeaderMap, StatusCode};
 use quorate_http::axum::response::{IntoResponse as _, Response};
 use serde_json::{Value, json};
@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 
 use crate::json::{Json, NO_NAMES};
 use crate::tenant::SMALL_BYTES_MAX;
+use crate::unsent::Recipient;
 use crate::wire::{Encoding, Messages};
 
 /// A message of any type.
@@ -82,37 +83,27 @@ impl Reply {
     }
 }
 
-/// Encoded messages, which keep their shares until the connection has sent them.
-struct Unsent {
-    encoded: Vec<u8>,
-    _shares: Vec<Share>,
-}
-
-impl AsRef<[u8]> for Unsent {
-    fn as_ref(&self) -> &[u8] {
-        &self.encoded
-    }
-}
-
-fn unsent(encoded: impl Into<Vec<u8>>, shares: Vec<Share>) -> Bytes {
-    Bytes::from_owner(Unsent { encoded: encoded.into(), _shares: shares })
-}
-
-pub(crate) fn respond(encoding: Encoding, reply: Result<Reply, Status>) -> Response {
+pub(crate) fn respond(encoding: Encoding, reply: Result<Reply, Status>, to: Recipient) -> Response {
     match (encoding, reply) {
         (Encoding::Grpc, Err(status)) => status.into_http(),
-        (Encoding::Grpc, Ok(Reply::One(one))) => grpc(stream::iter([Ok(one)]).boxed()),
-        (Encoding::Grpc, Ok(Reply::Many(messages))) => grpc(messages),
+        (Encoding::Grpc, Ok(Reply::One(one))) => grpc(stream::iter([Ok(one)]).boxed(), to),
+        (Encoding::Grpc, Ok(Reply::Many(messages))) => grpc(messages, to),
         (Encoding::Json, Err(status)) => {
             json_response(http_status(status.code()), json_error(&status).to_string().into())
         }
         (Encoding::Json, Ok(Reply::One(one))) => {
-            json_response(StatusCode::OK, unsent(one.message.json(), vec![one.share]).into())
+            let text = one.message.json();
+            let length = [(CONTENT_LENGTH, text.len())];
+            let pieces = to.pieces(text.into(), vec![one.share]).map(Ok::<_, Infallible>);
+            (length, json_response(StatusCode::OK, Body::from_stream(pieces))).into_response()
         }
         (Encoding::Json, Ok(Reply::Many(messages))) => {
-            let lines = messages.map(|next| match next {
-                Ok(it) => unsent(format!("{{\"result\":{}}}\n", it.message.json()), vec![it.share]),
-                Err(status) => format!("{{\"error\":{}}}\n", json_error(&status)).into(),
+            let lines = messages.flat_map(move |next| {
+                let (line, shares) = match next {
+                    Ok(it) => (format!("{{\"result\":{}}}\n", it.message.json()), vec![it.share]),
+                    Err(status) => (format!("{{\"error\":{}}}\n", json_error(&status)), Vec::new()),
+                };
+                to.pieces(line.into(), shares)
             });
             json_response(StatusCode::OK, Body::from_stream(lines.map(Ok::<_, Infallible>)))
         }
@@ -120,27 +111,29 @@ pub(crate) fn respond(encoding: Encoding, reply: Result<Reply, Status>) -> Respo
 }
 
 /// tonic's encoder would keep a buffer as large as the largest message for as long as the stream.
-fn grpc(messages: Messages<Outgoing>) -> Response {
-    let frames = stream::unfold(Some(Ok(messages)), async |rest| match rest? {
-        Ok(messages) => {
-            let (batch, rest) = batch(messages).await;
-            Some((Frame::data(batch), Some(rest)))
-        }
-        Err(status) => {
-            let mut trailers = HeaderMap::new();
-            Status::add_header(&status, &mut trailers).expect("the text is percent-encoded");
-            Some((Frame::trailers(trailers), None))
-        }
+fn grpc(messages: Messages<Outgoing>, to: Recipient) -> Response {
+    let batches = stream::unfold(Some(messages), async |messages| {
+        let (buffer, shares, rest) = batch(messages?).await;
+        Some(((buffer, shares, rest.as_ref().err().map(trailers)), rest.ok()))
     });
-    let is_empty = |frame: &Frame<Bytes>| frame.data_ref().is_some_and(Bytes::is_empty);
-    let frames = frames.filter(move |frame| std::future::ready(!is_empty(frame)));
+    let frames = batches.flat_map(move |(buffer, shares, trailers)| {
+        to.pieces(buffer, shares).map(Frame::data).chain(stream::iter(trailers))
+    });
     let body = Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)));
     ([(CONTENT_TYPE, GRPC_CONTENT_TYPE)], body).into_response()
 }
 
+fn trailers(status: &Status) -> Frame<Bytes> {
+    let mut trailers = HeaderMap::new();
+    status.add_header(&mut trailers).expect("the text is percent-encoded");
+    Frame::trailers(trailers)
+}
+
 /// Encodes the next message, and those that are ready after it. Returns them with the rest of the
 /// stream, or its last status.
-async fn batch(mut messages: Messages<Outgoing>) -> (Bytes, Result<Messages<Outgoing>, Status>) {
+async fn batch(
+    mut messages: Messages<Outgoing>,
+) -> (Vec<u8>, Vec<Share>, Result<Messages<Outgoing>, Status>) {
     let (mut buffer, mut shares, mut next) = (Vec::new(), Vec::new(), messages.next().await);
     let rest = loop {
         match next.unwrap_or_else(|| Err(Status::ok(""))).and_then(|it| it.frame(&mut buffer)) {
@@ -152,7 +145,7 @@ async fn batch(mut messages: Messages<Outgoing>) -> (Bytes, Result<Messages<Outg
             None => break Ok(messages),
         }
     };
-    (unsent(buffer, shares), rest)
+    (buffer, shares, rest)
 }
 
 pub(crate) fn json_response(status: StatusCode, body: Body) -> Response {

@@ -20,6 +20,7 @@ use tonic::{Code, Status};
 use crate::errors::{self, DENIED};
 use crate::messages::Header;
 use crate::stats::Stats;
+use crate::unfinished_imports::Closed;
 
 /// How long a request waits for the cluster. It outlasts an election, and etcd's own limit.
 pub(crate) const WITHIN: Duration = Duration::from_secs(10);
@@ -46,6 +47,7 @@ pub(crate) struct Shared {
     pub(crate) cluster: Option<ClusterId>,
     /// Why each task in the background has failed the last time.
     pub(crate) failures: Mutex<BTreeMap<String, String>>,
+    pub(crate) closed: Closed,
 }
 
 impl Shared {
@@ -168,7 +170,8 @@ impl Tenant {
     ) -> Result<(i64, T), Status> {
         let is_current = self.has_read.load(Relaxed) || !self.shared.is_starting.load(Relaxed);
         let answer = self.kv.ask(&self.shard, kind, body, options(is_serializable && is_current));
-        let answer = answer.await.map_err(errors::of_read)?;
+        let answer = answer.await.inspect_err(|it| self.shared.closed.note(&self.shard, it));
+        let answer = answer.map_err(errors::of_read)?;
         self.has_read.store(true, Relaxed);
         Ok(answer)
     }

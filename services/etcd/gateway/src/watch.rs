@@ -25,9 +25,9 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tonic::{Code, Status};
 
-use crate::errors::{COMPACTED, TOO_LARGE};
+use crate::errors::{COMPACTED, TIMED_OUT, TOO_LARGE};
 use crate::messages::{WatchCreate, WatchRequest, WatchResponse};
-use crate::tenant::PAGE_BYTES_MAX;
+use crate::tenant::{PAGE_BYTES_MAX, WITHIN};
 use crate::wire::Messages;
 use hub::{History, Hub, Hubs, Reader};
 use table::{StreamId, Watch, memory};
@@ -122,7 +122,7 @@ impl Stream {
             if self.hub.table().has_queued(self.id) {
                 return Ok(());
             }
-            *share = tenant.account.events.take(PAGE_BYTES_MAX).await;
+            *share = tenant.account.events.take(PAGE_BYTES_MAX, WITHIN).await.ok_or(TIMED_OUT)?;
         }
         match hub::read(tenant, &request, from, Reader::Watch { created, share }).await {
             Ok(History::Events { events, through }) => {

@@ -54,7 +54,7 @@ impl std::fmt::Debug for SourceOptions {
 
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
-    options: Arc<SourceOptions>,
+    pub(super) options: Arc<SourceOptions>,
     sender: SendRequest<Body>,
     token: Option<hyper::header::HeaderValue>,
     pub(super) within: Duration,

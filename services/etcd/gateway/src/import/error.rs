@@ -38,6 +38,12 @@ pub enum ImportError {
          this again"
     )]
     StillGranted { lease: i64 },
+    #[error(
+        "the keys that were copied so far, such as {}, are not from this source; check its URL, or \
+         remove the copy with --abort",
+        key.escape_ascii()
+    )]
+    OtherSource { key: Bytes },
     #[error("the key {} differs after the copy; check the source", key.escape_ascii())]
     Differs { key: Bytes },
     #[error(
@@ -74,6 +80,7 @@ impl ImportError {
             Self::Source { .. } | Self::Compacted => ErrorKind::Unavailable,
             Self::StillWritten { .. }
             | Self::StillGranted { .. }
+            | Self::OtherSource { .. }
             | Self::Protocol
             | Self::InUse
             | Self::Superseded => ErrorKind::Conflict,

@@ -58,6 +58,22 @@ impl Source {
         Ok(response.header.map_or(0, |header| header.revision.min(i64::MAX - 1)))
     }
 
+    /// Returns the newest revision, and a key as it was at `revision`.
+    pub(super) async fn get(
+        &mut self,
+        key: &Bytes,
+        revision: i64,
+    ) -> Result<(i64, Option<KeyValue>), ImportError> {
+        let request = RangeRequest { key: key.clone(), revision, ..Default::default() };
+        let RangeResponse { header, mut kvs, .. } = self.0.call("KV/Range", &request).await?;
+        Ok((header.map_or(0, |header| header.revision), kvs.pop().map(KeyValue::from)))
+    }
+
+    pub(super) async fn reconnect(&mut self) -> Result<(), ImportError> {
+        self.0 = Connection::open((*self.0.options).clone(), self.0.within).await?;
+        Ok(())
+    }
+
     pub(super) fn keys(revision: i64) -> Keys {
         let first =
             RangeRequest { key: ALL, range_end: ALL, revision, limit: 16, ..Default::default() };

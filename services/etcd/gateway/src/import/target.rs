@@ -41,7 +41,7 @@ pub(super) struct Keys {
 }
 
 impl Target {
-    pub(super) async fn begin(
+    pub(super) async fn open(
         kv: Kv,
         shard: ShardKey,
         within: Duration,
@@ -52,8 +52,17 @@ impl Target {
             return Err(ImportError::Protocol);
         }
         let run = getrandom::u64().map_err(ImportError::Random)?;
-        let target = Self { kv, shard, within, run, pending: Vec::new(), bytes: 0 };
-        target.step(Import::Begin).await.map(|_| target)
+        Ok(Self { kv, shard, within, run, pending: Vec::new(), bytes: 0 })
+    }
+
+    pub(super) async fn has_unfinished_import(&self) -> Result<bool, ImportError> {
+        let options = ReadOptions::default().within(self.within);
+        Ok(crate::unfinished_imports::is_closed(&self.kv, &self.shard, options).await?)
+    }
+
+    /// Closes the key space to clients and to earlier runs.
+    pub(super) async fn begin(self) -> Result<Self, ImportError> {
+        self.step(Import::Begin).await.map(|_| self)
     }
 
     async fn step(&self, step: Import) -> Result<bool, ImportError> {

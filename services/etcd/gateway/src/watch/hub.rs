@@ -11,7 +11,7 @@ use quorate::etcd::protocol::{self, Events, Follow, KeyRange, Place};
 use quorate::kv::WaitingQuery;
 use quorate::shard::limits::NAMESPACE_BYTES;
 use tokio::task::{AbortHandle, yield_now};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tonic::{Code, Status};
 
 use super::table::{Table, memory};
@@ -167,8 +167,8 @@ pub(super) async fn read(
             // With the largest share, the next attempt cannot run short.
             (all, bytes, follow.from, **share) =
                 (Vec::new(), 0, Place::first(from), Share::default());
-            let largest = timeout(WITHIN, tenant.account.events.take(usize::MAX));
-            **share = largest.await.map_err(|_| errors::TIMED_OUT)?;
+            let largest = tenant.account.events.take(usize::MAX, WITHIN);
+            **share = largest.await.ok_or(errors::TIMED_OUT)?;
         } else if follow.from.number == 0 {
             break;
         }

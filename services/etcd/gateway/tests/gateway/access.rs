@@ -146,44 +146,41 @@ async fn fill_one_of_two_tenants(limit: Limit) {
 }
 
 #[tokio::test]
-async fn unsent_responses_of_a_principal_are_bounded() {
+async fn unread_responses_give_way_to_those_of_a_client_that_reads() {
     let (served, stranger, _dir) = tenants().await;
-    let [ann, bob] = ["ann", "bob"].map(|name| stranger.with("token", &token(name)));
+    let ann = stranger.with("token", &token("ann"));
     for number in 0..25 {
         ann.put(&number.to_string(), vec![0; 1_000_000]).await.unwrap();
     }
-    let read = |range| {
-        let success = vec![RequestOp { request_range: Some(range), ..Default::default() }];
-        TxnRequest { success, ..Default::default() }
-    };
     let mut watch = ann.watch(watch_all(0)).await;
-
-    // Each connection leaves its response unread. They take 268 MB, and leave less than one.
+    // Each connection leaves its response unread. Together, they exceed the budget.
     let mut unread = Vec::new();
-    for number in 0..11 {
+    for _ in 0..12 {
         let client = served.connect().await.with("token", &token("ann"));
-        let limit = if number == 10 { 18 } else { 0 };
-        let response = client.stream::<Empty>("KV/Range", RangeRequest { limit, ..all() });
-        unread.push(response.await.unwrap());
+        unread.push(client.stream::<Empty>("KV/Range", all()).await.unwrap());
     }
-    assert_eq!(served.metric("response_shortages"), 0);
-    let failed = ann.call::<Empty>("KV/Txn", read(all())).await;
-    assert_fails(failed, Code::Unavailable, "request timed out");
+    served.until_problem("clients_stalled", true).await;
     ann.put("large", vec![0; 1_000_000]).await.unwrap();
-    let waiting = tokio::spawn({
-        let ann = ann.clone();
-        async move { ann.range(all()).await }
-    });
-    served.until_metric("response_shortages", 3).await;
-
-    // Small responses, and other principals, go on.
-    assert_eq!(ann.range(RangeRequest { keys_only: true, ..all() }).await.unwrap().count, 26);
-    bob.put("large", vec![0; 1_000_000]).await.unwrap();
-    bob.call::<TxnResponse>("KV/Txn", read(all())).await.unwrap();
-
-    drop(unread);
-    assert_eq!(waiting.await.unwrap().unwrap().kvs.len(), 26);
     assert_eq!(watch.next().await.events.len(), 1);
+    assert_eq!(ann.range(all()).await.unwrap().kvs.len(), 26);
+    assert!(unread[11].message().await.is_ok() && unread[0].message().await.is_err());
+}
+
+#[tokio::test]
+async fn stalled_watchers_hold_up_neither_a_lease_nor_a_watcher_that_reads() {
+    let ((served, client), mut stalled) = (Served::start().await, Vec::new());
+    for _ in 0..5 {
+        let client = served.connect().await;
+        stalled.extend(
+            futures_util::future::join_all((0..700).map(|_| client.watch(watch_all(0)))).await,
+        );
+    }
+    client.grant(7).await;
+    client.put("config", vec![0; 30_000]).await.unwrap();
+    served.until_problem("clients_stalled", true).await;
+    client.call::<Lease>("Lease/LeaseKeepAlive", LeaseId { id: 7 }).await.unwrap();
+    assert_eq!(client.watch(watch_all(1)).await.next().await.events.len(), 1);
+    drop(stalled);
 }
 
 #[tokio::test]
@@ -231,7 +228,7 @@ async fn unread_small_responses_make_only_their_principal_wait() {
     let unread =
         futures_util::future::join_all((0..2500).map(|_| ann.stream::<Empty>("KV/Range", all())));
     let other = async {
-        until("ann waits", PATIENCE, || waits(&served), |it| *it > 400).await;
+        until("ann waits", PATIENCE, || waits(&served), |it| *it > 0).await;
         stranger.with("token", &token("bob")).put("a", "").await.unwrap();
     };
     tokio::select! {
@@ -295,7 +292,10 @@ async fn costly_write_makes_the_next_one_of_its_principal_wait() {
         ..Default::default()
     };
     let costly = [vec![count; 127], vec![put_op("a", "")]].concat();
-    let write = || async { ann.txn(costly.clone()).await.map(|_| waits(&served)).unwrap() };
+    let write = || async {
+        bob.range(all()).await.unwrap();
+        ann.txn(costly.clone()).await.map(|_| waits(&served)).unwrap()
+    };
     let waited = quorate_conformance::until_async("ann waits", PATIENCE, write, |it| *it > 0).await;
     bob.put("a", "").await.unwrap();
     assert_eq!(waits(&served), waited);

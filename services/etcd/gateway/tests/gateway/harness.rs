@@ -55,8 +55,8 @@ impl Served {
         Self::of(Node::open(config.clone()).await.unwrap(), &config).await
     }
 
-    pub(crate) async fn of(node: Node, config: &Config) -> (Self, Client) {
-        let node = Arc::new(node);
+    pub(crate) async fn of(node: impl Into<Arc<Node>>, config: &Config) -> (Self, Client) {
+        let node = node.into();
         let server = Gateway::bind(config).unwrap().serve(Arc::clone(&node)).unwrap();
         let served = Self { node, server };
         let client = served.connect().await;
@@ -73,6 +73,11 @@ impl Served {
     pub(crate) fn metric(&self, name: &str) -> u64 {
         let all = self.node.measurements().into_iter();
         all.filter(|it| it.name == format!("quorate_etcd_{name}")).map(|it| it.value).sum()
+    }
+
+    pub(crate) async fn until_problem(&self, kind: &str, is_present: bool) {
+        let has = || self.node.status().problems.iter().any(|it| it.kind == kind);
+        quorate_conformance::until(kind, PATIENCE, has, |it| *it == is_present).await;
     }
 
     pub(crate) async fn until_metric(&self, name: &str, value: u64) {

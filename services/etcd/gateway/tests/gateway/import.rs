@@ -105,3 +105,53 @@ async fn writer_that_only_grants_leases_or_deletes_their_keys_stops_the_cut_over
     let ended = finish_beside(&from, &to, old.txn(vec![delete_op("lock")])).await;
     assert!(matches!(ended, Err(ImportError::StillWritten { key, .. }) if key == "lock"));
 }
+
+#[tokio::test]
+async fn unfinished_import_is_a_problem_and_takes_no_keys_from_another_source() {
+    let ((from, old), (to, new), (wrong, other)) =
+        tokio::join!(Served::start(), Served::start(), Served::start());
+    old.put("a", "right").await.unwrap();
+    finish_beside(&from, &to, old.grant(8)).await.unwrap_err();
+    to.until_problem("etcd_import_unfinished", true).await;
+    let is_refused =
+        async || matches!(begin(&wrong, &to, drop).await, Err(ImportError::OtherSource { .. }));
+    assert!(is_refused().await, "an empty source");
+    for _ in 0..2 {
+        other.put("a", "wrong").await.unwrap();
+        assert!(is_refused().await, "a source with the same key");
+    }
+    other.delete_all().await.unwrap();
+    other.compact(other.put("b", "").await.unwrap()).await.unwrap();
+    assert!(is_refused().await, "a compacted source");
+
+    old.compact(old.put("a", "newer").await.unwrap()).await.unwrap();
+    begin(&from, &to, drop).await.unwrap().finish().await.unwrap();
+    assert_eq!(new.range(all()).await.unwrap().kvs[0].value, "newer");
+    to.until_problem("etcd_import_unfinished", false).await;
+}
+
+#[tokio::test]
+async fn import_follows_its_source_over_a_restart() {
+    let mut config = open_config();
+    // No other test takes a port of this address meanwhile.
+    let host = if cfg!(target_os = "linux") { "127.0.0.65" } else { "127.0.0.1" };
+    let ((from, _), (to, _)) =
+        tokio::join!(Served::with(|it| it.etcd.listen = format!("{host}:0")), Served::start());
+    let (report, mut reached) = watch::channel(None);
+    let importer = begin(&from, &to, |it| report.send(Some(it)).unwrap()).await.unwrap();
+    let restart = async {
+        reached.changed().await.unwrap();
+        config.etcd.listen = from.server.address().to_string();
+        from.server.close().await;
+        let (_again, client) = Served::of(from.node, &config).await;
+        client.put("a", "").await.unwrap();
+        reached
+            .wait_for(|it| matches!(it, Some(Progress::Following { revision: 2 })))
+            .await
+            .unwrap();
+    };
+    tokio::select! {
+        ended = importer.follow() => panic!("{ended:?}"),
+        () = restart => {}
+    }
+}

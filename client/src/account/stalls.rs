@@ -1,0 +1,102 @@
+//! Knows which clients keep the node waiting, and ends those that have done so for longest.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::lock;
+
+/// A holder is *stalled* if none of its transfers has advanced for this long.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// Or if one has not for this long. Its transfers may take turns on a slow link.
+const PATIENCE_BESIDE_OTHERS: Duration = Duration::from_secs(8);
+
+/// A connection, lane or request of a client. Its end frees all its shares.
+#[derive(Clone, Debug, Default)]
+pub struct Holder(Arc<HolderState>);
+
+#[derive(Debug, Default)]
+struct HolderState {
+    is_evicted: watch::Sender<bool>,
+    advanced_at: Mutex<Option<Instant>>,
+}
+
+impl Holder {
+    /// Completes when the holder must end.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn evicted(&self) {
+        // The sender is in `self`.
+        let _ = self.0.is_evicted.subscribe().wait_for(|it| *it).await;
+    }
+
+    fn is_stalled(&self, since: Instant, now: Instant) -> bool {
+        now >= since + PATIENCE_BESIDE_OTHERS
+            || lock(&self.0.advanced_at).is_none_or(|at| now >= at + PATIENCE)
+    }
+}
+
+/// When a transfer has last advanced, and its number.
+type Key = (Instant, u64);
+
+/// The transfers that wait for clients, which meanwhile keep their shares of some budgets.
+#[derive(Clone, Debug, Default)]
+pub struct Transfers(Arc<Mutex<Table>>);
+
+#[derive(Debug, Default)]
+struct Table {
+    holders: BTreeMap<Key, Holder>,
+    count: u64,
+}
+
+/// Bytes that a client has yet to take or to send. Drop it when they are through.
+#[derive(Debug)]
+pub struct Transfer {
+    all: Transfers,
+    key: Mutex<Key>,
+}
+
+impl Transfers {
+    /// Notes that the node waits for `holder` from now on.
+    pub fn begin(&self, holder: &Holder) -> Transfer {
+        let mut table = lock(&self.0);
+        table.count += 1;
+        let key = (Instant::now(), table.count);
+        table.holders.insert(key, holder.clone());
+        Transfer { all: self.clone(), key: key.into() }
+    }
+
+    /// Evicts up to `max` holders, those that have stalled longest. Returns their number.
+    pub(super) fn evict(&self, max: usize) -> usize {
+        let (table, now) = (lock(&self.0), Instant::now());
+        let old = table.holders.iter().take_while(|((since, _), _)| now >= *since + PATIENCE);
+        let stalled = old.filter(|((since, _), holder)| holder.is_stalled(*since, now));
+        stalled.filter(|(_, holder)| !holder.0.is_evicted.send_replace(true)).take(max).count()
+    }
+}
+
+impl Transfer {
+    /// Notes that some of the bytes are through.
+    pub fn advance(&self) {
+        let (mut table, mut key) = (lock(&self.all.0), lock(&self.key));
+        if let Some(holder) = table.holders.remove(&key) {
+            key.0 = Instant::now();
+            *lock(&holder.0.advanced_at) = Some(key.0);
+            table.holders.insert(*key, holder);
+        }
+    }
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        if let Some(holder) = lock(&self.all.0).holders.remove(&lock(&self.key)) {
+            *lock(&holder.0.advanced_at) = Some(Instant::now());
+        }
+    }
+}

@@ -1,0 +1,38 @@
+//! Counts and reports what the budgets of a node have done to its clients.
+
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::lock;
+
+/// The shortest time between two warnings, and the time for which each is a problem of the node.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct Tally {
+    pub(super) waits: AtomicU64,
+    pub(super) evictions: AtomicU64,
+    report: Mutex<Option<(Instant, String)>>,
+}
+
+impl Tally {
+    pub(super) fn count_evictions(&self, owner: &str, count: usize) {
+        self.evictions.fetch_add(count as u64, Relaxed);
+        if self.recent_report().is_none() {
+            let report = format!(
+                "stalled clients of {owner} held memory that others needed, and were disconnected"
+            );
+            tracing::warn!("{report}");
+            *lock(&self.report) = Some((Instant::now(), report));
+        }
+    }
+
+    pub(super) fn recent_report(&self) -> Option<String> {
+        let last = lock(&self.report);
+        last.as_ref().filter(|(at, _)| at.elapsed() < REPORT_INTERVAL).map(|(_, it)| it.clone())
+    }
+}

@@ -1,0 +1,46 @@
+//! Logs and counts the certificates that a port refuses. Their clients get only a TLS alert.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use quorate::Measurement;
+use quorate::tls::Refusals;
+
+use crate::served::AnyNode;
+
+#[derive(Debug)]
+pub(crate) struct RefusedCertificates {
+    port: &'static str,
+    began: Instant,
+    refusals: Mutex<Refusals>,
+}
+
+impl RefusedCertificates {
+    pub(crate) fn of(port: &'static str, node: Option<&Arc<AnyNode>>) -> Arc<Self> {
+        let refused = Arc::new(Self { port, began: Instant::now(), refusals: Mutex::default() });
+        if let Some(node) = node {
+            let refused = Arc::clone(&refused);
+            node.measure(&format!("certificates of {port}"), move || refused.measure());
+        }
+        refused
+    }
+
+    pub(crate) fn note(&self, from: SocketAddr, reason: &str) {
+        let noted = self.refusals().note(self.began.elapsed(), from, reason);
+        if let Some(left_out) = noted {
+            let left_out = (left_out > 0).then_some(left_out);
+            tracing::warn!(%from, left_out, "the {} port refuses a client: {reason}", self.port);
+        }
+    }
+
+    fn measure(&self) -> Vec<Measurement> {
+        let (help, total) = ("TLS certificates that a port has refused.", self.refusals().total());
+        let counter = Measurement::counter("quorate_port_refused_certificates", help, total);
+        Vec::from_iter((total > 0).then(|| counter.label("port", self.port)))
+    }
+
+    fn refusals(&self) -> MutexGuard<'_, Refusals> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,53 @@
+//! Tells an account how the body of a request arrives.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use axum::body::{Body, Bytes, HttpBody};
+use hyper::body::{Frame, SizeHint};
+use quorate::account::{Holder, Transfer, Transfers};
+
+/// A body that is one of the `transfers` while its reader waits for the client.
+pub(crate) struct Upload {
+    body: Body,
+    transfers: Transfers,
+    holder: Holder,
+    waiting: Option<Transfer>,
+}
+
+impl Upload {
+    pub(crate) fn wrap(body: Body, transfers: &Transfers, holder: &Holder) -> Body {
+        Body::new(Self {
+            body,
+            transfers: transfers.clone(),
+            holder: holder.clone(),
+            waiting: None,
+        })
+    }
+}
+
+impl HttpBody for Upload {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(context);
+        if polled.is_ready() {
+            self.waiting = None;
+        } else if self.waiting.is_none() {
+            self.waiting = Some(self.transfers.begin(&self.holder));
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,49 @@
+//! Checks that the keys of an unfinished import have come from its present source.
+//!
+//! The keys decide, because two etcd clusters with the same settings have the same id.
+
+use quorate::etcd::protocol::KeyValue;
+
+use super::ImportError;
+use super::source::Source;
+use super::target::Target;
+
+/// The check ends once the source has known this many keys.
+const WITNESSES: usize = 32;
+
+/// Fails if the source contradicts a key of the copy, or knows none.
+pub(super) async fn check(source: &mut Source, target: &Target) -> Result<(), ImportError> {
+    let (mut copy, mut witnesses, mut unknown) = (Target::keys(), 0, None);
+    while witnesses < WITNESSES {
+        target.fill(&mut copy).await?;
+        let Some(copied) = copy.pairs.pop_front() else { break };
+        let (revision, present) = source.get(&copied.key, 0).await?;
+        check_successor(&copied, present.as_ref(), revision)?;
+        match source.get(&copied.key, copied.modified).await {
+            Ok((_, then)) if then.as_ref() == Some(&copied) => witnesses += 1,
+            Ok(_) => return Err(ImportError::OtherSource { key: copied.key }),
+            Err(ImportError::Compacted)
+                if present.is_some_and(|it| it.created == copied.created) =>
+            {
+                witnesses += 1
+            }
+            Err(ImportError::Compacted) => unknown = Some(copied.key),
+            Err(error) => return Err(error),
+        }
+    }
+    unknown.filter(|_| witnesses == 0).map_or(Ok(()), |key| Err(ImportError::OtherSource { key }))
+}
+
+/// Fails unless a source that once had `copied` can have `present` in its place at `revision`.
+pub(super) fn check_successor(
+    copied: &KeyValue,
+    present: Option<&KeyValue>,
+    revision: i64,
+) -> Result<(), ImportError> {
+    match copied.modified <= revision
+        && present.is_none_or(|it| it.modified > copied.modified || it == copied)
+    {
+        true => Ok(()),
+        false => Err(ImportError::OtherSource { key: copied.key.clone() }),
+    }
+}

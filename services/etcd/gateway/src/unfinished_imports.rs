@@ -1,0 +1,67 @@
+//! Reports the key spaces that are closed for an import as a problem of the node.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use quorate::etcd::protocol::{self, Failure, Summary};
+use quorate::kv::{KvReadError, ReadOptions};
+use quorate::{Kv, ProblemKind, ShardKey};
+
+use crate::tenant::{Shared, options};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The key spaces that have refused a client because of an import.
+#[derive(Debug, Default)]
+pub(crate) struct Closed(Mutex<BTreeSet<ShardKey>>);
+
+impl Closed {
+    pub(crate) fn note(&self, shard: &ShardKey, error: &KvReadError) {
+        if is_for_import(error) {
+            self.all().insert(shard.clone());
+        }
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeSet<ShardKey>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_for_import(error: &KvReadError) -> bool {
+    matches!(error, KvReadError::Refused(it) if Failure::of(it) == Some(Failure::Importing))
+}
+
+pub(crate) async fn is_closed(
+    kv: &Kv,
+    shard: &ShardKey,
+    options: ReadOptions,
+) -> Result<bool, KvReadError> {
+    match kv.ask::<(i64, Summary)>(shard, protocol::SUMMARY, &(), options).await {
+        Err(error) if is_for_import(&error) => Ok(true),
+        asked => asked.map(|_| false),
+    }
+}
+
+/// Follows those key spaces, and that of anonymous clients, which by default all principals share.
+/// Ends with the gateway.
+pub(crate) async fn report(shared: Weak<Shared>) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let Some(shared) = shared.upgrade() else { return };
+        let Shared { node: Some(node), config, closed, .. } = &*shared else { return };
+        let mut candidates = closed.all().clone();
+        candidates.extend(config.namespace_of(&config.anonymous_principal));
+        for shard in candidates {
+            match is_closed(node.kv(), &shard, options(true)).await {
+                Ok(true) => closed.all().insert(shard),
+                Ok(false) => closed.all().remove(&shard),
+                // The node reports its own outages.
+                Err(_) => continue,
+            };
+        }
+        let message =
+            |shard| format!("the key space in {shard} serves nobody until its import ends");
+        node.report_problem(ProblemKind::EtcdImportUnfinished, closed.all().first().map(message));
+    }
+}
