@@ -43,13 +43,40 @@ pub(crate) fn check_start(config: &Config) -> Result<(), NodeError> {
             Err(config.problem_with("node.founders", problem).into())
         }
         #[cfg(all(feature = "raft", feature = "quic"))]
-        _ if config.cluster.has_secret() => crate::forming::Settings::of(config).map(drop),
+        _ if config.cluster.has_secret() => {
+            check_ports(config, crate::forming::Settings::of(config)?.network.listen)
+        }
         #[cfg(feature = "quic")]
         kind @ ("quic" | "tcp") => {
             let (table, cluster) = (config.transport_table(), config.node.cluster_id());
+            check_ports(config, network::settings(config)?.listen)?;
             network::check(table, &network::settings(config)?, cluster, node, &members)
                 .map_err(|problem| NodeError::Transport { kind: kind.into(), problem })
         }
         _ => Ok(()),
     }
+}
+
+/// Checks that no two listeners need one TCP port. The transport listens on `own`.
+#[cfg(feature = "quic")]
+fn check_ports(config: &Config, own: std::net::SocketAddr) -> Result<(), NodeError> {
+    let mut taken =
+        Vec::from_iter((config.transport.kind == "tcp").then_some(("the transport", own)));
+    for (key, listen) in
+        [("http.listen", &config.http.listen), ("etcd.listen", &config.etcd.listen)]
+    {
+        let Ok(address) = listen.parse::<std::net::SocketAddr>() else { continue };
+        for (owner, other) in &taken {
+            let (one, two) = (address.ip(), other.ip());
+            let overlap = one == two
+                || one.is_ipv4() == two.is_ipv4() && (one.is_unspecified() || two.is_unspecified());
+            if overlap && address.port() == other.port() && address.port() != 0 {
+                return Err(config
+                    .problem_with(key, format!("has the port of {owner}; choose another one"))
+                    .into());
+            }
+        }
+        taken.push((key, address));
+    }
+    Ok(())
 }

@@ -54,7 +54,16 @@ impl Schedule {
     ///
     /// See [`Repository::open`].
     pub fn check(config: &BackupConfig) -> Result<(), BackupError> {
-        if config.url.is_empty() { Ok(()) } else { Repository::open(&config.url).map(drop) }
+        if config.url.is_empty() { Ok(()) } else { Self::open(config).map(drop) }
+    }
+
+    /// Returns the repository, and how many backups to keep.
+    fn open(config: &BackupConfig) -> Result<(Repository, NonZeroU32), BackupError> {
+        let Some(keep) = NonZeroU32::new(config.keep).filter(|_| !config.interval.is_zero()) else {
+            let problem = "backup.keep and backup.interval must be greater than zero".into();
+            return Err(BackupError::Refused { problem });
+        };
+        Ok((Repository::open(&config.url)?, keep))
     }
 
     /// Starts the schedule, or returns `None` if `config.url` is empty.
@@ -71,11 +80,7 @@ impl Schedule {
         if config.url.is_empty() {
             return Ok(None);
         }
-        let Some(keep) = NonZeroU32::new(config.keep).filter(|_| !config.interval.is_zero()) else {
-            let problem = "backup.keep and backup.interval must be greater than zero".into();
-            return Err(BackupError::Refused { problem });
-        };
-        let repository = Repository::open(&config.url)?;
+        let (repository, keep) = Self::open(config)?;
         let mut metrics = BackupMetrics::default();
         metrics.interval = config.interval;
         node.report_backups(Some(metrics));

@@ -109,7 +109,7 @@ pub(crate) fn run(
     let spec = || TargetSpec::of(global).map(|spec| within.apply_to(spec));
     let _progress = show_progress(command);
     match command {
-        Command::Config(command) => config_command::run(&config()?, command, output),
+        Command::Config(command) => config_command::run(&config()?, machine, command, output),
         Command::Verify => verify::run(&config()?, machine, output),
         Command::Rehearse(arguments) => rehearse::run(&config()?, machine, arguments, output),
         Command::Backup(arguments) => in_runtime(backup::run(global, arguments)),

@@ -10,4 +10,5 @@ pub(crate) mod http;
 pub(crate) mod kill_leader;
 pub(crate) mod serve;
 pub(crate) mod serve_args;
+mod startup;
 pub(crate) mod supervisor;

@@ -31,7 +31,7 @@ pub(crate) struct Settings {
     pub(super) cluster: ClusterConfig,
     /// The secret at the start.
     pub(super) secret: ClusterSecret,
-    pub(super) network: NetworkConfig,
+    pub(crate) network: NetworkConfig,
     /// The names for HTTP clients in the node's TLS certificate, besides that of its address.
     pub(super) hosts: Vec<String>,
     /// The part of the node's introductions that never changes.

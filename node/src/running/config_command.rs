@@ -1,28 +1,26 @@
 //! `quorate config`: checks or explains the configuration without starting a node.
 
 use quorate::{Config, Explained, NodeError, OpenError, builtin};
-use quorate_backup::Schedule;
 use serde_json::json;
 
 use crate::cli::{ConfigCommand, Output};
 use crate::exit::{Exit, Failure};
+use crate::machine::Machine;
 use crate::nodes::open;
-use crate::plug_ins;
-use crate::running::http;
+use crate::running::startup;
 use crate::setup::founding::QUORUM;
 use crate::setup::tolerance;
 use crate::terminal::output::{print, print_as};
 
 pub(crate) fn run(
     config: &Config,
+    machine: &Machine,
     command: &ConfigCommand,
     output: Output,
 ) -> Result<Exit, Failure> {
     match command {
         ConfigCommand::Check => {
-            plug_ins::builder(config).check_start().map_err(open::failure)?;
-            http::check(config).map_err(Failure::usage)?;
-            Schedule::check(&config.backup).map_err(Failure::usage)?;
+            startup::check(config, machine)?;
             if config.driver.kind == QUORUM {
                 match builtin::genesis(config) {
                     Ok(genesis) => {

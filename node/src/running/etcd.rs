@@ -19,17 +19,25 @@ use crate::running::etcd_args::EtcdGatewayArgs;
 use crate::running::http::Server;
 use crate::terminal::stderr::eprint_dated;
 
-/// Binds the configured address, if any.
-pub(crate) fn bind(config: &Config, machine: &Machine) -> Result<Option<Gateway>, Failure> {
+/// Checks that this program can have the etcd API, if that is configured.
+pub(crate) fn check(config: &Config, machine: &Machine) -> Result<(), Failure> {
     if config.etcd.listen.is_empty() {
-        return Ok(None);
+        return Ok(());
     } else if matches!(machine, Machine::Custom(_)) {
         return Err(Failure::usage(
             "the etcd API needs namespaces, but this program has its own state machine instead; \
              remove etcd.listen",
         ));
     }
-    Gateway::bind(config).map(Some).map_err(Failure::usage)
+    #[cfg(not(feature = "etcd"))]
+    bind(config)?;
+    Ok(())
+}
+
+/// Binds the configured address, if any.
+pub(crate) fn bind(config: &Config) -> Result<Option<Gateway>, Failure> {
+    let bound = (!config.etcd.listen.is_empty()).then(|| Gateway::bind(config));
+    bound.transpose().map_err(Failure::usage)
 }
 
 pub(crate) fn serve(gateway: Gateway, node: &Opened) -> Result<Server, Failure> {

@@ -33,16 +33,8 @@ pub(crate) fn serve_probes(config: &Config) -> Result<Server, Failure> {
 
 /// Checks the files that a configured server needs.
 pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
-    // The etcd API uses the same files.
-    let mut ports =
-        [(&config.http.listen, config.http.tls), (&config.etcd.listen, config.etcd.tls)]
-            .into_iter()
-            .filter(|(listen, _)| !listen.is_empty());
-    ports.try_for_each(|(_, tls)| {
-        let mut config = config.clone();
-        config.http.tls = tls;
-        Listener::check(&config)
-    })
+    let has_none = config.http.listen.is_empty() && config.etcd.listen.is_empty();
+    if has_none { Ok(()) } else { Listener::check(config) }
 }
 
 /// Stand-ins that cannot be created, so that `serve` needs no conditional code.

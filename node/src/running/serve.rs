@@ -29,9 +29,8 @@ use tokio::sync::oneshot;
 use crate::exit::{Exit, Failure};
 use crate::machine::Machine;
 use crate::nodes::open::{self, AnyNode, Opened};
-use crate::plug_ins;
 use crate::running::serve_args::ServeArgs;
-use crate::running::{etcd, http, supervisor};
+use crate::running::{etcd, http, startup, supervisor};
 use crate::setup::certs;
 use crate::setup::founding::QUORUM;
 use crate::stored_data::backup;
@@ -95,14 +94,13 @@ async fn serve(
         config.node.data_dir.display()
     );
     let backups = config.backup.clone();
-    Schedule::check(&backups).map_err(backup::failure)?;
+    startup::check(&config, machine)?;
     let (mut listener, mut probes) = (http::bind(&config, arguments.dev_http_port)?, None);
-    let gateway = etcd::bind(&config, machine)?;
+    let gateway = etcd::bind(&config)?;
     let stored = || builtin::data_dir_info(&config.node.data_dir);
     let is_damaged = || matches!(stored(), Ok(Some(it)) if it.is_damaged);
     let was_damaged = is_damaged();
     if has_secret && matches!(stored(), Ok(None)) || was_damaged && config.node.rejoin_if_damaged {
-        plug_ins::builder(&config).check_start().map_err(open::failure)?;
         // Opening waits for other nodes, which the supervisor may have yet to start.
         supervisor::started();
         supervisor::status("looks for its cluster");
@@ -417,7 +415,7 @@ fn check_certificates(status_log: &StatusLog, network: Option<&NetworkConfig>) {
         for info in CertificateInfo::read(file).into_iter().flatten() {
             if info.needs_renewal(now) {
                 status_log.log(&format!(
-                    "warns: {} in {} has {}, then kill -HUP this process",
+                    "warns: {} in {} has {}",
                     info.common_name,
                     file.display(),
                     certs::left(&info, now)

@@ -12,8 +12,8 @@ use crate::cli::{Global, Output};
 use crate::exit::{Exit, Failure};
 use crate::nodes::target::TargetSpec;
 use crate::setup::arguments::RenewArgs;
-use crate::setup::cluster::Cluster;
 use crate::setup::cluster::issuer::Issuer;
+use crate::setup::cluster::{Cluster, lock};
 use crate::setup::init_cluster::check_clients;
 use crate::terminal::output::{print_as, print_done};
 
@@ -50,6 +50,7 @@ pub(crate) fn show(global: &Global, files: &[PathBuf]) -> Result<Exit, Failure> 
 /// Replaces the TLS certificate and key of a node or client.
 pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failure> {
     let RenewArgs { authority, node, client, out, validity_days } = arguments;
+    let _lock = lock(authority);
     let mut cluster = Cluster::load(authority)?;
     let subject = match (node, client) {
         (Some(node), _) => {
@@ -113,7 +114,7 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
         Some(_) => format!(
             "{directory} has a new certificate and a new key. If the node runs from a copy, copy \
              node.pem and node.key there.\n\
-             To load them without a restart, kill -HUP the node's process"
+             The node loads them within seconds, or at once after kill -HUP"
         ),
         None => format!("{directory} has a new certificate and a new key for client {name}"),
     };

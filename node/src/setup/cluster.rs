@@ -252,6 +252,13 @@ impl Cluster {
     }
 }
 
+/// Waits until no other command changes `directory`, and keeps them out while the result lives.
+///
+/// Without the directory, or on a file system without locks, the command goes on by itself.
+pub(crate) fn lock(directory: &Path) -> Option<fs::File> {
+    fs::File::open(directory.join(".")).ok().filter(|it| it.lock().is_ok())
+}
+
 /// Atomically replaces a file that is not secret.
 pub(crate) fn replace(path: &Path, text: impl AsRef<[u8]>) -> Result<(), Failure> {
     output_file::replace(path, text.as_ref()).map_err(|error| Failure::file(path, &error))

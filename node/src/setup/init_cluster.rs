@@ -21,7 +21,7 @@ use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE};
 use crate::setup::cluster::issuer::Issuer;
 use crate::setup::cluster::services::Services;
 use crate::setup::cluster::{
-    Cluster, RETIRED_FILE, REVOKED_FILE, SECRET_FILE, SHARED_DIRECTORY, creation,
+    Cluster, RETIRED_FILE, REVOKED_FILE, SECRET_FILE, SHARED_DIRECTORY, creation, lock,
 };
 use crate::setup::founding::{self, Founding, GENESIS_FILE, GenesisOptions, QUORUM};
 use crate::setup::tolerance;
@@ -147,6 +147,7 @@ fn choice(arguments: &InitClusterArgs, driver: &str) -> Result<GenesisOptions, F
 /// Creates the directory of a node that will join a cluster.
 pub(crate) fn node(arguments: &InitNodeArgs, output: Output) -> Result<Exit, Failure> {
     let InitNodeArgs { authority, validity_days, scheme, .. } = arguments;
+    let _lock = lock(authority);
     let mut cluster = Cluster::load(authority)?;
     if cluster.driver != QUORUM && (scheme.is_some() || arguments.card.is_some()) {
         return Err(Failure::usage(format!(

@@ -147,7 +147,7 @@ pub(crate) fn install(arguments: &InstallArgs, output: Output) -> Result<Exit, F
         || json!({ "genesis": hex(&genesis.hash()), "config": config.display().to_string() });
     print_done(output, json, || match is_first {
         true => next_steps(&genesis, &config, founder.is_none() || *returning),
-        false => "the TLS certificates are replaced; to load them, kill -HUP the node".into(),
+        false => "the TLS certificates are replaced, and the node loads them by itself".into(),
     });
     Ok(Exit::Done)
 }

@@ -13,11 +13,12 @@ use crate::exit::{Exit, Failure};
 use crate::program;
 use crate::setup::arguments::RotateArgs;
 use crate::setup::cluster::issuer::Issuer;
-use crate::setup::cluster::{Cluster, SECRET_FILE};
+use crate::setup::cluster::{Cluster, SECRET_FILE, lock};
 use crate::terminal::output::print_done;
 
 /// Writes a new secret. Returns whether it is the first one.
 pub(super) fn write_secret(directory: &Path) -> Result<bool, Failure> {
+    let _lock = lock(directory);
     let cluster = Cluster::load(directory)?;
     if cluster.driver != "raft" {
         let driver = &cluster.driver;
@@ -48,6 +49,7 @@ pub(crate) fn secret(directory: &Path, output: Output) -> Result<Exit, Failure> 
 
 pub(crate) fn authority(arguments: &RotateArgs, output: Output) -> Result<Exit, Failure> {
     let directory = &arguments.of.authority;
+    let _lock = lock(directory);
     let cluster = Cluster::load(directory)?;
     let entries =
         fs::read_dir(directory).and_then(|entries| entries.map(|it| Ok(it?.path())).collect());

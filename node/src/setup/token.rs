@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::setup::arguments::NewTokenArgs;
-use crate::setup::cluster::{read_if_present, replace_secret};
+use crate::setup::cluster::{lock, read_if_present, replace_secret};
 use crate::terminal::output::print_as;
 use crate::terminal::stderr::eprint_line;
 
@@ -20,6 +20,7 @@ pub(crate) fn run(
     Subject::client(ClusterId::new([0; 16]), name).map_err(Failure::usage)?;
     let half = || SessionId::random().map(|it| hex(&it.bytes())).map_err(Failure::service);
     let token = half()? + &half()?;
+    let _lock = lock(&tokens.with_file_name(""));
     let earlier: String = read_if_present(tokens)?.lines().flat_map(|line| [line, "\n"]).collect();
     replace_secret(tokens, &format!("{earlier}{name} sha256:{}\n", sha256_hex(token.as_bytes())))?;
     print_as(output, || json!({ "name": name, "token": token }), || token.clone())?;

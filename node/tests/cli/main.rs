@@ -36,11 +36,13 @@ mod output_files;
 #[cfg(feature = "http")]
 mod plug_ins;
 mod rehearse;
+mod renewal;
 mod runbooks;
 #[cfg(feature = "s3")]
 mod s3;
 mod serve;
 mod single_validator;
+mod startup;
 mod status;
 #[cfg(target_os = "linux")]
 mod terminal;

@@ -127,7 +127,7 @@ fn expiring_certificate_is_reported_with_advice() {
     issued.save(&at("n1/node.pem"), &at("n1/node.key")).unwrap();
     let mut node = cluster.serve(1);
     let line = node.wait_for("warns: n1 in ");
-    assert!(line.contains("left; renew it with `quorate certs renew`, then kill -HUP"), "{line}");
+    assert!(line.contains("left; renew it with `quorate certs renew`"), "{line}");
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! The settings of the shared `node.toml` that come from options, or from an earlier cluster.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
 use quorate::Config;
+use quorate_backup::Schedule;
 use toml::{Table, Value};
 
 use super::configs::{NODE_FILE, shared_toml};
@@ -24,11 +26,20 @@ const NOT_KEPT: [(&str, &[&str]); 5] = [
     ("driver", &["kind"]),
 ];
 
+/// The settings that name TLS files.
+const TLS_FILES: [(&str, &[&str]); 2] = [
+    ("http", &["certificate_file", "key_file"]),
+    ("etcd", &["certificate_file", "key_file", "client_authority_file"]),
+];
+
+type Files = BTreeMap<String, String>;
+
 /// The contents of the shared directory, without the secret.
 #[derive(Debug)]
 pub(crate) struct Services {
     config: String,
-    tokens: Option<String>,
+    /// The files that it names, by their paths in the directory.
+    files: Files,
 }
 
 impl Services {
@@ -37,7 +48,7 @@ impl Services {
         let beside = cluster.from.as_ref().map(|(_, data)| data.with_file_name(NODE_FILE));
         let beside =
             beside.filter(|file| file.with_file_name("secret.key").exists() && file.exists());
-        let (mut table, mut tokens) = match arguments.like.as_ref().or(beside.as_ref()) {
+        let (mut table, mut files) = match arguments.like.as_ref().or(beside.as_ref()) {
             Some(file) => inherit(file, cluster)?,
             None => Default::default(),
         };
@@ -56,11 +67,13 @@ impl Services {
             "0.0.0.0"
         };
         if arguments.http.or(arguments.etcd).is_some() {
-            tokens.get_or_insert_with(|| "# `quorate certs new-token` adds a line.\n".into());
+            files
+                .entry(TOKENS_FILE.into())
+                .or_insert_with(|| "# `quorate certs new-token` adds a line.\n".into());
         }
         for (name, key, value) in [
             ("http", "listen", arguments.http.map(|port| format!("{all}:{port}"))),
-            ("http", "tokens_file", tokens.as_ref().map(|_| TOKENS_FILE.into())),
+            ("http", "tokens_file", files.get(TOKENS_FILE).map(|_| TOKENS_FILE.into())),
             ("etcd", "listen", arguments.etcd.map(|port| format!("{all}:{port}"))),
             ("backup", "url", arguments.backup.clone()),
             ("cluster", "admin", arguments.admin.clone()),
@@ -70,22 +83,26 @@ impl Services {
         table.retain(|_, keys| keys.as_table().is_some_and(|keys| !keys.is_empty()));
         let comment = base.split_once("\n\n").map_or("", |(comment, _)| comment);
         let config = format!("{comment}\n\n{table}");
-        // Report a mistake now, and not at the first start.
-        let parsed = Config::builder().text(NODE_FILE, config.clone()).build();
-        parsed.and_then(|config| plug_ins::builder(&config).check()).map_err(Failure::usage)?;
-        Ok(Self { config, tokens })
+        Ok(Self { config, files })
     }
 
+    /// Writes the files beside the secret, and checks what does not depend on a node's machine.
     pub(super) fn write(&self, shared: &Path) -> Result<(), Failure> {
-        self.tokens
-            .iter()
-            .try_for_each(|tokens| replace_secret(&shared.join(TOKENS_FILE), tokens))?;
+        self.files.iter().try_for_each(|(name, text)| replace_secret(&shared.join(name), text))?;
+        let config = Config::builder().text(NODE_FILE, self.config.clone()).build();
+        let mut config = config.map_err(Failure::usage)?;
+        config.cluster.secret_file = shared.join(&config.cluster.secret_file);
+        plug_ins::builder(&config).check_start().map_err(Failure::usage)?;
+        // Only the nodes have the credentials for a bucket.
+        if config.backup.url.strip_prefix("s3://").is_none_or(str::is_empty) {
+            Schedule::check(&config.backup).map_err(Failure::usage)?;
+        }
         replace(&shared.join(NODE_FILE), &self.config)
     }
 }
 
-/// Returns the settings and the tokens of an earlier cluster.
-fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Option<String>), Failure> {
+/// Returns the settings and the files of an earlier cluster.
+fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Files), Failure> {
     let read = |file: &Path| fs::read_to_string(file).map_err(|error| Failure::file(file, &error));
     let text = read(file)?;
     let config = Config::builder()
@@ -112,8 +129,23 @@ fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Option<String>)
         *url = format!("{old}{}{:.8}", if is_bucket { '/' } else { '-' }, cluster.id.to_string());
         eprint_line(&format!("unless --backup is given, the new cluster backs up to {url}\n"));
     }
-    let tokens = Some(config.http.tokens_file).filter(|it| !it.as_os_str().is_empty());
-    Ok((table, tokens.map(|it| read(&file.with_file_name("").join(it))).transpose()?))
+    let (mut files, directory) = (Files::new(), file.with_file_name(""));
+    if !config.http.tokens_file.as_os_str().is_empty() {
+        files.insert(TOKENS_FILE.into(), read(&directory.join(&config.http.tokens_file))?);
+    }
+    for (name, keys) in TLS_FILES {
+        for key in keys {
+            if let Some(Value::String(path)) = section(&mut table, name).get_mut(*key)
+                && !path.is_empty()
+                && Path::new(path).is_relative()
+            {
+                let text = read(&directory.join(&*path))?;
+                *path = format!("{name}.{}", key.trim_end_matches("_file"));
+                files.insert(path.clone(), text);
+            }
+        }
+    }
+    Ok((table, files))
 }
 
 fn section<'a>(table: &'a mut Table, name: &str) -> &'a mut Table {
