@@ -35,6 +35,11 @@ impl Operator {
         !matches!(self, Self::NotRequired)
     }
 
+    /// Returns the replicator whose status the client sees. An operator needs the approvals in it.
+    pub(crate) fn view<'a>(&'a self, authorized: &'a dyn Replicator) -> &'a dyn Replicator {
+        if let Self::Yes(node) = self { &**node } else { authorized }
+    }
+
     /// `authorized` has the rights of the client.
     pub(crate) async fn change_members(
         &self,

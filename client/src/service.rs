@@ -347,8 +347,8 @@ impl Service {
                 let is_custom = self.shards.as_ref().is_none_or(Shards::guards_database);
                 let first = (with_timeline && is_custom).then_some(Notice::CustomMachine);
                 let (sender, receiver) = (&mut sender, &mut receiver);
-                self.watch(&*replicator, with_added_groups, with_timeline, first, sender, receiver)
-                    .await
+                let shown = operator.view(&*replicator);
+                self.watch(shown, with_added_groups, with_timeline, first, sender, receiver).await
             }
             Ok(Some(Call { number, request: Request::Subscribe { scope, from }, .. })) => {
                 let frames = FrameSender::new(number, sender, Wanted::Frames);

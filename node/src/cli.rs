@@ -566,6 +566,14 @@ pub(crate) enum ValidatorCommand {
     Init(InitValidatorArgs),
     /// Check the authority's answer to your card, and complete the node's directory with it
     Install(InstallArgs),
+    /// Generate the key of a further client, and add it to your card
+    NewClient {
+        /// Its name; to replace a key, first move its directory away
+        name: String,
+        /// Your card, in the directory that `validator init` has made
+        #[arg(long, value_name = "FILE")]
+        card: PathBuf,
+    },
     /// Create the change that adds the configured node, as a new validator or a returning one
     Join {
         /// The change file to create

@@ -13,7 +13,7 @@ use quorate::{
     Config, Cursor, HistoryId, MemberChange, MemberRole, Node, NodeBuilder, NodeId, Position,
     Scope, ShardKey, Stateless, SubscribeError, Subscription, SubscriptionEnd, WaitError,
 };
-use quorate_conformance::{budget, until};
+use quorate_conformance::{budget, until, until_async};
 use quorate_transport_memory::MemoryHub;
 use tokio::time::timeout;
 
@@ -218,7 +218,9 @@ impl Run {
             nodes.push(self.open(id).await);
             let (node, address) = (NodeId::new(id), format!("memory:{id}"));
             let add = MemberChange::Add { node, address, role: MemberRole::Voter };
-            nodes[0].replicator().change_members(add, MINUTE).await.unwrap();
+            // A slow machine can cost the leader its office meanwhile.
+            let add = || nodes[0].replicator().change_members(add.clone(), MINUTE);
+            until_async("the node is added", MINUTE, add, Result::is_ok).await.unwrap();
         }
         let mut snapshots = 0;
         for at in [1, self.rng.usize(..3), self.rng.usize(..3), self.rng.usize(..3)] {

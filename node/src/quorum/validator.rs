@@ -30,6 +30,7 @@ pub(crate) fn run(
     match command {
         ValidatorCommand::Init(arguments) => own_keys::init(arguments, output),
         ValidatorCommand::Install(arguments) => own_keys::install(arguments, output),
+        ValidatorCommand::NewClient { name, card } => own_keys::new_client(name, card, output),
         ValidatorCommand::Join { out } => join(&of_validator(config()?)?, out, output),
         ValidatorCommand::NewKey { scheme, out } => {
             let config = of_validator(config()?)?;

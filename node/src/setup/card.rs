@@ -13,6 +13,7 @@ use std::path::Path;
 
 use quorate::NodeId;
 use quorate::certificate::PublicKey;
+use quorate::tls::CertificateInfo;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -76,6 +77,15 @@ impl Bundle {
         read(path, "a bundle, which `quorate init-cluster --cards` writes")
     }
 
+    /// Returns the last bundle that the authority in `directory` has made for `node`, if any.
+    pub(crate) fn last(directory: &Path, node: NodeId) -> Result<Option<Self>, Failure> {
+        let file = directory.join(Self::file_name(node));
+        file.try_exists()
+            .map_err(|it| Failure::file(&file, &it))?
+            .then(|| Self::read(&file))
+            .transpose()
+    }
+
     pub(crate) fn file_name(node: NodeId) -> String {
         format!("{node}.bundle")
     }
@@ -83,6 +93,23 @@ impl Bundle {
     pub(crate) fn write(&self, directory: &Path) -> Result<(), Failure> {
         write(&directory.join(Self::file_name(self.node.node)), self)
     }
+}
+
+/// Reads a TLS certificate of a bundle.
+pub(crate) fn certificate(text: &str) -> Result<CertificateInfo, Failure> {
+    let block = pem::parse(text).map_err(Failure::usage)?;
+    CertificateInfo::from_der(block.contents()).map_err(Failure::usage)
+}
+
+/// Returns the certificate of a client such as `app@n1` in the last bundle of its node.
+pub(crate) fn certificate_of(
+    directory: &Path,
+    principal: &str,
+) -> Result<Option<CertificateInfo>, Failure> {
+    let parts = principal.rsplit_once('@').map(|(name, node)| (name, node.parse()));
+    let Some((name, Ok(node))) = parts else { return Ok(None) };
+    let bundle = Bundle::last(directory, node)?;
+    bundle.and_then(|it| Some(certificate(it.client_certificates.get(name)?))).transpose()
 }
 
 /// The error quotes no line, because the file may be a private key.

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use quorate::NodeId;
 use quorate::builtin::{self, shell_word};
 use quorate::certificate::{FaultModel, hex};
+use quorate::tls::CertificateInfo;
 use serde_json::json;
 
 use crate::cli::Output;
@@ -16,12 +17,12 @@ use crate::nodes::address::NodeAt;
 use crate::program;
 use crate::quorum::change_file::JOIN_FILE;
 use crate::setup::arguments::{InitClusterArgs, InitNodeArgs};
-use crate::setup::card::{Bundle, Card};
+use crate::setup::card::{Bundle, Card, certificate};
 use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE};
 use crate::setup::cluster::issuer::Issuer;
 use crate::setup::cluster::services::Services;
 use crate::setup::cluster::{
-    Cluster, RETIRED_FILE, REVOKED_FILE, SECRET_FILE, SHARED_DIRECTORY, creation, lock,
+    Cluster, RETIRED_FILE, REVOKED_FILE, SECRET_FILE, SHARED_DIRECTORY, creation, lock, revoked,
 };
 use crate::setup::founding::{self, Founding, GENESIS_FILE, GenesisOptions, QUORUM};
 use crate::setup::tolerance;
@@ -224,7 +225,8 @@ fn answer_card(
     output: Output,
 ) -> Result<Exit, Failure> {
     let (InitNodeArgs { authority, validity_days, again, .. }, node) = (arguments, card.node.node);
-    if cluster.nodes.remove(&node).is_some() && !again {
+    let is_known = cluster.nodes.remove(&node).is_some();
+    if is_known && !again {
         return Err(Failure::usage(format!(
             "the cluster has had a node {node} already; if this card really comes from its owner, \
              pass --again"
@@ -233,6 +235,9 @@ fn answer_card(
     cluster.add(&card.node)?;
     let genesis = founding::read_genesis(&authority.join(GENESIS_FILE))?;
     let bundle = Issuer::load(&cluster, authority)?.bundle(&card, &genesis, *validity_days)?;
+    if is_known {
+        check_earlier_keys(authority, &bundle)?;
+    }
     cluster.write(authority)?;
     bundle.write(authority)?;
     let file = authority.join(Bundle::file_name(node)).display().to_string();
@@ -242,6 +247,38 @@ fn answer_card(
         || bundles_to_send(&[card], authority),
     );
     Ok(Exit::Done)
+}
+
+/// Peers accept each certified key of a validator's id, so a new one needs the old one revoked.
+fn check_earlier_keys(authority: &Path, bundle: &Bundle) -> Result<(), Failure> {
+    let revocations = revoked::read(authority)?.revocations().map(String::from).collect();
+    let node = bundle.node.node;
+    let earlier = match Bundle::last(authority, node)? {
+        Some(last) => certificate(&last.node_certificate)?,
+        None => {
+            let file = authority.join(node.to_string()).join("node.pem");
+            let advice = format!("put its last bundle into {}", authority.display());
+            let unknown = |_| Failure::usage(format!("the key of {node} is unknown; {advice}"));
+            CertificateInfo::read(&file).map_err(unknown)?.swap_remove(0)
+        }
+    };
+    if certificate(&bundle.node_certificate)?.key_id != earlier.key_id
+        && !earlier.is_revoked(&revocations)
+    {
+        return Err(Failure::usage(format!(
+            "the card has a new TLS key, and the old one could still pose as {node}; ask for a \
+             card with a new id, or first run `quorate certs revoke --node {node}`"
+        )));
+    }
+    for (name, text) in &bundle.client_certificates {
+        if certificate(text)?.is_revoked(&revocations) {
+            eprint_line(&format!(
+                "warning: the key of {name}@{node} stays revoked; `quorate validator new-client` \
+                 makes another\n"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn bundles_to_send(cards: &[Card], directory: &Path) -> String {

@@ -1,5 +1,5 @@
-//! `quorate validator init` and `install`: make the directory of a validator whose private keys
-//! never leave its organisation.
+//! `quorate validator init`, `install` and `new-client`: make the directory of a validator whose
+//! private keys never leave its organisation.
 //!
 //! ```text
 //! DIR/            validator.key, node.key, n1.card; then node.toml, node.pem, genesis.toml, ..
@@ -23,7 +23,7 @@ use crate::setup::arguments::{InitValidatorArgs, InstallArgs, QUIC};
 use crate::setup::card::{Bundle, Card};
 use crate::setup::cluster::configs::{CLIENT_FILE, NODE_FILE, client_toml, node_toml};
 use crate::setup::cluster::issuer::create_atomically;
-use crate::setup::cluster::{AUTHORITY_FILE, Cluster, replace, replace_secret};
+use crate::setup::cluster::{AUTHORITY_FILE, Cluster, lock, replace, replace_secret};
 use crate::setup::founding::{self, Founding, GENESIS_FILE, KEY_FILE, QUORUM, read_genesis};
 use crate::terminal::output::print_done;
 
@@ -49,10 +49,7 @@ pub(crate) fn init(arguments: &InitValidatorArgs, output: Output) -> Result<Exit
             client_requests: BTreeMap::new(),
         };
         for name in [OPERATOR].into_iter().chain(clients.iter().map(String::as_str)) {
-            check_client(&card, name)?;
-            let own = directory.join(name);
-            fs::create_dir(&own).map_err(|error| Failure::file(&own, &error))?;
-            card.client_requests.insert(name.into(), new_tls_key(&own.join("client.key"))?);
+            add_client(&mut card, name, directory)?;
         }
         card.write(directory)
     })?;
@@ -65,7 +62,7 @@ pub(crate) fn init(arguments: &InitValidatorArgs, output: Output) -> Result<Exit
             format!(
                 "made {out} with the {scheme} key {key}\n\n\
              1. send only {card} to the holder of the cluster's authority, who runs one of:\n   \
-             {program} init-cluster --cards CARD,.. --out cluster\n   \
+             {program} init-cluster --cards CARD,.. --signed-frames --out cluster\n   \
              {program} init-node --card CARD --authority cluster\n\
              2. install the bundle that you get back:\n   \
              {program} validator install {bundle} --into {out}",
@@ -75,6 +72,31 @@ pub(crate) fn init(arguments: &InitValidatorArgs, output: Output) -> Result<Exit
         },
     );
     Ok(Exit::Done)
+}
+
+/// Generates the key of a client, and adds its public part to the card in `file`.
+pub(crate) fn new_client(name: &str, file: &Path, output: Output) -> Result<Exit, Failure> {
+    let directory = file.with_file_name("");
+    let _lock = lock(&directory);
+    let mut card = Card::read(file)?;
+    if !directory.join("node.key").exists() {
+        return Err(Failure::file(file, &"name the card in your node's directory"));
+    }
+    card.client_requests.remove(name);
+    add_client(&mut card, name, &directory)?;
+    card.write(&directory)?;
+    let file = file.display().to_string();
+    let text = || format!("send {file} to the holder of the authority, and install the new bundle");
+    print_done(output, || json!({ "card": file }), text);
+    Ok(Exit::Done)
+}
+
+fn add_client(card: &mut Card, name: &str, directory: &Path) -> Result<(), Failure> {
+    check_client(card, name)?;
+    let own = directory.join(name);
+    fs::create_dir(&own).map_err(|error| Failure::file(&own, &error))?;
+    card.client_requests.insert(name.into(), new_tls_key(&own.join("client.key"))?);
+    Ok(())
 }
 
 /// Writes a private key, and returns the request for its TLS certificate.
@@ -131,16 +153,18 @@ pub(crate) fn install(arguments: &InstallArgs, output: Output) -> Result<Exit, F
     }
 
     write_certificates((file, &bundle), &card, (cluster.id, &genesis), into)?;
+    cluster.founding = Some(Founding::without_keys(genesis.clone()));
+    write_missing_client_configs(&cluster, &card, into)?;
     if is_first {
         if has_other_key {
             // With a next key, the node follows the history until it finds the change that adds it.
             replace_secret(&into.join("next.key"), read_key(&into.join(KEY_FILE))?.expose())?;
         }
-        cluster.founding = Some(Founding::without_keys(genesis.clone()));
+
         if cluster.begins_alone() && founder.is_some() && !returning {
             founding::permit(into)?;
         }
-        write_configs(&cluster, &card, into)?;
+        write_node_config(&cluster, &card, into)?;
     }
     let config = into.join(NODE_FILE);
     let json =
@@ -190,15 +214,23 @@ fn read_key(path: &Path) -> Result<Secret, Failure> {
     fs::read_to_string(path).map(Secret::new).map_err(|error| Failure::file(path, &error))
 }
 
-/// Writes the node's file last, because it marks the directory as complete.
-fn write_configs(cluster: &Cluster, card: &Card, into: &Path) -> Result<(), Failure> {
+fn write_missing_client_configs(
+    cluster: &Cluster,
+    card: &Card,
+    into: &Path,
+) -> Result<(), Failure> {
     let own =
         Cluster { nodes: [(card.node.node, card.node.address.clone())].into(), ..cluster.clone() };
-    for name in card.client_requests.keys() {
+    for name in card.client_requests.keys().filter(|it| !into.join(it).join(CLIENT_FILE).exists()) {
         let listed = if name == OPERATOR { &own } else { cluster };
         let text = client_toml(listed, &card.principal(name), name != OPERATOR);
         replace(&into.join(name).join(CLIENT_FILE), text)?;
     }
+    Ok(())
+}
+
+/// This comes last, because the file marks the directory as complete.
+fn write_node_config(cluster: &Cluster, card: &Card, into: &Path) -> Result<(), Failure> {
     let operator =
         CertificateInfo::read(&into.join(OPERATOR).join("client.pem")).map_err(Failure::usage)?;
     replace(&into.join(NODE_FILE), node_toml(cluster, &card.node, Some(&operator[0].key_id)))

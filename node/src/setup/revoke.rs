@@ -17,6 +17,7 @@ use crate::nodes::target::{self, TargetSpec};
 use crate::nodes::within::Within;
 use crate::operating::access;
 use crate::setup::arguments::RevokeArgs;
+use crate::setup::card::{self, Bundle};
 use crate::setup::cluster::issuer::Issuer;
 use crate::setup::cluster::{Cluster, RETIRED_FILE, SECRET_FILE, revoked};
 use crate::setup::rotate;
@@ -127,7 +128,7 @@ async fn of_client(
              make any write, or revoke each certificate by its file",
         ));
     }
-    if !directory.join(name).exists() {
+    if !directory.join(name).exists() && card::certificate_of(directory, name)?.is_none() {
         eprint_line(&format!(
             "warning: {} has no client {name}; check the name, unless etcd.client_names has it\n",
             directory.display()
@@ -183,7 +184,9 @@ async fn revoke(
     if let Some(node) = arguments.node {
         let file = directory.join(node.to_string()).join("node.pem");
         ends_rotation = Cluster::load(directory)?.has_secret;
-        if file.exists() || !ends_rotation {
+        if let Some(bundle) = Bundle::last(directory, node)? {
+            keys.push(card::certificate(&bundle.node_certificate)?);
+        } else if file.exists() || !ends_rotation {
             keys.push(read(&file)?.swap_remove(0));
         }
         remove(client, node, !keys.is_empty(), within).await?;
@@ -195,6 +198,10 @@ async fn revoke(
                 secret.display()
             ));
         }
+    }
+    if let Some(name) = &arguments.client {
+        // A renewal certifies the key on a card again, for a later time.
+        keys.extend(card::certificate_of(directory, name)?);
     }
     if ends_rotation {
         keys.extend(read(&directory.join(RETIRED_FILE))?);

@@ -12,6 +12,7 @@ use crate::cli::Output;
 use crate::exit::{Exit, Failure};
 use crate::program;
 use crate::setup::arguments::RotateArgs;
+use crate::setup::card::Bundle;
 use crate::setup::cluster::issuer::Issuer;
 use crate::setup::cluster::{Cluster, SECRET_FILE, lock};
 use crate::terminal::output::print_done;
@@ -68,6 +69,10 @@ pub(crate) fn authority(arguments: &RotateArgs, output: Output) -> Result<Exit, 
     }
     let nodes = match cluster.has_secret {
         true => "copy the secret to each node, which needs no restart",
+        false if cluster.nodes.keys().any(|it| directory.join(Bundle::file_name(*it)).exists()) => {
+            "let each organisation append authority.pem to those of its node and its clients; \
+             once all have, answer each card with `init-node --again`"
+        }
         false => {
             "copy node.pem, node.key and authority.pem to each node, and kill -HUP its process"
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::common::process::Cluster;
+use crate::common::process::{Cluster, Process, free_addresses};
 use crate::common::wait::wait_for_outcome;
 use crate::common::writer::Observer;
 use crate::common::{Ended, TestDir, refused};
@@ -114,4 +114,35 @@ fn bundle_with_another_key_is_not_installed() {
     assert!(place.ok("validator install cluster/n1.bundle --into own").contains("replaced"));
     let other_cluster = run(&place, "validator install validator_key/n1.bundle --into own");
     refused(&other_cluster, 2, &["another genesis"]);
+}
+
+#[test]
+fn renewal_lets_neither_a_revoked_client_nor_a_second_key_of_the_node_in() {
+    let (place, address) = (TestDir::new(), free_addresses(1).remove(0));
+    for out in ["own", "other"] {
+        place.ok(&format!("validator init n1={address} --out {out}"));
+    }
+    place.ok("init-cluster --cards own/n1.card --out cluster");
+    let answer =
+        |from| run(&place, &format!("init-node --card {from}/n1.card --again --authority cluster"));
+    refused(&answer("other"), 2, &["the old one could still pose as n1"]);
+    let install = || place.ok("validator install cluster/n1.bundle --into own");
+    install();
+    let mut serve = place.bare();
+    serve.args(["serve", "--config", "own/node.toml"]);
+    let mut node = Process::spawn(serve);
+    node.wait_for("is ready");
+    let put = "--connect own/client/client.toml kv put a/b k v --within";
+    place.ok(&format!("{put} 2m"));
+    let revoke = "certs revoke --client client@n1 --authority cluster --within 2m";
+    place.ok(&format!("--connect cluster/client/client.toml {revoke}"));
+    assert!(answer("own").err.contains("client@n1 stays revoked"));
+    install();
+    assert_ne!(run(&place, &format!("{put} 1s")).code, 0);
+
+    fs::remove_dir_all(place.path("own/client")).unwrap();
+    place.ok("validator new-client client --card own/n1.card");
+    answer("own");
+    install();
+    place.ok(&format!("{put} 2m"));
 }
