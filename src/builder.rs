@@ -291,9 +291,10 @@ impl NodeBuilder {
             #[cfg(feature = "quic")]
             if let Some(network) = transport.as_ref().and_then(crate::network::transport) {
                 tasks.spawn(Arc::clone(&revocations).follow(network.identities()));
-                let (network, reports) = (Arc::downgrade(&network), Arc::clone(&reports));
+                let network = Arc::downgrade(&network);
+                let report = reports.of(crate::ProblemKind::CertificateReloadFailed);
                 let reload = move || {
-                    network.upgrade().map_or(Ok(()), |it| crate::network::reload(&it, &reports))
+                    network.upgrade().map_or(Ok(()), |it| crate::network::reload(&it, &report))
                 };
                 tasks.spawn(renewals.unwrap_or_default().follow("the node", reload));
             }

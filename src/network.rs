@@ -15,8 +15,7 @@ use quorate_transport_network::{
 use quorate_transport_quic::{Quic, QuicTransport};
 use quorate_transport_tcp::{Tcp, TcpTransport};
 
-use crate::problems::Reports;
-use crate::{Config, ConfigError, ProblemKind, TransportKind};
+use crate::{Config, ConfigError, TransportKind};
 
 /// A network transport over either protocol.
 pub(crate) type Network = NetworkTransport<dyn Protocol>;
@@ -83,11 +82,14 @@ pub(crate) fn renewals(config: &Config) -> Result<Renewals, ConfigError> {
     Ok(Renewals::of([authority_file, certificate_file, key_file]))
 }
 
-/// Reads these files again. A failure becomes a problem of the node, until the next success.
-pub(crate) fn reload(network: &Network, reports: &Reports) -> Result<(), NetworkError> {
+/// Reads these files again, and reports the failure or its absence.
+pub(crate) fn reload(
+    network: &Network,
+    report: impl Fn(Option<String>),
+) -> Result<(), NetworkError> {
     let reloaded = network.reload();
     let message = |error| format!("cannot reload the TLS certificates: {error}");
-    reports.set(ProblemKind::CertificateReloadFailed, reloaded.as_ref().err().map(message));
+    report(reloaded.as_ref().err().map(message));
     reloaded
 }
 

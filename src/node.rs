@@ -513,8 +513,10 @@ impl<S: ?Sized> Node<S> {
             return checked
                 .map_err(|problem| NodeError::Transport { kind: network.kind().into(), problem });
         }
-        crate::network::reload(&network, &self.problems.reports).map_err(|error| {
-            NodeError::Transport { kind: network.kind().into(), problem: error.to_string() }
+        let report = |message| self.report_problem(ProblemKind::CertificateReloadFailed, message);
+        crate::network::reload(&network, report).map_err(|error| NodeError::Transport {
+            kind: network.kind().into(),
+            problem: error.to_string(),
         })
     }
 

@@ -60,16 +60,18 @@ pub(crate) fn check_start(config: &Config) -> Result<(), NodeError> {
 /// Checks that no two listeners need one TCP port. The transport listens on `own`.
 #[cfg(feature = "quic")]
 fn check_ports(config: &Config, own: std::net::SocketAddr) -> Result<(), NodeError> {
+    use std::net::SocketAddr;
+    let covers = |one: SocketAddr, other: SocketAddr| {
+        one.ip() == other.ip() || one.ip().is_unspecified() && (one.is_ipv6() || other.is_ipv4())
+    };
     let mut taken =
         Vec::from_iter((config.transport.kind == "tcp").then_some(("the transport", own)));
     for (key, listen) in
         [("http.listen", &config.http.listen), ("etcd.listen", &config.etcd.listen)]
     {
-        let Ok(address) = listen.parse::<std::net::SocketAddr>() else { continue };
+        let Ok(address) = listen.parse() else { continue };
         for (owner, other) in &taken {
-            let (one, two) = (address.ip(), other.ip());
-            let overlap = one == two
-                || one.is_ipv4() == two.is_ipv4() && (one.is_unspecified() || two.is_unspecified());
+            let overlap = covers(address, *other) || covers(*other, address);
             if overlap && address.port() == other.port() && address.port() != 0 {
                 return Err(config
                     .problem_with(key, format!("has the port of {owner}; choose another one"))

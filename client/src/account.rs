@@ -5,6 +5,7 @@
 
 mod budget;
 mod lease;
+mod mutex;
 mod pace;
 mod stalls;
 mod tally;
@@ -12,7 +13,7 @@ mod turns;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_shard::effort::Accountant;
@@ -20,6 +21,7 @@ use quorate_shard::effort::Accountant;
 pub use budget::{Budget, Share};
 use lease::Lease;
 pub use lease::WRITE_LEASE;
+use mutex::lock;
 use pace::{Pace, Rivalry};
 pub use stalls::{Holder, Transfer, Transfers};
 use tally::Tally;
@@ -96,7 +98,7 @@ impl Account {
 #[derive(Debug, Default)]
 pub struct Accounts {
     all: Mutex<BTreeMap<Box<str>, Arc<Account>>>,
-    tally: Arc<Tally>,
+    pub(crate) tally: Arc<Tally>,
     rivalry: Arc<Rivalry>,
 }
 
@@ -138,9 +140,4 @@ impl Accountant for Accounts {
     fn note_write(&self, principal: &str) {
         self.rivalry.note_use(principal);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No update can panic halfway, so poisoning is harmless.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -22,7 +22,7 @@ use quorate_transport_network::{
 use tokio::sync::{Mutex, Notify, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-use crate::account::Budget;
+use crate::account::{Accounts, Budget};
 use crate::authorizer::{Authorizer, redact};
 use crate::backup;
 use crate::dispatch::{Call, Dispatcher, LaneEnd, ended, next};
@@ -377,10 +377,9 @@ impl Service {
                 backup::serve(&*replicator, request, within, true, &mut sender).await
             }
             Ok(Some(call)) => {
-                let accounts = self.shards.as_ref().map(Shards::accountant);
-                let capacity = self
-                    .capacity
-                    .get_or_init(|| Budget::common(self.request_bytes_total, accounts));
+                let tally = self.shards.as_ref().map(|it| &it.accountant::<Accounts>().tally);
+                let capacity =
+                    self.capacity.get_or_init(|| Budget::common(self.request_bytes_total, tally));
                 let (proofs, capacity) = (Arc::clone(&self.proofs), capacity.clone());
                 let dispatcher = Dispatcher::new(
                     replicator,

@@ -48,8 +48,8 @@ impl Budget {
     }
 
     /// Returns a budget for all principals, of which one call may take everything.
-    pub(crate) fn common(size: usize, accounts: Option<&super::Accounts>) -> Self {
-        let tally = accounts.map(|it| Arc::clone(&it.tally)).unwrap_or_default();
+    pub(crate) fn common(size: usize, tally: Option<&Arc<Tally>>) -> Self {
+        let tally = tally.cloned().unwrap_or_default();
         Self { share_max: size, ..Self::new(size, &Transfers::default(), "this node", &tally) }
     }
 

@@ -10,10 +10,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use super::budget::{Budget, Share};
+use super::mutex::lock;
 use super::tally::Tally;
-use super::{Budget, Share, lock};
 
-/// The maximum is below the usual deadline of a call, so that one large delete fails no later write.
+/// The maximum is below the usual deadline of a call, so that one large delete fails no later
+/// write.
 const BESIDE_RIVALS: Terms =
     Terms { factor: 16, free: Duration::from_millis(100), max: Duration::from_secs(4) };
 
@@ -114,8 +116,8 @@ impl Pace {
         !self.debt().1.is_zero()
     }
 
-    /// Waits until the debt is small. The next caller waits for the share, at most `within`, so that
-    /// the cost of this write is known by then. The share is empty once all is paid.
+    /// Waits until the debt is small. The next caller waits for the share, at most `within`, so
+    /// that the cost of this write is known by then. The share is empty once all is paid.
     pub(crate) async fn wait(&self, within: Duration) -> Option<Share> {
         let turn = self.queue.take(1, within).await?;
         if self.has_debt() {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::lock;
+use super::mutex::lock;
 
 /// A holder is *stalled* if none of its transfers has advanced for this long.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::lock;
+use super::mutex::lock;
 
 /// The shortest time between two warnings, and the time for which each is a problem of the node.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(crate) struct Tally {
     pub(super) waits: AtomicU64,
     pub(super) evictions: AtomicU64,
     report: Mutex<Option<(Instant, String)>>,

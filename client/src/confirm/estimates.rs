@@ -21,7 +21,8 @@ pub(crate) fn merge_of_query(query: &[u8]) -> Merge<Bytes> {
     }
 }
 
-/// Nodes keep histories of different lengths. The lowest start skips no change that one of them has.
+/// Nodes keep histories of different lengths. The lowest start skips no change that one of them
+/// has.
 pub(crate) fn merge_compacted(
     validators: &Validators,
     answers: &BTreeMap<NodeId, Changes>,

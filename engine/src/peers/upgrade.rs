@@ -97,7 +97,7 @@ impl Upgrade {
     }
 
     /// Records an announcement. Returns this node's own, if it now accepts a newer version, or if
-    /// the sender is new and may have missed it.
+    /// the sender may have missed it: it is new, or has forgotten it in a restart.
     pub(crate) fn receive(
         &mut self,
         from: NodeId,
@@ -112,7 +112,9 @@ impl Upgrade {
         known.accepted = announcement.accepted;
         self.announced.retain(|node, _| members.contains(node));
         let has_risen = self.lowest(&members, |it| it.supported) > before;
-        if has_risen || is_new { self.announce(members) } else { None }
+        let knows_less = members.contains(&from)
+            && announcement.accepted < announcement.supported.min(before.number());
+        if has_risen || is_new || knows_less { self.announce(members) } else { None }
     }
 
     /// Makes an announcement due, because a peer has connected.
@@ -195,6 +197,9 @@ mod tests {
         let newer = Announcement { supported: 9, accepted: 9 };
         assert_eq!(upgrade.receive(node(3), newer, &engine), None);
         assert_eq!(versions(&upgrade, &engine), (V2, V2));
+        assert_eq!([V1, V2].map(|current| upgrade.is_due(current, &engine)), [true, false]);
+        let to_restarted = upgrade.receive(node(2), SUPPORTS, &engine).unwrap();
+        assert_eq!((to_restarted.packet, upgrade.is_due(V1, &engine)), (ACCEPTS.packet(), false));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `quorate certs`: shows and renews TLS certificates.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use quorate::builtin;
@@ -13,7 +13,7 @@ use crate::exit::{Exit, Failure};
 use crate::nodes::target::TargetSpec;
 use crate::setup::arguments::RenewArgs;
 use crate::setup::cluster::issuer::Issuer;
-use crate::setup::cluster::{Cluster, lock};
+use crate::setup::cluster::{Cluster, SHARED_DIRECTORY, lock, read_if_present};
 use crate::setup::init_cluster::check_clients;
 use crate::terminal::output::{print_as, print_done};
 
@@ -71,6 +71,9 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
     let directory = out.clone().unwrap_or_else(|| authority.join(&name));
     if client.is_some() && out.is_none() && !directory.join("client.pem").exists() {
         check_clients(client.as_slice())?;
+        if cluster.has_secret && name == SHARED_DIRECTORY {
+            return Err(Failure::file(&directory, &"it belongs to the nodes; choose another name"));
+        }
     }
     if node.is_some() && out.is_none() && !directory.exists() {
         // The operator moved the original directory to the node's machine.
@@ -109,6 +112,7 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
         cluster.founding = cluster.read_founding(authority)?;
         Issuer::load(&cluster, authority)?.client(&directory, &name, *validity_days)?;
     }
+    check_in_use(&directory, if node.is_some() { "node" } else { "client" })?;
     let directory = directory.display();
     let done = match node {
         Some(_) => format!(
@@ -124,6 +128,26 @@ pub(crate) fn renew(arguments: &RenewArgs, output: Output) -> Result<Exit, Failu
         || done,
     );
     Ok(Exit::Done)
+}
+
+/// Fails if the configuration of the node or client in `directory` names another certificate.
+fn check_in_use(directory: &Path, kind: &str) -> Result<(), Failure> {
+    let (file, new) = (directory.join(format!("{kind}.toml")), format!("{kind}.pem"));
+    let Ok(config) = read_if_present(&file)?.parse::<toml::Table>() else { return Ok(()) };
+    let transports = config.get("transport").and_then(toml::Value::as_table).into_iter().flatten();
+    let tables = transports.map(|(_, table)| table).chain(config.get("client"));
+    let mut named = tables.filter_map(|table| table.get("certificate_file")?.as_str());
+    let content = |name: &str| fs::read(directory.join(name)).ok();
+    match named.find(|name| !Path::new(name).ends_with(&new) && content(name) != content(&new)) {
+        None => Ok(()),
+        Some(name) => Err(Failure {
+            exit: Exit::Problems,
+            message: format!(
+                "{new} and its key are renewed, but {} names {name:?}; copy them there",
+                file.display()
+            ),
+        }),
+    }
 }
 
 /// Returns the TLS certificate files that a command with these options would use.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use quorate::access::Policy;
 use quorate::account::WRITE_LEASE;
 use quorate::tls::{CertificateInfo, Identity, Subject, client_revocation, sha256_hex};
-use quorate::{Client, ClientConfig, MemberChange, NodeId};
+use quorate::{Client, ClientConfig, MemberChange, NodeId, ReplicatorExt as _};
 use serde_json::json;
 
 use crate::cli::Output;
@@ -120,12 +120,15 @@ async fn of_client(
     if own.subject.as_ref() == Some(&subject) {
         return Err(Failure::usage("this is the command's own client; use another one"));
     }
+    // A single node raises its version only with a write, which this makes. The status decides.
+    let first = client.replicator().shard_of_each_active_group().swap_remove(0);
+    let _ = client.kv().supports_protocol(&first, 5, STATUS_TIMEOUT).await;
     let statuses = client.statuses(STATUS_TIMEOUT).await;
     let mut groups = statuses.iter().flat_map(|(_, status)| status).flat_map(|it| &it.groups);
     if !groups.any(|group| group.protocol >= Some(5)) {
         return Err(Failure::service(
-            "older nodes would ignore this, so it needs protocol version 5; upgrade all nodes and \
-             make any write, or revoke each certificate by its file",
+            "older nodes would ignore this, so it needs protocol version 5; upgrade all nodes, \
+             or revoke each certificate by its file",
         ));
     }
     if !directory.join(name).exists() && card::certificate_of(directory, name)?.is_none() {

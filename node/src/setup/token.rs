@@ -22,6 +22,14 @@ pub(crate) fn run(
     let token = half()? + &half()?;
     let _lock = lock(&tokens.with_file_name(""));
     let earlier: String = read_if_present(tokens)?.lines().flat_map(|line| [line, "\n"]).collect();
+    let lines = earlier.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let mut entries = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
+    if entries.any(|line| line.split_whitespace().count() != 2) {
+        return Err(Failure::file(
+            tokens,
+            &"it has lines other than `NAME TOKEN`; name the tokens file",
+        ));
+    }
     replace_secret(tokens, &format!("{earlier}{name} sha256:{}\n", sha256_hex(token.as_bytes())))?;
     print_as(output, || json!({ "name": name, "token": token }), || token.clone())?;
     eprint_line(&format!("copy {} to each node, and kill -HUP its process\n", tokens.display()));

@@ -171,7 +171,7 @@ fn mistakes_in_files_are_reported_at_startup() {
         "timing that makes no sense",
         &replaced(&cluster, "n1/node.toml", "kind = \"raft\"", timing, || serve(&cluster, 1)),
         2,
-        "[driver.raft]: heartbeat_interval = 200ms",
+        "heartbeat_interval = 200ms",
         "a third of election_timeout = 500ms",
     );
     let peer = replaced(

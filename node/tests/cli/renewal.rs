@@ -18,7 +18,7 @@ fn running_node_and_client_move_to_another_authority_by_their_files_alone() {
     let mut node = Process::spawn(serve);
     node.wait_for("is ready");
     let seen = fs::File::create(at("seen")).unwrap();
-    let _watcher = Process::spawn_into(seen, cluster.command(&["kv", "watch", "a/b"]));
+    let _watcher = Process::spawn_into(seen, cluster.command(&["watch", "a/b"]));
     let is_seen = |key: &str| {
         cluster.ok(&["kv", "put", "a/b", key, "value"]);
         fs::read_to_string(at("seen")).unwrap().contains(key)

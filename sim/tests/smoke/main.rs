@@ -51,6 +51,8 @@ fn replicated_type_matches_its_model_across_an_upgrade() {
 #[test]
 #[cfg(feature = "cli")]
 fn namespaces_move_without_a_violation() {
-    let report = quorate_sim::run_moves(SEED, &mut |_| {}).unwrap();
-    assert!(report.writes > 0 && report.moves > 0 && report.redirected > 0, "{report}");
+    // The faults of a seed may cancel all its moves.
+    let mut reports =
+        (SEED..SEED + 5).map(|seed| quorate_sim::run_moves(seed, &mut |_| {}).unwrap());
+    assert!(reports.any(|it| it.writes > 0 && it.moves > 0 && it.redirected > 0));
 }

@@ -62,8 +62,9 @@ fn next_error(socket: &UdpSocket) -> nix::Result<Option<Port>> {
     let (mut control, flags) = (ControlBuffer([0; _]), MsgFlags::MSG_ERRQUEUE);
     let error =
         recvmsg::<SockaddrStorage>(socket.as_raw_fd(), &mut [], Some(&mut control.0), flags)?;
-    let is_refusal = error.cmsgs()?.any(|message| {
-        matches!(message, Ipv4RecvErr(it, _) | Ipv6RecvErr(it, _) if it.ee_errno == ECONNREFUSED as u32)
+    let is_refusal = error.cmsgs()?.any(|message| match message {
+        Ipv4RecvErr(it, _) | Ipv6RecvErr(it, _) => it.ee_errno == ECONNREFUSED as u32,
+        _ => false,
     });
     Ok(error.address.filter(|_| is_refusal).and_then(|to| match to.as_sockaddr_in() {
         Some(to) => Some((to.ip().into(), to.port())),

@@ -153,7 +153,7 @@ mod tests {
     fn malformed_array_is_refused_with_line_and_column() {
         let long = format!("[\"{}\"]", "x".repeat(LINE_BYTES_MAX));
         for (text, problem) in [
-            ("{}", "1:1: expected `[`"),
+            ("7", "1:1: expected `[`"),
             ("[{},\n{}", "2:3: the file ends before the array does"),
             ("[{},]", "1:5: expected an element"),
             ("[{} {}]", "1:5: trailing characters"),

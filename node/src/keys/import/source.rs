@@ -13,6 +13,7 @@ use super::mapping::Mapping;
 use crate::cli::{ImportArgs, ImportFormat};
 use crate::exit::Failure;
 use crate::keys::ndjson::{self, BadLine, Line, Lines};
+use crate::terminal::stderr::eprint_line;
 
 /// The size of the read buffer. The format and a CSV header are detected from its first content.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -53,11 +54,21 @@ impl<'a> Source<'a> {
 
     /// Reads the whole file if a mistake in one record can hide where the next begins.
     pub(super) fn check_syntax(mut self) -> Result<(), Failure> {
+        let mut has_warned = false;
         loop {
             let has_more = match &mut self.reader {
                 Reader::Lines(_) => Ok(false),
                 Reader::Array { elements, .. } => elements.next().map(|next| next.is_some()),
-                Reader::Table { rows, .. } => rows.next().map(|next| next.is_some()),
+                Reader::Table { rows, header, .. } => rows.next().map(|next| {
+                    let Some((line, fields)) = next else { return false };
+                    let has_rows = |field: &String| field.contains('\n') && field.contains('\t');
+                    if header.dialect.has_tabs() && !has_warned && fields.iter().any(has_rows) {
+                        has_warned = true;
+                        let problem = "quotes join several lines; `--format tsv` keeps them apart";
+                        eprint_line(&format!("{}:{line}: {problem}\n", self.path.display()));
+                    }
+                    true
+                }),
             };
             if !has_more.map_err(|error| failure(self.path, error))? {
                 return Ok(());

@@ -124,6 +124,13 @@ impl<'a> Issuer<'a> {
             })?;
         } else if file.exists() {
             let old = ClusterSecret::read(&file).map_err(Failure::usage)?;
+            if ClusterSecret::parse(&old).is_ok_and(|it| it.found_until() > Some(SystemTime::now()))
+            {
+                eprint_line(
+                    "the new secret permits no founding; if the founders have not started yet, \
+                     run `quorate init-cluster` again\n",
+                );
+            }
             // The certificate of the node issuer comes first. It may have expired.
             certificates(old.expose()).take(1).try_for_each(|issuer| retire(directory, issuer))?;
         }

@@ -42,6 +42,9 @@ const TENANTS_MAX: usize = 1024;
 const CALL_BYTES: usize = 16 << 10;
 const RESPONSE_BYTES: usize = 4 << 10;
 
+/// A call that waits for room counts as this many streams, which bounds the number of such calls.
+const WAITING_CALL_SEATS: usize = 32;
+
 /// A message up to this size, such as the answer to a keep-alive, never waits behind events.
 const TINY_BYTES_MAX: usize = 128;
 
@@ -188,13 +191,19 @@ impl Front {
         if let Some(authorizer) = &tenant.authorizer {
             authorizer.precheck_any(WITHIN).await.map_err(|_| DENIED)?;
         }
-        let mut request = account.requests.try_take(CALL_BYTES).ok_or(TOO_MANY_REQUESTS)?;
+        let (mut request, mut covered) = (Share::default(), 0);
+        if !account.requests.try_cover(&mut request, CALL_BYTES) {
+            let _seats = account.streams.try_take(WAITING_CALL_SEATS).ok_or(TOO_MANY_REQUESTS)?;
+            covered = SMALL_BYTES_MAX;
+            let room = account.requests.take(CALL_BYTES + covered, WITHIN);
+            request = room.await.ok_or(TOO_MANY_REQUESTS)?;
+        }
         if !route.takes_many() {
             let (account, mut share) = (Arc::clone(account), Share::default());
             let transfer = account.of_requests.begin(holder);
             let has_room = move |bytes| {
                 transfer.advance();
-                account.requests.try_cover(&mut share, bytes)
+                bytes <= covered || account.requests.try_cover(&mut share, bytes)
             };
             let message = timeout(self.client_timeout, call.input.one(MESSAGE_BYTES_MAX, has_room));
             call.message = message.await.map_err(|_| TIMED_OUT)??;

@@ -10,10 +10,10 @@ use quorate::tls::{CertificateInfo, Subject};
 use quorate::{Client, ClientConfig, ClusterId, Config, ErrorKind, HttpTls, Kv, Node, builtin};
 use quorate_http::{Port, Server, ServerError};
 
-use crate::announce;
 use crate::front::Front;
 use crate::stats::Stats;
 use crate::tenant::Shared;
+use crate::{announce, unfinished_imports};
 
 /// How long a starting node gets for one attempt to confirm that it is up to date, and the pause.
 const READY_INTERVAL: Duration = Duration::from_millis(500);
@@ -168,8 +168,9 @@ impl Gateway {
             failures,
             closed,
         });
-        if node.is_some() {
-            tokio::spawn(crate::unfinished_imports::report(Arc::downgrade(&shared)));
+        if let Some(node) = node.as_ref().map(Arc::downgrade) {
+            let usual = shared.config.namespace_of(&shared.config.anonymous_principal).ok();
+            tokio::spawn(unfinished_imports::report(Arc::downgrade(&shared.closed), node, usual));
         }
         let front = Arc::new(Front::new(Arc::clone(&shared), &self.config.http, kv, client));
         let answer = move |request, client| Arc::clone(&front).answer(request, client);

@@ -47,7 +47,7 @@ pub(crate) struct Shared {
     pub(crate) cluster: Option<ClusterId>,
     /// Why each task in the background has failed the last time.
     pub(crate) failures: Mutex<BTreeMap<String, String>>,
-    pub(crate) closed: Closed,
+    pub(crate) closed: Arc<Closed>,
 }
 
 impl Shared {

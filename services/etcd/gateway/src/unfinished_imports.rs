@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use quorate::etcd::protocol::{self, Failure, Summary};
 use quorate::kv::{KvReadError, ReadOptions};
-use quorate::{Kv, ProblemKind, ShardKey};
-
-use crate::tenant::{Shared, options};
+use quorate::{Kv, Node, ProblemKind, ShardKey};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -43,17 +41,15 @@ pub(crate) async fn is_closed(
     }
 }
 
-/// Follows those key spaces, and that of anonymous clients, which by default all principals share.
-/// Ends with the gateway.
-pub(crate) async fn report(shared: Weak<Shared>) {
+/// Follows those key spaces, and the `usual` one. Ends with the gateway.
+pub(crate) async fn report(closed: Weak<Closed>, node: Weak<Node>, usual: Option<ShardKey>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let Some(shared) = shared.upgrade() else { return };
-        let Shared { node: Some(node), config, closed, .. } = &*shared else { return };
+        let Some((closed, node)) = closed.upgrade().zip(node.upgrade()) else { return };
         let mut candidates = closed.all().clone();
-        candidates.extend(config.namespace_of(&config.anonymous_principal));
+        candidates.extend(usual.clone());
         for shard in candidates {
-            match is_closed(node.kv(), &shard, options(true)).await {
+            match is_closed(node.kv(), &shard, ReadOptions::local()).await {
                 Ok(true) => closed.all().insert(shard),
                 Ok(false) => closed.all().remove(&shard),
                 // The node reports its own outages.
