@@ -17,6 +17,10 @@ use quinn_proto::RttEstimator;
 /// Above `u32::MAX`, quinn also turns pacing off.
 const LIFTED_WINDOW_BYTES: u64 = 1 << 40;
 
+/// A peer acknowledges at once only more than ten packets. With the usual window of ten, each first
+/// flight of a quiet connection, as to a new leader, would wait for a delayed acknowledgement.
+const INITIAL_WINDOW_BYTES: u64 = 32 * 1452;
+
 /// Sends the pending close of a connection. The connection or its endpoint must be closed already.
 pub(crate) fn flush_close(connection: &Connection) {
     let controller = connection.congestion_state().into_any().downcast::<UntilClosed>();
@@ -32,7 +36,9 @@ pub(crate) struct Factory;
 
 impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let inner = Arc::new(CubicConfig::default()).build(now, current_mtu);
+        let mut cubic = CubicConfig::default();
+        cubic.initial_window(INITIAL_WINDOW_BYTES);
+        let inner = Arc::new(cubic).build(now, current_mtu);
         Box::new(UntilClosed { inner, closed: Arc::default() })
     }
 }
