@@ -99,6 +99,10 @@ impl<C: Responders> HostCore<C> {
     pub fn peer_gone(&mut self, node: NodeId) {
         if !self.is_stopped() {
             self.engine.queue_hint(node);
+            // An idle engine would learn only at a timeout that frames wait for that node.
+            if self.status.proposer() == Some(node) && self.pool.oldest_forward().is_some() {
+                self.engine.queue(Input::Waiting);
+            }
         }
     }
 

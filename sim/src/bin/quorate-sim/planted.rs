@@ -127,7 +127,6 @@ fn scenario_of(name: &str) -> Scenario {
 /// search starts shortly before such a seed.
 fn first_of(bug: Bug, subject: Subject) -> u64 {
     match (bug, subject) {
-        (Bug::NeverWakes, _) => 1300,
         (Bug::SnapshotNotRequested | Bug::PageAfterDecline | Bug::RouteNotConfirmed, _) => 100,
         (Bug::DamageIsTornTail, _) => 1200,
         (Bug::SubscriptionGap, _) => 800,
