@@ -111,6 +111,7 @@ impl ConsensusHandler<'_> {
         let stalls_log_time = is_behind && self.state.clock.is_confirmed(self.view);
         if is_behind
             && !stalls_log_time
+            && !self.state.clock.is_alone(self.view)
             && self.awaits_first_proposal()
             && !self.had_polka(&proposed)
         {

@@ -164,6 +164,21 @@ impl Clock {
         highest.is_some_and(|time| time.plus_ms(view.genesis.log_time_drift_max_ms()) >= own)
     }
 
+    /// Returns whether a quorum's clocks are known, and too few are near the local one for the
+    /// others to adopt it. That lasts while a validator is silent, so waiting would fail every
+    /// round 0.
+    pub(super) fn is_alone(&self, view: &View) -> bool {
+        let (Some(own), validators) = (self.own_at(view.now), view.validators()) else {
+            return false;
+        };
+        let time = |node| if node == view.node { Some(own) } else { self.time_of(node, view.now) };
+        let known =
+            validators.validators().iter().filter_map(|it| Some((time(NodeId::new(it.node))?, it)));
+        let highest = view.highest_honest(known.clone().map(|(time, it)| (time, it.node)));
+        validators.is_quorum(known.map(|(_, it)| it.power).sum(), view.fault_model)
+            && highest.is_some_and(|time| time.plus_ms(view.genesis.log_time_drift_max_ms()) < own)
+    }
+
     /// Returns the latest time reached by enough validators to include an honest one. Validators
     /// without a recent reading are assumed to agree with this node.
     fn agreed_time(&self, own: LogTime, view: &View) -> LogTime {
