@@ -452,3 +452,34 @@ async fn subscriber_gets_the_replies_to_frames_that_it_does_not_read_from_the_lo
     client.close().await;
     served.close().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn lane_that_reads_no_answers_gives_its_capacity_back() {
+    let (served, key) = (Served::open_kv(RaftCluster::new, 1).await, Bytes::from(vec![7; 4000]));
+    let (client, raw) = (served.client(&[0]).await, served.raw_client());
+
+    let link = raw.connect(&served.address(0)).await.unwrap();
+    client.kv().put(&shard(), &key, &vec![0; 500_000], put()).await.unwrap();
+    let mut get = [&1_u64.to_le_bytes()[..], &60_000_u32.to_le_bytes()].concat();
+    let request =
+        std::collections::BTreeMap::from([("Get", (shard(), &key, ReadOptions::default()))]);
+    quorate_shard::envelope::write_body(&mut get, &request);
+    let (gets, mut unread) = (vec![Bytes::from(get); 200], Vec::new());
+    let shards = served.shards(0);
+    let accounts = shards.accountant::<quorate_client::account::Accounts>();
+    let stall = async {
+        loop {
+            let (mut sender, receiver) = link.open_lane().await.unwrap().split();
+            let gets = gets.clone();
+            unread.push((
+                tokio::spawn(async move { while sender.send(gets.clone()).await.is_ok() {} }),
+                receiver,
+            ));
+        }
+    };
+    tokio::select! {
+        _ = until("a lane is evicted", WITHIN, || accounts.evictions(), |it| *it > 0) => {}
+        () = stall => {}
+    }
+    client.kv().put(&shard(), &key, &vec![1; 500_000], put()).await.unwrap();
+}

@@ -9,7 +9,7 @@ use quorate_host::Hosted;
 use quorate_replicator::{ClusterId, Driver, Durability, NodeId, Replicator, Transport as _};
 use quorate_shard::{Shards, ShardsBuilder};
 use quorate_transport_quic::{
-    Authority, Clients, Identity, QuicConfig, QuicTransport, Subject, Validity,
+    Authority, Clients, Identity, Limits, QuicClient, QuicConfig, QuicTransport, Subject, Validity,
 };
 
 use crate::cluster::{Maker, Nodes};
@@ -148,6 +148,16 @@ where
             self.shards.lock().unwrap()[node] = shards;
         }
         self.serve(node);
+    }
+
+    pub(crate) fn address(&self, node: usize) -> String {
+        self.endpoints.lock().unwrap()[node].address.to_string()
+    }
+
+    /// Returns a client of the transport, for requests that no real client makes.
+    pub(crate) fn raw_client(&self) -> QuicClient {
+        QuicClient::new(self.identity(&Subject::client(CLUSTER, "raw").unwrap()), Limits::default())
+            .unwrap()
     }
 
     fn identity(&self, subject: &Subject) -> Identity {
