@@ -1,6 +1,6 @@
 //! Clients of a cluster whose nodes come and go.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -455,31 +455,30 @@ async fn subscriber_gets_the_replies_to_frames_that_it_does_not_read_from_the_lo
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lane_that_reads_no_answers_gives_its_capacity_back() {
-    let (served, key) = (Served::open_kv(RaftCluster::new, 1).await, Bytes::from(vec![7; 4000]));
+    let (served, key) = (Served::open_kv(RaftCluster::new, 2).await, Bytes::from(vec![7; 4000]));
     let (client, raw) = (served.client(&[0]).await, served.raw_client());
 
     let link = raw.connect(&served.address(0)).await.unwrap();
     client.kv().put(&shard(), &key, &vec![0; 500_000], put()).await.unwrap();
-    let mut get = [&1_u64.to_le_bytes()[..], &60_000_u32.to_le_bytes()].concat();
-    let request =
-        std::collections::BTreeMap::from([("Get", (shard(), &key, ReadOptions::default()))]);
-    quorate_shard::envelope::write_body(&mut get, &request);
-    let (gets, mut unread) = (vec![Bytes::from(get); 200], Vec::new());
-    let shards = served.shards(0);
-    let accounts = shards.accountant::<quorate_client::account::Accounts>();
-    let stall = async {
-        loop {
-            let (mut sender, receiver) = link.open_lane().await.unwrap().split();
-            let gets = gets.clone();
-            unread.push((
-                tokio::spawn(async move { while sender.send(gets.clone()).await.is_ok() {} }),
-                receiver,
-            ));
-        }
+    let get = |options: ReadOptions| {
+        let mut call = [&1_u64.to_le_bytes()[..], &600_000_u32.to_le_bytes()].concat();
+        let request = BTreeMap::from([("Get", (shard(), &key, options))]);
+        quorate_shard::envelope::write_body(&mut call, &request);
+        Bytes::from(call)
     };
-    tokio::select! {
-        _ = until("a lane is evicted", WITHIN, || accounts.evictions(), |it| *it > 0) => {}
-        () = stall => {}
-    }
-    client.kv().put(&shard(), &key, &vec![1; 500_000], put()).await.unwrap();
+    // The first calls wait for a quorum, and hold most of the capacity. The answers of the others
+    // fill the lane.
+    served.stop(1).await;
+    let (mut sender, _unread) = link.open_lane().await.unwrap().split();
+    sender
+        .send(
+            [vec![get(ReadOptions::default()); 450], vec![get(ReadOptions::local()); 60]].concat(),
+        )
+        .await
+        .unwrap();
+    let shards = served.shards(0);
+    let evictions = || shards.accountant::<quorate_client::account::Accounts>().evictions();
+    until("the lane is evicted", WITHIN, evictions, |it| *it == 1).await;
+    let is_ended = async { while sender.send(vec![get(ReadOptions::local())]).await.is_ok() {} };
+    tokio::time::timeout(WITHIN, is_ended).await.unwrap();
 }
