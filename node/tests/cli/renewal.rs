@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use quorate::tls::{Authority, CertificateInfo, Validity};
+use rustix::process::Signal;
 
 use crate::common::process::{Cluster, Process, free_addresses};
 use crate::common::wait::wait_until;
@@ -52,5 +53,6 @@ fn running_node_and_client_move_to_another_authority_by_their_files_alone() {
     wait_until(|| is_seen("after") && serves("n1/authority.pem", &[]));
     assert!(!serves("n1/authority.pem", &["--cert", "old.pem"]));
     assert!(node.wait_for("port refuses a client").contains("signed by another CA"));
-    assert!(!node.says("certificate_expiring"), "a day is all of its lifetime");
+    node.signal(Signal::TERM);
+    assert!(!node.end().1.contains("certificate_expiring"), "a day is all of its lifetime");
 }

@@ -554,7 +554,8 @@ fn validators_join_leave_and_rotate_keys_at_runtime() {
     let join = cluster.place.path("cluster/n5/join.change");
     let join = join.to_str().unwrap();
     let shown = cluster.place.run_bare(&["validator", "show", join]);
-    assert_eq!(shown.out, format!("add n5 with power 1 at {}\n", cluster.addresses[4]));
+    let first_line = format!("add n5 with power 1 at {}\n", cluster.addresses[4]);
+    assert!(shown.out.starts_with(&first_line) && shown.out.contains("digest"), "{}", shown.out);
     // Two approvals are not a quorum.
     let few = cluster.client_of(&[1, 2]);
     let ended = Ended::of(cluster.command_of(&few, &["member", "approve", join, "--within", "1s"]));
