@@ -9,12 +9,12 @@ mod guards;
 #[path = "../src/shop.rs"]
 mod shop;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command as Program, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
@@ -160,8 +160,11 @@ impl Drop for Place {
 
 /// The port lies below the ephemeral range, so nothing takes it while its node is down.
 fn free_address() -> String {
-    let addresses =
-        std::iter::repeat_with(|| format!("127.0.0.1:{}", fastrand::u16(10_000..30_000)));
+    // A port is free until its node starts, so none may be drawn twice.
+    static DRAWN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+    let ports = std::iter::repeat_with(|| fastrand::u16(10_000..30_000));
+    let ports = ports.filter(|port| DRAWN.lock().unwrap().insert(*port));
+    let addresses = ports.map(|port| format!("127.0.0.1:{port}"));
     addresses.into_iter().find(|address| UdpSocket::bind(address).is_ok()).unwrap()
 }
 
