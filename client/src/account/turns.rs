@@ -8,10 +8,12 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use tokio::time::Instant;
+
+use super::mutex::lock;
 
 const SLICE_MICROS: u64 = 1000;
 
@@ -54,7 +56,7 @@ impl Turns {
     }
 
     fn waiting(&self) -> MutexGuard<'_, Option<VecDeque<Waker>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiting)
     }
 }
 
