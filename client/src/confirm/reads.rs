@@ -34,7 +34,7 @@ const DIGESTS_MAX: usize = 4 * samples::SAMPLES_MAX;
 /// Derives a result from the last answers of the nodes, if honest ones need not be equal.
 pub(crate) type Merge<T> = fn(&Validators, &BTreeMap<NodeId, T>) -> Option<T>;
 
-/// What one node has answered.
+/// The digests of one node's answers to a read, over all attempts.
 #[derive(Default)]
 struct Answers {
     attempts: u32,

@@ -9,7 +9,7 @@ use crate::nodes::open;
 use crate::plug_ins;
 use crate::running::{etcd, http};
 
-/// `config check` and `serve` share this, so that they cannot disagree.
+/// `config check` and `serve` share this. It does not open the data directory.
 pub(crate) fn check(config: &Config, machine: &Machine) -> Result<(), Failure> {
     plug_ins::builder(config).check_start().map_err(open::failure)?;
     etcd::check(config, machine)?;
