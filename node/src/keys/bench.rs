@@ -1,7 +1,7 @@
 //! `quorate bench`: measures throughput and latency as clients see them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
@@ -54,6 +54,7 @@ async fn measure(
         begun: Instant::now(),
         stopped: AtomicBool::new(false),
         failed: AtomicU64::new(0),
+        measured: Mutex::new(Measured::new()),
     });
     let mut callers = JoinSet::new();
     let mut kv = target.kv().clone();
@@ -69,10 +70,10 @@ async fn measure(
         denied.map_err(Failure::service)??;
     }
     run.stopped.store(true, Ordering::Relaxed);
-    let mut whole = Measured::new();
-    while let Some(measured) = callers.join_next().await {
-        whole.add(&measured.map_err(Failure::service)??);
+    while let Some(ended) = callers.join_next().await {
+        ended.map_err(Failure::service)??;
     }
+    let whole = run.measured();
     let elapsed = run.begun.elapsed();
     let failed = run.failed.load(Ordering::Relaxed);
     let status = target.replicator().status();
@@ -98,14 +99,19 @@ struct Run {
     begun: Instant,
     stopped: AtomicBool,
     failed: AtomicU64,
+    /// Shared, because a histogram for each caller would not fit into the CPU's cache.
+    measured: Mutex<Measured>,
 }
 
 impl Run {
+    fn measured(&self) -> MutexGuard<'_, Measured> {
+        self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Sends one call at a time until the run ends.
-    async fn call(self: Arc<Self>, kv: Kv) -> Result<Measured, Failure> {
+    async fn call(self: Arc<Self>, kv: Kv) -> Result<(), Failure> {
         let BenchArgs { keys, namespaces, value_bytes, reads, .. } = self.arguments;
         let value = vec![b'x'; value_bytes];
-        let mut measured = Measured::new();
         while !self.stopped.load(Ordering::Relaxed) {
             let number = fastrand::u64(0..keys);
             let (shard, key) =
@@ -121,7 +127,7 @@ impl Run {
                 put.err().map(|error| error.to_string())
             };
             match problem {
-                None => measured.answered(self.begun, began),
+                None => self.measured().answered(began, Instant::now()),
                 Some(problem) if is_forbidden(&problem) => return Err(Failure::service(problem)),
                 Some(problem) => {
                     if self.failed.fetch_add(1, Ordering::Relaxed) < PROBLEMS_SHOWN_MAX {
@@ -132,45 +138,36 @@ impl Run {
                 }
             }
         }
-        Ok(measured)
+        Ok(())
     }
 }
 
-/// Measurements of one or more callers.
+/// Measurements of all callers.
 #[derive(Debug)]
 struct Measured {
     /// Microseconds from call to answer.
     latency: Histogram<u64>,
-    /// Distinct arrival times of answers, in milliseconds since the start.
-    moments: Vec<u64>,
+    last_answer: Option<Instant>,
+    longest_gap: Duration,
 }
 
 impl Measured {
     fn new() -> Self {
         let latency = Histogram::new_with_bounds(1, LATENCY_MAX_US, 3);
         let latency = latency.expect("the bounds and precision are valid");
-        Self { latency, moments: Vec::new() }
+        Self { latency, last_answer: None, longest_gap: Duration::ZERO }
     }
 
-    fn answered(&mut self, begun: Instant, began: Instant) {
-        self.latency.saturating_record(micros(began.elapsed()));
-        let moment = micros(begun.elapsed()) / 1000;
-        if self.moments.last() != Some(&moment) {
-            self.moments.push(moment);
+    fn answered(&mut self, began: Instant, now: Instant) {
+        self.latency.saturating_record(micros(now - began));
+        if let Some(last) = self.last_answer.replace(now) {
+            self.longest_gap = self.longest_gap.max(now - last);
         }
     }
 
-    fn add(&mut self, other: &Self) {
-        self.latency.add(&other.latency).expect("both have the same bounds");
-        self.moments.extend(&other.moments);
-    }
-
-    /// The longest time without any answer.
+    /// The longest time without any answer, in whole milliseconds.
     fn longest_gap(&self) -> Duration {
-        let mut moments = self.moments.clone();
-        moments.sort_unstable();
-        let gaps = moments.windows(2).map(|pair| pair[1] - pair[0]);
-        Duration::from_millis(gaps.max().unwrap_or(0))
+        Duration::from_millis(micros(self.longest_gap).div_ceil(1000))
     }
 
     fn at(&self, quantile: f64) -> Duration {
@@ -246,13 +243,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn longest_gap_considers_all_callers() {
-        let mut one = Measured::new();
-        one.moments = vec![0, 10, 100];
-        let mut two = Measured::new();
-        two.moments = vec![5, 70];
-        one.add(&two);
-        assert_eq!(one.longest_gap(), Duration::from_millis(60));
+    fn longest_gap_is_between_consecutive_answers() {
+        let (mut measured, began) = (Measured::new(), Instant::now());
+        for ms in [0, 5, 10, 70, 100] {
+            measured.answered(began, began + Duration::from_millis(ms));
+        }
+        assert_eq!(measured.longest_gap(), Duration::from_millis(60));
         assert_eq!(Measured::new().longest_gap(), Duration::ZERO);
     }
 }
