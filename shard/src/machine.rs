@@ -28,7 +28,7 @@ use crate::extension::transact::transact;
 use crate::group::core::Core;
 use crate::group::world::World;
 use crate::idempotency::replies::Once;
-use crate::kv::prefetch::prefetch;
+use crate::kv::prefetch::{prefetch, prefetch_runs};
 use crate::limits::{BATCH_REMOVALS_MAX, BATCH_REPLY_BYTES_MAX, DUE_MAX, Limits};
 use crate::moves::apply::{MoveBatch, MoveContext, not_serving};
 use crate::moves::router::ShardRouter;
@@ -414,7 +414,12 @@ const NOT_REGISTERED: &str = "rules of this version are not registered";
 impl StateMachine for ShardMachine {
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
         self.begin_batch(batch, outcomes);
-        for run in batch.frames.chunk_by(|a, b| a.frame.shard == b.frame.shard) {
+        let mut runs = batch.frames.chunk_by(|a, b| a.frame.shard == b.frame.shard).enumerate();
+        while let Some((number, run)) = runs.next() {
+            if number % PREFETCH_KEYS == 0 && run.len() < batch.frames.len() {
+                let next = std::iter::once(run).chain(runs.clone().map(|(_, run)| run));
+                prefetch_runs(next, &self.world, &self.core.journal);
+            }
             self.apply_run(run, batch, outcomes);
             self.core.make_room();
             planted!(FencedWithinBatch, self.apply_fences(batch.log_time, outcomes));

@@ -14,7 +14,7 @@ pub(crate) mod table;
 use std::ops::Bound;
 
 pub(crate) use node::Cell;
-pub(crate) use prefetch::PREFETCH_KEYS;
+pub(crate) use prefetch::{PREFETCH_KEYS, prefetch};
 
 use crate::rows::row::Row;
 use node::{NODE_MAX, Node};

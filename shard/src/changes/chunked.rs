@@ -26,6 +26,10 @@ impl<T> Chunked<T> {
         self.chunks.is_empty()
     }
 
+    pub(crate) fn back(&self) -> Option<&T> {
+        self.chunks.back()?.back()
+    }
+
     pub(crate) fn push_back(&mut self, item: T) {
         match self.chunks.back_mut() {
             Some(last) if last.len() < CHUNK_ITEMS => last.push_back(item),

@@ -46,6 +46,11 @@ impl Retained {
         cost
     }
 
+    /// Reads the end of the list, where [`push`](Self::push) writes.
+    pub(crate) fn prefetch(&self) {
+        std::hint::black_box(self.list.back().map(|last| last.table));
+    }
+
     /// Records that the versions of `revision` lack their `before`.
     pub(crate) fn cannot_undo(&mut self, revision: u64) {
         self.undone_to = revision;

@@ -156,6 +156,13 @@ impl Journal {
         }
     }
 
+    /// Reads the entry that [`put_head`](Self::put_head) would overwrite.
+    pub(crate) fn prefetch_head(&self, mark: Mark) {
+        if mark.generation == self.generation {
+            black_box(self.heads.contains(mark.slot));
+        }
+    }
+
     /// Records the removal of the head with this mark.
     pub(crate) fn remove_head(&mut self, mark: Mark, shard: &Arc<Shard>) {
         let in_checkpoint = if mark.generation == self.generation {

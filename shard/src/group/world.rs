@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use dashmap::DashMap;
+use foldhash::fast::RandomState;
 use quorate_replicator::application::ReadGate;
 use quorate_replicator::limits::NAMESPACE_BYTES_MAX;
 use quorate_replicator::{GroupId, NameError, Position, ReadError, ShardKey};
@@ -20,7 +21,7 @@ use crate::state::catalog::GroupTypes;
 /// The shards of one machine. Each restore creates a new `World`.
 pub(crate) struct World {
     /// For lookups only. Iterating would hold the map's locks while frames are applied.
-    shards: DashMap<ShardKey, Arc<Shard>>,
+    shards: DashMap<ShardKey, Arc<Shard>, RandomState>,
     /// The keys of `shards`, sorted.
     names: RwLock<BTreeSet<ShardKey>>,
     bytes: AtomicU64,
@@ -41,7 +42,7 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new(cooling: Option<GroupCooling>, types: &Arc<GroupTypes>) -> Self {
         Self {
-            shards: DashMap::new(),
+            shards: DashMap::default(),
             names: RwLock::new(BTreeSet::new()),
             bytes: AtomicU64::new(0),
             bytes_max: AtomicU64::new(0),
@@ -62,7 +63,7 @@ impl World {
         cooling: Option<GroupCooling>,
         types: &Arc<GroupTypes>,
     ) -> Self {
-        let by_name = DashMap::with_capacity(shards.len());
+        let by_name = DashMap::with_capacity_and_hasher(shards.len(), RandomState::default());
         let placements = Placements::default();
         for shard in shards {
             by_name.insert(shard.key().clone(), Arc::clone(shard));
