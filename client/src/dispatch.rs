@@ -17,6 +17,7 @@ use quorate_replicator::{Consistency, Decision, GroupId, ProposeError, Replicato
 use quorate_shard::kv::{ReadOptions, Reads as _, answer_query};
 use quorate_state::database::Queries;
 use quorate_transport_network::{LaneReceiver, LaneSender};
+use tokio::task::coop::has_budget_remaining;
 
 use crate::account::{Budget, Holder, Share};
 use crate::authorizer::{AuthorizedReads, Authorizer, Barrier};
@@ -191,7 +192,9 @@ impl Dispatcher {
                     while let Some(finished) = next {
                         unanswered -= finished.calls();
                         self.answer(finished, &mut answers, sender).await?;
-                        next = running.next().now_or_never().flatten();
+                        // Without tokio's budget, each remaining call would be polled in vain.
+                        let more = has_budget_remaining().then(|| running.next().now_or_never());
+                        next = more.flatten().flatten();
                     }
                     self.send(sender, answers.take()).await?;
                     continue;

@@ -46,10 +46,8 @@ const ADDRESS_MARK: char = '\\';
 impl ShardKey {
     /// Returns the key of `namespace` in `org`, or an error if either name is invalid.
     pub fn new(org: &str, namespace: &str) -> Result<Self, NameError> {
-        check("organisation", org, ORG_BYTES_MAX)?;
-        check("namespace", namespace, NAMESPACE_BYTES_MAX)?;
-        let org_bytes = u16::try_from(org.len()).expect("checked against ORG_BYTES_MAX");
-        Ok(Self { text: format!("{org}/{namespace}").into(), org_bytes, address: None })
+        let org_bytes = check_names(org, namespace)?;
+        Ok(Self { text: [org, "/", namespace].concat().into(), org_bytes, address: None })
     }
 
     /// Parses `org/namespace`, the [`Display`](fmt::Display) form.
@@ -59,7 +57,7 @@ impl ShardKey {
             name: text.chars().take(64).collect(),
             problem: "has no `/` between organisation and namespace".into(),
         })?;
-        Self::new(org, namespace)
+        Ok(Self { org_bytes: check_names(org, namespace)?, text: text.into(), address: None })
     }
 
     /// The organisation.
@@ -89,6 +87,13 @@ impl ShardKey {
     pub fn as_str(&self) -> &str {
         &self.text
     }
+}
+
+/// Validates both names, and returns the length of the first.
+fn check_names(org: &str, namespace: &str) -> Result<u16, NameError> {
+    check("organisation", org, ORG_BYTES_MAX)?;
+    check("namespace", namespace, NAMESPACE_BYTES_MAX)?;
+    Ok(u16::try_from(org.len()).expect("checked against ORG_BYTES_MAX"))
 }
 
 /// Validates one name. `part` labels it in the error.

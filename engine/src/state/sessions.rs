@@ -255,6 +255,10 @@ impl Sessions {
 
     /// Returns whether the frame's session has room for it, or `true` if the session is unknown.
     pub(crate) fn has_capacity(&self, frame: &Frame) -> bool {
+        // The oldest open serial always fits, which saves most callers a lookup.
+        if frame.id.serial <= frame.settled {
+            return true;
+        }
         let kept =
             self.table.get(&frame.id.session).filter(|_| frame.role() == FrameRole::Mutation);
         kept.is_none_or(|kept| kept.get().has_capacity(frame, &self.limits))

@@ -41,6 +41,11 @@ impl Released {
     }
 }
 
+/// Most frames have one waiter, but a vector would grow to four at once.
+fn room_for_one() -> Vec<Released> {
+    Vec::with_capacity(1)
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     pub(super) calls: Calls,
@@ -115,7 +120,10 @@ impl Waiters {
     pub(super) fn release(&mut self, pending: &mut Pending) {
         if !pending.waiter.is_released {
             pending.waiter.is_released = true;
-            self.released.entry(pending.frame().id).or_default().push(Released::new(pending, None));
+            self.released
+                .entry(pending.frame().id)
+                .or_insert_with(room_for_one)
+                .push(Released::new(pending, None));
         }
     }
 
@@ -126,7 +134,7 @@ impl Waiters {
         if is_released && !self.released.contains_key(&id) {
             return false;
         }
-        let waiting = self.released.entry(id).or_default();
+        let waiting = self.released.entry(id).or_insert_with(room_for_one);
         let known = waiting.iter_mut().find(|known| (known.call, known.slot) == (call, slot));
         match known {
             Some(known) => known.forwarded = Some(number),
