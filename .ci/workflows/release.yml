@@ -12,8 +12,8 @@ jobs:
   archive:
     strategy:
       matrix:
-        # The oldest glibc gives binaries that run on the most systems.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+        # The binaries need the runner's glibc, or a newer one.
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
