@@ -121,8 +121,9 @@ async fn of_client(
         return Err(Failure::usage("this is the command's own client; use another one"));
     }
     // A single node raises its version only with a write, which this makes. The status decides.
-    let first = client.replicator().shard_of_each_active_group().swap_remove(0);
-    let _ = client.kv().supports_protocol(&first, 5, STATUS_TIMEOUT).await;
+    if let Some(first) = client.replicator().shard_of_each_active_group().first() {
+        let _ = client.kv().supports_protocol(first, 5, STATUS_TIMEOUT).await;
+    }
     let statuses = client.statuses(STATUS_TIMEOUT).await;
     let mut groups = statuses.iter().flat_map(|(_, status)| status).flat_map(|it| &it.groups);
     if !groups.any(|group| group.protocol >= Some(5)) {
