@@ -36,7 +36,8 @@ impl AcceptedStream {
 
     /// Returns the complete cursor after the last frame that the stream has yielded.
     ///
-    /// Store it with your work on that frame. It also advances while the scope is quiet.
+    /// Store the cursor together with the results of that frame. The cursor also advances while the
+    /// subscription's scope has no new frames.
     pub fn cursor(&self) -> Cursor {
         let mut cursor = self.subscription.cursor();
         cursor.merge(&self.yielded);

@@ -1,4 +1,4 @@
-//! What the host needs to contain the mistakes of an application's types or database.
+//! Hooks with which the host handles panics and nondeterminism in replicated types or a database.
 
 mod read_gate;
 
@@ -12,7 +12,7 @@ use crate::Position;
 
 /// A state machine that runs code of the application.
 pub trait Application {
-    /// After a panic in `apply`, returns the step of the application that has raised it.
+    /// After a panic in `apply`, returns the step of the application that panicked.
     ///
     /// The machine must then still be able to restore a checkpoint, also an empty one.
     fn take_culprit(&mut self) -> Option<Culprit>;
@@ -22,24 +22,26 @@ pub trait Application {
         let _ = step;
     }
 
-    /// Returns the review of the checkpoint that has just begun. The caller must not store a
-    /// checkpoint whose review has failed, and must add its pairs to the next one.
+    /// Returns the review of the checkpoint that has just begun: whether it can be read back. If
+    /// the review fails, the caller must not store this checkpoint, and must add its pairs to the
+    /// next one.
     fn review(&mut self) -> Option<Review> {
         None
     }
 
-    /// Names the position of the checkpoint that the machine has just restored.
+    /// Passes the log position of the checkpoint that the machine has just restored.
     fn restored_at(&mut self, position: Position) {
         let _ = position;
     }
 
-    /// Returns the gate that the application's reads hold, if they block `apply`.
+    /// Returns the gate that the application's reads must enter, if such reads can block `apply`.
     fn read_gate(&self) -> Option<Arc<ReadGate>> {
         None
     }
 }
 
-/// A part of a batch that runs code of the application. It is stored, and sent to peers.
+/// A part of a batch that runs code of the application. Nodes store this enum, and send it to their
+/// peers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
     /// The command in this slot.
@@ -53,22 +55,25 @@ pub enum Step {
 pub struct Culprit {
     /// The step.
     pub step: Step,
-    /// A noun phrase with its type and its namespace.
+    /// Describes the step in a noun phrase that names its replicated type and its namespace.
     pub description: String,
 }
 
-/// The digests of a checkpoint, or why it cannot be read back. It is set once all pairs of the
-/// checkpoint have been read.
+/// The result of checking a checkpoint: its digests, or the reason why it cannot be read back. The
+/// cell is set once all pairs of the checkpoint have been read.
 pub type Review = Arc<OnceLock<Result<Digests, String>>>;
 
-/// Hashes of the application's state. Nodes compare them, but they never enter the history.
+/// Hashes of the application's state. Nodes compare them, but they are not part of the history
+/// hash.
 #[derive(Clone)]
 pub struct Digests {
-    /// Nodes with another number may encode the same state differently.
+    /// Identifies the program that encoded the state. Digests are comparable only if this number is
+    /// equal, because another program may encode the same state differently.
     pub program: u64,
     /// The digest of the whole state.
     pub total: u64,
-    /// Lists at most so many parts, in order, each with its name and its digest.
+    /// Lists the name and the digest of each part of the state, in order. The argument limits the
+    /// number of parts.
     pub parts: Arc<ListParts>,
 }
 

@@ -4,10 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Up to release 0.1.2, this name alone said that a driver's members may lie.
+/// The name of the driver whose members may lie. Up to release 0.1.2, drivers declared no
+/// capabilities, and were recognised by this name alone.
 const UNTRUSTED_NAME: &str = "quorum";
 
-/// A driver's statement of what it tolerates and offers. The layers above it act on this.
+/// The faults that a driver tolerates, and the optional features that it offers. Hosts and clients
+/// adapt their behaviour to this declaration.
 ///
 /// ```
 /// # use quorate_replicator::{Capabilities, Capability, Tolerance};
@@ -31,8 +33,9 @@ pub enum Tolerance {
     /// Members may crash, but never lie, and a majority of the voters decides. The majority also
     /// outvotes a node whose state differs, which then stops.
     Crashes = 1,
-    /// Members may lie. No node is believed about the name of a client, so clients must sign it,
-    /// and a client moves no namespace on the word of one node.
+    /// Members may lie (Byzantine faults). A node is not trusted to report a client's name, so the
+    /// client must sign that name. A client also does not rely on a single node to move a
+    /// namespace.
     Lies = 2,
 }
 
@@ -49,7 +52,7 @@ pub enum Capability {
 }
 
 impl Capabilities {
-    /// Creates a statement.
+    /// Declares that a driver has this `tolerance`, and the `offered` features.
     pub const fn new(tolerance: Tolerance, mut offered: &[Capability]) -> Self {
         let mut offers = 0;
         while let [first, rest @ ..] = offered {
@@ -58,7 +61,8 @@ impl Capabilities {
         Self { tolerance: tolerance as u8, offers }
     }
 
-    /// Returns what the driver tolerates. A kind that only later releases know counts as lies.
+    /// Returns the faults that the driver tolerates. An unknown value from a later release counts
+    /// as `Tolerance::Lies`.
     pub fn tolerance(self) -> Tolerance {
         let mut trusting = [Tolerance::SingleNode, Tolerance::Crashes].into_iter();
         trusting.find(|it| *it as u8 == self.tolerance).unwrap_or(Tolerance::Lies)
@@ -69,7 +73,8 @@ impl Capabilities {
         self.offers & 1 << capability as u32 != 0
     }
 
-    /// Returns what the driver does not offer, apart from what a single node has no use for.
+    /// Returns the capabilities that the driver lacks. For a single-node driver, this omits those
+    /// that need other members.
     pub fn lacking(self) -> impl Iterator<Item = Capability> {
         let useful: &[_] = match self.tolerance() {
             Tolerance::SingleNode => &[Capability::TakeOver],
@@ -78,9 +83,9 @@ impl Capabilities {
         useful.iter().copied().filter(move |it| !self.offers(*it))
     }
 
-    /// Returns whether the members may lie under the driver with this statement and name.
+    /// Returns whether members may lie, given a driver's declared capabilities and its name.
     ///
-    /// Without a statement, that is so only for the name `quorum`.
+    /// If the driver declares none, this is `true` only for the name `quorum`.
     pub fn members_may_lie(stated: Option<Self>, driver: &str) -> bool {
         stated.map_or(driver == UNTRUSTED_NAME, |it| it.tolerance() == Tolerance::Lies)
     }

@@ -13,13 +13,14 @@ pub(crate) struct ClosureHandler<F>(Mutex<State<F>>);
 
 struct State<F> {
     closure: F,
-    /// Stands in for the cursor of a replicator that passes none.
+    /// The cursor to give to the closure if the replicator does not pass cursors itself.
     cursor: Cursor,
 }
 
 impl<F> ClosureHandler<F> {
     pub(crate) fn new(closure: F, from: &Cursor) -> Self {
-        // Without "now", a group that stays quiet is later read from its beginning, not skipped.
+        // Copy only the positions, not the "from now" flag. A subscription that resumes from this
+        // cursor then reads a group without a position from its start, and skips no frames.
         Self(Mutex::new(State { closure, cursor: Cursor::after(from.positions()) }))
     }
 

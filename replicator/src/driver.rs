@@ -58,7 +58,7 @@ pub struct Env {
     /// Monotonic time.
     pub clock: Arc<dyn Clock>,
     /// The seed for all random choices of the driver. With a real transport, the host mixes
-    /// randomness in, so that no start repeats the ids of another.
+    /// randomness in, so that a restarted node does not reuse ids.
     pub seed: u64,
 }
 

@@ -43,7 +43,8 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     ///
     /// Ends the subscription; the frames of this call count as not handled. The default always
-    /// fails, so a handler without this method needs a replicator that passes cursors.
+    /// fails, so a handler that implements only `handle_with_cursor` needs a replicator that calls
+    /// that method.
     ///
     /// # Cancel safety
     ///
@@ -56,12 +57,13 @@ pub trait Handler: fmt::Debug + Send + Sync + 'static {
 
     /// Handles accepted frames, with the cursor to store atomically with their results.
     ///
-    /// `cursor` follows `batch`, and is complete: a subscription from it continues each group where
-    /// this one is. `replies` is as for [`handle_with_replies`](Self::handle_with_replies).
+    /// `cursor` points just after `batch`, and covers all subscribed groups: a new subscription
+    /// from it continues exactly where this subscription is. `replies` is as for
+    /// [`handle_with_replies`](Self::handle_with_replies).
     ///
     /// `batch` is empty if only the cursor is new. Store that cursor too, or the log may be trimmed
-    /// past the stored one. Such a call comes first, then about once a second while the cursor
-    /// passes frames outside the scope, and when the node closes.
+    /// past the stored one. The handler gets such a call at the start, about once a second while
+    /// the cursor passes frames outside the scope, and when the node closes.
     ///
     /// A replicator calls only this method, and a wrapper must forward it. The default passes the
     /// frames, if there are any, to `handle_with_replies` or [`handle`](Self::handle).

@@ -52,9 +52,10 @@ mod tests {
     }
 }
 
-/// Begins the name of a revocation that covers all keys of a client. Policies store it.
+/// The prefix of a revocation that covers all keys of a client. Access policies store this text.
 #[doc(hidden)]
 pub const REVOKED_CLIENT: &str = "all keys of client ";
 
-/// Precedes the id of a key that is revoked only if it is a client's. Nodes store this text.
+/// The prefix of a revocation that names a key by its id, and applies only if the key belongs to a
+/// client. Nodes store this text.
 pub const REVOKED_IF_CLIENT: &str = "client key ";

@@ -31,8 +31,8 @@ use crate::{Frame, GroupId, LogTime, Pair, Position, RestoreError, Router, Timel
 /// # Wrappers
 ///
 /// A machine that wraps another must forward **every** method, and wrap its
-/// [siblings](Self::sibling), too. A default in their place silently turns a check or a database
-/// off. `#[deny(clippy::missing_trait_methods)]` finds an omission.
+/// [siblings](Self::sibling), too. A method that is left at its default can silently disable a
+/// check or a database. `#[deny(clippy::missing_trait_methods)]` finds an omission.
 ///
 /// # Minimal state machine
 ///
@@ -214,7 +214,7 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
 
     /// Returns whether the host should offer each batch to [`reserve`](Self::reserve).
     ///
-    /// This is for a machine that does not [block](Self::may_block) at most of its batches.
+    /// This suits a machine that applies most batches without [blocking](Self::may_block).
     fn has_slow_batches(&self) -> bool {
         false
     }
@@ -237,7 +237,7 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     }
 
     /// Checks a frame on the node that receives it, after `knows` and `validate`. The result may
-    /// differ between nodes. All members support the version `protocol`.
+    /// differ between nodes. `protocol` is a protocol version that all members support.
     ///
     /// # Errors
     ///
@@ -249,14 +249,16 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
 
     /// Returns the access rules of the built-in store. Only a wrapper implements this.
     ///
-    /// Without them, the node refuses no revoked key, and grants every client all but writes.
+    /// With `None`, the node does not refuse revoked keys, and lets every client do everything
+    /// except write.
     fn access_rules(&self) -> Option<&dyn Any> {
         None
     }
 
     /// Returns the hooks of replicated types or a database. Only a wrapper implements this.
     ///
-    /// Without them, a panic stops the group instead of halting it, and no values are compared.
+    /// With `None`, a panic stops the group instead of halting it, so the operator cannot skip the
+    /// step. Nodes also do not compare their replicated values.
     fn application(&mut self) -> Option<ApplicationHooks<'_>> {
         None
     }
@@ -269,10 +271,12 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     }
 }
 
-/// How the host contains the mistakes of an application. A wrapper passes it on, and calls nothing.
+/// Hooks with which the host handles panics and nondeterminism of an application. A wrapper
+/// forwards them, and does not call them.
 pub type ApplicationHooks<'a> = &'a mut dyn Application;
 
-/// How the host commits and copies a database. A wrapper passes it on, and calls nothing.
+/// Hooks with which the host commits and copies a database. A wrapper forwards them, and does not
+/// call them.
 pub type DatabaseHooks<'a> = &'a mut dyn OwnDisk;
 
 /// The pairs of one checkpoint. They are read concurrently with `apply`.
@@ -366,7 +370,7 @@ impl Outcomes {
         self.voids.extend(self.replies.len().checked_sub(1));
     }
 
-    /// For hosts: the numbers of the replies whose frames are [void](Self::void).
+    /// For hosts: the indexes of the replies whose frames are [void](Self::void).
     pub fn voids(&self) -> &[usize] {
         &self.voids
     }

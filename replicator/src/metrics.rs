@@ -46,7 +46,7 @@ pub struct Metrics {
     pub peers: BTreeMap<NodeId, PeerMetrics>,
     /// `None` if the node has no schedule of backups.
     pub backups: Option<BackupMetrics>,
-    /// What the node has found in its data directory.
+    /// The damage that the node has found in its data directory.
     pub damage: DamageMetrics,
 }
 
@@ -58,13 +58,14 @@ pub struct DamageMetrics {
     pub found: u64,
     /// Completed scrubs.
     pub scrubs: u64,
-    /// Describes the last damage, until a day after all is mended.
+    /// Describes the most recent damage. It is cleared one day after all damage is mended.
     pub last: Option<String>,
     /// Whether some damage is not mended yet.
     pub is_unmended: bool,
     /// Whether a checkpoint is damaged, and opening the node again would replace it.
     pub needs_restart: bool,
-    /// Why the node cannot store its inventory, or could not check a file in the last scrub.
+    /// Why the node cannot store its inventory (the record of which files must exist), or why the
+    /// last scrub could not check a file.
     pub failure: Option<String>,
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{GroupId, Pair};
 
-/// Begins the keys of the records that the state machine keeps for itself. Stored; must not change.
+/// The key prefix of the records that the state machine keeps for itself. Stored; must not change.
 pub const MACHINE_KEY: u8 = b'g';
 
 /// The directory of a database. Dropping it may remove the directory.

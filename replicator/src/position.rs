@@ -63,9 +63,9 @@ impl fmt::Debug for Position {
 /// A group without a position is read from its beginning. Store the cursor atomically with the
 /// handler's results, so that a restart neither repeats nor misses a frame.
 ///
-/// Store the cursor that the [handler receives](crate::Handler::handle_with_cursor). One that you
-/// build from the positions of frames lacks the groups that were quiet. A cursor is valid only in
-/// the [history](crate::HistoryId) that it is from.
+/// Store the cursor that the [handler receives](crate::Handler::handle_with_cursor). A cursor that
+/// you build from the positions of frames lacks the groups that delivered no frames. A cursor is
+/// valid only in the [history](crate::HistoryId) that it is from.
 ///
 /// ```
 /// # use quorate_replicator::{Cursor, GroupId, Position};

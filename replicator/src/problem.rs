@@ -4,9 +4,9 @@ use serde::{Deserialize, Serialize};
 
 /// A failing background task, or a state that blocks writes or soon will.
 ///
-/// A node with problems can still be [ready](crate::Health::Ready). Only a mistake of the
-/// application names a namespace, because the right to monitor a node does not include the right to
-/// read its data.
+/// A node with problems can still be [ready](crate::Health::Ready). A problem names a namespace
+/// only if it reports a mistake of the application, because the right to monitor a node does not
+/// include the right to read its data.
 // Nodes send this type to clients, so the order of its fields must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]

@@ -182,7 +182,7 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
 
     /// Returns the id of the cluster's history, to store beside a cursor.
     ///
-    /// The id follows from the first decided frames. If there are none yet, the node opens and
+    /// The id is derived from the first decided frames. If there are none yet, the node opens and
     /// closes a session, which needs a quorum.
     ///
     /// # Errors
@@ -259,8 +259,9 @@ pub trait Replicator: fmt::Debug + Send + Sync + 'static {
         self.status().groups.into_iter().find(|status| status.group == group)
     }
 
-    /// Returns the newest protocol version of any group, if one is known. The groups have the same
-    /// members, so these all support it. Override it to avoid copying all groups.
+    /// Returns the newest protocol version of any group, if one is known. All groups have the same
+    /// members, so every member supports that version. Override this method to avoid copying all
+    /// groups.
     fn newest_protocol(&self) -> Option<u8> {
         self.status().groups.iter().filter_map(|group| group.protocol).max()
     }
@@ -513,7 +514,8 @@ pub trait ReplicatorExt: Replicator {
     /// Calls [`subscribe`](Replicator::subscribe) with a closure as the handler.
     ///
     /// The closure gets frames and the cursor after them, as [`Handler::handle_with_cursor`] does,
-    /// so the frames may be none. It runs in a task of the runtime, and should not block for long.
+    /// so the list of frames may be empty. The closure runs in a task of the runtime, and should
+    /// not block for long.
     ///
     /// # Errors
     ///

@@ -34,8 +34,8 @@ pub trait Router: fmt::Debug + Send + Sync + 'static {
     /// `None` if it never left, or left by index `after` and has returned.
     fn departure(&self, group: GroupId, shard: &ShardKey, after: u64) -> Option<(u64, GroupId)>;
 
-    /// Returns whether `frame` makes its group give up its namespace. This finds the departures
-    /// before the [last one](Self::departure). The default finds none.
+    /// Returns whether `frame` moves its namespace out of the group that decided the frame. This
+    /// detects moves before the [last one](Self::departure). The default returns `false`.
     fn is_departure(&self, frame: &Frame) -> bool {
         let _ = frame;
         false

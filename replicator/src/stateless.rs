@@ -1,4 +1,4 @@
-//! The state machine for frames of any bytes.
+//! A state machine that keeps no state, and accepts any payload.
 
 use bytes::Bytes;
 
@@ -12,8 +12,9 @@ use crate::{
 ///
 /// **The handler's store is the lasting copy.** A node trims its log as `[retain]` says, without
 /// waiting for subscribers. No backup restores the frames, and a driver switch drops them. A new
-/// node, or one that was down for long, lacks those that the others have trimmed. Its subscriber
-/// gets [`Compacted`](crate::SubscribeError::Compacted), and needs a copy of another's store.
+/// node, or one that was down for long, lacks the frames that the others have trimmed. Its
+/// subscriber gets [`Compacted`](crate::SubscribeError::Compacted), and needs a copy of another
+/// subscriber's store.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stateless;
 

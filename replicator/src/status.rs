@@ -92,12 +92,12 @@ pub struct Status {
     /// them, and that which a client gets when it requests the status of all nodes.
     #[serde(skip)]
     pub problems: Vec<Problem>,
-    /// What the driver tolerates and offers, or `None` if it states nothing.
+    /// What the driver tolerates and offers, or `None` if it declares no capabilities.
     // Released clients refuse a status with more fields, so clients ask for this one separately.
     #[serde(skip)]
     pub capabilities: Option<Capabilities>,
-    /// Whether the node approves changes of validators only for the operators that it names. It is
-    /// known wherever `problems` are.
+    /// Whether only the node's configured operators can make it approve a change of validators.
+    /// This field is filled in whenever `problems` is.
     #[serde(skip)]
     pub has_operators: Option<bool>,
 }
@@ -107,8 +107,8 @@ fn is_zero(number: &u32) -> bool {
 }
 
 impl Status {
-    /// Returns the pause after which a poller may fetch the status again. It grows with the groups,
-    /// so that a poller's share of the CPU does not.
+    /// Returns how long a poller should wait before it fetches the status again. The pause grows
+    /// with the number of groups, so that polling takes a constant share of the CPU.
     #[doc(hidden)]
     pub fn poll_pause(&self) -> Duration {
         Duration::from_micros(100) * u32::try_from(self.groups.len()).unwrap_or(u32::MAX)
@@ -300,15 +300,18 @@ impl GroupStatus {
     }
 }
 
-/// A node's place in its group. An engine that does not report it leaves the default.
+/// The state of a node's membership in its group. It has the default value if the engine does not
+/// report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(clippy::exhaustive_structs, reason = "engines build it from its fields")]
 pub struct Membership {
-    /// Tells the group from any other that was founded, restored or recovered with its cluster id.
+    /// Identifies the founding of the group. It distinguishes groups that share a cluster id, but
+    /// were founded, restored or recovered separately.
     pub founding: Option<u64>,
     /// The index of the last change of the members, if this node is among them.
     pub listed_at: Option<u64>,
-    /// Whether the node is to vote, or a replacement is unfinished.
+    /// Whether the node still waits to become a voter, or the replacement of a member is
+    /// unfinished.
     pub is_pending: bool,
     /// Whether the node was removed for good.
     pub is_removed: bool,

@@ -94,8 +94,9 @@ pub enum SubscriptionEnd {
         /// The cursor after the last handled frame.
         cursor: Cursor,
     },
-    /// The handler returned an error or panicked, its right was revoked, its namespace has moved,
-    /// or its client has found another [history](crate::HistoryId).
+    /// The handler returned an error or panicked, the subscriber's access was revoked, the
+    /// namespace has moved, or the client has reached a node with a different
+    /// [history](crate::HistoryId).
     Failed {
         /// The cursor before the failed call.
         cursor: Cursor,

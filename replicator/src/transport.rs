@@ -96,7 +96,7 @@ pub trait Transport: Any + fmt::Debug + Send + Sync + 'static {
 
     /// Returns a seed for the node, if the transport is a simulation that repeats from a seed.
     ///
-    /// Each node and each of its restarts must get another one. The default is `None`.
+    /// The seed must differ between nodes, and between restarts of a node. The default is `None`.
     fn seed(&self) -> Option<u64> {
         None
     }
@@ -166,7 +166,8 @@ pub trait Inbound: fmt::Debug + Send + Sync + 'static {
     /// Hints that the process of `peer` has died, for example because its port refuses packets.
     ///
     /// The node then replaces a leader without waiting for the election timeout. A transport need
-    /// not give hints, and a wrong one is safe. Only wrong hints at a majority cost an election.
+    /// not give hints, and a wrong one is safe. Wrong hints cause a needless election only if a
+    /// majority of the voters receives them.
     fn peer_gone(&self, peer: NodeId) {
         let _ = peer;
     }

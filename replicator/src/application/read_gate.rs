@@ -1,8 +1,9 @@
 //! Keeps the thread that runs consensus from waiting for a read of the application.
 //!
-//! Such a read locks its namespace for as long as it likes. It first enters the gate of its group.
-//! The host applies a batch in place only if the gate is empty, and otherwise on a thread that may
-//! wait. That thread waits here and not at the namespace, where it would block reads of keys.
+//! Such a read can lock its namespace for an unlimited time, so it first enters the gate of its
+//! group. The host applies a batch on the consensus thread only if no read is inside the gate.
+//! Otherwise it uses a thread that may block. That thread waits at the gate, because waiting for
+//! the namespace's lock would also block plain reads of keys.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -13,13 +14,13 @@ use bytes::Bytes;
 
 use crate::ReadError;
 
-/// Computes an answer, and may take long.
+/// A read of the application: a closure that computes the answer, and may run for a long time.
 pub type Read = Box<dyn FnOnce() -> Result<Bytes, ReadError> + Send>;
 
 /// Waits for a [`Read`] on another thread.
 pub type RunningRead = Pin<Box<dyn Future<Output = Result<Bytes, ReadError>> + Send>>;
 
-/// A lock for many asynchronous readers and one host.
+/// A read-write lock that asynchronous reads share, and that the host takes to apply batches.
 #[derive(Debug, Default)]
 pub struct ReadGate {
     state: Mutex<State>,
@@ -30,14 +31,14 @@ pub struct ReadGate {
 #[derive(Debug, Default)]
 struct State {
     readers: usize,
-    /// Whether the host applies batches, or waits to.
+    /// Whether the host is applying batches, or is waiting for reads to end so that it can.
     is_closed: bool,
     waiting: Vec<Waker>,
 }
 
 impl ReadGate {
-    /// Sets the host's way to run a read on another thread. A node in lockstep with a test has
-    /// none.
+    /// Sets the function with which the host runs a read on another thread. A node that runs in
+    /// lockstep with a test sets none.
     pub fn run_with(&self, run: fn(Read) -> RunningRead) {
         self.run.get_or_init(|| run);
     }

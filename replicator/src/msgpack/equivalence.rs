@@ -1,4 +1,5 @@
-//! Compares [`decode_all`] with `rmp-serde`. A difference would change a hashed refusal.
+//! Compares [`decode_all`] with `rmp-serde`. Both must accept the same bytes, because the refusal
+//! of a frame enters the history hash.
 
 use std::cell::RefCell;
 use std::fmt;

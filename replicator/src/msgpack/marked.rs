@@ -16,7 +16,8 @@ use super::reader::{Reader, Rest, Token, Wanted};
 /// The one byte that begins no MessagePack value.
 pub const MARK: u8 = 0xc1;
 
-/// Options and newtypes take no bytes, but stack. This many are allowed for each level.
+/// How many options and newtypes may nest for each allowed level of depth. They need their own
+/// limit, because they consume stack without consuming input.
 const WRAPPERS_PER_LEVEL: usize = 4;
 
 /// Decodes `bytes`, whose lists, maps and variants may nest `depth_max` levels deep.
@@ -37,8 +38,9 @@ pub fn decode_marked<'a, T: Deserialize<'a>>(
             Ok(_) => Error::custom("bytes follow the value"),
             Err(error) => first_error.unwrap_or(error),
         };
-        // With JSON, a field tells null from absent by reading one option less than it writes.
-        // Such a type fails at a mark, so the next attempt hides the marks from it.
+        // To distinguish null from absent in JSON, a field may deserialize one `Option` fewer than
+        // it serializes. Such a type fails at a mark, so retry with the marks hidden from the type
+        // that saw the last one.
         let Some(failed) = decoder.last_marked else { return Err(error) };
         (unmarked, first_error) = (decoder.unmarked, Some(error));
         unmarked.push(failed);
@@ -49,7 +51,7 @@ struct Decoder<'de> {
     reader: Reader<'de>,
     /// How many more of each [`Nesting`] may follow.
     left: [usize; 2],
-    /// The types that get no marks.
+    /// The names of the types from which marks are hidden.
     unmarked: Vec<&'static str>,
     /// The type that got the last mark.
     last_marked: Option<&'static str>,
@@ -76,7 +78,8 @@ impl<'de> Decoder<'de> {
         visited
     }
 
-    /// Returns whether a mark follows that the type `name` is to see.
+    /// Consumes a mark, and returns whether there was one. If marks are hidden from the type
+    /// `name`, skips them all and returns `false`.
     #[inline]
     fn take_mark(&mut self, name: &'static str) -> Result<bool, Error> {
         while self.reader.skip(Marker::Reserved)? {

@@ -5,7 +5,7 @@ use rmp_serde::decode::Error;
 
 use super::reader::{Reader, Token, Wanted};
 
-/// A value within some bytes.
+/// One encoded value, parsed without knowing its Rust type.
 #[derive(Debug)]
 pub struct Outline<'a> {
     /// Its encoding.
@@ -73,11 +73,11 @@ pub enum Head<'a> {
 }
 
 impl<'a> Head<'a> {
-    /// Reads the beginning of `bytes`, and returns its length with the marks before it.
+    /// Reads the first head in `bytes`. Also returns its encoded length, including preceding marks.
     #[inline]
     pub fn of(bytes: &'a [u8]) -> Result<(Self, usize), Error> {
         let mut reader = Reader::new(bytes, usize::MAX);
-        // A token costs more than these common cases.
+        // Fast path: decode the common cases without building a `Token`.
         match bytes.first().copied().map(Marker::from_u8) {
             Some(Marker::FixPos(number)) => return Ok((Self::Integer(number.into()), 1)),
             Some(Marker::FixMap(count)) => return Ok((Self::Map(count.into()), 1)),

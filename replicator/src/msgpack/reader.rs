@@ -96,7 +96,8 @@ impl<'de> Reader<'de> {
         self.rest.is_empty()
     }
 
-    /// Reads a string of up to 31 bytes, if one follows. Names are such, and a token costs more.
+    /// Reads a string of up to 31 bytes, if one follows. This is a fast path for names of fields
+    /// and variants, which avoids building a `Token`.
     #[inline]
     pub(super) fn short_text(&mut self) -> Option<&'de str> {
         let ([marker @ 0xa0..=0xbf, rest @ ..], None) = (self.rest, &self.unmarked) else {

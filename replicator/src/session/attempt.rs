@@ -19,7 +19,7 @@ pub struct Attempt {
     pub(super) ticket: Arc<Ticket>,
     /// The node's health at the last timeout, unless it was ready.
     pub(super) health: Option<Health>,
-    /// The encodings in which it was proposed before, oldest first.
+    /// The payloads with which the request was proposed before it was re-encoded, oldest first.
     pub(super) earlier_payloads: Vec<Bytes>,
 }
 
@@ -30,8 +30,8 @@ impl Attempt {
         &self.frame
     }
 
-    /// Returns the attempt with another encoding of the same request. It keeps its id, so a group
-    /// applies at most one of them, and resuming returns the decision of that one.
+    /// Replaces the payload with another encoding of the same request. The frame keeps its id, so a
+    /// group applies at most one of the encodings, and resuming returns the decision on that one.
     #[doc(hidden)]
     #[must_use]
     pub fn reencoded(mut self, payload: Bytes) -> Self {

@@ -128,8 +128,9 @@ impl Pool {
 
     /// Returns the open frame to propose: an earlier one that may still be valid, or else `open`.
     ///
-    /// A node may report a false log time, keep the frame, and replay the session at that time. A
-    /// session therefore writes only if the group has accepted its only valid open frame.
+    /// A lying node could report a future log time, keep the open frame that is signed for that
+    /// time, and use it later to replay the session. A session therefore has only one valid open
+    /// frame per group, and writes only after the group has accepted that frame.
     pub(super) fn opening(&mut self, group: GroupId, open: Frame) -> Option<Frame> {
         Some(self.session(open.id.session)?.openings.entry(group).or_insert(open).clone())
     }
