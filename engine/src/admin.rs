@@ -101,7 +101,8 @@ impl Administration {
             let reason = "approvals cannot be forwarded; approve the change on each node".into();
             Err(AdminError::Refused { reason })
         } else if may_lie {
-            // Even a request that the engine refuses would connect this node to a stranger.
+            // Refuse before the engine sees the request. Even if the engine refused it, this node
+            // would already connect to any new member that the request names.
             let reason = "a node takes admin requests only from its own operator".into();
             Err(AdminError::Refused { reason })
         } else if leader == Some(self.node) {
@@ -166,7 +167,7 @@ impl Administration {
         is_due.then_some(Self::internal(Admin::StepDown))
     }
 
-    /// Returns a request of the core itself, whose answer nobody awaits.
+    /// Wraps an admin request that the core makes itself. No caller waits for its answer.
     pub(crate) const fn internal(admin: Admin) -> Input {
         Input::Admin { ticket: INTERNAL_TICKET, admin }
     }

@@ -184,7 +184,8 @@ impl<C: Responders> HostCore<C> {
         if let Some(index) =
             self.integrity.skip_in_log(&self.log).filter(|it| *it <= self.state.applied())
         {
-            // No replay, new member or backup may meet the skipped step.
+            // Trim the skipped step from the log. A replay, a new member or a restored backup would
+            // otherwise run it again.
             self.checkpoints.schedule.reclaim_through(index);
         }
         self.checkpoint(now, effects);
@@ -269,7 +270,7 @@ impl<C: Responders> HostCore<C> {
     #[cold]
     fn collect_rare_output(&mut self, now: Now, effects: &mut Effects<C>) {
         if self.integrity.withholds_snapshots(&self.status) {
-            // The engine tries again.
+            // Report the snapshots as not delivered, so that the engine retries later.
             for (to, ..) in std::mem::take(&mut self.engine.output().snapshots) {
                 self.engine.queue(Input::SnapshotSent { to, arrived: false });
             }
@@ -484,8 +485,8 @@ impl<C: Responders> HostCore<C> {
         };
         let application = self.state.application().filter(|_| self.integrity.keeps_notes());
         let mut review = application.and_then(|application| application.review());
-        // A database has no version that would say whether two programs write the same snapshots,
-        // so only the operator can ask for their comparison.
+        // Hash the export of a database only if the operator has asked for a comparison. A database
+        // has no version that shows whether two programs export the same bytes.
         let is_asked_for = self.integrity.is_compared_at(job.index);
         if let Some(export) = self.jobs.export.take_if(|_| is_asked_for) {
             let review = review.insert(Review::default());

@@ -23,7 +23,7 @@ pub(crate) struct EngineLoop {
     /// Inputs queued since the last turn. The core steps the engine only during a turn, where
     /// panics are caught.
     inputs: VecDeque<Input>,
-    /// The nodes about which a hint has come since their last message.
+    /// The nodes that the transport suspects to have died, and that have sent no message since.
     hints: Vec<NodeId>,
     timers: Timers,
     /// Sends and deliveries that wait for a write (R2).
@@ -79,7 +79,7 @@ impl EngineLoop {
         self.queue(Input::Message { from, message });
     }
 
-    /// Queues a call of [`Engine::peer_gone`], which a message from `node` withdraws.
+    /// Queues a call of [`Engine::peer_gone`]. A message from `node` cancels the queued call.
     pub(crate) fn queue_hint(&mut self, node: NodeId) {
         self.hints.push(node);
     }
@@ -193,7 +193,7 @@ impl EngineLoop {
         self.deliveries.pop_front_if(|next| next.after <= durable).map(|next| next.what)
     }
 
-    /// Makes a delivery that was taken the next one again.
+    /// Returns a delivery to the front of the queue.
     pub(crate) fn put_back(&mut self, what: Deliver) {
         self.deliveries.push_front(Delivery { after: 0, what });
     }

@@ -1,4 +1,4 @@
-//! The way of a frame from its caller into a batch.
+//! The path of a frame from its caller into a batch.
 
 pub(crate) mod batcher;
 pub(crate) mod candidate;

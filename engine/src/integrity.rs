@@ -1,4 +1,4 @@
-//! Decides whether a replica may serve, and contains the mistakes of the application.
+//! Decides whether a replica may serve after the application panics, or the members' states differ.
 //!
 //! The core reports each [`Event`], and then performs the resulting [`Action`]s. This part reads
 //! the rest of the [`Replica`], but changes only itself. Its result is the replica's [`Condition`].
@@ -73,7 +73,8 @@ pub(crate) struct Setup {
     pub(crate) group: GroupId,
     /// See [`Tolerance::Crashes`](quorate_replicator::Tolerance::Crashes).
     pub(crate) trusts_peers: bool,
-    /// Why the state has no digests, if it has none.
+    /// Whether the shell persists the `Note`. If not, a panic stops the group instead of halting
+    /// it.
     pub(crate) not_comparable: Option<&'static str>,
     pub(crate) is_state_lost: bool,
     pub(crate) attempts: Attempts,
@@ -149,7 +150,8 @@ impl Integrity {
         std::mem::take(&mut self.actions)
     }
 
-    /// Returns when the next turn is due. Reports wait until the replica `can_advance`.
+    /// Returns when the next turn is due. The timer for history reports counts only if
+    /// `can_advance`.
     #[inline]
     pub(crate) fn wake_at(&self, can_advance: bool) -> Option<Now> {
         let mut at = self.confirmation.wake_at().filter(|_| can_advance);

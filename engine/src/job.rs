@@ -41,7 +41,8 @@ pub(crate) struct Jobs {
     pub(crate) next: Option<MachineJob>,
     /// The export of the checkpoint that the shell has not taken yet.
     pub(crate) export: Option<Export>,
-    /// The state after a panic or a fault. A machine lives as long as its core.
+    /// The unusable state after a panic or a fault. It is kept so that the state machine lives as
+    /// long as its core.
     pub(crate) broken: Option<Box<GroupState>>,
 }
 

@@ -88,7 +88,7 @@ pub(crate) struct GroupState {
     witnessed: Index,
     /// The steps to leave out.
     pub(crate) skipped_steps: Vec<Skip>,
-    /// From this index on, a recovery leaves the recorded history.
+    /// The index from which a recovery departs from the history hashes that the log records.
     pub(crate) forked_at: Option<Index>,
 }
 
@@ -619,7 +619,8 @@ impl GroupState {
     /// local hash at that index is not retained, which happens only just after a restore.
     pub(crate) fn check_witness(&mut self, witness: &HistoryHash) -> bool {
         match self.history.at(witness.index) {
-            // Under an earlier version, it may be the hash of the proposer alone.
+            // Before version 5, no majority has confirmed the hash, so a match proves only that
+            // this node agrees with the proposer.
             Some(hash) if hash == witness.history && self.protocol < ProtocolVersion::V5 => {}
             Some(hash) if hash == witness.history => {
                 self.witnessed = self.witnessed.max(witness.index)

@@ -13,7 +13,7 @@ use crate::state::GroupState;
 /// How often the core refreshes the status of a busy engine.
 const STATUS_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A follower under load lacks up to this many batches although it keeps up.
+/// How many batches a follower may lag under load, and still count as keeping up.
 const LAG_MAX: u64 = 16;
 
 #[derive(Debug)]

@@ -1,7 +1,7 @@
 //! Decides when a leader with a full or stalled disk steps down, because it would block writes.
 //!
-//! If all disks are like that, constant elections would block reads too. A node therefore stays
-//! leader longer each time it is elected again.
+//! If the disks of all nodes are full or stalled, constant elections would block reads too. A node
+//! therefore stays leader longer each time it is elected again.
 
 use std::time::Duration;
 

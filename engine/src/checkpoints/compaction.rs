@@ -299,10 +299,11 @@ impl Compaction {
         (running, below)
     }
 
-    /// Records that the running checkpoint will not be stored. The next waits for a new reason.
+    /// Records that the running checkpoint will not be stored. It is not retried until something
+    /// else makes a checkpoint due.
     pub(crate) fn abandon(&mut self) {
         (self.running, self.is_at_step, self.requested) = (None, false, 0);
-        // The engine gets the answer that there is no such checkpoint.
+        // If the engine wants a checkpoint, it is told that none is available.
         self.is_wanted_in_vain = true;
     }
 

@@ -29,10 +29,10 @@ impl RecoveredCheckpoint {
         log_watermark: 0,
     };
 
-    /// Stands for a state that is lost, and had reached the checkpoint `newest`.
+    /// Returns a placeholder for a lost state, whose last checkpoint was `newest`.
     #[doc(hidden)]
     pub fn lost(newest: Option<CheckpointMeta>) -> Self {
-        // The core knows that by the missing metadata.
+        // The core recognises a lost state by these empty fields of the metadata.
         let (position, own) = Default::default();
         Self::of_database(
             CheckpointMeta { position, own, ..newest.unwrap_or(Self::NOTHING) },

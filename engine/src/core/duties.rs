@@ -1,6 +1,7 @@
-//! The effects that only a shell with jobs or notes gets.
+//! Additional effects of a turn, for a shell that runs jobs or stores each group's `Note`.
 //!
-//! They are no fields of [`Effects`], because released programs may construct and destructure that.
+//! They are not fields of [`Effects`], because new fields would break released programs that
+//! construct or destructure that struct.
 
 use std::fmt;
 
@@ -19,7 +20,8 @@ use crate::job::MachineJob;
 pub struct Duties {
     /// A changed note. Store it before any other effect of the turn.
     pub note: Option<Box<Note>>,
-    /// Whether to look for the operator's approval. Report it with `HostCore::set_approval`.
+    /// Whether to check if the operator has approved skipping a step. Report the result with
+    /// `HostCore::set_approval`.
     pub reads_approval: bool,
     /// Whether to call `HostCore::rewind`, and to drop the pairs of a rejected checkpoint.
     pub rewinds: bool,
@@ -27,8 +29,9 @@ pub struct Duties {
     pub job: Option<MachineJob>,
     /// The export that belongs to [`Effects::checkpoint`].
     pub export: Option<Export>,
-    /// The review of [`Effects::checkpoint`]. If it has failed once the pairs are read, keep them
-    /// for the next checkpoint, and call `HostCore::checkpoint_rejected`.
+    /// The review of [`Effects::checkpoint`]. Check it after reading the checkpoint's pairs. If the
+    /// review has failed, keep the pairs for the next checkpoint, and call
+    /// `HostCore::checkpoint_rejected`.
     pub review: Option<Review>,
 }
 
@@ -40,7 +43,8 @@ impl fmt::Debug for Duties {
 
 #[doc(hidden)]
 impl<C: Responders> HostCore<C> {
-    /// Returns the duties of the turn that has produced `effects`, before those are performed.
+    /// Returns the duties of the turn that produced `effects`. Call this before performing
+    /// `effects`.
     #[inline]
     pub fn take_duties(&mut self, effects: &Effects<C>) -> Duties {
         let note = self.integrity.take_note(self.state.applied(), &self.status);

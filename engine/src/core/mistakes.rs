@@ -1,4 +1,5 @@
-//! Connects [`Integrity`] with the shell and with the other parts. It decides nothing itself.
+//! Connects [`Integrity`] with the shell and with the rest of the core. This module decides nothing
+//! itself.
 
 use quorate_driver_api::Now;
 use quorate_replicator::{AdminError, Position};
@@ -117,7 +118,8 @@ impl<C: Responders> HostCore<C> {
         self.react(Event::Panicked(BatchPanic { index, message, culprit, protocol }), effects);
     }
 
-    /// Keeps the state from advancing, if a promise has halted the replica without a panic.
+    /// Sets the state aside if the replica is halted, so that it applies nothing. A replica can
+    /// halt without a new panic if it has promised its peers not to retry a step.
     pub(super) fn set_aside_if_halted(&mut self) {
         if self.condition().is_halted() {
             self.jobs.broken = Some(self.state.lend());

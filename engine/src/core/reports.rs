@@ -87,8 +87,9 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// Reports that the process did not run for this `time` before `now`, as during a pause of its
-    /// virtual machine. Log time leaves it out, because no client could renew a lease through it.
+    /// Reports that the process did not run for `time` before `now`, for example because its
+    /// virtual machine was paused. Log time omits that period, because no client could renew a
+    /// lease through this node meanwhile.
     pub fn was_frozen(&mut self, now: Now, time: std::time::Duration) {
         self.clock.leave_out(time);
         self.clock.reading(now).into_iter().for_each(|reading| self.input(reading));
@@ -99,7 +100,8 @@ impl<C: Responders> HostCore<C> {
     pub fn peer_gone(&mut self, node: NodeId) {
         if !self.is_stopped() {
             self.engine.queue_hint(node);
-            // An idle engine would learn only at a timeout that frames wait for that node.
+            // Notify the engine that forwarded frames wait for the dead proposer. An idle engine
+            // would otherwise notice only after a timeout.
             if self.status.proposer() == Some(node) && self.pool.oldest_forward().is_some() {
                 self.engine.queue(Input::Waiting);
             }
@@ -212,7 +214,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Drops the log up to `index`, regardless of what is retained, after a checkpoint covers it.
     ///
-    /// Entries that are not applied yet need another call.
+    /// Only applied entries are dropped. Call this again if `index` is not applied yet.
     pub fn drop_log_through(&mut self, index: Index) {
         let (applied, schedule) = (self.state.applied(), &mut self.checkpoints.schedule);
         if schedule.stored() < index.min(applied) {

@@ -145,7 +145,8 @@ impl<C: Responders> HostCore<C> {
     ) {
         let (waits, bound) = match level {
             Consistency::Linearizable => (true, None),
-            // A rewind takes the state back to the last checkpoint, however fresh it was.
+            // During a halt, even a fresh state may be rewound to the last checkpoint, so the read
+            // must wait.
             Consistency::Bounded(bound) if self.condition().is_halted() => (true, Some(bound)),
             Consistency::Bounded(bound) => (!self.reads.is_fresh(now, bound), Some(bound)),
             _ => (false, None),

@@ -47,10 +47,11 @@ const FLUSH_WAIT_MAX: Duration = Duration::from_millis(10);
 /// last history hash, which other nodes can check only while they retain their own at that index.
 const UNAPPLIED_MAX: usize = RECENT_MAX / 2;
 
-/// What the comparison with the other members allows a proposer, and asks of it.
+/// The constraints on a proposer that result from comparing its state with the other members.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Allowance {
-    /// The hash for its batches, if that must be one that a majority has confirmed.
+    /// The history hash to put into new batches, if they must carry one that a majority has
+    /// confirmed.
     pub(crate) confirmed: Option<HistoryHash>,
     /// How many batches may follow the applied one.
     pub(crate) batches: usize,

@@ -19,12 +19,12 @@ pub(crate) enum Action {
     Stop(Stopped),
     /// Pass this confirmed checkpoint to the shell.
     StoreCheckpoint(Box<CheckpointJob>),
-    /// Give up the running checkpoint, which the shell has not got.
+    /// Abandon the running checkpoint, which has not been passed to the shell yet.
     AbandonCheckpoint,
     /// Let the engine go on without the snapshot that its leader cannot make.
     PostponeSnapshot,
     /// Ask the shell whether the operator has approved a skip.
     ReadApproval,
-    /// Ask the shell for the last checkpoint and the log behind it.
+    /// Ask the shell for the last checkpoint and the log after it, to rebuild the state.
     Rewind,
 }

@@ -1,4 +1,4 @@
-//! Knows which batches an earlier process of this node may have completed, and acknowledged.
+//! Tracks which batches this node may have applied and acknowledged before its last restart.
 
 use quorate_storage::{Entry, Index, Tag};
 
@@ -11,7 +11,8 @@ const UNDECIDED_MAX: Index = 64;
 pub(crate) struct Attempts {
     /// No earlier process can have completed a batch from this index on.
     first_new: Index,
-    /// The last entries of the earlier processes. Others may have been decided in their place.
+    /// The last entries that were in the log at the start. The group may since have decided
+    /// different entries at these indexes.
     stored: Vec<(Index, Tag)>,
 }
 
@@ -23,7 +24,7 @@ impl Attempts {
         Self { first_new: last + 1, stored: stored.map(|it| (it.index, it.tag)).collect() }
     }
 
-    /// Takes over what an earlier process has noted.
+    /// Restores from `note` which batch this node had never completed before the restart.
     pub(super) fn resume(&mut self, note: &Note) {
         self.first_new = note.incomplete.map_or(self.first_new, |it| it.min(self.first_new));
     }

@@ -1,7 +1,8 @@
 //! Compares the values or the databases of the members, which the history hash does not cover.
 //!
-//! Members take their checkpoints at the same indexes, and send each other a digest of each. Two
-//! that differ then exchange the digests of their values, in order to name one.
+//! Members take their checkpoints at the same indexes, and send each other a digest of each. If two
+//! members differ, they exchange the digests of their individual values, so that they can report
+//! which value differs.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Write};
@@ -20,23 +21,25 @@ use super::peer_message::{Digest, PeerMessage};
 use crate::calls::completion::ResponderId;
 use crate::status::Status;
 
-/// How far ahead a comparison on demand lies, so that every member learns of it in time.
+/// How many batches ahead a requested comparison is scheduled, so that every member learns of it
+/// before reaching that index.
 const BATCHES_AHEAD: Index = 64;
 
 /// The shortest time after which a comparison on demand begins again. A member misses one if the
 /// message is lost, or if it still stores an earlier checkpoint at that index.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
 
-/// How often an attempt that is due looks whether a regular checkpoint has ended.
+/// How often a due comparison checks whether the regular checkpoint that delays it has ended.
 const STORING_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A validator begins no comparison sooner after the last, because a peer may ask out of malice.
+/// The minimum time between two comparisons that peers request from a validator. It limits the work
+/// that a malicious peer can cause.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// How many digests of each member are kept, because members store checkpoints at their own pace.
 const KEPT: usize = 4;
 
-/// How many values can be named.
+/// The maximum number of per-value digests that members exchange to find a differing value.
 const PARTS_MAX: usize = 64 << 10;
 
 #[derive(Debug, Default)]
@@ -45,7 +48,8 @@ pub(super) struct Comparison {
     not_comparable: Option<&'static str>,
     /// The id of the executable.
     build: u64,
-    /// Each with the peers that have got its parts.
+    /// This node's recent digests: the index, the digests, and the peers that were sent the
+    /// per-value digests.
     own: VecDeque<(Index, Digests, BTreeSet<NodeId>)>,
     peers: BTreeMap<NodeId, VecDeque<Digest>>,
     /// The peers that differed at their last comparison: its index, and a value that differs.
@@ -56,11 +60,12 @@ pub(super) struct Comparison {
     is_copy: bool,
     /// The index of the comparison on demand, until this node has reached it.
     target: Option<Index>,
-    /// The last such index that it has reached.
+    /// The index of the last requested comparison that this node has reached.
     asked_at: Index,
-    /// When a peer that may lie can set the next target.
+    /// If members may lie: the earliest time at which a peer can request the next comparison.
     paused_until: Now,
-    /// The callers, each with the first index that counts for it, and its deadline.
+    /// The waiting callers, each with the lowest index whose comparison can answer it, and its
+    /// deadline.
     calls: Vec<(ResponderId, Index, Now)>,
     /// When the first attempt for the last caller began, and when the next is due.
     attempts: Option<(Now, Now)>,
@@ -144,7 +149,8 @@ impl Comparison {
         self.sharing(digest, status).filter(|it| !it.is_copy).count()
     }
 
-    /// Returns the voters with other values, unless a majority has had those of this node since.
+    /// Returns the voters whose values differed from this node's, each with the index. It omits
+    /// differences up to the last index at which a majority agreed with this node.
     pub(super) fn ties(&self, status: &Status) -> impl Iterator<Item = (NodeId, Index)> {
         let differing = self.differing.iter().map(|(node, (index, _))| (*node, *index));
         differing
@@ -152,13 +158,14 @@ impl Comparison {
             .filter(|(node, _)| !status.has_been_ready() || status.voters().contains(node))
     }
 
-    /// Takes over what an earlier process has noted.
+    /// Restores the results of comparisons from before the restart.
     pub(super) fn resume(&mut self, note: &Note) {
         self.is_copy = note.is_copy;
         self.differing = note.ties.iter().map(|(node, index)| (*node, (*index, None))).collect();
     }
 
-    /// Writes what a later process must know. Returns whether that has changed `note`.
+    /// Writes the results that must survive a restart to `note`. Returns whether `note` has
+    /// changed.
     pub(super) fn update_note(&self, note: &mut Note, status: &Status) -> bool {
         let is_new =
             note.is_copy != self.is_copy || self.ties(status).ne(note.ties.iter().copied());
@@ -282,7 +289,7 @@ impl Comparison {
         }
     }
 
-    /// Drops a target up to `applied`. Returns whether it was exactly there.
+    /// Clears the target index once `applied` has reached it. Returns whether the two were equal.
     #[inline]
     pub(super) fn reach(&mut self, applied: Index) -> bool {
         let is_reached = self.target.take_if(|target| *target <= applied) == Some(applied);
@@ -296,8 +303,9 @@ impl Comparison {
         self.asked_at == index
     }
 
-    /// Returns the target, if the callers need an attempt now. `storing` is the index of the
-    /// running checkpoint. The pauses double, and count from the end of the attempt's checkpoint.
+    /// Returns the index at which to compare, if a new attempt is due for the waiting callers.
+    /// `storing` is the index of the running checkpoint. The pause between attempts doubles, and
+    /// counts from the end of the previous attempt's checkpoint.
     pub(super) fn attempt(
         &mut self,
         now: Now,

@@ -43,7 +43,7 @@ pub(crate) enum Condition {
     AwaitingSnapshot,
     /// A voter has another history at an index that no majority has confirmed.
     Disputed(Dispute),
-    /// A step of the application has panicked. A dispute rests until the state is back.
+    /// A step of the application has panicked. Any dispute is suspended until the state is rebuilt.
     Halted {
         phase: HaltPhase,
         dispute: Option<Dispute>,
@@ -64,7 +64,7 @@ pub(crate) enum Condition {
 
 #[derive(Debug)]
 pub(crate) enum Dispute {
-    /// The report of a further voter may end it soon.
+    /// The dispute is recent, and the report of another voter may still resolve it.
     Open { since: Now },
     /// No history has found a majority in time.
     Tied { description: String },
@@ -83,7 +83,7 @@ pub(crate) enum HaltPhase {
     Rewinding,
 }
 
-/// An arrow of the diagram.
+/// A transition between conditions: one arrow in the diagram of this module.
 #[derive(Debug)]
 pub(super) enum Change {
     Installed,
@@ -98,7 +98,8 @@ pub(super) enum Change {
 }
 
 impl Condition {
-    /// Returns the next condition. A change without an arrow from this one has no effect.
+    /// Returns the condition after `change`. A change that the diagram does not allow in the
+    /// current condition has no effect.
     pub(super) fn after(self, change: Change) -> Self {
         let halted = |dispute| Self::Halted { phase: HaltPhase::Holding, dispute };
         match (self, change) {
@@ -184,7 +185,7 @@ impl Condition {
         self.fault().is_some() || self.is_halted() || self.tie().is_some()
     }
 
-    /// Returns the last condition of the running replica.
+    /// Returns the current condition or, if the replica has stopped, its condition before the stop.
     pub(crate) const fn before_stop(&self) -> &Self {
         if let Self::Stopped { before, .. } = self { before } else { self }
     }

@@ -50,9 +50,11 @@ pub(super) struct Confirmation {
     reported: Index,
     /// When to report, or to ask again.
     report_at: Option<Now>,
-    /// The earliest time for a question that is not due to `report_at`.
+    /// The earliest time at which this node may ask its peers for their hashes ahead of
+    /// `report_at`.
     may_ask_at: Now,
-    /// The lowest index of a report that is not compared yet. It is 0 after other news.
+    /// The lowest index of a report that is not compared yet. Other changes set it to 0, to force a
+    /// comparison.
     compare_at: Option<Index>,
     /// The lowest index at which a voter is known to differ.
     differs_at: Option<Index>,
@@ -60,12 +62,13 @@ pub(super) struct Confirmation {
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// Reports that wait for their index, and whether each asks for an answer.
+    /// The peer's reports for indexes that this node has not applied yet, and whether each asks for
+    /// an answer.
     pending: VecDeque<(HistoryHash, bool)>,
     agrees_up_to: Index,
-    /// The first index at which it is known to differ, and its last report.
+    /// The first index at which the peer is known to differ, and its last report.
     differs: Option<(Index, HistoryHash)>,
-    /// The questions to it since its last report.
+    /// How often this node has asked the peer for its hash since the peer's last report.
     unanswered: u8,
     is_stateless: bool,
     is_up: bool,
@@ -125,8 +128,8 @@ impl Confirmation {
         (self.reported, self.report_at, self.differs_at) = (0, None, None);
     }
 
-    /// Compares the reports that have become due. The state must not be lent. The `receivers` wait
-    /// for an export of it.
+    /// Compares the reports that have become due. The state must not be lent to a job. `receivers`
+    /// are the nodes that wait for an export of this node's state.
     #[inline]
     pub(super) fn compare(
         &mut self,
@@ -185,8 +188,8 @@ impl Confirmation {
 
     /// Returns the index up to which a majority agrees with this node.
     fn agreed(&self, applied: Index, status: &Status, receivers: &[NodeId]) -> Index {
-        // A voter without a state will take any, and so will one that waits for this leader's
-        // export. Such a voter agrees with what all other running ones agree on.
+        // A voter that has no state, or waits for this leader's export, will adopt the state that
+        // it is sent. Count it as agreeing up to the index at which all other running voters agree.
         let takes_state = |(node, peer): &(NodeId, &Peer)| {
             peer.is_stateless
                 || status.leads_others() && receivers.contains(node) && peer.differs.is_none()
@@ -203,7 +206,8 @@ impl Confirmation {
         indexes.into_iter().nth_back(status.voters().len() / 2).unwrap_or(0)
     }
 
-    /// Sends the report that is due. Something waits for the confirmation if it `is_needed`.
+    /// Returns the action that reports this node's history hash, if a report is due. `is_needed`
+    /// means that work is waiting for a confirmation, so the node asks its peers sooner.
     #[inline]
     pub(super) fn report(
         &mut self,
@@ -287,7 +291,7 @@ impl Peer {
     fn compare(&mut self, report: HistoryHash, own: HistoryHash) {
         if report == own {
             self.agrees_up_to = self.agrees_up_to.max(report.index);
-            // It has replayed its log with another result, or has been repaired.
+            // The peer has replayed its log with another result, or has been repaired.
             self.differs.take_if(|(first, _)| *first <= report.index);
         } else {
             if self.agrees_up_to >= report.index {

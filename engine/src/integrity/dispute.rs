@@ -1,4 +1,4 @@
-//! Acts on whether the members have the same state: the replica goes on, waits, or steps aside.
+//! Acts on the comparison of the members' states: the replica continues, waits, or stops.
 
 use std::time::Duration;
 
@@ -84,7 +84,8 @@ impl Integrity {
         self.trusts_peers && state.protocol() >= ProtocolVersion::V5
     }
 
-    /// A lent state lacks the recent hashes, and a snapshot replaces them.
+    /// Returns whether history hashes can be compared now. They are unavailable while the state is
+    /// lent to a job, or is being replaced by a snapshot.
     #[inline]
     fn can_compare(&self, Replica { state, log, .. }: Replica<'_>) -> bool {
         self.needs_confirmation(state) && !state.is_lent() && !log.is_installing()
@@ -121,7 +122,7 @@ impl Integrity {
         }
     }
 
-    /// Reports to the peers, and only then concludes from their reports.
+    /// Reports this node's history hash to its peers, and then acts on their reports.
     #[inline]
     pub(super) fn report_history(&mut self, now: Now, replica: Replica<'_>) {
         if !self.can_compare(replica) {
@@ -184,7 +185,7 @@ impl Integrity {
         self.fail(FaultKind::Diverged, cause);
     }
 
-    /// Adds to the cause of a differing history which answers it may have affected.
+    /// Extends the message `cause` with which answers the differing history may have affected.
     fn with_consequences(&self, cause: &str, state: &GroupState) -> String {
         let first = self.confirmation.confirmed().index.max(state.witnessed()) + 1;
         let (first, last) = (state.position_of(first, 0), state.applied());

@@ -27,7 +27,7 @@ pub(crate) enum Event {
     },
     /// A batch has panicked. It stays the next delivery.
     Panicked(BatchPanic),
-    /// The state from before the panic is back.
+    /// The state from before the panic has been rebuilt.
     Rewound,
     /// The log or the engine has shown that the history differs, for this cause.
     Diverged(String),
@@ -60,7 +60,7 @@ impl From<ApplyError> for Event {
 pub(crate) struct BatchPanic {
     pub(crate) index: Index,
     pub(crate) message: String,
-    /// The step of the application that has raised it, and a description of that step.
+    /// The step of the application that panicked, and a description of that step.
     pub(crate) culprit: Option<(Skip, String)>,
     /// The version under which the batch was applied.
     pub(crate) protocol: ProtocolVersion,

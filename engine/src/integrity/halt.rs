@@ -127,7 +127,8 @@ impl Integrity {
         }
     }
 
-    /// Takes the next steps towards a skip. Sends this node's standing if it `is_due` or new.
+    /// Advances the vote on skipping the step. Sends this node's `Standing` to its peers if it has
+    /// changed, or if `is_due`.
     fn vote(&mut self, now: Now, is_due: bool, mut panic: Panic, replica: Replica<'_>) {
         let (node, members) = (replica.status.node, replica.engine.get().status());
         let voting =

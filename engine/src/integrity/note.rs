@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The reason for which a skipped command is rejected. It is hashed, and must not change.
 pub(crate) const SKIPPED: &str = "an operator has skipped this command, because it panics";
 
-/// The note of one group on one node.
+/// What one node persists about the panics and state differences of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Note {
@@ -30,17 +30,19 @@ pub struct Note {
     pub(super) ties: Vec<(NodeId, Index)>,
     /// Whether the operator has set the state aside, so that the node waits for a snapshot.
     pub is_state_lost: bool,
-    /// Whether the values have come in a snapshot, and have not equalled those of all voters since.
-    /// Such a copy shares the mistakes of its sender, so it counts for no majority.
+    /// Whether the values came from a snapshot, and no comparison has since found them equal on all
+    /// voters. Such a copy shares the mistakes of its sender, so it does not count towards a
+    /// majority.
     pub is_copy: bool,
     /// How the node found out that its disk has lost entries. It must never vote again.
     pub lost_entries: Option<String>,
 }
 
-/// A step of a batch.
+/// Identifies a step of a batch, so that it can be skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Skip {
-    /// The position that operators name. A deadline or a migration has the last possible slot.
+    /// The position by which operators refer to the step. A deadline or a migration is not a frame,
+    /// so it uses the highest possible slot.
     pub position: Position,
     pub(crate) step: Step,
 }
@@ -50,7 +52,7 @@ pub struct Skip {
 pub struct Panic {
     /// The step.
     pub skip: Skip,
-    /// Its type, namespace and position, and the message.
+    /// The step's replicated type, namespace and position, and the panic message.
     pub description: String,
     /// Why it cannot be skipped now.
     pub obstacle: Option<Obstacle>,
@@ -96,13 +98,13 @@ impl Note {
         }
     }
 
-    /// Encodes the note for the data with the id `store`.
+    /// Encodes the note together with `store`, the id of the data directory.
     pub fn encode(&self, store: [u8; 16]) -> Vec<u8> {
         let body = msgpack::encode(&(store, self));
         [blake3::hash(&body).as_bytes(), &body[..]].concat()
     }
 
-    /// Returns the id of the data and the note, or `None` if the bytes are corrupt.
+    /// Returns the id of the data directory and the note, or `None` if the bytes are corrupt.
     pub fn decode(bytes: &[u8]) -> Option<([u8; 16], Self)> {
         let (hash, body) = bytes.split_first_chunk::<32>()?;
         msgpack::decode_all(body).ok().filter(|_| blake3::hash(body) == *hash)

@@ -32,7 +32,8 @@ pub(crate) enum PeerMessage {
     /// Asks for a digest at an index that lies ahead.
     CompareAt(Index),
     Digest(Digest),
-    /// Where the sender stands at a step that panics, and whether its operator wants it skipped.
+    /// The sender's progress in the vote to skip a step that panics, and whether its operator has
+    /// approved the skip.
     Halt {
         skip: Skip,
         standing: Standing,
@@ -48,17 +49,19 @@ pub(crate) struct Digest {
     pub(crate) total: u64,
     /// See [`Note::is_copy`](super::Note::is_copy).
     pub(crate) is_copy: bool,
-    /// The digests of its first values, eight bytes each, once it knows that the receiver differs.
+    /// The digests of the sender's first values, eight bytes each. They are sent only once the
+    /// sender knows that the receiver differs.
     pub(crate) parts: Option<Bytes>,
 }
 
 /// What a member knows about its own attempts at a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Standing {
-    /// It panics now, but an earlier process may have completed it.
+    /// The step panics now, but the member may have completed it before a restart.
     Unsure,
     NeverCompleted,
-    /// It has never completed the step, and no later program will try.
+    /// The member has never completed the step, and will not retry it, even with a corrected
+    /// program.
     Promised,
     Skipped,
     Completed,

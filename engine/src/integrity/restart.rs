@@ -33,7 +33,8 @@ impl Integrity {
         self.attempts.resume(&note);
         self.comparison.resume(&note);
         (self.keeps_notes, self.note) = (true, note);
-        // A state from before the difference gets another chance, perhaps with a corrected program.
+        // If the restored state precedes the difference, the replica may apply those batches again:
+        // the program may have been corrected.
         let outvoted = self.note.outvoted.clone().filter(|(index, _)| *index <= applied);
         planted!(OutvotingForgotten, outvoted = None);
         if let Some((index, cause)) = outvoted {
@@ -46,7 +47,7 @@ impl Integrity {
         self.keep_promise(applied);
     }
 
-    /// Halts a state that lies before a step which this node has promised not to try again.
+    /// Halts the replica if it has promised not to retry a step, and has not passed that step yet.
     pub(super) fn keep_promise(&mut self, applied: Index) {
         planted!(PromiseForgotten, return);
         let is_promised = |panic: &Panic| panic.is_promised && panic.skip.position.index > applied;

@@ -4,8 +4,9 @@
 //!   never completed --all say so, and the operator approves--> promised --all say so--> skipped
 //! ```
 //!
-//! Each standing is durable before it is sent. A member that has promised does not try the step
-//! again, not even with a corrected program, because the others may already have skipped it.
+//! A member's *standing* is its place in this diagram. The member persists its standing before
+//! sending it. A member that has promised does not try the step again, not even with a corrected
+//! program, because the others may already have skipped it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,8 @@ use super::peer_message::Standing;
 /// How often a halted node repeats its standing, and lets the shell look for an approval.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A standing counts for this long. Its member may have been restarted with another program since.
+/// How long a peer's `NeverCompleted` stays valid. The peer may since have restarted with a program
+/// that completes the step.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 
 /// What a halted node has heard from its peers.
@@ -36,7 +38,7 @@ pub(super) enum Next {
     Wait(Option<Obstacle>),
     Promise,
     Skip,
-    /// This member has gone on, so the panic is the fault of this node.
+    /// The named member has completed the step, so the panic is a local fault, and this node stops.
     Stop(NodeId),
 }
 
@@ -69,7 +71,8 @@ impl SkipVote {
         self.peers.values().any(|(_, at, is_approved)| *is_approved && now < *at + FRESH_FOR)
     }
 
-    /// `among_liars` has the power of the voters, if some of them may lie.
+    /// Decides what the halted node does next. If members may lie, `among_liars` has their voting
+    /// power.
     pub(super) fn next(
         &self,
         now: Now,
@@ -86,7 +89,8 @@ impl SkipVote {
         let find = |standing| panic.members.iter().copied().find(|node| of(*node) == standing);
         let (completed, silent) = (find(Some(Standing::Completed)), find(None));
         planted!(SkippedWithoutAll, silent = None);
-        // The honest voters are a quorum. If the rest is none, one of them has completed the step.
+        // The honest voters form a quorum. If the voters that do not claim to have completed the
+        // step fall short of a quorum, at least one such claim is honest.
         let is_in_rest = |node| of(node) != Some(Standing::Completed);
         let is_credible = among_liars.is_none_or(|it| it.failures_tolerated(is_in_rest).is_none());
         planted!(OneCompletedStops, is_credible = true);

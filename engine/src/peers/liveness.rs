@@ -15,7 +15,8 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// A node is considered down after this long without a message.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Hints about one peer count at most this often. Nothing authenticates the errors behind them.
+/// The minimum time between two accepted hints about one peer. Hints come from network errors,
+/// which are not authenticated.
 const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks when each peer was last heard from.
@@ -24,7 +25,7 @@ pub struct Liveness {
     heartbeat_at: Now,
     /// When each node was last heard from, and whether it is considered alive.
     heard: BTreeMap<NodeId, (Now, bool)>,
-    /// When the last hint about each node counted.
+    /// When the last hint about each node was accepted.
     hinted_at: BTreeMap<NodeId, Now>,
 }
 

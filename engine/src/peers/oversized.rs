@@ -17,7 +17,7 @@ pub(crate) struct Oversized {
     to: Vec<NodeId>,
     bytes: usize,
     pub(crate) until: Now,
-    /// Whether the log has this message, or an earlier one that the status still showed.
+    /// Whether this drop has been logged, or an earlier one that the status was still showing.
     pub(crate) is_logged: bool,
 }
 
@@ -38,8 +38,9 @@ impl Oversized {
         )
     }
 
-    /// Adds the message to the notes on its recipients. The node also stops being ready, unless
-    /// members may lie: a Byzantine node could then drive the clients away from all others.
+    /// Reports the dropped message in the status of each recipient. The node also stops being
+    /// ready, unless members may lie: a Byzantine node could otherwise provoke such messages to
+    /// drive clients away from all other nodes.
     #[cold]
     pub(crate) fn show(&self, driver: &str, may_members_lie: bool, status: &mut GroupStatus) {
         let problem = self.describe(driver);

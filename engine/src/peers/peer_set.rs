@@ -12,8 +12,9 @@
 //!
 //! A lagging or joining node may meet a leader that its own log does not list yet, and must hear
 //! from that leader to catch up. Each process therefore advertises its member list, and nodes with
-//! an older list trust it. Members that may lie do not: one could keep itself or a stranger
-//! connected for ever. Their logs carry proofs, so a node catches up from any member that it knows.
+//! an older list trust it. If members may lie, nodes ignore these lists, because a liar could keep
+//! itself or a stranger connected for ever. The log then carries proofs, so a node catches up from
+//! any member that it knows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

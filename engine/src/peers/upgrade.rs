@@ -63,8 +63,8 @@ impl Upgrade {
         current.max(self.lowest(&members(engine), |it| it.accepted.min(it.supported)))
     }
 
-    /// Returns whether the group needs a batch in order to rise, because a member that fails later
-    /// would hold it back. A single node can rise with any write.
+    /// Returns whether to propose a batch just to raise the protocol version. If the group waited
+    /// for a write, a member could fail meanwhile and block the upgrade. A single node can wait.
     #[inline]
     pub(crate) fn is_due(&self, current: ProtocolVersion, engine: &dyn Engine) -> bool {
         current < self.supported
@@ -96,8 +96,9 @@ impl Upgrade {
         self.announce(members)
     }
 
-    /// Records an announcement. Returns this node's own, if it now accepts a newer version, or if
-    /// the sender may have missed it: it is new, or has forgotten it in a restart.
+    /// Records a peer's announcement of its versions. Returns this node's announcement if this node
+    /// now accepts a newer version, or if the peer may lack it because the peer is new or has
+    /// restarted.
     pub(crate) fn receive(
         &mut self,
         from: NodeId,

@@ -13,10 +13,10 @@ use crate::state::frame_outcome::FrameOutcome;
 
 const VOID: u32 = 1 << 31;
 
-/// Ends the list of a batch up to which void frames may be unmarked.
+/// A sentinel at the end of a batch's list: void frames up to that batch may be unmarked.
 const VOIDS_UNKNOWN: u32 = u32::MAX;
 
-/// Returns whether `slot` is void, by the list of its batch.
+/// Returns whether `slot` is void, given the `omitted` slots of its batch.
 pub(crate) fn is_void(omitted: &[u32], slot: u32) -> bool {
     omitted.binary_search(&(slot | VOID)).is_ok()
 }
@@ -34,8 +34,8 @@ impl GroupState {
         self.omissions.insert(index, omitted.map(|(slot, _)| slot).chain(voids).collect());
     }
 
-    /// After a restore, notes that the checkpoint may be from a program that had types, but marked
-    /// no void frames.
+    /// After a restore, records that void frames up to the checkpoint may be unmarked. Programs
+    /// with protocol version 4 had replicated types, but did not always mark void frames.
     pub(super) fn doubt_voids(&mut self) {
         if self.protocol == ProtocolVersion::V4
             && !self.has_database()
@@ -51,7 +51,7 @@ impl GroupState {
         self.omissions.range(index..).all(|(_, slots)| slots.last() != Some(&VOIDS_UNKNOWN))
     }
 
-    /// Returns the list of a retained batch.
+    /// Returns the omitted slots of a retained batch.
     pub(crate) fn omitted(&self, index: Index) -> &[u32] {
         self.omissions.get(&index).map_or(&[], Vec::as_slice)
     }

@@ -216,7 +216,8 @@ impl Sessions {
         FrameOutcome::Session(position)
     }
 
-    /// Rejects a signed open frame that is valid `until` a time at which it could be a replay.
+    /// Rejects a signed open frame if its expiry time, `until`, would allow a replay of the
+    /// session.
     fn check_signed_opening(
         &self,
         until: LogTime,

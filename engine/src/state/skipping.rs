@@ -12,7 +12,7 @@ impl GroupState {
         self.machine.application()
     }
 
-    /// After a panic at `index`, returns the step that has raised it, and a description.
+    /// After a panic at `index`, returns the step that panicked, and a description.
     pub(crate) fn take_culprit(&mut self, index: Index) -> Option<(Skip, String)> {
         let culprit = self.application()?.take_culprit()?;
         let slot = if let Step::Frame(slot) = culprit.step { slot } else { u32::MAX };

@@ -45,7 +45,7 @@ impl LogClock {
         (self.known, self.at) = (log_time, now);
     }
 
-    /// Does not count this much of the time since the last call.
+    /// Excludes `time` from the elapsed time that the clock will count next.
     pub(crate) fn leave_out(&mut self, time: Duration) {
         self.at += time;
     }
