@@ -1,4 +1,4 @@
-//! Tells one build of a program from another.
+//! Identifies the build of the running executable.
 //!
 //! Two builds may encode equal values differently, in ways that serde does not reveal. So only
 //! nodes of one build compare their values.
@@ -8,7 +8,8 @@ use std::hash::{DefaultHasher, Hasher as _};
 use std::io::{self, Read as _};
 use std::sync::LazyLock;
 
-/// The head of an executable has the sizes of its sections, and usually an id from the linker.
+/// How many leading bytes of the executable are hashed. They contain the sizes of its sections, and
+/// usually a build id from the linker.
 const HEAD_BYTES: u64 = 256 << 10;
 
 /// The id of this executable, or 0 if it cannot be read.

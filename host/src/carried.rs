@@ -1,11 +1,12 @@
-//! Keeps the changes of checkpoints that were not stored, because the next has only later ones.
+//! Carries the changes of a rejected checkpoint over to the next one. Checkpoints are incremental,
+//! so the next one would otherwise lack them.
 
 use std::collections::BTreeMap;
 
 use quorate_replicator::Bytes;
 use quorate_storage::CheckpointWrite;
 
-/// The last change of each key of the machine, and of the host.
+/// The last change of each key: one map for the state machine, and one for the host.
 #[derive(Debug, Default)]
 pub(crate) struct Carried([BTreeMap<Bytes, Option<Bytes>>; 2]);
 

@@ -37,7 +37,7 @@ pub(crate) enum Command {
     LogFailed(String),
     /// Flushes the log, and trims each of these groups past its unreadable entry.
     MaintainLog(BTreeMap<Group, Index>),
-    /// A read for the group with this index has met such an entry.
+    /// A log read for the group with this index has hit an unreadable entry.
     FetchDamaged(usize, Fetch),
     /// The runtime's time has reached the thread's next deadline.
     Tick,

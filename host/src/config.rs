@@ -22,7 +22,7 @@ pub struct HostConfig {
     /// The number of further groups, which hold only the namespaces that are moved there. It may
     /// rise at any start, and must then rise on all nodes.
     pub added_groups: u32,
-    /// Whether this node passes the groups that it leads to the leader of the first group.
+    /// Whether this node transfers its leadership of other groups to the leader of the first group.
     pub leaders_together: bool,
     /// Whether to forward frames to the proposer when this node cannot propose them. If not, the
     /// node refuses them with an error that names the proposer.
@@ -61,7 +61,8 @@ pub struct HostConfig {
     pub log_time_drift_max: Duration,
     /// Settings for the log.
     pub log: LogConfig,
-    /// The pause between two reads of all files, which find damage early. Zero turns them off.
+    /// The pause between two scrubs, which read all files to find damage early. Zero disables
+    /// scrubs.
     pub scrub_interval: Duration,
     /// The size of the checkpoint page cache in bytes. A larger cache speeds up checkpoints of
     /// scattered changes.

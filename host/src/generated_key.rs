@@ -1,4 +1,4 @@
-//! Keeps the key that a single validator has generated with its data during a driver switch.
+//! During a driver switch, keeps a single validator's generated key together with its data.
 //!
 //! The crate `quorate` writes the key and the genesis to `validator-STORE` in the data directory.
 

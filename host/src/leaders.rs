@@ -1,11 +1,11 @@
-//! Keeps the leaders of all groups on the leader of the first, where clients send their calls.
+//! Moves the leadership of all groups to the first group's leader, where clients send their calls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_replicator::NodeId;
 
-/// A leadership stays put for this long after an election, in its group or in the first.
+/// How long a transfer waits after an election in the group itself or in the first group.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// The pause after an attempt. A transfer that fails blocks its group for an election timeout.
@@ -21,7 +21,7 @@ pub(crate) struct Leaders {
     first: Option<(NodeId, Duration)>,
     /// The other groups that this node leads, each with the time of its next attempt.
     led: BTreeMap<usize, Duration>,
-    /// The same, by that time.
+    /// The entries of `led`, ordered by the time of the next attempt.
     attempts: BTreeSet<(Duration, usize)>,
 }
 

@@ -226,7 +226,8 @@ async fn inspected(
 impl Inbound for Receiver {
     async fn message(&self, from: NodeId, channel: Channel, message: Bytes) {
         let Ok((group, packet)) = Packet::decode(&message) else {
-            // Unless it concerns damage, it comes from another version or from a faulty node.
+            // The message is either a query or an answer about damage, or it comes from another
+            // version or a faulty node.
             self.answerer.shared.checkpoint_query().receive(from, &message);
             Box::pin(self.answerer.answer(from, &message)).await;
             return;

@@ -409,7 +409,8 @@ impl Replicator for HostNode {
             passed.map_err(BackupSourceError::new)?;
         }
         let source = self.backups.begin(&request).await?;
-        // A local backup is for a node without a majority.
+        // A backup with local consistency skips the confirmation, so that it works without a
+        // majority.
         for group in (0..self.groups as usize).filter(|_| request.consistency != Consistency::Local)
         {
             let deadline = self.deadline(within);
@@ -508,7 +509,8 @@ impl Replicator for HostNode {
         let is_approval = matches!(change, MemberChange::Approve { .. });
         let change = |group| self.admin(group, Admin::Change(change.clone()), deadline);
         let (from, at_once) = if is_approval {
-            // No group may wait for another: the other operators may approve after this call.
+            // Approve in all groups at once. The first group may not finish during this call,
+            // because the other operators may approve later.
             (0, self.groups as usize)
         } else {
             // The first group decides if the change is possible, and a retry completes the rest.

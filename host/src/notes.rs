@@ -6,7 +6,8 @@
 //! set-aside-N/  the states that a repair has replaced
 //! ```
 //!
-//! A file needs neither a quorum nor access rules, and only the operator of that node can write it.
+//! Files are used because they need neither a quorum nor access rules, and only the node's operator
+//! can write them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,9 +23,10 @@ use quorate_storage::{DataDir, Disk, Inventory, RealDisk, replace_file};
 #[derive(Debug)]
 pub struct Notes {
     root: Arc<dyn Disk>,
-    /// The id of the data. A recovery changes it, which voids the notes.
+    /// The id of the data directory. A recovery changes it, which invalidates the notes.
     store: [u8; 16],
-    /// The directory, if an operator has opened it, who may be another user than the node.
+    /// The path of the directory, if an operator's command has opened it. The command may run as a
+    /// different user than the node, so new files need a change of owner.
     path: Option<PathBuf>,
 }
 
@@ -108,7 +110,8 @@ impl Notes {
         }
     }
 
-    /// Stores a note. An approval ends with its halt, because two deadlines can share a position.
+    /// Stores a note. If it records no panic, this also removes the operator's approval, which
+    /// could otherwise apply to another deadline at the same position.
     pub(crate) fn write(&self, group: GroupId, note: &Note) -> io::Result<()> {
         if note.panic.is_none() {
             self.withdraw(group)?;
@@ -119,10 +122,11 @@ impl Notes {
         copies.iter().chain([&name]).try_for_each(|it| self.give_to_node(it))
     }
 
-    /// Records lost entries only in the plain file, which is all that an older program reads.
+    /// Keeps older releases from starting, by recording lost entries only in the plain note file.
     ///
-    /// Such a program cannot see that the end of the log is lost. This one reads the inventory's
-    /// copies, and so checks the log again at each start.
+    /// An older release reads only that file, and cannot detect that the end of the log is lost.
+    /// This release reads the inventory's copies of the note, and so checks the log again at each
+    /// start.
     pub(crate) fn bar_older_programs(&self, cause: String) -> io::Result<()> {
         let group = GroupId::new(0);
         let mut note = self.read(group)?;
@@ -137,7 +141,8 @@ impl Notes {
     ///
     /// The file cannot be written.
     pub fn approve(&self, position: Position) -> io::Result<()> {
-        // The node may remove the file as soon as that has its name, so the owner changes first.
+        // Change the owner before the rename, because the node may remove the file as soon as it
+        // has its final name.
         let name = format!("{}.approval", position.group);
         let staged = format!("{name}.tmp");
         replace_file(&*self.root, &staged, position.to_string().as_bytes())?;
@@ -173,7 +178,8 @@ impl Notes {
         self.write(group, &self.read(group)?.without_state())
     }
 
-    /// Changes the owner of a file, if it exists. The node could not read a file of root.
+    /// Makes the node's user the owner of a file, if it exists. The node could not read a file that
+    /// the operator has created as root.
     fn give_to_node(&self, name: &str) -> io::Result<()> {
         let Some(path) = self.path.as_ref().filter(|it| it.join(name).exists()) else {
             return Ok(());

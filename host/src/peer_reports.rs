@@ -1,7 +1,7 @@
 //! Passes news about a peer to the busy groups at once, and to the idle ones in slices.
 //!
-//! The loss of a node can start an election in every group. The slices keep thousands of them from
-//! delaying the groups that have callers, and from timing out on each other.
+//! The loss of a node can start an election in every group. Notifying a few idle groups at a time
+//! keeps thousands of elections from delaying the busy groups, and from making each other time out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,8 @@ pub(crate) enum Report {
 /// The reports that some groups still lack.
 #[derive(Debug, Default)]
 pub(crate) struct PeerReports {
-    /// By peer, and by whether the report is a hint. The next group is the last in its list.
+    /// Each report with the groups that still lack it, in reverse order of delivery. The key is the
+    /// peer, and whether the report is a hint.
     pending: BTreeMap<(NodeId, bool), (Report, Vec<usize>)>,
     next_at: Duration,
 }

@@ -5,7 +5,7 @@ use quorate_replicator::application::{Read, RunningRead};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
-/// Each running query of this process takes a thread, and the others wait.
+/// Limits how many queries of this process run at once, each on its own thread.
 static THREADS: Semaphore = Semaphore::const_new(64);
 
 pub(crate) fn run(read: Read) -> RunningRead {

@@ -1,4 +1,4 @@
-//! Sets the state of a stopped node aside, so that it gets that of its peers.
+//! Sets the state of a stopped node aside, so that the node gets a snapshot from its peers.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +23,8 @@ pub fn repair(
     group: Option<GroupId>,
 ) -> Result<(Vec<GroupId>, PathBuf), OpenError> {
     let node = StoppedNode::open(data_dir)?;
-    // No snapshot makes such a node start, and its state may be the only copy of lost writes.
+    // Refuse a node that has recorded lost entries. A snapshot would not let it start, and its
+    // state may be the only copy of the lost writes.
     node.notes.for_start(node.directory.identity().groups)?;
     let groups =
         node.groups(group, |note| !note.is_state_lost && (note.differs || group.is_some()))?;
@@ -48,7 +49,8 @@ impl Offline<'_> {
     pub(crate) fn check_repair(&self, only: Option<GroupId>) -> Result<(), OpenError> {
         let why = match self.driver.capabilities().map(|it| it.offers(Capability::Repair)) {
             Some(false) => Some("it has no peers that send snapshots on request".into()),
-            // Unreadable data may be the reason for the repair, and the statement then suffices.
+            // Ignore errors, and trust the declared capability: unreadable data may be the very
+            // reason for the repair.
             Some(true) => self.snapshot_refusal(only).unwrap_or_default(),
             None => self.snapshot_refusal(only)?,
         };
@@ -106,7 +108,7 @@ fn refused(path: &Path, problem: impl std::fmt::Display) -> OpenError {
     OpenError::Directory { directory: path.display().to_string(), problem: problem.to_string() }
 }
 
-/// Begins the name of each directory with old states. A rising number follows.
+/// The name prefix of the directories with old states. An increasing number follows it.
 const ASIDE: &str = "set-aside-";
 
 struct StoppedNode<'a> {
@@ -133,7 +135,7 @@ impl<'a> StoppedNode<'a> {
         Ok(Self { path, directory, notes: Notes::at(path).map_err(|error| refused(path, error))? })
     }
 
-    /// Returns the groups whose notes fit, among all or `only` one.
+    /// Returns the groups whose notes match the predicate. `only` limits the search to one group.
     fn groups(
         &self,
         only: Option<GroupId>,
@@ -172,7 +174,8 @@ impl<'a> StoppedNode<'a> {
         Ok(aside)
     }
 
-    /// The checkpoint is still in its place.
+    /// Undoes the last repair of `group`. The checkpoint needs no move, because a repair only
+    /// copies it.
     fn bring_back(&self, group: GroupId) -> io::Result<()> {
         let aside = |number: u32| self.path.join(format!("{ASIDE}{number}"));
         let last =

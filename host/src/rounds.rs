@@ -1,8 +1,8 @@
 //! The rounds of a node. A round handles the waiting commands, runs a turn of each affected core,
 //! and performs the resulting effects.
 //!
-//! A round never waits for the network, and for the disk only after a mistake of the application.
-//! The inbox decides which thread runs it.
+//! A round never waits for the network, and waits for the disk only to handle a mistake of the
+//! application. The inbox decides which thread runs a round.
 
 mod commands;
 mod damaged_log;
@@ -186,11 +186,12 @@ impl Rounds {
             again |= approval.is_some();
         }
         let note = duties.note.as_deref();
-        // All groups share the disk.
+        // Lost entries in one group stop all groups, because they share the disk.
         let lost_entries = note.and_then(|note| note.lost_entries.clone());
         if let Some(Err(error)) = note.map(|note| self.notes.write(id, note)) {
-            // The stored note may still deny what these would acknowledge. A job of this turn still
-            // runs, but the stopped core discards its result.
+            // Drop the answers and chunks: the stored note may still say that this node has never
+            // completed their batch. A job of this turn still runs, but the stopped core discards
+            // its result.
             slot.effects.answers.clear();
             slot.effects.chunks.clear();
             slot.core.fail(format!("{id}.note cannot be written: {error}"), &mut slot.effects);

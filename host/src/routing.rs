@@ -80,8 +80,8 @@ pub(crate) struct Departure {
 }
 
 impl Departure {
-    /// Returns the index at which the namespace has left, and the error for the subscriber, if it
-    /// was gone when the subscription began, or leaves within its next `frames`.
+    /// Detects that the namespace has moved to another group, before the subscription began or
+    /// within `frames`. Returns the index of the move, and the error for the subscriber.
     pub(crate) fn find(&self, frames: &[Accepted]) -> Option<(u64, String)> {
         let Self { router, group, shard, after } = self;
         let (last, to) = router.departure(*group, shard, *after)?;

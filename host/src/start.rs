@@ -306,8 +306,9 @@ fn check_added_groups(driver: &dyn ConfiguredDriver, config: &HostConfig) -> Res
     Err(OpenError::Config { problem })
 }
 
-/// Keeps a restored or recovered node from dialling the peers in its old settings. It may be a
-/// drill, and they would take it for a restart of the member that it copies.
+/// Keeps a restored or recovered node from dialling the peers in its old settings. The restore may
+/// be a test beside the live cluster, whose nodes would mistake this copy for the restarted
+/// original.
 fn forget_former_peers(transport: &dyn Transport, groups: &[GroupStatus]) {
     let is_alone =
         |group: &GroupStatus| group.members == [transport.local_id()] && group.learners.is_empty();

@@ -63,7 +63,8 @@ impl SteppedJobs {
         }
     }
 
-    /// A linear congruential generator, which spares the smallest build a crate.
+    /// A linear congruential generator, so that the minimal build needs no crate for random
+    /// numbers.
     const fn draw(&mut self, below: usize) -> usize {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (self.random >> 40) as usize % below

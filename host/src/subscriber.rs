@@ -98,7 +98,8 @@ impl Task<'_> {
                     let (frames, replies) = (&chunk.frames, replies.as_deref());
                     if let Some((index, error)) = departs(frames) {
                         // The handler's cursor stays before the move, so that a restart meets this
-                        // error again. Only the end, which reports the move, has a later one.
+                        // error again. Only the `SubscriptionEnd` that reports the move has a later
+                        // cursor.
                         let count = frames.partition_point(|it| it.position.index < index);
                         if let frames @ [.., last] = &frames[..count] {
                             self.deliver(frames, replies.map(|it| &it[..count]), last.position)

@@ -34,7 +34,8 @@ const EARLY_RETRY_BYTES: u64 = 1 << 20;
 /// A closing node compacts only files with fewer pairs than this, to keep its downtime short.
 const COMPACT_PAIRS_MAX: u64 = 200_000;
 
-/// A worker encodes the deepest value of a replicated type. Only the used part takes memory.
+/// The stack size of a worker, which must suffice to encode the most deeply nested replicated
+/// value. Only the used part takes memory.
 const STACK_BYTES: usize = 32 << 20;
 
 /// How long a closing node continues a checkpoint. A finished one only shortens the next replay.

@@ -5,8 +5,8 @@
 //!   answer:  "intact!" | nonce
 //! ```
 //!
-//! One mistake can hit all nodes at once. A peer therefore answers only after a whole scrub that
-//! has begun since the first query with that nonce.
+//! The same cause can damage the checkpoints of all nodes at once. A peer therefore answers only
+//! after a whole scrub that has begun since the first query with that nonce.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ use quorate_replicator::{NodeId, SessionId};
 const QUERY: &[u8] = b"intact?";
 const ANSWER: &[u8] = b"intact!";
 
-/// For how many of this node's queries an answer counts.
+/// How long an answer stays valid, counted in queries that this node sends.
 const ANSWER_LIFETIME: u8 = 3;
 
 /// Both sides of the exchange, without clock and network.
@@ -25,7 +25,8 @@ pub(crate) struct CheckpointQuery {
     nonce: Option<[u8; 16]>,
     /// The peers that have answered, each with the rest of that answer's lifetime.
     confirmed: BTreeMap<NodeId, u8>,
-    /// The nonce of each peer, and the number of scrubs that this node must have completed for it.
+    /// For each asking peer: its nonce, and the value that `scrubs` must reach before this node
+    /// answers.
     asked: BTreeMap<NodeId, ([u8; 16], u64)>,
     unanswered: BTreeSet<NodeId>,
     /// The number of completed scrubs.
@@ -38,7 +39,8 @@ impl CheckpointQuery {
         match message.split_last_chunk() {
             Some((QUERY, nonce)) => {
                 if self.asked.get(&from).is_none_or(|(known, _)| known != nonce) {
-                    // A running scrub may have passed the checkpoints.
+                    // Wait for two scrubs to end, because the running one may have read the
+                    // checkpoints before this query.
                     self.asked.insert(from, (*nonce, self.scrubs + 2));
                 }
                 self.unanswered.insert(from);
@@ -62,7 +64,7 @@ impl CheckpointQuery {
         (self.nonce, self.confirmed) = Default::default();
     }
 
-    /// Returns whether more of a group's `voters` have answered than may lie.
+    /// Returns whether at least a third of `voters` have answered, so that one of them is honest.
     pub(super) fn is_confirmed_by(&self, voters: &[NodeId]) -> bool {
         3 * voters.iter().filter(|it| self.confirmed.contains_key(it)).count() >= voters.len()
     }

@@ -1,4 +1,5 @@
-//! Lets a node that cannot mend its data begin again, once its cluster can do without that data.
+//! Lets a node that cannot mend its data start over empty, once its cluster can do without that
+//! data.
 
 use std::sync::Arc;
 
@@ -21,13 +22,15 @@ pub struct DamagedNode {
 impl DamagedNode {
     /// Returns whether the node has found damage, and has not started since.
     ///
-    /// If its directory has no data, it has set them aside, and must not found a cluster.
+    /// If a marked directory is empty, the node has set its data aside, and must not found a
+    /// cluster.
     pub fn is_marked(disk: &dyn Disk) -> bool {
         marker::read(disk).is_some()
     }
 
-    /// Mends a [marked](Self::is_marked) directory whose driver can get snapshots from its peers.
-    /// Returns the node if that fails, unless it has stopped for good before.
+    /// Tries to mend a [marked](Self::is_marked) directory, for a driver that can get snapshots
+    /// from its peers. Returns `Some` if the damage cannot be mended. Fails instead if the node has
+    /// recorded earlier that it must never start again.
     ///
     /// # Errors
     ///

@@ -1,6 +1,7 @@
 //! The file `DAMAGE`, which makes the next start read everything. Each line is a finding.
 //!
-//! It decides nothing: a start that succeeds reports the findings, and removes it.
+//! The file does not prevent a start. A successful start reports the findings, and removes the
+//! file.
 
 use quorate_storage::{Disk, OpenMode, replace_file};
 

@@ -16,12 +16,13 @@ pub(crate) struct Mender<'a> {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) identity: &'a Identity,
     pub(crate) log: &'a LogConfig,
-    /// Whether peers or a database have the state of a checkpoint, too.
+    /// Whether the state of a damaged checkpoint can be recovered from peers or from a database.
     pub(crate) can_get_state: bool,
 }
 
 impl Mender<'_> {
-    /// Only a failure or a marker makes this read the files twice. The marker gets the findings.
+    /// Opens the stores. Mending reads all files a second time, so it runs only if opening fails or
+    /// the `DAMAGE` marker exists. The findings are written to the marker.
     pub(crate) fn open(
         &self,
         mut open: impl FnMut() -> Result<Opened, OpenError>,

@@ -32,7 +32,7 @@ const ANSWER: &[u8] = b"quorum!";
 /// The pause between two queries, and the timeout of the reads for one.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Repeats the query until a peer has answered that cannot be lying.
+/// Repeats the query until enough peers have answered that one of them must be honest.
 pub(super) async fn ask(
     transport: &dyn Transport,
     tolerance: Tolerance,

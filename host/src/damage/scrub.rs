@@ -21,10 +21,10 @@ const RECORD_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause after a step of a scrub.
 const STEP_PAUSE: Duration = Duration::from_millis(10);
 
-/// The pause also lasts this many times as long as the step, so that a busy disk gets fewer reads.
+/// The pause after a step, as a multiple of the step's duration. A busy disk thus gets fewer reads.
 const PAUSE_PER_WORK: u32 = 20;
 
-/// How long mended damage stays a problem.
+/// How long the status still reports damage after it is mended.
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Where a group gets its state if its checkpoint is damaged, and its log is trimmed.
@@ -50,7 +50,7 @@ pub(crate) struct Scrub {
     /// A failure in the previous scrub, and one in the running scrub.
     failures: [Option<String>; 2],
     holds_log: bool,
-    /// The bytes that the log had written at the last two records.
+    /// The log's count of written bytes at the last two updates of the inventory.
     written: [u64; 2],
     metrics: DamageMetrics,
 }
@@ -129,7 +129,8 @@ impl Scrub {
             self.metrics.last.is_some() && (found.log.is_some() || !has_state);
         self.exchange(now, !found.checkpoints.is_empty(), has_state);
         self.flush_if_idle();
-        // Until the log is mended, only the running node knows that it has lost nothing.
+        // Do not ask for a restart while the log is damaged: only the running process knows that no
+        // needed entry is lost.
         self.metrics.needs_restart =
             self.plan_replacement(&found.checkpoints) && found.log.is_none();
         if self.metrics.is_unmended {
@@ -161,8 +162,9 @@ impl Scrub {
         }
     }
 
-    /// Stores the last commit index, which otherwise goes with the next write. After a crash, the
-    /// node needs it to notice a leader that lacks committed entries.
+    /// Flushes an idle log to persist the last commit index, which is otherwise stored with the
+    /// next write. After a crash, the node needs that index to notice a leader that lacks committed
+    /// entries.
     fn flush_if_idle(&mut self) {
         let ([older, last], written) =
             (self.written, self.shared.status_cache().metrics.log_written_bytes);
@@ -180,11 +182,13 @@ impl Scrub {
         }
     }
 
-    /// Returns whether a restart would replace these checkpoints, and keeps a log that it needs.
+    /// Returns whether a restart could replace the `damaged` checkpoints. If the restart must
+    /// rebuild one from the log, this also keeps the log from being trimmed.
     fn plan_replacement(&mut self, damaged: &BTreeSet<Group>) -> bool {
         let statuses =
             damaged.iter().filter_map(|it| self.shared.status_cache().group(it.number() as usize));
-        // A smaller group needs this node for its quorum.
+        // Find the groups that can rebuild their state only from the local log. A group of fewer
+        // than three cannot rely on peers, because it needs this node for its quorum.
         let alone = Vec::from_iter(statuses.filter(|it| match self.source {
             StateSource::Nowhere => true,
             StateSource::Peers => {
@@ -208,7 +212,8 @@ impl Scrub {
 pub(crate) enum Scrubbing {
     /// The thread ends when the sender is dropped.
     Thread(mpsc::Sender<()>, JoinHandle<Scrub>),
-    /// In the rounds of a node in lockstep, which began at this time.
+    /// The rounds of a node in lockstep drive the scrub. The duration is the time at which it
+    /// began.
     Stepped(Box<Scrub>, Duration),
 }
 
@@ -229,7 +234,8 @@ impl Scrubbing {
         Ok(Self::Thread(running, thread))
     }
 
-    /// It needs no timer, because the liveness packets of such a node cause enough rounds.
+    /// In lockstep, does the scrub's due work. This needs no timer, because liveness packets cause
+    /// enough rounds.
     pub(crate) fn step(&mut self, now: Duration) {
         if let Self::Stepped(scrub, began) = self {
             scrub.run(|| now - *began);

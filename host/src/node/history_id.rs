@@ -13,7 +13,8 @@ use crate::command::ForGroup;
 
 const FIRST_GROUP: GroupId = GroupId::new(0);
 
-/// The members may agree on the protocol version only after the first batches.
+/// How often to propose frames in order to get a history id. The first may not suffice, because the
+/// members may agree on the protocol version only after the first batches.
 const FRAMES_MAX: usize = 3;
 
 impl HostNode {

@@ -146,7 +146,8 @@ impl HostNode {
         .await
     }
 
-    /// Applies all that any node had applied in the group of `asked` before this call.
+    /// Waits until this node has applied every batch of `asked.group` that any node had applied
+    /// before the call.
     async fn catch_up(
         &self,
         asked: Position,

@@ -55,7 +55,8 @@ impl Rounds {
         self.peer_reports.add(node, report, idle);
     }
 
-    /// The first group is never put off, because clients follow its leader.
+    /// Returns whether news about a peer may reach `group` with a delay. That never holds for the
+    /// first group, because clients follow its leader.
     fn is_idle(&self, group: usize) -> bool {
         group > 0 && !self.schedule.is_due(group) && self.groups[group].core.is_idle()
     }
@@ -69,7 +70,8 @@ impl Rounds {
         }
     }
 
-    /// Gives up all groups when the disk stalls, and those that should follow the first group.
+    /// Gives up the leadership of all groups when the disk stalls. Also transfers groups to the
+    /// leader of the first group, if leaders are kept together.
     fn move_leaders(&mut self, now: Duration, is_stalled: bool) {
         if std::mem::replace(&mut self.is_stalled, is_stalled) != is_stalled {
             self.schedule.wake_all();

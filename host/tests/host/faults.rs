@@ -79,7 +79,7 @@ async fn fails(fault: Fault, operation: u64) {
     let mut serial = 201;
     let late = loop {
         if serial > 210 {
-            // The fault has hit the inventory, which stops nothing.
+            // The fault has hit a write of the inventory, which does not stop the node.
             disk.fail_at(disk.ops() + serial % 3, fault);
         }
         match node.propose(frame(SESSION, serial, serial, vec![1]), LONG).await {

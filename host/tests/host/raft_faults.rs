@@ -124,7 +124,7 @@ async fn leader_with_failed_disk_stops_and_the_others_continue() {
     // Frames accepted before the fault stay valid, and the fault is a typed error.
     let error = loop {
         serial += 1;
-        // A fault that hits the inventory stops nothing.
+        // A fault in a write of the inventory does not stop the node.
         disks[&leader].fail_at(disks[&leader].ops() + 3 + serial % 3, Fault::Eio);
         match failing.propose(frame(SESSION, serial, 0, vec![1]), LONG).await {
             Ok(decision) => accepted = counted(&decision),

@@ -40,7 +40,7 @@ pub(crate) fn host_config() -> HostConfig {
 /// Nodes 1 to n, each with a directory of its own.
 pub(crate) struct Nodes<D: EngineDriver> {
     pub(crate) hub: MemoryHub,
-    /// Another network than `hub`.
+    /// The network to use instead of `hub`.
     pub(crate) network: Option<Connect>,
     pub(crate) config: HostConfig,
     pub(crate) driver: D,
