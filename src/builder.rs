@@ -227,7 +227,8 @@ impl NodeBuilder {
             None => preflight::check_names(&config, &drivers.registry(&config), &transports)?,
         }
 
-        // The wait uses up a transport, so it needs one that can be opened again.
+        // A damaged node opens and closes a transport to wait for its peers. A transport that the
+        // program has passed in could not be opened again.
         #[cfg(feature = "hosted")]
         if transport.is_none() {
             Box::pin(crate::rejoin::set_aside_if_damaged(&config, &transports)).await?;
@@ -284,7 +285,8 @@ impl NodeBuilder {
                 config.node.durability = Durability::Memory;
             }
             let tasks = Tasks::default();
-            // A node without a transport serves no client before it has replayed its log.
+            // Only a node with a transport must store its revocations. Any other serves no client
+            // until it has replayed its log, which contains them.
             if transport.is_some() {
                 tasks.spawn(revocations.keep_stored(&config, Arc::clone(&reports)));
             }

@@ -117,7 +117,8 @@ impl Drivers {
         self
     }
 
-    /// Returns the statement of a driver, or `None` if it states nothing or is not in the list.
+    /// Returns the capabilities that a driver declares, or `None` if it declares none or is not in
+    /// the list.
     pub fn capabilities(&self, name: &str) -> Option<Capabilities> {
         self.find(name)?.capabilities()
     }

@@ -27,7 +27,7 @@ use crate::note_file::{self, DataNote, NoteFile};
 use crate::problems::Reports;
 use crate::{Config, NodeError};
 
-/// The file with the founding that the data belongs to.
+/// The file that records which founding of the cluster the data belongs to.
 const FOUNDING: &str = "FOUNDING";
 
 const ADDRESSES: &str = "ADDRESSES";
@@ -133,7 +133,8 @@ impl Forming {
     }
 }
 
-/// Returns whether another process is this very member. Both would vote under one name.
+/// Returns whether another process at `address` runs as the same member as this node. Both would
+/// vote under one id.
 async fn runs_at(address: &str, network: &Network, settings: &Settings) -> bool {
     if settings.own.founding.is_none() || network.is_at(address).await {
         return false;

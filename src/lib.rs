@@ -14,7 +14,7 @@
 //!
 //! Open a [`Node`], and use it at the level that fits:
 //!
-//! - [`Node::propose`] and [`Node::subscribe`] replicate frames, with [`Stateless`] of any bytes.
+//! - [`Node::propose`] and [`Node::subscribe`] replicate frames, of any bytes with [`Stateless`].
 //! - [`Node::kv`], [`Node::locks`] and [`Node::event_store`] are complete services.
 //! - [`state`] replicates a Rust type of your own, and [`database`] a database of your own.
 //! - [`Node::replicator`] is the trait [`Replicator`], on which all of these are built.

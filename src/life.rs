@@ -1,4 +1,4 @@
-//! The task that observes a node for its [`Stages`], and publishes and stores their result.
+//! The task that feeds a node's status to [`Stages`], and publishes and stores the resulting stage.
 
 mod stages;
 
@@ -41,7 +41,7 @@ pub(crate) struct Stored {
 impl Stored {
     pub(crate) fn read(config: &Config) -> Result<Self, OpenError> {
         let text = DataNote::read(config, FILE)?;
-        // Until the first start of this version, the file has no checksum.
+        // A file that an earlier release has written has no checksum, so validate its text.
         if text.as_deref().is_some_and(|text| !Stages::knows(text)) {
             return Err(note_file::corrupt(FILE));
         }
@@ -111,7 +111,8 @@ impl Life {
         life
     }
 
-    /// Ends the service for good, because of what a peer has shown.
+    /// Stops serving for good, after a peer has shown that this node is removed or has founded a
+    /// second cluster.
     #[cfg_attr(not(feature = "raft"), allow(dead_code, reason = "only forming calls it"))]
     pub(crate) fn end(&self, end: End) {
         self.handle(Event::Ended(end));
@@ -123,7 +124,8 @@ impl Life {
 
     /// Gives a node that has caught up some time to become ready, too.
     pub(crate) async fn settle(&self, within: Duration) {
-        // With its own transport, the program that waits here may be the one to promote the node.
+        // A program that brings its own transport may promote the node only after this call
+        // returns, so do not wait for the vote in that case.
         let needs_vote = self.network.is_some();
         let is_settled = move |stage: &Stage| match stage {
             Stage::Serving { awaits_vote } => !(*awaits_vote && needs_vote),
@@ -132,12 +134,13 @@ impl Life {
         match self.has_transport {
             _ if within.is_zero() || is_settled(&self.cycle.stage()) => {}
             true => drop(timeout(within, self.cycle.until(is_settled)).await),
-            // The runtime of the task may be idle.
+            // Do not rely on the background task, whose runtime may not be running.
             false => self.catch_up_alone(within).await,
         }
     }
 
-    /// Serves once the log is replayed, which has all rules and revocations. It needs no timer.
+    /// Waits until the log is replayed, and marks the node as caught up. Without peers, the log has
+    /// all access rules and revocations. This needs no timer from the runtime.
     async fn catch_up_alone(&self, within: Duration) {
         let Some(replicator) = self.replicator.upgrade() else { return };
         for shard in replicator.shard_of_each_active_group() {

@@ -82,7 +82,7 @@ pub(crate) fn renewals(config: &Config) -> Result<Renewals, ConfigError> {
     Ok(Renewals::of([authority_file, certificate_file, key_file]))
 }
 
-/// Reads these files again, and reports the failure or its absence.
+/// Reloads the TLS files. Passes the error to `report`, or `None` after a success.
 pub(crate) fn reload(
     network: &Network,
     report: impl Fn(Option<String>),

@@ -404,7 +404,7 @@ impl<S: ?Sized> Node<S> {
         Ok(())
     }
 
-    /// Returns the stage of the node, which says what a port may serve.
+    /// Returns the stage of the node, which determines the requests that its ports may serve.
     #[cfg(feature = "quic")]
     #[doc(hidden)]
     pub fn life_cycle(&self) -> &crate::LifeCycle {
@@ -530,10 +530,11 @@ impl<S: ?Sized> Node<S> {
         Ok(self.network()?.status())
     }
 
-    /// Returns the TLS keys and clients that the node refuses, and each later set.
+    /// Returns a receiver that follows the set of revoked TLS keys and clients.
     ///
-    /// A server of the program that accepts the cluster's certificates must check them with
-    /// `tls::CertificateInfo::is_revoked`. Borrow the set only briefly: the node waits for it.
+    /// If your program runs its own server that accepts the cluster's certificates, check them with
+    /// `tls::CertificateInfo::is_revoked`. Borrow the set only briefly, because a borrow blocks the
+    /// node from updating it.
     pub fn revocations(&self) -> tokio::sync::watch::Receiver<BTreeSet<String>> {
         self.revocations.watch()
     }

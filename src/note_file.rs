@@ -84,7 +84,8 @@ impl NoteFile {
     }
 }
 
-/// A note that holds only for the present data. A restore or a recovery gives that a new id.
+/// A small file that is valid only for the current data. A restore or a recovery gives the data a
+/// new id, which invalidates the file.
 #[cfg(feature = "quic")]
 #[derive(Debug)]
 pub(crate) struct DataNote {

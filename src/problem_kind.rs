@@ -46,11 +46,12 @@ pub enum ProblemKind {
     StateDiffers,
     /// A value cannot be read back, so its group stores no checkpoints.
     ValueNotStorable,
-    /// A node of another founding or timeline runs at an address of this cluster.
+    /// A node of a separately founded or restored cluster runs at an address of this cluster.
     ClusterSplit,
-    /// No node reaches a voter, which still counts as a failure.
+    /// A voter is unreachable from all nodes. Until it is removed, it uses up one of the failures
+    /// that the cluster tolerates.
     VoterSilent,
-    /// No member is at an address at which new nodes and clients look.
+    /// No member runs at any of the addresses that new nodes and clients use to find the cluster.
     SeedsOutdated,
     /// The stage of the node cannot be written to the data directory.
     StageNotStored,

@@ -1,4 +1,5 @@
-//! Sets the data of a node aside that cannot mend it, so that the node joins as one without a disk.
+//! Sets aside data that is corrupt beyond repair, so that the node rejoins as if it had lost its
+//! disk.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use crate::revocations::Revocations;
 use crate::transports::Transports;
 use crate::{Config, NodeError};
 
-/// Does nothing unless an earlier start has found such damage, and the settings allow it.
+/// Sets the data aside if an earlier start has found it corrupt beyond repair, and the settings
+/// allow the node to rejoin.
 pub(crate) async fn set_aside_if_damaged(
     config: &Config,
     transports: &Transports,
@@ -62,7 +64,7 @@ async fn wait(
             && node.cluster_id().is_none_or(|cluster| cluster == it.cluster)
     });
     if !is_own || transport.peers().is_empty() {
-        // The start reports what is wrong.
+        // Continue with the normal start, which reports the error.
         return Ok(());
     }
     Revocations::load(config, Some(transport), None)?;

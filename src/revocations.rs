@@ -3,9 +3,9 @@
 //! The node also keeps them in a file, because it accepts connections before it has replayed its
 //! log.
 //!
-//! A node that names its operators narrows each new revocation to clients, until they approve it.
-//! One administrator could otherwise cut off validators, which no later write could undo. The
-//! replicated policy is the same on all nodes.
+//! A node with `node.operators` enforces a new revocation only against clients, until its operators
+//! approve it. One administrator could otherwise cut off validators, which no later write could
+//! undo. This restriction is local: the replicated policy is the same on all nodes.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
@@ -32,7 +32,8 @@ pub(crate) struct Revocations {
     known: watch::Sender<BTreeSet<String>>,
     /// Weak, because the transport owns the services that own the shards.
     transport: Option<Weak<dyn Transport>>,
-    /// The keys that may be refused for nodes and issuers, or `None` for all.
+    /// The keys whose revocation also applies to nodes and issuers. `None` approves all
+    /// revocations.
     approved: Option<Vec<String>>,
 }
 
@@ -61,12 +62,12 @@ impl Revocations {
         Ok(revocations)
     }
 
-    /// Returns the revocations, and each later set.
+    /// Returns a receiver that follows the set of revocations.
     pub(crate) fn watch(&self) -> watch::Receiver<BTreeSet<String>> {
         self.known.subscribe()
     }
 
-    /// Like [`add`](Self::add), but narrows those that lack an approval.
+    /// Like [`add`](Self::add), but a revocation without approval applies only to clients.
     fn add_of_policy<'a>(&self, revocations: impl Iterator<Item = &'a str>) -> usize {
         let Some(approved) = &self.approved else { return self.add(revocations) };
         let narrowed = Vec::from_iter(revocations.map(|it| {
@@ -79,7 +80,8 @@ impl Revocations {
     /// Returns how many of `revocations` were new.
     fn add<'a>(&self, revocations: impl Iterator<Item = &'a str>) -> usize {
         let (mut new, transport) = (Vec::new(), self.transport.as_ref().and_then(Weak::upgrade));
-        // The lock keeps another group from applying a write before the transport knows them.
+        // The lock keeps another group from applying a write before the transport has the new
+        // revocations.
         self.known.send_if_modified(|known| {
             new.extend(revocations.filter(|it| !known.contains(*it)).map(String::from));
             known.extend(new.iter().cloned());

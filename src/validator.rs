@@ -91,7 +91,8 @@ impl ValidatorDriver {
             ("driver.quorum.key_file", &table.key_file, &default.key_file),
             ("driver.quorum.next_key_file", &table.next_key_file, &default.next_key_file),
         ];
-        // `Config::set_driver` sets every key, so only a changed value counts in code.
+        // `Config::set_driver` sets every key. A setting made in code therefore counts as given
+        // only if it differs from the default.
         let is_written = |key| matches!(self.config.origin(key), Origin::File { .. });
         if files.iter().any(|(key, file, default)| file != default || is_written(key)) {
             return Source::Given;

@@ -34,7 +34,8 @@ pub struct ClusterConfig {
     /// replaces it.
     #[serde(with = "crate::duration")]
     pub replace_after: Duration,
-    /// Whether a new voter waits to replace one that does not answer, instead of adding a vote.
+    /// Whether this node, when it joins as a voter, waits to replace an unresponsive voter instead
+    /// of increasing the number of voters.
     pub replace_silent: bool,
     /// The principal that gets the right `admin` on `*`, if the node starts and finds no rules.
     pub admin: String,

@@ -27,16 +27,16 @@ pub struct EtcdConfig {
     pub listen: String,
     /// Whether the port uses TLS.
     pub tls: HttpTls,
-    /// Whether it accepts TLS 1.2, besides 1.3.
+    /// Whether the port accepts TLS 1.2, besides 1.3.
     pub tls_1_2: bool,
     /// The certificate chain that the port presents. If empty, it presents that of `[http]`.
     pub certificate_file: PathBuf,
-    /// Its key.
+    /// The private key for `certificate_file`.
     pub key_file: PathBuf,
-    /// Further authorities of clients, which only this port trusts.
+    /// Additional certificate authorities for clients, which only this port trusts.
     pub client_authority_file: PathBuf,
-    /// The principals of their certificates, each as `COMMON NAME=PRINCIPAL`. Any other such
-    /// certificate counts as none.
+    /// Maps certificates from `client_authority_file` to principals, each as
+    /// `COMMON NAME=PRINCIPAL`. A client with an unlisted name is treated as having no certificate.
     pub client_names: Vec<String>,
     /// The namespace that holds the keys. With `{principal}` in it, each caller has its own.
     pub namespace: String,
@@ -101,12 +101,13 @@ impl EtcdConfig {
     }
 
     /// Returns the principal of each name in [`client_names`](Self::client_names). Returns `None`
-    /// if an entry is invalid, or a name has two.
+    /// if an entry is invalid, or a name occurs twice.
     #[doc(hidden)]
     pub fn principals(&self) -> Option<BTreeMap<String, String>> {
         let parse = |entry: &String| {
             let (name, principal) = entry.rsplit_once('=')?;
-            // A question mark stands for the unprintable parts of a name.
+            // Refuse `?`, which stands for the unprintable parts of a certificate's name, and so
+            // could match several names.
             let is_valid = (1..=256).contains(&name.len())
                 && !name.contains('?')
                 && principal != ROOT

@@ -23,8 +23,8 @@ pub struct NodeConfig {
     pub cluster: String,
     /// The ids of the cluster's founding members. Empty means this node alone.
     ///
-    /// It counts only while the data directory is empty, and must be the same on every founder. A
-    /// node that is not listed waits to be added to the cluster.
+    /// The list is used only while the data directory is empty, and must be the same on every
+    /// founder. A node that is not listed waits to be added to the cluster.
     pub founders: Vec<u64>,
     /// Whether to forward frames when another node is the proposer. With `false`, the node refuses
     /// them and names the proposer.
@@ -54,12 +54,14 @@ pub struct NodeConfig {
     ///
     /// It needs the cluster's secret or driver `quorum`, and `create_if_missing`.
     pub rejoin_if_damaged: bool,
-    /// Driver `quorum`: the ids of the TLS keys of this node's operators. The node then approves
-    /// changes only for them, and refuses a revoked node or issuer only with their approval.
+    /// Driver `quorum`: the ids of the TLS keys of this node's operators. If set, only they can
+    /// approve changes at this node, and the node enforces the revocation of a node or an issuer
+    /// only if `approved_revocations` lists it.
     pub operators: Vec<String>,
     /// With `operators`: the ids of the keys of nodes and issuers whose revocation they approve.
     pub approved_revocations: Vec<String>,
-    /// The pause between two slow reads of all files, which find damage early. Zero turns them off.
+    /// The pause between two scrubs. A scrub slowly reads all files to find corruption early. Zero
+    /// turns scrubbing off.
     #[serde(with = "crate::duration")]
     pub scrub_interval: Duration,
     /// The newest protocol version that this node agrees to. A group rises to a version once all
@@ -166,9 +168,9 @@ pub struct ShardConfig {
     ///
     /// To add a group, raise the number on every node with a rolling restart. It can never fall.
     pub added_groups: u32,
-    /// Whether the leaders of all groups follow that of the first, where clients send their calls.
+    /// Whether the leader of group 0, to which clients send their calls, leads all groups.
     ///
-    /// That saves forwarding. It undoes a transfer of any other group.
+    /// This saves forwarding. A manual transfer of another group's leadership is undone.
     pub leaders_together: bool,
 }
 
@@ -323,8 +325,8 @@ impl Default for LogConfig {
 pub struct RetainConfig {
     /// Minimum number of bytes that each group retains, within its share of `total_bytes`.
     pub bytes: u64,
-    /// The budget for `bytes` over all groups, of which each gets an equal share. It never lowers
-    /// `bytes` for a single group.
+    /// The budget for `bytes` over all groups, of which each gets an equal share. A value below
+    /// `bytes` counts as `bytes`.
     pub total_bytes: u64,
     /// Minimum time to retain a batch after its decision. Time during which no node is running does
     /// not count.

@@ -4,7 +4,7 @@ use quorate_host::{CheckpointPolicy, HostConfig, LogConfig, ProtocolVersion, Ret
 
 use crate::{CheckpointConfig, Config};
 
-/// A node makes at most this many checkpoints per `checkpoint.interval` for the sake of time.
+/// Limits the checkpoints that a node's timers trigger per `checkpoint.interval`, over all groups.
 const GROUPS_PER_INTERVAL: u32 = 128;
 
 pub(crate) fn host_config(config: &Config) -> HostConfig {

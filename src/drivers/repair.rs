@@ -1,4 +1,4 @@
-//! Sets the state of a stopped node aside, if its driver can get that of its peers.
+//! Sets the state of a stopped node aside, if its driver can fetch a snapshot from the peers.
 
 use std::path::PathBuf;
 

@@ -27,7 +27,8 @@ impl Drivers {
         self.check_take_over(&config.driver.kind)?;
         let mut config = config.clone();
         if config.node.cluster.is_empty() {
-            // A generated genesis names the cluster before the MANIFEST does.
+            // Choose the cluster id now: a generated genesis needs it before the MANIFEST is
+            // written.
             let random = SessionId::random().map_err(NodeError::Random)?;
             config.node.cluster = ClusterId::new(random.bytes()).to_string();
         }

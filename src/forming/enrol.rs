@@ -20,16 +20,16 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from
 /// A reason to wait is logged again after this time, if it has changed.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long a lone founder listens for the members of a cluster whose data it may have lost. They
-/// look for it each second, and give up each attempt after two.
+/// How long a lone founder listens for the members of a cluster whose data it may have lost. Such
+/// members dial the founder every second, and each attempt times out after two seconds.
 const LISTENING_TIME: Duration = Duration::from_secs(4);
 
-/// How long a node waits for `cluster.join` before it joins a cluster without those addresses.
-/// They may be those of a drill that is starting, or just outdated.
+/// How long a node waits for the addresses in `cluster.join` before it joins a cluster that has
+/// none of them. They may belong to a restored cluster that is still starting, or be outdated.
 const JOIN_PATIENCE: Duration = Duration::from_secs(120);
 
-/// Exchanges introductions as `n0` until the node may found or join. It begins anew when the secret
-/// or the addresses of the seeds ask for another transport.
+/// Exchanges introductions under the placeholder id `n0` until the node may found or join a
+/// cluster. Starts over when a change of the secret or the seed addresses needs a new transport.
 pub(super) async fn enrol(
     config: &Config,
     settings: &mut Settings,
@@ -61,7 +61,8 @@ async fn attempt(
     let enrolled = loop {
         let mut answers = introduce(&network, &settings.own, settings.seeds()).await;
         answers.values().flatten().for_each(|answer| listener.newcomer().hear(answer));
-        // In a split cluster, the operator's choice counts.
+        // The cluster may be split. If a member answers at an address in `cluster.join`, ignore the
+        // answers from all other addresses.
         let is_chosen = |address: &String| settings.cluster.join.contains(address);
         if answers
             .iter()

@@ -151,7 +151,7 @@ impl Tender {
         }
     }
 
-    /// Returns whether a node that is settled itself has a reason for a round.
+    /// Returns whether a round of introductions is due although this node is settled.
     fn is_due(&self, rounds: &Rounds, observed: &Observed) -> bool {
         let (state, founders) = (self.state(), self.settings.secret.founders());
         // A lone founder that has lost its disk must hear of its cluster before it founds another.
@@ -174,7 +174,8 @@ impl Tender {
     async fn round(&self, own: &Introduction, rounds: &mut Rounds) -> Option<Answers> {
         let mut addresses = self.settings.seeds();
         addresses.extend(self.state().book.iter().map(|(_, address)| address.to_owned()));
-        // A restored or recovered cluster may be a drill, of which production must learn nothing.
+        // A restored or recovered cluster may be a test copy, which the production cluster must not
+        // learn about. It therefore only probes addresses that are not known to be its own.
         let is_chosen =
             |at: &String| own.members.len() > 1 && self.settings.cluster.join.contains(at);
         let is_of_peer =
@@ -239,7 +240,8 @@ impl Tender {
         }
     }
 
-    /// On the leader, names a voter that seems gone. One that has a successor gets less time.
+    /// On the leader, describes a voter that has been silent for too long. It is reported sooner if
+    /// there are more voters than founders, which suggests that it has been replaced.
     fn silent_voter(&self, voters: &[NodeId]) -> Option<String> {
         let (state, after) = (self.state(), self.settings.cluster.replace_after.max(SILENCE));
         let has_grown = voters.len() > self.settings.secret.founders().len();
@@ -276,7 +278,8 @@ impl Tender {
             Introduction { node: Some(self.node), dialled, founding, ..self.settings.own.clone() };
         let own = own.with_state(&observed.groups, observed.connected.clone(), &self.state().book);
         if self.life.has_ended() {
-            // Its list of members is outdated, and it takes over no address.
+            // This node no longer serves. It must neither spread its outdated list of members nor
+            // claim an address.
             return own.probe();
         }
         Introduction { is_waiting: own.is_waiting || observed.lacks_group, ..own }

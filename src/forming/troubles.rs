@@ -11,7 +11,7 @@ use super::settings::Answers;
 use crate::ProblemKind;
 use crate::problems::Reports;
 
-/// A trouble that lasts for this long becomes a problem.
+/// How long a condition must last before the node reports it as a problem.
 pub(super) const GRACE_PERIOD: Duration = Duration::from_secs(30);
 
 pub(super) struct Troubles {
@@ -60,7 +60,8 @@ pub(super) fn of_seeds(
     (!own.is_waiting && !is_found(own, answers, seeds)).then(|| message.into())
 }
 
-/// Returns an address at which clients of this cluster meet another founding. A drill shares none.
+/// Returns an address of this cluster at which a member of a separately founded cluster answers. A
+/// test copy shares no address with this cluster, so it is not reported.
 pub(super) fn rival<'a>(
     own: &Introduction,
     answers: &'a Answers,

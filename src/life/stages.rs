@@ -11,7 +11,7 @@
 
 use quorate_client::Stage;
 
-// The file `STAGE` stores these words. The version of the access policy follows the second.
+// The texts of the file `STAGE`. `CAUGHT_UP` is followed by the version of the access policy.
 const NEW: &str = "new";
 const CAUGHT_UP: &str = "caught-up ";
 const REMOVED: &str = "removed";
@@ -31,7 +31,7 @@ enum Progress {
     /// The node may lack rules and revocations from before its start.
     Behind,
     CaughtUp,
-    /// It has also had the vote that it is meant to have.
+    /// The node has caught up, and has become a voter if it is meant to be one.
     Settled,
     Ended(End),
 }
@@ -40,7 +40,7 @@ enum Progress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     Removed,
-    /// It has founded a second cluster.
+    /// The node has founded a second cluster while the first one still exists.
     Damaged,
 }
 
@@ -72,8 +72,8 @@ pub(super) struct Observation {
 }
 
 impl Stages {
-    /// Resumes from the `stored` text. Earlier releases and restores store none, so data that
-    /// `lists_node` as a member counts as caught up.
+    /// Resumes from the `stored` text. Earlier releases and restores store none. The node then
+    /// counts as having caught up before if its data lists it as a member (`lists_node`).
     pub(super) fn new(stored: Option<&str>, lists_node: bool) -> Self {
         Self {
             progress: match stored {
@@ -120,7 +120,7 @@ impl Stages {
         match self.progress {
             Progress::Behind if lacks_rules && seen.awaits_addition => Stage::Waiting,
             Progress::Behind if lacks_rules => Stage::CatchingUp,
-            // Writes fail at once, and should say why.
+            // Admit requests, so that writes fail at once with the halt as their reason.
             Progress::Behind if seen.is_halted => READY,
             Progress::Behind => Stage::Resuming,
             Progress::CaughtUp => Stage::Serving { awaits_vote: true },

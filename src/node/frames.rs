@@ -1,4 +1,4 @@
-//! The short path of a node: propose a frame, get a decision, subscribe.
+//! The frame API of a node: propose a frame, get its decision, and subscribe to accepted frames.
 
 use std::error::Error;
 use std::time::Duration;
