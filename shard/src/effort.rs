@@ -1,4 +1,4 @@
-//! Recognises slow work before it runs, and reports afterwards whose it was.
+//! Traits that predict slow work before it runs, and charge its time to a principal afterwards.
 
 use std::any::Any;
 use std::fmt::Debug;
@@ -11,18 +11,19 @@ pub const SLOW_ROWS: usize = 8192;
 
 /// Estimates how many rows the work of an extension touches. Counting may stop at [`SLOW_ROWS`].
 pub trait Effort {
-    /// For an operation or a query.
+    /// Estimates the rows that an operation or a query touches.
     fn of_request(&self, kind: u16, body: &[u8], view: ShardView<'_>) -> usize;
 
-    /// For a row that is due.
+    /// Estimates the rows that are touched when the deadline of a row expires.
     fn of_deadline(&self, table: u8, key: &[u8], view: ShardView<'_>) -> usize;
 }
 
 /// Learns how long the slow operations of each principal have held up their groups.
 pub trait Accountant: Any + Debug + Send + Sync {
-    /// Called on the thread that applies batches.
+    /// Charges the time `work` to a principal. Runs on the thread that applies batches.
     fn charge(&self, principal: &str, work: Duration);
 
-    /// Called there for each operation. One of the node itself has an empty name.
+    /// Records an operation of a principal, whose name is empty for the node's own operations. Runs
+    /// on the thread that applies batches.
     fn note_write(&self, principal: &str);
 }

@@ -82,8 +82,8 @@ pub trait Extension: fmt::Debug + Send + Sync + 'static {
         Permission::ReadWrite
     }
 
-    /// Returns whether operations of `kind` only extend leases, so that they have a rate of their
-    /// own. The result is replicated.
+    /// Returns whether operations of `kind` only extend leases. Such operations have a separate
+    /// rate limit, so the result must be the same on all nodes.
     #[doc(hidden)]
     fn is_renewal(&self, kind: u16) -> bool {
         let _ = kind;

@@ -59,13 +59,13 @@ pub const TYPE_NAME_BYTES_MAX: usize = 48;
 /// Maximum number of variants of a type's command. One frame lists them all.
 pub const COMMANDS_MAX: usize = 1024;
 
-/// Number of waiting effects of a namespace from which it refuses the commands that could add more.
+/// Number of waiting effects at which a namespace refuses commands that could emit more.
 pub const OUTBOX_EFFECTS_MAX: usize = 10_000;
 
 /// Maximum number of effects that one command, deadline or migration emits.
 pub const EMITTED_EFFECTS_MAX: usize = 1000;
 
-/// Maximum size of all those effects together, in bytes.
+/// Maximum total size of the effects that one command, deadline or migration emits, in bytes.
 pub const EMITTED_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum nesting of a type's command or query, so that decoding it cannot overflow the stack.
@@ -81,7 +81,7 @@ pub(crate) const STORED_DEPTH_MAX: usize = 4 * VALUE_DEPTH_MAX;
 /// Maximum size of an entry of a value's map. Snapshots and backups carry no larger pair.
 pub(crate) const ENTRY_BYTES_MAX: usize = 64 << 20;
 
-/// Maximum size of a type's default for its group to record it.
+/// Maximum encoded size of a type's default value. A group does not record a larger one.
 pub(crate) const DEFAULT_BYTES_MAX: usize = 256 << 10;
 
 /// Maximum number of members whose types a group records.

@@ -204,14 +204,15 @@ impl ShardMachine {
         self.end_run((&shard, is_new), &state, from);
     }
 
-    /// Returns the shard of a namespace, and whether the group lacks it.
+    /// Returns the shard of a namespace, and whether it is new and not yet added to the group.
     #[inline]
     fn shard(&self, name: &ShardKey) -> (Arc<Shard>, bool) {
         let unused = || (Shard::new(name.clone(), State::above(self.world.floor())), true);
         self.world.shard(name).map_or_else(unused, |known| (known, false))
     }
 
-    /// Lists or removes a shard whose operations began at revision `from`, and wakes its readers.
+    /// Finishes a series of operations on one shard that began at revision `from`. Adds the shard
+    /// to the group or removes it, as needed, and wakes its readers.
     #[inline]
     fn end_run(&mut self, (shard, is_new): (&Arc<Shard>, bool), state: &State, from: u64) {
         let name = shard.key();
@@ -584,7 +585,7 @@ impl StateMachine for ShardMachine {
 
 impl Application for ShardMachine {
     fn take_culprit(&mut self) -> Option<Culprit> {
-        // A restore replaces everything else that the interrupted batch has left.
+        // Clean up after the batch that panicked. The next restore resets all other state.
         (self.moves, self.core.limits) = (MoveBatch::default(), self.first_limits);
         self.woken.drain(..).for_each(Waker::wake);
         self.core.types.steps.take_culprit()

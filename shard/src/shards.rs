@@ -142,7 +142,8 @@ impl Shards {
     /// Returns each group, and whether its effects are held.
     fn worlds_with_hold(&self) -> impl Iterator<Item = (Arc<World>, bool)> {
         let worlds = self.worlds();
-        // A group that was added after a restore is in its first timeline, but group 0 is not.
+        // A group that was added after a restore is in its first timeline, so it does not look
+        // restored. Group 0 does, so its hold applies to all groups.
         let is_copy = worlds.first().is_some_and(|first| first.types.holds_effects());
         worlds.into_iter().map(move |world| {
             let is_held = is_copy || world.types.holds_effects();
@@ -169,7 +170,7 @@ impl Shards {
     ///
     /// # Panics
     ///
-    /// If that call has named another type.
+    /// If the first call used another type than `T`.
     #[doc(hidden)]
     pub fn accountant<T: Accountant + Default>(&self) -> &T {
         let accountant: &dyn Any = &**self.accountant.get_or_init(|| Box::<T>::default());

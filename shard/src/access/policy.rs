@@ -243,7 +243,8 @@ impl Policy {
         self.revoked.iter().map(|(key_id, name)| (key_id.as_str(), name.as_str()))
     }
 
-    /// Returns what a transport must refuse: the id of a key, or the text that names a client.
+    /// Returns the revocations that a transport must enforce. Each is the id of a revoked key, or
+    /// the text that names a revoked client.
     #[doc(hidden)]
     pub fn revocations(&self) -> impl Iterator<Item = &str> {
         self.revoked_keys()

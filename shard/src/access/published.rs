@@ -19,7 +19,7 @@ pub(crate) struct Published {
     pub(crate) observer: OnceLock<Arc<dyn PolicyObserver>>,
 }
 
-/// Learns of each policy of a node, before any later frame is applied.
+/// Is notified of each access policy that a node applies, before the node applies any later frame.
 #[doc(hidden)]
 pub trait PolicyObserver: std::fmt::Debug + Send + Sync {
     /// Runs on the thread that applies the policy.

@@ -21,7 +21,7 @@ const SUBJECTS_MAX: usize = 64 << 10;
 /// The first protocol version at which the renewals of leases have a rate of their own.
 pub(super) const RENEWALS_FROM_PROTOCOL: u8 = 5;
 
-/// That rate, for each principal. Further renewals count as ordinary writes.
+/// The rate limit for lease renewals, per principal. Further renewals count as ordinary writes.
 const RENEWALS_PER_SECOND: u64 = 1000;
 const RENEWAL_BYTES_PER_SECOND: u64 = 256 << 10;
 
@@ -58,8 +58,8 @@ impl Rates {
         Ok(())
     }
 
-    /// Charges a renewal to the allowance of its principal, which is the first subject. Returns
-    /// `false` if that is used up, or no rate applies anyway.
+    /// Charges a lease renewal to the renewal allowance of its principal, the first of `subjects`.
+    /// Returns `false` if the allowance is used up, or if neither subject has a rate limit.
     pub(super) fn charge_renewal(
         &mut self,
         subjects: [(&str, Limit); 2],
@@ -71,7 +71,7 @@ impl Rates {
             bytes_per_second: NonZeroU64::new(RENEWAL_BYTES_PER_SECOND),
             ..Limit::default()
         };
-        // No principal has a space in its name.
+        // This name cannot collide with a principal's, which never contains a space.
         let name = format!("{} renews", subjects[0].0);
         subjects.iter().any(|(_, limit)| has_rate(*limit))
             && self.charge([(&name, allowance), Default::default()], bytes, now).is_ok()

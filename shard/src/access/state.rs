@@ -53,7 +53,8 @@ pub(crate) struct Checked {
 }
 
 impl Checked {
-    /// Refuses what a database cannot enforce. A query or command of one reaches all its content.
+    /// Refuses a policy that a database cannot enforce: one with limits, or with rights for only
+    /// some namespaces. Any query or command can reach the whole database.
     pub(crate) fn check_for_database(&self) -> Result<(), Denial> {
         let Some(next) = &self.next else { return Ok(()) };
         let fits = |rule: &Rule<'_>| {
@@ -176,7 +177,8 @@ impl AccessState {
         Ok(Admission { limit: Some(of_namespace), ..admission })
     }
 
-    /// Returns whether the author administers the cluster, as all do until there are rules.
+    /// Returns whether the frame's author is a cluster administrator. Without access rules, every
+    /// author is.
     pub(crate) fn is_by_admin(&self, admission: &Admission<'_>) -> bool {
         !self.policy.is_enforced()
             || admission.principal.is_some_and(|it| self.policy.allows_all(it, Right::Admin))

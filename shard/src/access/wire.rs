@@ -22,8 +22,9 @@ pub(crate) const CHANGE: u16 = 111;
 pub(super) const READ_POLICY: u16 = 112;
 pub(super) const EDIT: u16 = 113;
 pub(super) const REVOKE: u16 = 116;
-/// Asks for the revocations that can concern one client. The body has its name and a version of
-/// the policy. The answer has the present version, and the revocations if that differs.
+/// Asks for the revocations that can affect one client. The body has the client's name and the
+/// policy version that it knows. The answer has the current version, and the revocations if the two
+/// versions differ.
 #[doc(hidden)]
 pub const READ_REVOCATIONS: u16 = 117;
 

@@ -46,7 +46,7 @@ impl Retained {
         cost
     }
 
-    /// Reads the end of the list, where [`push`](Self::push) writes.
+    /// Loads the end of the list, where [`push`](Self::push) writes, into the CPU's cache.
     pub(crate) fn prefetch(&self) {
         std::hint::black_box(self.list.back().map(|last| last.table));
     }

@@ -156,7 +156,7 @@ impl Journal {
         }
     }
 
-    /// Reads the entry that [`put_head`](Self::put_head) would overwrite.
+    /// Loads the entry that [`put_head`](Self::put_head) would overwrite into the CPU's cache.
     pub(crate) fn prefetch_head(&self, mark: Mark) {
         if mark.generation == self.generation {
             black_box(self.heads.contains(mark.slot));

@@ -91,8 +91,8 @@ impl<'a> ShardContext<'a> {
         self.state.jumps.floor()
     }
 
-    /// Makes an existing namespace jump to `revision`, unless it has reached that. The operation
-    /// must write, and must not be refused afterwards.
+    /// Raises the revision of an existing namespace to at least `revision`. The calling operation
+    /// must write, and must not be refused afterwards, because a rollback does not undo the jump.
     #[doc(hidden)]
     pub fn jump_to(&mut self, revision: u64) {
         self.state.jumps = self.state.jumps.with(self.state.revision, revision);

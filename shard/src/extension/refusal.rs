@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Denial;
 
-/// The code of a query that has panicked. It is one of the kinds of replicated types.
+/// The refusal code of a query that has panicked. The number is from the range that is reserved for
+/// replicated types.
 const FAILED_QUERY_CODE: u16 = 159;
 
 /// The code of a [`Refusal::Other`] about a full outbox. It must not change.

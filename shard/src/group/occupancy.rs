@@ -1,7 +1,8 @@
 //! Lets the readers of a namespace wait for slow work without blocking their threads.
 //!
-//! A slow batch or query holds the lock of its namespace on a thread of its own. It *occupies* the
-//! namespace before that. This affects only how long threads block, and never a result.
+//! A slow batch or query runs on a separate thread, and holds the lock of its namespace. Before it
+//! takes the lock, it marks the namespace as *occupied*, so that readers can wait asynchronously.
+//! The mark affects only how long threads block, and never a result.
 
 use std::future::poll_fn;
 use std::sync::atomic::AtomicBool;
@@ -20,7 +21,7 @@ pub struct Occupancy {
 
 #[derive(Debug, Default)]
 struct State {
-    /// One entry for each guard. There are few, because each has a thread.
+    /// One entry for each live `Occupied`. The list is short, because slow work needs a thread.
     occupied: Vec<ShardKey>,
     waiting: Vec<Waker>,
 }
@@ -36,7 +37,7 @@ impl State {
 pub struct Occupied(Arc<Occupancy>, ShardKey);
 
 impl Occupancy {
-    /// Occupies a namespace, even if others do.
+    /// Marks a namespace as occupied until the result is dropped. It may be occupied already.
     pub fn occupy(self: &Arc<Self>, shard: &ShardKey) -> Occupied {
         let mut state = self.lock();
         state.occupied.push(shard.clone());
@@ -50,7 +51,7 @@ impl Occupancy {
         self.has_any.load(Relaxed) && self.lock().has(Some(shard))
     }
 
-    /// Waits until `shard` is free, or without one until all namespaces are.
+    /// Waits until `shard` is not occupied. With `None`, waits until no namespace is.
     pub fn until_free(&self, shard: Option<&ShardKey>) -> impl Future<Output = ()> {
         poll_fn(move |context| {
             let state = self.has_any.load(Relaxed).then(|| self.lock());

@@ -12,12 +12,12 @@ use crate::kv::Op;
 /// How many writes may pass before a group must have risen.
 pub(crate) const PROBES_MAX: usize = 2;
 
-/// Returns an operation that every program refuses.
+/// Returns the probe: an operation that every release refuses, so that it changes no data.
 pub(crate) fn operation() -> Bytes {
     Op::DeletePrefix { prefix: b"", keys_max: 0 }.encode()
 }
 
-/// Proposes that operation.
+/// Proposes the probe that `operation` returns.
 pub(crate) async fn probe(
     session: &Session,
     shard: &ShardKey,

@@ -33,7 +33,8 @@ pub(crate) struct World {
     pub(crate) types: Arc<GroupTypes>,
     pub(crate) read_gate: Arc<ReadGate>,
     pub(crate) last_batch: LastBatch,
-    /// The end of the last batch, in a machine with types. It is unknown during a restore.
+    /// The position at the end of the last batch. It is tracked only in a machine with replicated
+    /// types, and is unknown during a restore.
     position: Mutex<Option<Position>>,
     /// `None` if all shards stay in memory.
     pub(crate) cooling: Option<GroupCooling>,

@@ -25,7 +25,7 @@ pub struct IdempotencyKey {
     ttl_ms: u32,
     next_step: AtomicU32,
     is_repeat: AtomicBool,
-    /// Whether the request has one write, so that each further one repeats it.
+    /// Whether the request makes only one write. Any further write with this key is then a repeat.
     is_single: bool,
 }
 
@@ -45,7 +45,7 @@ impl IdempotencyKey {
         })
     }
 
-    /// Returns the key of a request with one write.
+    /// Marks the request as making only one write, so that any further write counts as a repeat.
     #[doc(hidden)]
     #[must_use]
     pub fn single(self) -> Self {

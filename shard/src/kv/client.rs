@@ -56,15 +56,15 @@ impl Kv {
         Self { session, reads, key: None, principal: None }
     }
 
-    /// Notes the principal that the nodes know this client as. It grants nothing.
+    /// Records the principal under which the nodes know this client. This grants no rights.
     #[doc(hidden)]
     #[must_use]
     pub fn known_as(self, principal: &str) -> Self {
         Self { principal: Some(principal.into()), ..self }
     }
 
-    /// Returns a client for one write that takes effect once for this client's `key`, or `None` if
-    /// that is empty or too long. A repeat must have the same `request`.
+    /// Returns a client for one write that is applied at most once for the idempotency key `key`.
+    /// Returns `None` if `key` is empty or too long. A repeat must have the same `request`.
     #[doc(hidden)]
     pub fn once(&self, key: &str, request: &[u8], ttl: Duration) -> Option<Self> {
         let principal = self.principal.as_deref().unwrap_or(ROOT);

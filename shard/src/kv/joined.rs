@@ -1,4 +1,5 @@
-//! Detects a node that has yet to join or to get its state. An empty state must not pass for data.
+//! Detects a node that has not joined or received its state yet, so that a reader does not mistake
+//! its empty state for the cluster's data.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -25,8 +25,8 @@ pub(crate) fn prefetch(frames: &[BatchFrame], state: &State, journal: &Journal) 
     prefetch_rows(keys.map(|key| (rows, key)), journal);
 }
 
-/// Speeds up the first frame of each of the first [`PREFETCH_KEYS`] runs, and changes nothing. A
-/// run is a series of frames for one shard.
+/// Prefetches the data for the first frame of each of the first [`PREFETCH_KEYS`] runs, and changes
+/// nothing. A run is a series of frames for one shard.
 pub(crate) fn prefetch_runs<'a>(
     mut runs: impl Iterator<Item = &'a [BatchFrame]>,
     world: &World,

@@ -5,8 +5,9 @@
 //!                                       +-- a change of the policy or the version --> this machine
 //! ```
 //!
-//! A command is the name of the database, a zero byte, and its body. Without a key, its reply is
-//! that of the database, and nothing here is hashed, as in the releases without guards.
+//! A command's payload is the name of the database, a zero byte, and the body. For a command
+//! without an idempotency key, the guards pass the database's reply on unchanged and hash nothing.
+//! That keeps the history equal to that of releases without guards.
 
 use quorate_replicator::application::Application;
 use quorate_replicator::{
@@ -26,10 +27,11 @@ use crate::state::wire::{ANNOUNCE, ANNOUNCE_SHAPES, DEFINE, MARKED_FROM_PROTOCOL
 use crate::state::{Context, Replicated, admission};
 use crate::{Refusal, Shards, envelope};
 
-/// Runs a command of the database, and returns its reply, which is empty if it is lost.
+/// Runs a command of the database, and returns the reply. An empty result means that the reply was
+/// too large or could not be encoded.
 type Run<'a> = &'a mut dyn FnMut(&BatchFrame, &[u8], &Context) -> Vec<u8>;
 
-/// The guards of one group's database.
+/// The access rules, idempotency keys and active version of one group's database.
 #[derive(Debug)]
 pub struct Guards {
     machine: ShardMachine,
@@ -38,7 +40,7 @@ pub struct Guards {
 }
 
 impl Guards {
-    /// Creates the guards of the database `name`. The type `T` has its version and its commands.
+    /// Creates the guards of the database `name`. `T` supplies the database's version and commands.
     pub fn new<T: Replicated>(name: &'static str, verifier: Option<Verifier>) -> (Self, Shards) {
         let mut builder = verifier.into_iter().fold(Shards::builder(), |it, own| it.verifier(own));
         builder.database = Some(name);
@@ -52,7 +54,8 @@ impl Guards {
         Self { machine: self.machine.next_group(group), name: self.name, has_changed: false }
     }
 
-    /// Returns whether guards answer this query of namespaces.
+    /// Returns whether the guards can answer `query`, a query in the format of the built-in store.
+    /// They answer those about the access policy, revocations, the group and its types.
     pub fn answers(query: &[u8]) -> bool {
         access::is_policy_query(query)
             || access::is_revocations_query(query)
@@ -64,7 +67,7 @@ impl Guards {
     ///
     /// # Errors
     ///
-    /// The frame is neither.
+    /// The frame is neither a command of this database nor an operation of the guards.
     pub fn command_in<'a>(&self, frame: &'a Frame) -> Result<Option<&'a [u8]>, String> {
         let (name, operation) = (self.name, operation_of(&frame.payload));
         if let Some([0, body @ ..]) = operation.strip_prefix(name.as_bytes()) {
@@ -87,7 +90,7 @@ impl Guards {
         self.machine.extensions.types.0.iter().next().expect("one type is registered")
     }
 
-    /// Returns the version of a command, unless the group has yet to record one.
+    /// Returns the version under which a command runs, or `None` if the group has activated none.
     fn version(&self, command: &[u8]) -> Result<Option<u32>, String> {
         self.machine.core.types.group.version_if_active(self.own().name, command)
     }
@@ -110,7 +113,8 @@ impl Guards {
 
     /// As [`StateMachine::admits`].
     pub fn admits(&self, frame: &Frame, protocol: u8) -> Result<(), String> {
-        // An earlier program stops at all but plain commands.
+        // A release without guards stops at any frame that is not a bare command, so all other
+        // frames need a newer protocol version.
         let Some(command) = self.command_in(frame)? else { return check_protocol(protocol) };
         if operation_of(&frame.payload).len() < frame.payload.len() {
             check_protocol(protocol)?;
@@ -151,7 +155,8 @@ impl Guards {
     ) {
         let (frame, now, position) = (&item.frame, batch.log_time, batch.position(item));
         let version = self.version(command).ok().flatten().unwrap_or(1);
-        // Each program that accepts a key knows keys, whichever version the batch names.
+        // Ignore the batch's protocol version: every program that accepts a command with an
+        // idempotency key also supports such keys.
         let admission = self.machine.core.access.admit(frame, now, u8::MAX, |_| false);
         let admission = admission.expect("the policy of a database has no rates");
         let context = Context::new(frame.shard.clone(), position, now).with_version(version);
@@ -187,7 +192,7 @@ impl Guards {
         self.machine.end_run((&shard, is_new), &locked, from);
     }
 
-    /// Returns the pairs that may have changed since the last call.
+    /// Returns the checkpoint pairs of the guards that may have changed since the last call.
     pub fn take_changes(&mut self) -> Option<CheckpointPairs> {
         std::mem::take(&mut self.has_changed).then(|| self.machine.begin_checkpoint())
     }

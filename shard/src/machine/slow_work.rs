@@ -12,10 +12,11 @@ use crate::effort::SLOW_ROWS;
 use crate::group::occupancy::Occupied;
 use crate::limits::DUE_MAX;
 
-/// An operation with a larger reply is charged, like one that takes from the batch's bulk budget.
+/// An operation with a larger reply is charged to its principal. So is an operation that uses the
+/// batch's budget for bulk work.
 const REPLY_BYTES_FREE: usize = 256 << 10;
 
-/// So is one that takes longer in an occupied namespace.
+/// An operation that takes longer than this in an occupied namespace is charged to its principal.
 const HOLD_UP_FREE: Duration = Duration::from_millis(10);
 
 /// About how long the host takes to hash and pass on one byte of a reply.
@@ -61,7 +62,7 @@ impl ShardMachine {
         (rows >= SLOW_ROWS).then(|| names.iter().map(|name| occupancy.occupy(name)).collect())
     }
 
-    /// Begins to measure, if the node has tenants.
+    /// Starts to measure an operation, if the node has an accountant and enforces access rules.
     #[inline]
     pub(super) fn start_work(&self) -> Option<Start> {
         let has_tenants =
@@ -69,7 +70,8 @@ impl ShardMachine {
         has_tenants.then(|| Start(Instant::now(), self.core.removals))
     }
 
-    /// Charges the operation that has just been answered, if it was costly. Returns the next start.
+    /// Charges the operation that has just been answered to its principal, if it was costly.
+    /// Returns the `Start` for measuring the next operation.
     pub(super) fn end_work(
         &self,
         Start(began, removals): Start,
@@ -81,7 +83,7 @@ impl ShardMachine {
         let principal = Attributed::decode(&frame.payload).map(|it| it.principal);
         accountant.note_write(principal.unwrap_or_default());
         let reply_bytes = outcomes.replies().last().map_or(0, |reply| reply.len());
-        // That includes a small write which has waited for a slow query.
+        // Even a small write holds up the group if it has to wait for a slow query.
         let has_held_up =
             self.shards.occupancy().has(&frame.shard) && next.0 - began > HOLD_UP_FREE;
         if (next.1 < removals || reply_bytes > REPLY_BYTES_FREE || has_held_up)

@@ -14,7 +14,7 @@ use crate::revisions::jumps::JumpClock;
 /// revisions below 2^53, up to which JSON numbers are exact.
 const CLOCK_MAX: u64 = 3 << 51;
 
-/// A timeline whose clock is behind begins this many microseconds after its parent.
+/// If the clock is behind, a new timeline begins this many microseconds after its parent.
 const CLOCK_STEP: u64 = 1000;
 
 /// The shortest jump without a usable clock: a month of 100,000 writes per second to one namespace.
@@ -24,7 +24,8 @@ const MARGIN: u64 = 1 << 38;
 const COARSE_START_MICROS: u64 = 1_767_225_600_000_000;
 const COARSE_TICK_MICROS: u64 = 20;
 
-/// The highest floor by the coarse clock, in the year 2083. It leaves room below 10^14.
+/// The highest revision floor that the coarse clock gives, reached in the year 2083. It leaves room
+/// for further revisions below 10^14.
 const COARSE_MAX: u64 = 90_000_000_000_000;
 
 /// Refuses a jump whose revisions would have too many digits.
@@ -59,7 +60,8 @@ pub(crate) fn begin_timeline(
     world.raise_floor(floor);
     for shard in &world.all() {
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
-        // An incomplete copy gets the jump of its source with the last page.
+        // Skip a namespace that a move is still copying into this group. It receives the jump of
+        // the source group with the last page.
         if state.phase().is_readable() {
             (state.jumps, state.revision) = (state.jumps.with(state.revision, floor), floor);
             let head = state.head();

@@ -73,7 +73,7 @@ impl Jumps {
     }
 }
 
-/// The clock by which revisions jump.
+/// Selects the clock from which a restore or a recovery derives the next revisions.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct JumpClock {

@@ -1,6 +1,7 @@
 //! Keeps a command out of the log if the members would not all read it alike.
 //!
-//! Only the node that receives a command runs these checks, so they may depend on its program.
+//! Only the node that receives a command runs these checks. Their results are not replicated, so
+//! they may differ between versions of the program.
 
 use quorate_replicator::ShardKey;
 
@@ -71,7 +72,8 @@ pub(crate) fn check_command(
     })
 }
 
-/// Returns a part of the command that the active program may lack.
+/// Checks that members with the active version of the type can read the command. The error names a
+/// part of the command that they may not know.
 fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), String> {
     let (catalog, unknown) = (types.catalog(), Schema::default());
     let is_newer =
@@ -87,8 +89,9 @@ fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), St
     let declared = own.codecs.command.fields(command);
     doubts.lacking.retain(|key| declared.contains(key.bytes));
     doubts.hidden.retain(|key| declared.contains(key.bytes));
-    // The others ignore a new field, which is harmless if it has its default value. A new field
-    // must have a default, so a hidden one without is old.
+    // Older members ignore a new field, which is harmless if it has its default value. Where the
+    // schema does not show the fields, a required field is harmless too: new fields must have a
+    // default, so a required one is old.
     let lacking = by_name(doubts.lacking).into_iter().map(|it| (it, Without::Same));
     let hidden = by_name(doubts.hidden).into_iter().map(|it| (it, Without::Undecodable));
     for (trial, ((name, keys), harmless)) in lacking.chain(hidden).enumerate() {

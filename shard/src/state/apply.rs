@@ -105,7 +105,8 @@ impl<'a> TypeOperation<'a> {
             }
             DEFINE => {
                 let (name, definition, shape) = wire::read_definition(body)?;
-                // A refusal would differ from the result on the other nodes.
+                // Panic instead of refusing, because a refusal would differ from the result on
+                // other nodes.
                 let own = self.registry.check(name, &definition, Some(&shape));
                 let own = own.unwrap_or_else(|problem| panic!("{problem}"));
                 self.core.types.defined.push((own.name, definition, shape));
@@ -130,7 +131,7 @@ impl<'a> TypeOperation<'a> {
         Ok(())
     }
 
-    /// Applies a command, which the handler of an `effect` may have returned.
+    /// Applies a command. `effect` is set if the handler of that effect has returned the command.
     fn command(
         &mut self,
         name: &str,
@@ -162,7 +163,8 @@ impl<'a> TypeOperation<'a> {
     }
 
     /// Calls `command` and answers with its reply, unless the operation is a repeat or has no room.
-    /// Returns whether it was called. `value` is the type and the context of a value's command.
+    /// Returns whether it was called. `value` has the type's name and the command's context, and is
+    /// `None` for a database.
     pub(crate) fn run(
         &mut self,
         value: Option<(&'static str, &Context)>,
@@ -190,7 +192,8 @@ impl<'a> TypeOperation<'a> {
         };
         self.transact(|context| {
             run_once(once, context, answer, run)?;
-            // Effects come last, because they may take the room that was checked.
+            // Store the effects last. They could otherwise use up the room that `check_room` has
+            // found for the other rows.
             value.into_iter().for_each(|(name, step)| outbox::store(name, step, context));
             Ok(())
         })?;

@@ -34,7 +34,8 @@ pub(super) fn short_hash(parts: &[&[u8]]) -> u64 {
     u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
-/// What a newer program must know of the active one, in order to behave like it.
+/// The version, command schema and default value of a type. A group records the shape of the active
+/// version, so that a newer program can behave like that version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shape {
     pub(super) version: u32,
@@ -45,16 +46,18 @@ pub(super) struct Shape {
     pub(super) default: Option<Bytes>,
 }
 
-/// The part of a catalog that begins with protocol version 5.
+/// The part of a catalog that exists only from protocol version 5 on.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Shapes {
     active: BTreeMap<String, Shape>,
     /// The hash of the shape of each type of each member.
     pub(super) announced: BTreeMap<NodeId, BTreeMap<String, u64>>,
-    /// The timeline in which effects may run: the first, or that of the operator's last release.
+    /// The timeline in which effects may run: the first one, or the one in which the operator last
+    /// released them.
     #[serde(default)]
     effects_run_in: TimelineId,
-    /// Whether a checkpoint has values, and they are encoded as from protocol version 6 on.
+    /// Whether the checkpoint contains values, and uses the encoding of protocol version 6 for
+    /// them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_tried_values: bool,
 }
@@ -174,7 +177,8 @@ pub(crate) struct GroupTypes {
     unstorable: Mutex<BTreeMap<ValueId, String>>,
     outboxes: Mutex<Outboxes>,
     large: Mutex<BTreeMap<ValueId, u64>>,
-    /// Describes the first unstable encoding. Only another program ends it.
+    /// Describes the first unstable encoding that was found. It is never cleared, because only a
+    /// change of the program can fix it.
     pub(crate) unstable: OnceLock<String>,
 }
 
@@ -200,7 +204,8 @@ impl GroupTypes {
         self.usage.lock().unwrap_or_else(PoisonError::into_inner).values().any(|it| it.values > 0)
     }
 
-    /// Like [`Catalog::version_for`], but a type that is not active has no version, and no gate.
+    /// Like [`Catalog::version_for`], but returns `None` instead of an error if the type is not
+    /// active.
     pub(crate) fn version_if_active(
         &self,
         name: &str,

@@ -35,7 +35,7 @@ pub(crate) struct TypesState {
     review: Weak<OnceLock<Result<Digests, String>>>,
 }
 
-/// The image of a value, `None` if it has gone, or why it has none.
+/// A changed value with its sketch, with `None` if it was removed, or with its encoding error.
 type Change = (ValueId, Result<Option<Sketch>, String>);
 
 impl TypesState {
@@ -53,7 +53,8 @@ impl TypesState {
         }
     }
 
-    /// From protocol version 6 on, makes the next checkpoint encode the values of `shards` anew.
+    /// Switches the encoding when the group reaches protocol version 6, and makes the next
+    /// checkpoint encode the marked values of `shards` again.
     #[inline]
     pub(crate) fn follow(&mut self, protocol: u8, shards: impl FnOnce() -> Vec<Arc<Shard>>) {
         if self.marked == Encoding::Marked || protocol < TRIALS_FROM_PROTOCOL {
@@ -86,10 +87,11 @@ impl TypesState {
         !self.defined.is_empty()
     }
 
-    /// Encodes the fields of the changed values. The returned pairs compare and encode their maps,
-    /// and read the changes back.
+    /// Encodes the fields of the changed values. The remaining work happens when the returned pairs
+    /// are iterated: comparing and encoding the maps, and reading the changes back.
     ///
-    /// If that fails, and the host has not taken the [review](Self::review), the pairs panic.
+    /// If a value cannot be stored, the iterator panics, unless the host has taken the
+    /// [review](Self::review).
     pub(crate) fn begin_checkpoint(&mut self, program: u64) -> CheckpointPairs {
         let image = |(id, shard): (ValueId, Arc<Shard>)| {
             let state = shard.state.read().unwrap_or_else(PoisonError::into_inner);
@@ -100,7 +102,8 @@ impl TypesState {
         if !changed.is_empty() {
             on_deep_stack(|| changes.extend(std::mem::take(&mut changed).into_iter().map(image)));
         }
-        // A value that is removed from now on still lacks in this checkpoint.
+        // Copy the list now. An unstorable value that is removed later is still missing from this
+        // checkpoint.
         let mut unstorable = self.group.unstorable().clone();
         changes.iter().for_each(|(id, _)| drop(unstorable.remove(id)));
         let (group, stored, review) =

@@ -11,7 +11,8 @@ use super::encoding::writer::{Error, Writer, Written};
 use super::encoding::{Encoding, decode, decode_request, protocol_5};
 use super::guard::catching;
 
-/// A hash table of two keeps its order in so many decodings once in 10,000 cases.
+/// How often a sample is decoded to detect a random order. A hash table with two entries keeps its
+/// order through all decodings in one of 10,000 cases.
 const SAMPLE_DECODINGS: usize = 16;
 
 /// The codecs of everything that a type sends or receives.
@@ -69,7 +70,8 @@ impl Codec {
     #[cold]
     pub(super) fn find_unstable(self, bytes: &[u8]) -> Option<Unstable> {
         let draft = catching(|| self.draft(bytes)).flatten().ok()?;
-        // Commands wait meanwhile, and a large reply rarely has only small hash tables.
+        // Decode a large reply only once, because commands wait meanwhile. It probably has a large
+        // hash table if it has any, and one decoding reveals that.
         let decodings = if bytes.len() < 4 << 10 { SAMPLE_DECODINGS } else { 1 };
         (0..decodings).map_while(|_| draft.read_back(&self.echo).ok()).flatten().next()
     }
@@ -104,7 +106,8 @@ fn echo_request<T: Serialize + DeserializeOwned>(bytes: &[u8], writer: &mut Writ
     writer.value(&decode_request::<T>(bytes).map_err(Error::Undecodable)?)
 }
 
-/// Encodes an effect or a default as all nodes do, unless it would not decode to what it is.
+/// Encodes an effect or a default value to bytes that are equal on all nodes. Fails if decoding
+/// would change the value.
 pub(super) fn replicable<T: Serialize + DeserializeOwned>(
     value: &T,
     encoding: Encoding,

@@ -5,8 +5,8 @@ use std::fmt;
 use quorate_replicator::{Position, ShardKey};
 use serde::{Deserialize, Serialize};
 
-/// No group reaches this index. The moves are counted above it, because an id has no other room
-/// that the runners of release 0.1.2 would pass on.
+/// Each move of a namespace adds this to the index in its effect ids. No log reaches such an index.
+/// A separate field would not work, because the runners of release 0.1.2 would not pass it on.
 const INDEXES_PER_MOVE: u64 = 10_000_000_000_000;
 
 const ID_BYTES: usize = 18;
@@ -21,8 +21,8 @@ impl EffectId {
         Self(position.epoch, position.index, position.slot, number)
     }
 
-    /// Returns the id in a namespace that has taken part in so many moves. Its earlier groups may
-    /// have had the same position.
+    /// Adjusts the id for a namespace that has taken part in `moves` moves. This keeps ids unique,
+    /// since the same position can occur in the namespace's earlier groups.
     pub(super) const fn after_moves(self, moves: u64) -> Self {
         let offset = moves % (u64::MAX / INDEXES_PER_MOVE) * INDEXES_PER_MOVE;
         Self(self.0, self.1 + offset, self.2, self.3)

@@ -1,4 +1,4 @@
-//! What a type emits for the world outside.
+//! Effects: work outside the cluster that a replicated type requests.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -20,7 +20,7 @@ pub trait Emits: Replicated {
 impl Context {
     /// Stores an effect together with the change of the value: `context.emit::<Self>(&mail)`.
     ///
-    /// To emit is new behaviour, so an existing command begins with it at a new
+    /// Emitting changes what a command does, so an existing command may start to emit only at a new
     /// [version](Self::version).
     ///
     /// # Errors
@@ -34,7 +34,7 @@ impl Context {
     ///
     /// # Panics
     ///
-    /// If they are those of another type.
+    /// If the effects were emitted by another type than `T`.
     pub fn take_effects<T: Emits>(&self) -> Vec<T::Effect> {
         let effects = self.take_encoded_effects();
         effects.iter().map(|it| decode(it).expect("the effects are those of `T`")).collect()

@@ -20,7 +20,7 @@ pub enum EmitError {
     /// The command, deadline or migration would emit more than 1,000 effects, or more than 1 MiB.
     #[error("the effects of one command are too many, or too large")]
     TooLarge,
-    /// The effect would not decode to what it is.
+    /// The effect does not survive encoding and decoding unchanged.
     #[error("the effect cannot be stored")]
     NotStorable,
     /// The context belongs to another type.
@@ -29,8 +29,8 @@ pub enum EmitError {
     /// The group uses a protocol version below 5, because not all nodes are upgraded.
     #[error("effects need protocol version 5")]
     OldProtocol,
-    /// A handler has returned the command while the outbox is full. The command may then only
-    /// replace the handler's effect.
+    /// The outbox is full, and the running command was returned by the handler of an effect. Such a
+    /// command may emit only one effect, in place of the one that was handled.
     #[error("the outbox is full")]
     OutboxFull,
 }

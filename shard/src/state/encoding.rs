@@ -33,21 +33,24 @@ use self::writer::{Writer, Written};
 use crate::envelope;
 use crate::limits::{REPLY_BYTES_MAX, REQUEST_DEPTH_MAX};
 
-/// The nesting of replies and answers, which a caller decodes on its own stack.
+/// Maximum nesting of replies and answers. A caller decodes them on its own stack.
 const ANSWER_DEPTH_MAX: usize = 1024;
 
-/// The protocol version from which the encoder tries each collection, instead of guessing.
+/// The protocol version from which the encoder tests whether a collection keeps its order, instead
+/// of guessing.
 pub(super) const TRIALS_FROM_PROTOCOL: u8 = 6;
 
 /// The form in which a type is sent or stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Encoding {
-    /// The form of `rmp-serde`, which protocol version 4 uses. It loses some shapes.
+    /// The form of `rmp-serde`, which protocol version 4 uses. Some data, such as nested options,
+    /// does not survive it.
     Plain,
-    /// A mark, and then the form that keeps all shapes of JSON, and nested options.
+    /// A marker byte, and then a form that preserves all that JSON does, and also nested options.
     #[default]
     Marked,
-    /// The marked form as protocol version 5 writes it, which guesses what a hash table is.
+    /// The marked form as protocol version 5 writes it, which guesses which collections are hash
+    /// tables.
     Guessed,
 }
 
@@ -70,7 +73,8 @@ impl Encoding {
     ///
     /// # Errors
     ///
-    /// The value's `Serialize` fails, or it is nested too deep. The error continues a sentence.
+    /// The value's `Serialize` fails, or it is nested too deep. The error text lacks a subject,
+    /// which the caller puts in front.
     pub fn encode<T: Serialize + DeserializeOwned>(self, value: &T) -> Result<Vec<u8>, String> {
         self.encode_with(value, usize::MAX, &echo::<T>)
     }
@@ -104,7 +108,8 @@ impl Encoding {
         draft.and_then(|it| it.unsorted(&echo::<T>)).map_err(|error| error.to_string())
     }
 
-    /// Encodes the answer to a read. Sorting can be slow, so it is done only if it `is_compared`.
+    /// Encodes the answer to a read. Sorting hash tables can be slow, so they are sorted only if
+    /// `is_compared` is set.
     pub(super) fn encode_read<T: Serialize + DeserializeOwned>(
         self,
         value: &T,

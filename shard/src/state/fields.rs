@@ -10,7 +10,7 @@ use super::encoding::Encoding;
 use super::encoding::writer::Header;
 use crate::limits::REQUEST_DEPTH_MAX;
 
-/// Each trial decodes the command, so their number is limited.
+/// Limits how many fields are tested by leaving them out, because each test decodes the command.
 pub(super) const TRIALS_MAX: usize = 32;
 
 /// The key of an entry in a command.
@@ -78,11 +78,13 @@ impl<'a> Fields<'a> {
         found.into_values()
     }
 
-    /// Returns the name of a field that this program ignores. `again` is the command's echo.
+    /// Returns the name of a field that this program ignores. `again` is the command after decoding
+    /// and encoding it.
     pub(super) fn ignored(&self, again: &[u8]) -> Option<&str> {
         let mut dropped = Vec::new();
         find_dropped(&self.outline, &Outline::of(again, REQUEST_DEPTH_MAX).ok()?, &mut dropped);
-        // An alias is not written again either, but it has an effect.
+        // A field that was sent under an alias is also missing from `again`, but is not ignored. So
+        // check that leaving the field out changes nothing.
         let mut names = by_name(dropped).into_iter().take(TRIALS_MAX);
         names.find(|(_, keys)| self.without(keys) == Without::Same).map(|(name, _)| name)
     }

@@ -5,8 +5,8 @@
 //! number u32 BE | key        an entry of the map with that number, from 1: (key, value)
 //! ```
 //!
-//! Among the fields, a map is its number in the plain encoding, and a placeholder in the marked
-//! one.
+//! In the encoded fields, a number stands for each `Map` in the plain encoding, and a placeholder
+//! in the marked one.
 
 mod entries;
 
@@ -42,18 +42,19 @@ pub(super) type Visit<'a> = &'a mut dyn FnMut(Option<Encoded>, Option<Encoded>);
 /// The hashes that the entries of a value's maps had when they were stored.
 pub(super) type EntryHashes = HashSet<u64>;
 
-/// A pair of a value.
+/// One of the key-value pairs in which a checkpoint stores a value.
 #[derive(PartialEq, Eq)]
 pub(super) struct Encoded {
     pub(super) key: Vec<u8>,
     pub(super) value: Vec<u8>,
-    /// Its share of the value's digest, unless that is the hash of the pair.
+    /// The pair's contribution to the value's digest. `None` means the hash of the pair itself.
     pub(super) digest: Option<u64>,
-    /// Its member of the [`EntryHashes`].
+    /// The hash to record in [`EntryHashes`], if the pair is an entry of a map.
     pub(super) entry_hash: Option<u64>,
 }
 
-/// An [`Image`] whose fields are a draft. Commands wait for this, but not for the rest.
+/// An [`Image`] whose fields may still have unsorted hash tables. Commands wait while a sketch is
+/// made, but not while it is finished.
 #[derive(Debug)]
 pub(crate) struct Sketch {
     image: Image,
@@ -97,7 +98,8 @@ impl Sketch {
         Ok(Self { image, findings })
     }
 
-    /// Returns a map that is among the fields, because its entries cannot be frozen.
+    /// Reports a map that was encoded with the fields, because its entries contain a lock and so
+    /// cannot be frozen.
     pub(super) fn locked_map(&self) -> Option<Unstable> {
         let offset = self.findings.locked_maps.first()?;
         Some(Unstable::Lock { path: Tree::of(&self.image.fields).ok()?.path(*offset) })
@@ -209,7 +211,7 @@ impl Image {
             difference::check(&whole(&pairs)?, &whole(&again)?, &echo).map_err(about_value)
         };
         changed.extend((0..).map_while(|number| self.chunk(number)).map(|it| (it.key, it.value)));
-        // A type may insist on entries that have not changed.
+        // The type may fail to decode without its unchanged entries, so retry with all pairs.
         check(changed).or_else(|_| check(self.pairs()?))
     }
 

@@ -17,7 +17,7 @@ use crate::checkpoint::shard_loader::damaged;
 use crate::envelope;
 use crate::shard::{Shard, ShardView};
 
-/// Decoding takes a thread, so small values wait until they have this size together.
+/// Decoding starts a thread, so small values are collected until they have this total size.
 const PENDING_BYTES: usize = 1 << 20;
 
 /// Reads the pairs of the catalog and of the values, which follow all shards in a checkpoint.

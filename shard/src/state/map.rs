@@ -137,7 +137,8 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
 
     /// Returns the entries in the order of their keys, for changing their values.
     ///
-    /// The next checkpoint encodes each entry that this has reached, to find the changed ones.
+    /// The next checkpoint encodes every entry that the iterator has visited, to find the changed
+    /// ones.
     pub fn iter_mut(&mut self) -> impl DoubleEndedIterator<Item = (&K, &mut V)> {
         Arc::make_mut(&mut self.root).all_mut().map(|(key, value)| (&*key, value))
     }

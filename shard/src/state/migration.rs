@@ -51,7 +51,7 @@ impl Migration {
         batch: &Batch<'_>,
         outcomes: &mut Outcomes,
     ) {
-        // The next slot is the position of the deadlines in the next batch.
+        // Slot `u32::MAX` is taken: it is the position of the next batch's deadlines.
         let position =
             Position { index: batch.index, slot: u32::MAX - 1, ..core.types.before_batch };
         let migrated =

@@ -6,7 +6,8 @@
 //! row: the encoded effect
 //! ```
 //!
-//! A value with waiting effects cannot be removed, so their namespace neither moves nor cools.
+//! A value with waiting effects cannot be removed. A namespace with effects therefore always has a
+//! value, which keeps it from moving or becoming cold.
 
 use std::ops::Bound;
 use std::time::Instant;
@@ -57,7 +58,8 @@ pub(super) fn has_any(view: ShardView<'_>, name: &str) -> bool {
     waiting(view, name, None).next().is_some()
 }
 
-/// Refuses a step of a type whose effects wait, if the namespace has too many of those or no room.
+/// Refuses a step if its type has waiting effects and the outbox is full: the namespace has too
+/// many effects, or has reached its size limit.
 ///
 /// A step that has run cannot be refused, so its effects may exceed both limits once.
 #[inline]
@@ -101,7 +103,7 @@ pub(super) fn remove(name: &str, last: EffectId, context: &mut ShardContext<'_>)
     Vec::from_iter(done).into_iter().filter(|id| context.remove(TABLE, &id.key(name))).count()
 }
 
-/// Removes one effect. Returns whether it has waited.
+/// Removes one effect. Returns whether it was in the outbox.
 pub(super) fn remove_one(name: &str, id: EffectId, context: &mut ShardContext<'_>) -> bool {
     context.remove(TABLE, &id.key(name))
 }
@@ -121,7 +123,8 @@ pub(super) fn make_way(name: &str, last: EffectId, step: &Context, context: &mut
     remove(name, last, context);
 }
 
-/// Lists the outbox of a type as having just advanced, or as empty.
+/// Updates the group's list of outboxes: records that this outbox has just advanced, or removes it
+/// if it is empty.
 pub(super) fn list(types: &GroupTypes, name: &'static str, shard: &ShardKey, view: ShardView<'_>) {
     let (mut outboxes, outbox) = (types.outboxes(), (name, shard.clone()));
     match has_any(view, name) {

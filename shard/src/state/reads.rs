@@ -15,12 +15,13 @@ use crate::shard::ShardView;
 
 type Read<'a> = &'a dyn Fn(&dyn Value) -> Result<Vec<u8>, String>;
 
-/// Returns whether a query is one of these, which may take any time.
+/// Returns whether a query runs code of the application, and so may take arbitrarily long.
 pub(crate) fn reads_value(query: &[u8]) -> bool {
     matches!(envelope::open_op(query), Ok((QUERY | VALUE | MARKED_VALUE | POSITIONED, _)))
 }
 
-/// Appends the answer to such a query. `position` is that of a [`POSITIONED`] one.
+/// Appends the answer to a query that reads a value. `position` is the position to report for a
+/// [`POSITIONED`] query.
 pub(crate) fn answer(
     (registry, types): (&Registry, &GroupTypes),
     (kind, body): (u16, &[u8]),

@@ -19,7 +19,7 @@ const NEEDS_PROTOCOL: &str = "it needs protocol version 5, so upgrade all nodes"
 /// Precedes the name of a field in a refusal. It must not change.
 const LACKS_FIELD: &str = "the program of the node lacks the field `";
 
-/// A hash table does not keep its order in so many decodings.
+/// A hash table is very unlikely to keep its order through this many decodings.
 const DECODINGS_AS_PROOF: usize = 64;
 
 /// An encoded request that is known to decode to what the caller has passed.
@@ -34,7 +34,7 @@ impl Request {
     ///
     /// # Errors
     ///
-    /// It cannot be encoded, or would not arrive as it is.
+    /// The request cannot be encoded, or decoding would change it.
     pub fn of<T: Serialize + DeserializeOwned + 'static>(request: &T) -> Result<Self, Error> {
         let draft = Draft::write(usize::MAX, |writer| writer.value(request));
         let invalid = |problem| Error::new(ErrorKind::Invalid, format!("the request {problem}"));
@@ -45,7 +45,7 @@ impl Request {
     ///
     /// # Errors
     ///
-    /// It would not arrive as it is.
+    /// Decoding would change the request.
     pub fn encoded(codec: Codec, bytes: Vec<u8>) -> Result<Self, Error> {
         Self::checked(codec, Draft { bytes, findings: Default::default() })
     }
@@ -58,7 +58,7 @@ impl Request {
         Err(Error::new(ErrorKind::Invalid, format!("{refused}: it {:.500}", problem.to_string())))
     }
 
-    /// Takes back the bytes of a request that was sent.
+    /// Rebuilds a request from bytes that were already sent, without checking them again.
     pub fn sent(codec: Codec, bytes: &[u8]) -> Self {
         Self { codec, bytes: bytes.into() }
     }
@@ -73,8 +73,8 @@ impl Request {
         &self.bytes
     }
 
-    /// Returns the bytes without the fields that have their defaults. A later program, which has
-    /// more such fields, gets the same.
+    /// Returns the encoding without the fields that have their default values. The result stays the
+    /// same when a later program adds such fields.
     pub fn without_defaults(&self) -> Vec<u8> {
         let bytes = self.repeatable().unwrap_or_else(|_| self.bytes.clone());
         let Ok(fields) = Fields::of(self.codec, &bytes) else { return bytes.clone() };
@@ -85,8 +85,8 @@ impl Request {
             .omit(&Vec::from_iter(keys.filter(|it| fields.without(it) == Without::Same).flatten()))
     }
 
-    /// Returns bytes that each repeat of the request has. Idempotency keys outlive an upgrade, so
-    /// these are the bytes of release 0.1.2, unless those change by chance.
+    /// Returns an encoding that is the same for each repeat of the request. Idempotency keys
+    /// outlive an upgrade, so it is the encoding of release 0.1.2, unless that has a random order.
     fn repeatable(&self) -> Result<Vec<u8>, String> {
         let convert = |encoding| self.codec.convert(&self.bytes, encoding);
         let guessed = convert(Encoding::Guessed);
@@ -124,7 +124,8 @@ impl Request {
     }
 }
 
-/// Refuses what only members with the marked encoding know, if the group may have others.
+/// Fails if the group's protocol version is too old for the marked encoding, so that some members
+/// may not support it.
 pub(crate) fn check_protocol(protocol: u8) -> Result<(), String> {
     if protocol < MARKED_FROM_PROTOCOL {
         Err(format!("{NOT_ACTIVE}{NEEDS_PROTOCOL}, and unset node.protocol_max"))
@@ -134,7 +135,8 @@ pub(crate) fn check_protocol(protocol: u8) -> Result<(), String> {
 }
 
 /// Refuses a marked command that other members might not decode, or of which this program would
-/// ignore a part. A released client sends plain commands, and could not leave a field out.
+/// ignore a part. Plain commands always pass, because the older clients that send them cannot retry
+/// without a field.
 ///
 /// # Errors
 ///

@@ -15,7 +15,7 @@ use crate::rows::table::Table;
 /// Stored in the data directory; must not change.
 pub(crate) const TABLE: u8 = 4;
 
-/// The table of the [outbox](super::outbox). Stored, too.
+/// The table of the [outbox](super::outbox). The number is stored, and must not change.
 pub(super) const OUTBOX: u8 = 11;
 
 pub(super) const TABLES: &[Table] = &[Table::new(TABLE), Table::new(OUTBOX)];

@@ -1,4 +1,5 @@
-//! What a group grants to the *runner*, the process that calls the handler of effects.
+//! The operations of the *runner*, the process that calls the handler of effects, and its
+//! exemptions from limits.
 //!
 //! Only the runner can empty a full outbox, so no limit may keep it from its work.
 
@@ -11,27 +12,30 @@ pub const EFFECTS_DONE: u16 = 152;
 /// `(type, id, command)`: if that effect still waits, removes it and the earlier ones, and applies
 /// the command. The reply is as for any command, and nil if the effect was gone.
 pub const COMPLETE_EFFECT: u16 = 157;
-/// `(type, id)`: removes only that effect. The reply is whether it has waited.
+/// `(type, id)`: removes only that effect. The reply is whether it was in the outbox.
 pub const DROP_EFFECT: u16 = 158;
 
-/// Has the locks with which the runners of each type elect one. Its name begins those of the
-/// namespaces with their locks in other groups.
+/// The namespace of the locks that elect the runner of each type. The namespaces of the runners'
+/// locks in other groups have this name as a prefix.
 pub const LOCK_NAMESPACE: &str = "quorate/effects";
 
-/// The protocol version with these exemptions, with the commands of handlers, with drops, and with
-/// ids that count moves.
+/// The protocol version that adds the runner's exemptions from limits, `COMPLETE_EFFECT`,
+/// `DROP_EFFECT`, and effect ids that count moves.
 pub(crate) const FROM_PROTOCOL: u8 = 6;
 
-/// The size up to which such a namespace grows in a full group. A waiting runner takes under 1 KiB.
+/// The size up to which a namespace with runners' locks may grow in a full group. A waiting runner
+/// takes under 1 KiB.
 const LOCK_BYTES_MAX: u64 = 256 << 10;
 
-/// Returns whether no rate applies to an administrator's operation.
+/// Returns whether an operation removes effects, and so is exempt from rate limits if an
+/// administrator sends it.
 pub(crate) fn is_removal(operation: &[u8], protocol: u8) -> bool {
     protocol >= FROM_PROTOCOL
         && matches!(open_op(operation), Ok((EFFECTS_DONE | COMPLETE_EFFECT | DROP_EFFECT, _)))
 }
 
-/// Returns whether no limit of the access rules applies to an administrator in this namespace.
+/// Returns whether a namespace holds runners' locks, so that administrators are exempt from the
+/// limits of the access rules in it.
 pub(crate) fn has_locks(shard: &ShardKey, protocol: u8) -> bool {
     protocol >= FROM_PROTOCOL && shard.as_str().starts_with(LOCK_NAMESPACE)
 }

@@ -16,12 +16,12 @@ use self::node::{Id, Node};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Schema(Vec<Node>);
 
-/// The keys of the entries in a value that a schema does not vouch for.
+/// The keys in an encoded value that the type of a schema may not know.
 #[derive(Debug, Default)]
 pub(super) struct Doubts<'a> {
-    /// Fields that it lacks.
+    /// Fields that the schema lacks.
     pub(super) lacking: Vec<&'a Outline<'a>>,
-    /// Entries of a part that it cannot see into.
+    /// Keys within a part whose structure serde does not reveal.
     pub(super) hidden: Vec<&'a Outline<'a>>,
 }
 
@@ -46,7 +46,7 @@ impl Schema {
         value: &'a Outline<'a>,
         doubts: &mut Doubts<'a>,
     ) -> Result<(), String> {
-        // Wrappers can form a cycle.
+        // The loop is bounded, because wrapper types can form a cycle.
         for _ in &self.0 {
             match (self.node(id), &value.form) {
                 (Node::Optional(_), Form::Nil) => return Ok(()),

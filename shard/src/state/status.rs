@@ -23,8 +23,9 @@ pub struct TypeStatus {
     pub program_version: u32,
     /// Whether the group uses the version and all commands of this node's program.
     pub is_current: bool,
-    /// The members that have not announced that version and those commands. It is empty once the
-    /// type is current, and while no member has announced them, not even this one.
+    /// The members that have not announced this program's version and commands. The list is empty
+    /// once the type is current. It is also empty while no member, not even this node, has
+    /// announced them.
     pub waits_for: Vec<NodeId>,
     /// The number of namespaces with a value.
     pub values: u64,

@@ -5,7 +5,7 @@ use quorate_replicator::application::{Culprit, Step};
 use super::catalog::ValueId;
 use super::effect_id::EffectId;
 
-/// What a value is made to do.
+/// The kind of step that runs on a value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Task {
     /// Apply the command in this slot.
@@ -19,7 +19,7 @@ pub(super) enum Task {
 
 #[derive(Debug, Default)]
 pub(crate) struct Steps {
-    /// Stays set after a panic.
+    /// The running step. It stays set after a panic, and so identifies the step that panicked.
     running: Option<(Task, ValueId)>,
     /// The names of the steps that the current batch leaves out.
     pub(crate) skipped: Vec<String>,

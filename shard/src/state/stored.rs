@@ -17,7 +17,7 @@ use crate::checkpoint::layout;
 /// A smaller value is not held against the size limit of its namespace.
 const LARGE_BYTES: u64 = 4 << 10;
 
-/// The thread that stores a checkpoint brings this up to date.
+/// The values as of the last checkpoint. The thread that stores a checkpoint updates them.
 #[derive(Debug, Default)]
 pub(super) struct Stored {
     values: BTreeMap<ValueId, StoredValue>,
@@ -77,8 +77,9 @@ impl Stored {
         Ok(pairs)
     }
 
-    /// Adds a value that was restored from `found`. Returns the pairs in which this program encodes
-    /// it differently: later checkpoints store only changes, and must be equal on all its nodes.
+    /// Adds a value that was restored from `found`. Returns corrections for the pairs that this
+    /// program encodes differently. Later checkpoints store only changes, so without the
+    /// corrections they could differ between nodes that run the same program.
     pub(super) fn restored(
         &mut self,
         id: &ValueId,

@@ -102,7 +102,8 @@ pub(super) trait Entry {
     /// Returns the drafts of its key, and of the whole entry.
     fn drafts(&self) -> Result<[Draft; 2], Error>;
 
-    /// Returns the same in an older encoding. The error continues a sentence.
+    /// Encodes the key and the whole entry in an older encoding. The error text lacks a subject,
+    /// which the caller puts in front.
     fn encode(&self, encoding: Encoding, echo: Echo<'_>) -> Result<[Vec<u8>; 2], String>;
 }
 
@@ -138,7 +139,8 @@ pub(super) fn collecting<T>(encode: impl FnOnce() -> T) -> (T, Vec<Box<dyn Froze
     (encode(), SET_ASIDE.take().unwrap_or_default())
 }
 
-/// Passes a map to [`collecting`], and returns its number. Returns the map outside of that call.
+/// Passes a map to the enclosing call of [`collecting`], and returns the map's number. Without such
+/// a call, returns the map as the error.
 pub(super) fn set_aside(map: Box<dyn Frozen>) -> Result<u32, Box<dyn Frozen>> {
     SET_ASIDE.with_borrow_mut(|maps| {
         let Some(maps) = maps else { return Err(map) };

@@ -1,6 +1,7 @@
 //! Finds the values that exceed a limit, and the effects that do not run.
 //!
-//! Both depend on the checkpoints or the clock of this node, so they refuse nothing.
+//! The results depend on this node's checkpoints and clock, so they are only reported, and never
+//! cause a refusal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +14,8 @@ use crate::access::Policy;
 /// An outbox that has not advanced for this long is stuck.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Describes a limit that the values of a group exceed. `room` is what its rows leave of its own.
+/// Describes a limit that the values of a group exceed. `room` is the part of the group's state
+/// limit that its rows leave free.
 pub(crate) fn oversized(
     (group, types): (GroupId, &GroupTypes),
     policy: &Policy,

@@ -75,7 +75,8 @@ pub(crate) struct Held {
     pub(super) value: Box<dyn Value>,
     /// The generation of the journal in which the value last changed, or 0.
     pub(super) changed_in: u32,
-    /// Whether checkpoints store it plain, as they do until it changes under protocol version 5.
+    /// Whether checkpoints store the value in the plain encoding. They do until it first changes
+    /// under protocol version 5 or later.
     pub(super) is_plain: bool,
 }
 

@@ -42,7 +42,7 @@ pub const ACTIVATE: u16 = 143;
 pub const DEFINE: u16 = 144;
 /// A [`shape_announcement`]. The reply is nil.
 pub const ANNOUNCE_SHAPES: u16 = 150;
-/// Nil: lets the effects of a restored group run. The reply is whether they were held.
+/// Lets the effects of a restored group run. The body is nil. The reply is whether they were held.
 pub const RELEASE_EFFECTS: u16 = 153;
 
 /// The query `(type, name of the query, query)`. The answer is the encoded answer.
@@ -65,7 +65,7 @@ pub const OUTBOXES: u16 = 155;
 /// The query `(kind, encoded body)`, of [`QUERY`] or [`MARKED_VALUE`]. The answer is `(position,
 /// encoded answer)`.
 pub const POSITIONED: u16 = 156;
-/// The query `(type, id)`. The answer is that of [`EFFECTS`], from behind that id.
+/// The query `(type, id)`. Like [`EFFECTS`], but lists the effects after that id.
 pub const EFFECTS_AFTER: u16 = 159;
 
 pub(crate) fn is_command(operation: &[u8]) -> bool {

@@ -23,7 +23,7 @@ pub(crate) fn shard(text: &str) -> ShardKey {
     ShardKey::parse(text).expect("tests use good names")
 }
 
-/// Returns a config with `usual` cases for the budget `full`.
+/// Returns a config whose number of cases follows the test budget. It is `usual` for `full`.
 pub(crate) fn cases(usual: u32) -> ProptestConfig {
     ProptestConfig::with_cases(budget(usual.div_ceil(4), usual, usual * 20))
 }

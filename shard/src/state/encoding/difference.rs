@@ -11,7 +11,8 @@ use super::trials::{self, Echo};
 use super::unstable::Unstable;
 use super::writer::Error;
 
-/// Checks that `again` has lost nothing of `first`. Both are sorted, and so is each `echo`.
+/// Checks that `again`, the result of decoding and encoding `first`, has lost nothing. Hash tables
+/// must be sorted in both, and in the results of `echo`.
 ///
 /// Returns a hash table that the encoder has not noticed, if its order differs this time.
 pub(crate) fn check(first: &[u8], again: &[u8], echo: Echo<'_>) -> Result<Option<Unstable>, Error> {
@@ -36,7 +37,7 @@ pub(crate) fn check(first: &[u8], again: &[u8], echo: Echo<'_>) -> Result<Option
     for at in trials::find_forgetful(&tree, &doubts, echo) {
         unexplained.remove(&at);
     }
-    // A mistake changes the order in the same way each time, and a hash table does not.
+    // A faulty `Deserialize` changes the order in the same way each time. A hash table does not.
     for _ in 0..NEIGHBOURS_AS_PROOF {
         if unexplained.is_empty() {
             return Ok(unnoticed.map(|at| Unstable::Order { path: tree.path(at) }));
@@ -132,7 +133,7 @@ fn compare<'a>(
     })
 }
 
-/// No key holds a hash table, so any order within it counts.
+/// Compares two map keys. A key cannot hold a hash table, so a changed order is a difference.
 fn compare_keys<'a>(first: Node<'a>, again: Node<'a>) -> Result<(), usize> {
     let mut reordered = Vec::new();
     let is_same = compare(first, again, &mut reordered).is_ok() && reordered.is_empty();

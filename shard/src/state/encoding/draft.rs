@@ -33,7 +33,7 @@ impl Draft {
         catching(|| Self::write(usize::MAX, |it| echo(bytes, it))).map_err(Error::Undecodable)?
     }
 
-    /// Returns the bytes for a caller.
+    /// Returns the bytes for an answer that is not hashed, so hash tables may stay unsorted.
     pub(super) fn unsorted(self, echo: Echo<'_>) -> Result<Vec<u8>, Error> {
         if self.findings.extensions.is_empty() { Ok(self.bytes) } else { self.canonical(echo) }
     }
@@ -50,7 +50,8 @@ impl Draft {
         Ok(trials::sort(&Tree::of(&self.bytes)?, &self.findings.doubts, &echo))
     }
 
-    /// Returns the bytes for a hash. They are sorted, and spelt as on a node that has restarted.
+    /// Returns the bytes to hash. Hash tables are sorted, and each negative zero has the form that
+    /// it takes after decoding, as on a node that has restarted.
     #[inline]
     pub(crate) fn canonical(self, echo: Echo<'_>) -> Result<Vec<u8>, Error> {
         if !self.findings.need_echo() {
@@ -60,7 +61,8 @@ impl Draft {
         if self.findings.depth > REQUEST_DEPTH_MAX { on_deep_stack(finish) } else { finish() }
     }
 
-    /// Returns the `sorted` bytes as they are read back, if the sign of a zero may get lost.
+    /// Decodes and encodes the `sorted` bytes again if they contain a negative zero, whose sign may
+    /// get lost in decoding.
     pub(crate) fn respelt(&self, sorted: &[u8], echo: Echo<'_>) -> Option<Vec<u8>> {
         let again = self.findings.has_negative_zero.then(|| sorted_echo(sorted, echo))??;
         difference::check(sorted, &again, &|it| sorted_echo(it, echo)).ok().and(Some(again))
@@ -87,7 +89,7 @@ impl Draft {
         }
     }
 
-    /// Returns a hash for this process, which the order of a hash table does not change.
+    /// Returns a hash that ignores the order of hash tables. It is valid only within this process.
     pub(crate) fn local_hash(&self) -> Result<u64, Error> {
         Ok(match self.findings.doubts.is_empty() {
             true => local_hash(&self.bytes),

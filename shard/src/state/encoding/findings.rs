@@ -1,4 +1,4 @@
-//! What the writer notices, and cannot settle without decoding.
+//! The parts of an encoding that need a check after writing, such as possible hash tables.
 
 use std::ops::Range;
 
@@ -23,7 +23,8 @@ impl Findings {
         !self.doubts.is_empty() || !self.extensions.is_empty() || self.has_negative_zero
     }
 
-    /// Returns whether a finding lies behind `offset`, so that the bytes there must stay in place.
+    /// Returns whether a doubt or an extension lies after `offset`. Moving the bytes there would
+    /// invalidate its offset.
     pub(super) fn has_any_behind(&self, offset: usize) -> bool {
         self.doubts.last().map(|it| it.at).max(self.extensions.last().copied()) > Some(offset)
     }
@@ -35,7 +36,7 @@ impl Findings {
         while self.extensions.pop_if(|at| *at >= offset).is_some() {}
     }
 
-    /// Follows the items of the last list or map, whose `header` now has `length` bytes.
+    /// Shifts the offsets within the last list or map, after its `header` was resized to `length`.
     pub(super) fn resize(&mut self, header: &Range<usize>, length: usize) {
         let shift = |offsets: &mut dyn DoubleEndedIterator<Item = &mut usize>| {
             let within = offsets.rev().take_while(|at| **at >= header.start);
@@ -49,7 +50,7 @@ impl Findings {
     }
 }
 
-/// Items whose order may be no part of their value.
+/// Items of a list or map that may come from a hash table, so that their order may be random.
 #[derive(Clone, Debug)]
 pub(super) struct Doubt {
     /// The offset of their list or map.
@@ -61,12 +62,13 @@ pub(super) struct Doubt {
 /// Where the items of a [`Doubt`] come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// Anything, so a part of their order may be part of the value. In serde's buffer, for example,
-    /// the fields of a struct look like the entries of its flattened map.
+    /// The source is unknown, so the order may matter for some items and not for others. In serde's
+    /// buffer, for example, the fields of a struct look like the entries of its flattened map.
     Unknown,
-    /// One table, which keeps all of its order or none. With a fixed hasher, it would otherwise
-    /// seem to keep that of the keys that collide.
+    /// A single table, which keeps all of its order or none. Without this rule, a table with a
+    /// fixed hasher would seem to keep the order of colliding keys.
     Table,
-    /// A hash set that waits for the doubts within its elements.
+    /// A known hash set, which can be sorted only after the doubts within its elements are
+    /// resolved.
     HashSet,
 }

@@ -1,10 +1,12 @@
-//! How protocol version 5 guesses which lists and maps are hash tables. Its logs replay with this.
+//! How protocol version 5 guesses which lists and maps are hash tables. Replaying a log of that
+//! version needs the same guesses.
 //!
 //! A serializer usually learns the type of a map. Behind `#[serde(flatten)]` or a tag it gets only
 //! the entries, and a `HashMap` looks like an `IndexMap`. The encoder then tries once whether the
 //! map keeps the order in which it is decoded, and remembers the result for that place.
 //!
-//! These guesses can be wrong, but have decided hashed bytes, so they must not change.
+//! These guesses can be wrong. They must not change, because their results are hashed into existing
+//! histories.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

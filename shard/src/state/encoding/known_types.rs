@@ -1,6 +1,7 @@
 //! The types that the encoder knows by their full paths. It [tries](super::trials) all others.
 //!
-//! The lists of collections decide hashed bytes, so they can change only with a protocol version.
+//! The lists in this module affect bytes that are hashed, so changing one needs a new protocol
+//! version.
 
 use std::any::type_name;
 use std::collections::{HashMap, HashSet};

@@ -30,7 +30,7 @@ pub(crate) fn write(
     let keeps_order = |site| {
         let mut kept = 0;
         for order in [Ordering::Greater, Ordering::Less].into_iter().cycle() {
-            // A type that refuses another order depends on its own.
+            // If the type refuses the reordered entries, their order matters.
             let Some(seen) = round_trip(site, Some(order)) else { break };
             let Some(neighbours) = seen.neighbours_all_in(order) else { return false };
             kept += neighbours.min(NEIGHBOURS_AS_PROOF / 2);

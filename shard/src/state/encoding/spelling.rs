@@ -1,6 +1,6 @@
 //! The spellings that count as equal: a zero with and without its sign, as a float or as text.
 //!
-//! This list decides hashed bytes, so it can grow only with a protocol version.
+//! These rules affect bytes that are hashed, so adding a spelling needs a new protocol version.
 
 use quorate_replicator::msgpack::Head;
 

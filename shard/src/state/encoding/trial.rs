@@ -1,4 +1,5 @@
-//! Concludes from the echoes of one list or map whether its order is part of its value.
+//! Decides whether the order of one list or map is part of its value. The evidence is its *echoes*:
+//! the results of decoding it and encoding it again.
 //!
 //! ```text
 //!   a list --> Repeat: does a repeated element return? -- yes --> keep the order
@@ -10,14 +11,16 @@
 //!                '-- neither, in enough rounds -----------------> keep the order
 //! ```
 //!
-//! A type that refuses a change gets its items unchanged, and a random hasher still gives it away.
+//! If the type refuses to decode repeated or reversed items, the trial passes them unchanged. A
+//! hash table with a random hasher is still detected, because its echoes differ.
 
 use std::ops::Range;
 
 use super::findings::{Doubt, Source};
 
-/// How often neighbours must return as before. A hash table does that each time with a probability
-/// of at most 9/16, and so passes in one of 10^18 cases.
+/// How often adjacent items must keep their order before a collection counts as ordered. A hash
+/// table keeps it with a probability of at most 9/16 each time, and so passes in one of 10^18
+/// cases.
 pub(super) const NEIGHBOURS_AS_PROOF: usize = 72;
 
 /// What the next round does to the items of a trial.
@@ -29,7 +32,8 @@ pub(super) enum Stage {
     Done,
 }
 
-/// How two neighbours have returned in all rounds.
+/// The order of two adjacent items in the echoes so far: always as passed, always swapped, or
+/// varying (`Broken`).
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Link {
     AsPassed,
@@ -57,7 +61,7 @@ struct Evidence {
     links: Vec<Link>,
     /// The first echo of the items as they are, and of the reversed ones.
     echoes: [Option<Vec<Option<usize>>>; 2],
-    /// Whether the broken links are known to mean nothing.
+    /// Whether the order across broken links is known to be no part of the value.
     forgets: bool,
     /// Whether some items differ only in an order within them. If that is random, their bytes take
     /// each other's places, and only many rounds show that.

@@ -14,10 +14,12 @@ use super::tree::{Item, Node, Tree};
 use super::trial::{Stage, Trial};
 use super::writer::MARKED;
 
-/// Most trials end within so many rounds. The others go on without the bulk of the value.
+/// The number of rounds that decode the whole value. Most trials end within them, and the others
+/// continue on a pruned copy.
 const ROUNDS_IN_FULL: usize = 3;
 
-/// They keep this many items of each list and map, since a tuple or a struct needs all of its own.
+/// The pruned copy keeps this many items of each list and map, because a tuple or a struct decodes
+/// only with all its items.
 const ITEMS_KEPT: usize = 64;
 
 /// Returns the echo of an encoding, unless the type refuses it.
@@ -30,7 +32,7 @@ pub(super) fn sort(tree: &Tree<'_>, doubts: &[Doubt], echo: Echo<'_>) -> Vec<u8>
         tree.node(*at).items().take(items.end).skip(items.start).map(|item| item.range())
     };
     let mut trials = Trials::new(tree, doubts);
-    // Items that are sorted already have the same bytes with either result.
+    // Items that are already sorted need no trial: either result gives the same bytes.
     trials.all.retain(|it| {
         it.has_inner || !ranges(&it.doubt).is_sorted_by_key(|item| sort_key(&bytes[item]))
     });
@@ -62,7 +64,7 @@ pub(super) fn find_forgetful(tree: &Tree<'_>, doubts: &[Doubt], echo: Echo<'_>) 
 struct Trials {
     /// In the order of their offsets.
     all: Vec<Trial>,
-    /// The first stage that a trial of this round is in.
+    /// The earliest stage among the trials of this round. Earlier stages change the items more.
     boldest: Stage,
 }
 
@@ -133,11 +135,12 @@ impl Trials {
             let (echoed, boldest) = (echo(&changed), self.boldest);
             match echoed.as_deref().and_then(|it| Tree::of(it).ok()) {
                 Some(echoed) => self.observe(tree.root(), echoed.root()),
-                // Nobody can decode these bytes, so it only matters that all nodes have the same.
+                // Even the unchanged bytes do not decode. Sort everything, so that at least all
+                // nodes have the same bytes.
                 None if boldest == Stage::Unchanged => self.all.iter_mut().for_each(Trial::forget),
                 None => {}
             }
-            // The boldest change is the likeliest cause of all that the echo lacks.
+            // If items are missing from the echo, blame the trials that changed their items most.
             let lacking = self.all.iter().filter(|it| it.is_awaited).map(Trial::stage).min();
             for trial in
                 self.all.iter_mut().filter(|it| it.is_awaited && Some(it.stage()) == lacking)

@@ -1,6 +1,7 @@
 //! The parts of a type that work, but whose encoding the nodes cannot rely on.
 
-/// Such a part. The problem `encoding_unstable` and the simulator report it.
+/// A part of a type with an unreliable encoding. The problem `encoding_unstable` and the simulator
+/// report it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Unstable {
     /// A hash table that looks like a `Vec` or a struct.

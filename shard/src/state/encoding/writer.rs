@@ -28,7 +28,7 @@ const NIL: u8 = 0xc0;
 /// Begins every marked encoding.
 pub(super) const MARKED: &[u8] = &[MARK];
 
-/// Why a value has no encoding. The text continues a sentence.
+/// Why a value cannot be encoded. The text lacks a subject, which the caller puts in front.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error("has more than {0} bytes")]
@@ -122,8 +122,8 @@ impl Writer {
         }
     }
 
-    /// Runs `write`, whose bytes may be moved. Their maps stay in them, because the order of the
-    /// placeholders numbers the maps.
+    /// Runs `write` for bytes that sorting may move later. No map is set aside meanwhile, because
+    /// such maps are numbered by the order of their placeholders.
     fn movable(&mut self, write: impl FnOnce(&mut Self) -> Written) -> Result<Range<usize>, Error> {
         let (start, maps) = (self.bytes.len(), self.maps.take());
         write(self)?;
@@ -186,7 +186,8 @@ impl Writer {
     }
 }
 
-/// Returns whether the first kilobytes of a value have a lock. Commands wait meanwhile.
+/// Returns whether the first 4 KiB of a value contain a type with a lock. The search is limited
+/// because commands wait for it.
 fn begins_with_lock(value: &impl Serialize) -> bool {
     let mut probe = Writer { has_lock: Some(false), ..Writer::new(4 << 10) };
     let _may_be_larger = probe.value(value);

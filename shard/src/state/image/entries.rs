@@ -13,11 +13,13 @@ use crate::state::encoding::tree::{Tree, local_hash};
 use crate::state::encoding::writer::Writer;
 use crate::state::stored_map::{Entry, Frozen, Pairs, pair_key};
 
-/// How many unchanged entries of each map a checkpoint encodes, to see whether they still are.
+/// How many entries of each map a checkpoint encodes again, to detect changes that bypassed the
+/// map.
 const RECHECKED_ENTRIES: usize = 1024;
 
 impl Image {
-    /// Checks that the share of the entries whose `turn` it is have their `stored` hashes.
+    /// Checks that a sample of each map's entries still have their `stored` hashes. `turn` selects
+    /// the sample, so that successive checkpoints cover all entries.
     pub(crate) fn recheck(&self, stored: &EntryHashes, turn: usize) -> Result<(), String> {
         for (number, map) in (1..).zip(&self.maps).filter(|_| self.encoding == Encoding::Marked) {
             let first = turn % map.len().div_ceil(RECHECKED_ENTRIES).max(1) * RECHECKED_ENTRIES;

@@ -7,7 +7,8 @@ use super::probe::{End, Name, Probe, Request};
 use crate::limits::REQUEST_DEPTH_MAX;
 use crate::state::guard::catching;
 
-/// Further parts of a type stay hidden, so that its schema fits into a frame.
+/// Maximum number of probes for one type, so that its schema fits into a frame. Any further parts
+/// stay hidden.
 const PROBES_MAX: usize = 8192;
 
 /// The most fields that are sought in a variant of a tagged enum.
@@ -80,8 +81,8 @@ impl Discovery {
         let End::UnknownVariant(variants) = feed(&[Probe::Text(tag), Probe::Text("\0")])? else {
             return None;
         };
-        // A field may be given by its number. Given twice, with a value that it accepts, it
-        // reveals its name.
+        // Serde accepts a field's number in place of its name. Passing the number twice, with a
+        // valid value, causes a "duplicate field" error that reveals the name.
         let values = [
             Probe::Nil,
             Probe::Number(1),

@@ -73,7 +73,7 @@ pub(super) enum Probe<'a> {
     Number(u64),
     Text(Name),
     EmptyList,
-    /// Keys and values by turns.
+    /// Alternating keys and values.
     Entries(&'a [Self]),
 }
 

@@ -19,7 +19,7 @@ struct Mailer;
 
 impl Replicated for Mailer {
     const NAME: &str = "mailer";
-    /// So many mails with this text.
+    /// The number of mails to emit, and their text.
     type Command = (usize, String);
     /// The number of mails that it has emitted.
     type Reply = usize;

@@ -1,4 +1,5 @@
-//! An order that is part of a value stays, and any other gives the same bytes on all nodes.
+//! The encoder keeps the order of ordered collections, and sorts all others, so that all nodes get
+//! the same bytes.
 
 use std::collections::{BTreeSet, BinaryHeap, HashMap, HashSet};
 use std::hash::{BuildHasherDefault, DefaultHasher};

@@ -1,4 +1,4 @@
-//! Reading back passes equal spellings, and names the path of any other difference.
+//! Reading back tolerates a zero that loses its sign, and names the path of any other difference.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
