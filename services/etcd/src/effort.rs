@@ -16,7 +16,8 @@ const BYTES_PER_ROW: usize = 256;
 /// A range counts as at least this many rows, because earlier frames of its batch may fill it.
 const RANGE_ROWS_MIN: usize = 32;
 
-/// A key counts as this many rows at an old revision, to which a walk leads.
+/// Reading a key at an old revision counts as this many rows, because it walks back through the
+/// key's versions.
 const OLD_KEY_ROWS: usize = 32;
 
 pub(crate) struct Estimates;

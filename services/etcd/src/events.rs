@@ -11,10 +11,12 @@ use crate::rows::{Stored, VERSIONS};
 /// A page ends with the event that reaches this size. Each slow watcher may hold one.
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// A reader that is further behind first looks for its events through its keys.
+/// A reader that is more revisions behind than this first tries to find its events by looking up
+/// its keys, instead of scanning the history.
 const SCANNED_REVISIONS_MAX: i64 = 64;
 
-/// It reads the whole history instead if it has more keys and events than this.
+/// The lookup by keys falls back to scanning the history if it meets more keys and events than
+/// this.
 const LOOKUPS_MAX: usize = 2048;
 
 pub(crate) fn page(view: ShardView<'_>, head: &Head, follow: &Follow<'_>) -> Events {
@@ -31,7 +33,7 @@ pub(crate) fn page(view: ShardView<'_>, head: &Head, follow: &Follow<'_>) -> Eve
         return Events::Compacted(head.compacted);
     }
     let (mut events, mut bytes, mut meter) = (Vec::new(), 0, Meter::page());
-    // The keys do not lead to the deletes of the compacted revision.
+    // A lookup by keys would miss the deletes of the compacted revision, so exclude that revision.
     let is_far_behind =
         (head.compacted + 1..head.revision - SCANNED_REVISIONS_MAX).contains(&from.revision);
     let found = (is_far_behind && !is_live && from.number == 0)

@@ -43,7 +43,8 @@ impl Extension for Etcd {
     }
 
     fn permission(&self, kind: u16, _: &[u8]) -> Permission {
-        // The revision that an import sets can become the floor of all namespaces.
+        // An import needs a cluster administrator, because the revision that it sets can become the
+        // revision floor of all namespaces.
         if kind == IMPORT { Permission::ClusterAdmin } else { Permission::ReadWrite }
     }
 
@@ -162,7 +163,8 @@ impl Extension for Etcd {
             (LEASES, Ok(id)) => leases::end(context, i64::from_be_bytes(id)).map(drop),
             _ => Ok(()),
         };
-        // None needs room, so only the rows of a corrupt checkpoint can make them fail.
+        // Ignore the error. These steps need no room, so only rows from a corrupt checkpoint can
+        // make them fail.
         drop(done);
     }
 

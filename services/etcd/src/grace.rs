@@ -1,7 +1,8 @@
-//! Delays a self-compaction, so that it overtakes no live watch and no list that is under way.
+//! Delays automatic compaction, so that running watches and paged reads can finish with the old
+//! revisions.
 //!
-//! A *grace* is a row with the revision at which it began, and a size for the history. After its
-//! deadline, the row stays while the sweep compacts up to that revision.
+//! This delay is the *grace*. Its row holds the revision at which it began, and the target size of
+//! the history. After its deadline, the row stays while the sweep compacts up to that revision.
 
 use bytes::Buf as _;
 use quorate_shard::{Refusal, ShardContext, ShardView};
@@ -14,8 +15,8 @@ pub(crate) const GRACE_KEY: &[u8] = b"grace";
 
 const GRACE_MS: u64 = 5000;
 
-/// Has the history shrunk if it takes more than a quarter of `space`, which is the room that live
-/// data leaves. There is no grace if that `is_urgent`.
+/// Schedules a compaction if the history takes more than a quarter of `space`, the room that live
+/// data leaves. With `is_urgent`, the compaction starts without a grace.
 pub(crate) fn limit_history(
     context: &mut ShardContext<'_>,
     head: &mut Head,

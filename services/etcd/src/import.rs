@@ -108,7 +108,8 @@ fn finish(context: &mut ShardContext<'_>, revision: i64) -> Result<(), Refusal> 
     context.remove(META, IMPORT_KEY);
     // Only this write can lack room, so it comes before the jump, which no rollback would undo.
     head.store(context)?;
-    // A restore or a removal goes by the revision of the namespace.
+    // Raise the namespace's own revision too, because a restore or a removal derives the next
+    // revision floor from it.
     context.jump_to(revision as u64);
     Head { floor: context.revision_floor(), ..head }.store(context)?;
     leases::start_imported(context)

@@ -63,7 +63,8 @@ pub(crate) fn import(context: &mut ShardContext<'_>, id: i64, ttl: i64) -> Resul
     )
 }
 
-/// Starts all leases. One that only its keys name has just ended, and gets the shortest TTL.
+/// Starts all imported leases. A lease that keys refer to, but that was not imported, has just
+/// ended at the source, and gets the shortest TTL.
 pub(crate) fn start_imported(context: &mut ShardContext<'_>) -> Result<(), Refusal> {
     let rows = |table| context.range(table, Bound::Unbounded, Bound::Unbounded);
     let mut ttls = BTreeMap::from_iter(rows(ATTACHED).map(|(mut key, _)| (key.get_i64(), TTL_MIN)));

@@ -11,7 +11,7 @@ const ROWS_FREE: usize = 512;
 /// Copying or comparing this many bytes counts as examining a row.
 const BYTES_PER_ROW: usize = 1024;
 
-/// From protocol version 5 on, this many bytes of a reply take as much of the batch as a row.
+/// From protocol version 5 on, this many bytes of a reply count as one row of the batch's budget.
 const REPLY_BYTES_PER_ROW: usize = 64;
 
 /// A page ends after this many rows, so that writers wait for at most about a millisecond.

@@ -1,4 +1,5 @@
-//! A transaction as protocol version 4 decodes it. A replay must refuse the same ones.
+//! Decodes a transaction with the limits of protocol version 4, so that replaying an old log
+//! refuses the same transactions.
 
 #![expect(dead_code, reason = "the types are only decoded")]
 

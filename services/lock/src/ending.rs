@@ -53,7 +53,8 @@ impl<'a> Ending<'a> {
         self.step = Step::WithIntent(Request::new(self.kv, self.shard, protocol::END, body));
     }
 
-    /// Returns whether it ended the target. After an error, another call continues.
+    /// Ends the target, and returns whether this call has ended it. After an error, call again to
+    /// continue.
     ///
     /// It stops if `is_superseded`, which it checks between receiving an intent and confirming it.
     /// A successor that begins after that check cancels the intent.

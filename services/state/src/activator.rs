@@ -28,7 +28,7 @@ const GROUPS_AT_ONCE: usize = 64;
 #[derive(Debug)]
 pub struct Activator {
     task: JoinHandle<()>,
-    /// Whether the task has found that it can take no further step at once.
+    /// Whether the task has done all that it can without waiting.
     has_paused: watch::Receiver<bool>,
 }
 
@@ -39,8 +39,9 @@ impl Activator {
         Self { task: tokio::spawn(run(Types::new(kv), paused, report)), has_paused }
     }
 
-    /// Like [`start`](Self::start), for a database at version 1, which needs no activation. It
-    /// writes nothing until the first commands have shown that all members have guards.
+    /// Like [`start`](Self::start), for a database at version 1, which needs no activation. The
+    /// task writes nothing until the cluster uses protocol version 5, which shows that all members
+    /// have guards.
     pub fn start_later(kv: Kv, report: impl Fn(Option<String>) + Send + 'static) -> Self {
         let (paused, has_paused) = watch::channel(false);
         let task = async move {
@@ -54,7 +55,7 @@ impl Activator {
         Self { task: tokio::spawn(task), has_paused }
     }
 
-    /// Waits until the types are active, or wait for something else than this node.
+    /// Waits until the types are active, or until this node can do nothing more to activate them.
     ///
     /// # Cancel safety
     ///
@@ -80,7 +81,8 @@ async fn run(types: Types, paused: watch::Sender<bool>, report: impl Fn(Option<S
     let replicator = types.kv.session().replicator();
     let mut pending = replicator.shard_of_each_group();
     let (began, mut backoff, mut reported) = (Instant::now(), BACKOFF, None);
-    // The groups that have nothing to do until they can record shapes.
+    // The groups that have nothing to do until they reach protocol version 5, which records the
+    // shapes of types.
     let mut held_back = BTreeSet::new();
     // The groups that have not raised their protocol version when this node wrote to find out.
     let mut probed = BTreeSet::new();
@@ -193,8 +195,9 @@ async fn settle(
             let missing = members.iter().filter(|member| !is_announced(status, **member));
             let missing: Vec<_> = missing.map(ToString::to_string).collect();
             if missing.is_empty() && !has_shapes(group) && status.active_version.is_some() {
-                // The change would end the rollback that `node.protocol_max` keeps possible, and
-                // its rules could not emit effects.
+                // Change an active type only from protocol version 5 on. An earlier change would
+                // prevent the rollback that `node.protocol_max` keeps possible, and the new rules
+                // could not emit effects.
                 let raised = async {
                     let is_supported = !is_probed && types.supports_shapes(shard).await?;
                     if is_supported {

@@ -1,4 +1,4 @@
-//! Finds a form of a refused request that the nodes can read, during an upgrade.
+//! Encodes a refused request again so that older nodes can read it, during an upgrade.
 
 use quorate_replicator::{
     Attempt, Bytes, ErrorKind, LogTime, ProposeError, SessionError, ShardKey,
@@ -16,7 +16,7 @@ pub(crate) struct Adapter<'a> {
     kv: &'a Kv,
     namespace: &'a ShardKey,
     options: ReadOptions,
-    /// Below this protocol version, the group accepts the request in no encoding.
+    /// The lowest protocol version at which the group accepts the request in the plain encoding.
     plain_from: u8,
     /// Whether the group is known to have the marked encoding, which it never loses.
     is_marked: bool,
@@ -45,15 +45,16 @@ impl<'a> Adapter<'a> {
         }
         // Boxed, so that the future of each call stays small.
         match if self.is_marked { None } else { Box::pin(self.protocol()).await } {
-            // The node that has refused it may have been the last to be upgraded.
+            // Retry once: the node that refused the request may have been upgraded since.
             Some(MARKED_FROM_PROTOCOL..) => !std::mem::replace(&mut self.is_marked, true),
             Some(protocol) => protocol >= self.plain_from && request.convert(Encoding::Plain),
             None => false,
         }
     }
 
-    /// Returns the attempt to resume, if a node has refused a command after an attempt with an
-    /// unknown outcome, and time or another encoding can end that. The command keeps its id.
+    /// Handles a command that a node refused after an earlier attempt had an unknown outcome.
+    /// Returns the attempt to resume, if waiting or another encoding can overcome the refusal. The
+    /// command keeps its id.
     ///
     /// `unwrap` finds the command in an operation, and `wrap` makes the operation of a command.
     pub(crate) async fn adapt_unresolved(
@@ -80,7 +81,8 @@ impl<'a> Adapter<'a> {
         let ask = |options| self.kv.ask::<(LogTime, u8)>(self.namespace, GROUP_QUERY, &(), options);
         match retry_read(self.options, ask).await {
             Ok((_, protocol)) => Some(protocol),
-            // A database of release 0.1.1 refuses all queries of namespaces.
+            // A database node of release 0.1.1 refuses all queries of the built-in store, including
+            // this one.
             Err(error) => (error.kind() == ErrorKind::Invalid).then_some(1),
         }
     }

@@ -32,8 +32,8 @@ pub struct AppliedCommand<C> {
 
 /// The applied commands after a cursor, each once, in the order of its group.
 ///
-/// It has the commands that `apply` refused in its reply, but none that the node refused or
-/// recognised as a repeat. A client's stream continues on another node after a failover.
+/// The stream includes the commands that `apply` refused in its reply, but none that the node
+/// refused or recognised as a repeat. A client's stream continues on another node after a failover.
 pub struct Commands<C> {
     subscription: Subscription,
     batches: mpsc::Receiver<Vec<AppliedCommand<Bytes>>>,
@@ -110,7 +110,8 @@ impl<C> Commands<C> {
     /// Returns the cursor after the last command that [`next`](Self::next) has returned. Store it
     /// with your work on that command.
     pub fn cursor(&self) -> Cursor {
-        // The subscription passes a batch on before it advances, so it is read first.
+        // Read the subscription's cursor before checking the queue. The subscription queues a batch
+        // before it advances, so an empty queue then means that no command is skipped.
         let (reached, mut cursor) = (self.subscription.cursor(), self.cursor.clone());
         if self.batch.is_empty() && self.batches.is_empty() {
             cursor.merge(&reached);

@@ -21,8 +21,9 @@ use self::election::Election;
 use self::handler::{Effect, EffectHandler, Running};
 use self::scheduler::Scheduler;
 
-/// Calls `handler` with the effects of `T` whenever this process is elected. It passes a lasting
-/// failure to `report`, and `None` at its end. Returns when the node or client has closed.
+/// Calls `handler` with the effects of `T` whenever this process is elected. Passes a persistent
+/// failure to `report`, and `None` once the failure is over. Returns when the node or client has
+/// closed.
 ///
 /// # Cancel safety
 ///

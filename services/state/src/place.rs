@@ -1,4 +1,5 @@
-//! The group in which a stream follows a value. A namespace can move while it has no value.
+//! Tracks the group of a value whose commands are streamed. The group can change, because a
+//! namespace can move while it has no value.
 
 use quorate_replicator::{Cursor, Error, ErrorKind, GroupId, Scope};
 use quorate_shard::kv::ReadOptions;

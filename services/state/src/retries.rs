@@ -60,7 +60,7 @@ pub(crate) async fn in_time<T>(
     options: ReadOptions,
     read: impl Future<Output = Result<T, KvReadError>>,
 ) -> Result<T, KvReadError> {
-    // A read that times out by itself knows more about the cause.
+    // Let the read's own timeout fire first, because its error names the cause.
     const GRACE: Duration = Duration::from_millis(100);
     if tokio::runtime::Handle::try_current().is_err() {
         return read.await;

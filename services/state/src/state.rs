@@ -123,8 +123,8 @@ impl<T: Replicated> State<T> {
         }
     }
 
-    /// Like [`read`](Self::read), and returns the cursor at which the [commands](Self::commands)
-    /// continue that `read` has not seen.
+    /// Like [`read`](Self::read), and also returns a cursor. A stream of [commands](Self::commands)
+    /// from that cursor has exactly those that `read` has not seen.
     ///
     /// # Errors
     ///

@@ -87,7 +87,7 @@ impl Types {
     ///
     /// # Cancel safety
     ///
-    /// Some groups may have released theirs.
+    /// If the future is dropped, some groups may already have released their effects.
     pub async fn release_effects(&self) -> Result<bool, Error> {
         let mut were_held = false;
         for shard in self.kv.session().replicator().shard_of_each_active_group() {

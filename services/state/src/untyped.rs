@@ -100,7 +100,8 @@ impl Untyped {
         reply_of(self.write(&kv, Operation::Command(&mut command, encode), None).await)
     }
 
-    /// Returns the client that writes `command`, or else a removal.
+    /// Returns the client for writing `command`, with the handle's idempotency key if it has one.
+    /// `None` stands for the removal of the value.
     fn writer(&self, command: Option<&Request>) -> Result<Cow<'_, Kv>, Error> {
         let Some(key) = &self.key else { return Ok(Cow::Borrowed(&self.kv)) };
         let request = command.map(Request::without_defaults).unwrap_or_default();
@@ -115,7 +116,8 @@ impl Untyped {
         self.resume_with(error, None).await
     }
 
-    /// With the codec of the commands, it can change the encoding for an older node.
+    /// Resumes a command whose outcome is unknown. Given the command's codec, it can change the
+    /// encoding for an older node.
     pub(crate) async fn resume_with(
         &self,
         error: Error,

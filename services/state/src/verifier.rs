@@ -2,7 +2,7 @@
 
 use quorate_shard::access::Verifier;
 
-/// The verifier of this build.
+/// The function that verifies signatures, or `None` without the feature `signatures`.
 #[cfg(feature = "signatures")]
 pub const VERIFIER: Option<Verifier> = Some(|key, message, signature| {
     use quorate_certificate::{PublicKey, Signature};
@@ -13,6 +13,6 @@ pub const VERIFIER: Option<Verifier> = Some(|key, message, signature| {
     key.check_usable().is_ok() && signature.is_ok_and(|it| key.verify(message, &it))
 });
 
-/// The verifier of this build.
+/// The function that verifies signatures, or `None` without the feature `signatures`.
 #[cfg(not(feature = "signatures"))]
 pub const VERIFIER: Option<Verifier> = None;

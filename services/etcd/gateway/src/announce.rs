@@ -19,11 +19,12 @@ const TASK: &str = "announce its URL, which etcd.client_urls lacks";
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Returns the URL of a gateway that listens on `address`. That of a proxy is unknown.
+/// Returns the URL to announce for a gateway that listens on `address`. Behind a proxy, the URL is
+/// unknown unless `advertise_url` is set.
 pub(crate) fn own_url(config: &EtcdConfig, address: SocketAddr) -> Option<String> {
     match config.tls {
         _ if !config.advertise_url.is_empty() => Some(config.advertise_url.clone()),
-        // Unlike the bound address, that host is in the node's certificate.
+        // Announce the node's host, which is in its TLS certificate. The bound address is not.
         HttpTls::On => Some(format!("https://{HOST}:{}", address.port())),
         HttpTls::Off if address.ip().is_unspecified() => {
             Some(format!("http://{HOST}:{}", address.port()))
@@ -96,10 +97,10 @@ pub(crate) async fn run(shared: Weak<Shared>, url: String) {
 /// The protocol version and the voters of each group.
 type Situation = Vec<(Option<u8>, Vec<NodeId>)>;
 
-/// Spaces the attempts after a refusal, because each writes to the log.
+/// Spaces out the attempts to announce the URL after a refusal, because each one writes to the log.
 ///
-/// The pauses double, but the attempts go on: members agree on a protocol version only some time
-/// after they have changed.
+/// The pauses double, but the attempts never stop: after a change, the members take some time to
+/// agree on a protocol version.
 #[derive(Default)]
 struct Pace {
     situation: Situation,

@@ -1,7 +1,7 @@
 //! Compacts a key space by age.
 //!
-//! Revisions have no time, so the gateway notes the revision at intervals. It acts with the rights
-//! of a principal that has written through it.
+//! Revisions have no timestamps, so the gateway notes the current revision at intervals. It
+//! compacts with the rights of a principal that has written through this gateway.
 
 use std::collections::VecDeque;
 use std::sync::Weak;
@@ -14,7 +14,8 @@ use tonic::Status;
 use crate::errors::{COMPACTED, DENIED};
 use crate::tenant::Tenant;
 
-/// The number of notes within the age. A revision stays for up to one interval longer.
+/// How often the revision is noted per `compact_after`. A revision can outlive that age by one
+/// interval.
 const NOTES: usize = 10;
 
 pub(crate) async fn run(tenant: Weak<Tenant>, age: Duration) {
@@ -25,7 +26,7 @@ pub(crate) async fn run(tenant: Weak<Tenant>, age: Duration) {
         if tenant.has_written.load(Relaxed) {
             let mut failure = step(&tenant, &mut notes).await.err();
             if failure.take_if(|status| DENIED.is(status)).is_some() {
-                // The principal is no writer any more.
+                // The principal has lost its right to write, so stop compacting in its name.
                 tenant.has_written.store(false, Relaxed);
             }
             tenant.shared.report(&format!("compact {}", tenant.shard), failure.as_ref());
@@ -39,7 +40,7 @@ async fn step(tenant: &Tenant, notes: &mut VecDeque<i64>) -> Result<(), Status> 
     notes.push_front(revision);
     let Some(old) = notes.get(NOTES).filter(|old| **old > summary.compacted) else { return Ok(()) };
     match tenant.call::<()>(protocol::COMPACT, old).await {
-        // Otherwise another gateway was faster.
+        // `COMPACTED` is no failure: another gateway has compacted first.
         Err(status) if !COMPACTED.is(&status) => Err(status),
         _ => Ok(()),
     }

@@ -40,8 +40,8 @@ fn first_claim(name: &[u8]) -> RangeRequest {
 struct Waiting {
     tenant: Arc<Tenant>,
     claim: KeyValue,
-    /// Only the request that has created a claim withdraws it. Any other may be a late copy of one
-    /// that has won.
+    /// Whether dropping withdraws the claim. Only the request that created the claim does so,
+    /// because any other may be a delayed duplicate of a request that has won.
     withdraws: bool,
 }
 

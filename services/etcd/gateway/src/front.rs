@@ -38,7 +38,7 @@ use crate::{compactor, health};
 /// The most cached tenants. Each has a session, which its principal's requests share.
 const TENANTS_MAX: usize = 1024;
 
-/// About the memory of a running call, and of an unsent response, without their messages.
+/// The approximate memory use of a running call and of an unsent response, without their messages.
 const CALL_BYTES: usize = 16 << 10;
 const RESPONSE_BYTES: usize = 4 << 10;
 
@@ -213,7 +213,7 @@ impl Front {
         }
         let mut small = Share::default();
         if route.lasts() {
-            // It counts among the streams.
+            // A long-lived call is already counted as a stream, so charge only its message.
             request.shrink_to(call.message.len());
         } else {
             let room = account.calls.take(RESPONSE_BYTES + SMALL_BYTES_MAX, WITHIN);
@@ -221,7 +221,8 @@ impl Front {
         }
         let mut reply = (route.handler)(call).await?;
         if let Reply::One(one) = &mut reply {
-            // The response is in memory already, and a write may have been applied.
+            // Do not wait for room, because the response is in memory already. Report a timeout
+            // rather than a refusal, because a write may have been applied.
             if !tenant.try_cover(&mut one.share, one.bytes) {
                 return Err(TIMED_OUT.into());
             } else if route.lasts() {
@@ -300,7 +301,8 @@ impl Front {
     }
 }
 
-/// Sends a stream as the account allows, and ends it with its first error, or with that of `end`.
+/// Passes `messages` on as the principal's account has room for them. The stream ends at its first
+/// error, or with the status of `end`.
 fn until(
     end: BoxFuture<'static, Status>,
     tenant: Arc<Tenant>,

@@ -1,4 +1,4 @@
-//! The probes, which need no principal and reveal no data.
+//! The health probes, which need no authentication and reveal no data.
 
 use std::time::Duration;
 

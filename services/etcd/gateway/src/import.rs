@@ -1,8 +1,8 @@
 //! Copies a running etcd into an unused key space. `docs/etcd-move.md` is the manual.
 //!
-//! A *pass* reads both sides in the order of their keys, and writes only what differs. The first
-//! pass copies, that of a later run resumes, and one that writes nothing is the comparison. No
-//! progress is stored, so none can be wrong.
+//! A *pass* reads the source and the target in key order, and writes only what differs. The same
+//! procedure thus copies the keys, resumes an interrupted import, and verifies the result. The
+//! import stores no progress, so it cannot resume from a wrong place.
 
 mod connection;
 mod error;
@@ -24,7 +24,7 @@ pub use error::ImportError;
 use source::Source;
 use target::Target;
 
-/// The shortest time for which a cut-over looks for writers of the source.
+/// Minimum time for which `finish` checks that no client still writes to the source.
 const QUIET_FOR: Duration = Duration::from_secs(2);
 
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ pub enum Progress {
     Following { revision: i64 },
 }
 
-/// The contents of a key space at its cut-over.
+/// A summary of a finished import.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Imported {
@@ -68,11 +68,12 @@ pub async fn abort(kv: Kv, shard: ShardKey, within: Duration) -> Result<(), Impo
 }
 
 impl<R: FnMut(Progress)> Importer<R> {
-    /// Connects to the source, and closes the key space. Each request may take `within`.
+    /// Connects to the source, and closes the target key space to clients. `within` is the timeout
+    /// of each request.
     ///
     /// # Errors
     ///
-    /// The key space is in use or has the keys of another source, or a side fails.
+    /// The key space is in use or has the keys of another source, or either cluster fails.
     pub async fn begin(
         options: SourceOptions,
         kv: Kv,
@@ -88,7 +89,8 @@ impl<R: FnMut(Progress)> Importer<R> {
         Ok(Self { source, target: target.begin().await?, report })
     }
 
-    /// Copies the keys, and then their changes. It waits for a source that has failed.
+    /// Copies the keys, and then follows their changes. If the source fails, waits until it is
+    /// back.
     ///
     /// # Errors
     ///
@@ -133,7 +135,7 @@ impl<R: FnMut(Progress)> Importer<R> {
                 revision = pair.modified;
                 self.target.push(if pair.version == 0 { removal(pair.key) } else { pair }).await?;
             }
-            // Even without changes, so that a superseded run ends.
+            // Flush even without changes, to notice if another run has taken over.
             self.target.flush().await?;
         }
     }
@@ -142,7 +144,7 @@ impl<R: FnMut(Progress)> Importer<R> {
     ///
     /// # Errors
     ///
-    /// The source still has writers, or a side fails. The key space then stays closed.
+    /// The source still has writers, or either cluster fails. The key space then stays closed.
     pub async fn finish(mut self) -> Result<Imported, ImportError> {
         let (began, compared) = (Instant::now(), self.source.revision().await?);
         let known = self.source.lease_ids().await?;
@@ -151,7 +153,8 @@ impl<R: FnMut(Progress)> Importer<R> {
             self.pass(compared, true).await?;
         }
         sleep_until(began + QUIET_FOR).await;
-        // Leases go on expiring. The events of the last revision are copied for its watchers.
+        // Leases still expire at the source, so copy the deletes since the comparison. Also copy
+        // the events of the compared revision, for watches that start there.
         let (revision, live) = (self.source.revision().await?, self.source.lease_ids().await?);
         if let Some(&lease) = live.difference(&known).next() {
             return Err(ImportError::StillGranted { lease });

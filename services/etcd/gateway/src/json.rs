@@ -69,7 +69,7 @@ impl ObjectReader {
 /// Returns a number without an exponent, and without a fraction of zero.
 fn digits(number: &Number) -> Result<String, &'static str> {
     match number.as_f64().filter(|_| number.is_f64()) {
-        // Lua has rounded such a revision, so it would name another one.
+        // Lua rounds numbers to 14 digits, so this may not be the revision that the client means.
         Some(float) if float.abs() >= 1e14 => Err("expected all digits of the integer"),
         Some(float) => Ok(float.to_string()),
         None => Ok(number.to_string()),

@@ -66,7 +66,7 @@ impl Pager {
     pub(crate) async fn next(&mut self, tenant: &Tenant) -> Result<Option<Vec<KeyValue>>, Status> {
         let Some(key) = &self.total.next else { return Ok(None) };
         if self.revision.is_some() {
-            // A serializable read never waits by itself.
+            // Let other tasks run between pages, because a serializable read never yields.
             tokio::task::yield_now().await;
         }
         let mut range = of_pages(translate(&self.request)?);

@@ -1,4 +1,5 @@
-//! Lets a gateway beside a client refuse the certificates that the cluster has revoked.
+//! Lets a standalone gateway, which runs without a node, refuse the certificates that the cluster
+//! has revoked.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use tokio::sync::watch;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Starts the task, which ends with the guard. The port serves only while the list is recent.
+/// Starts a task that polls the revocations until the returned `Guard` is dropped. The port serves
+/// only while its list of revocations is recent.
 pub(crate) fn follow(kv: Kv, name: String) -> Guard {
     let (life, all) = (LifeCycle::new(Stage::CatchingUp), watch::Sender::new(BTreeSet::new()));
     let guard = Guard { life: life.clone(), revocations: Some(all.subscribe()), identities: None };
@@ -23,7 +25,7 @@ pub(crate) fn follow(kv: Kv, name: String) -> Guard {
             let (asked, options) = ((&name, known), ReadOptions::default().within(POLL_TIMEOUT));
             let answer =
                 kv.ask::<(u64, Vec<String>)>(&shard, READ_REVOCATIONS, &asked, options).await;
-            // Nodes of an earlier release refuse the question.
+            // Nodes of an earlier release refuse this query, which must not stop the gateway.
             let may_serve = matches!(answer, Ok(_) | Err(KvReadError::Refused(_)));
             match answer {
                 Ok((version, _)) if version == known => has_warned = false,

@@ -1,4 +1,4 @@
-//! Receives the requests that need no principal, which any stranger can send.
+//! Limits the requests that need no authentication, since anyone can send them.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -13,7 +13,8 @@ use crate::errors::{TIMED_OUT, TOO_MANY_REQUESTS};
 use crate::json::Json;
 use crate::wire::{self, Input, SMALL_MESSAGE_BYTES_MAX};
 
-/// An unfinished request ends once this many later ones have begun. None is refused at its start.
+/// An unfinished request is cancelled once this many later ones have begun. A new request is never
+/// refused.
 const UNFINISHED_MAX: usize = 1024;
 
 /// How long such a request may take to arrive.

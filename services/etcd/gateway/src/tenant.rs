@@ -31,7 +31,8 @@ pub(crate) const SMALL_BYTES_MAX: usize = 32 << 10;
 /// The most bytes of a page of keys or events, which a stream reserves before it reads one.
 pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
 
-/// The shortest pause before an operation is repeated for which its batch had no budget.
+/// Minimum pause before retrying an operation that was refused because its batch had used up its
+/// work budget.
 const BUSY_PAUSE: Duration = Duration::from_millis(1);
 
 /// What the tenants of a gateway share.
@@ -51,7 +52,8 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Records the outcome of a task in the background. The node reports its own outages.
+    /// Records the outcome of a background task. Ignores `Unavailable`, because the node already
+    /// reports that it is unavailable.
     pub(crate) fn report(&self, task: &str, failure: Option<&Status>) {
         let mut all = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         match failure.filter(|status| status.code() != Code::Unavailable) {
@@ -110,7 +112,8 @@ impl Tenant {
         Some(Header { revision, ..self.header })
     }
 
-    /// Makes `share` cover a response if that is large. Returns `false` if there is no room now.
+    /// Reserves memory for a large response in `share`; a small one needs none. Returns `false` if
+    /// the account has no room now.
     pub(crate) fn try_cover(&self, share: &mut Share, bytes: usize) -> bool {
         let has_room = bytes <= SMALL_BYTES_MAX || self.account.responses.try_cover(share, bytes);
         if !has_room {

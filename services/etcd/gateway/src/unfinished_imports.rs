@@ -41,7 +41,8 @@ pub(crate) async fn is_closed(
     }
 }
 
-/// Follows those key spaces, and the `usual` one. Ends with the gateway.
+/// Periodically checks the `closed` key spaces and the `usual` one, and reports an unfinished
+/// import. Ends with the gateway.
 pub(crate) async fn report(closed: Weak<Closed>, node: Weak<Node>, usual: Option<ShardKey>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -52,7 +53,7 @@ pub(crate) async fn report(closed: Weak<Closed>, node: Weak<Node>, usual: Option
             match is_closed(node.kv(), &shard, ReadOptions::local()).await {
                 Ok(true) => closed.all().insert(shard),
                 Ok(false) => closed.all().remove(&shard),
-                // The node reports its own outages.
+                // The node already reports that it is unavailable.
                 Err(_) => continue,
             };
         }

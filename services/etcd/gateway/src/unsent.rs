@@ -1,4 +1,5 @@
-//! Encoded messages, which keep their shares until the connection has sent them.
+//! Encoded messages, which stay charged to their principal's account until the connection has sent
+//! them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -7,7 +8,8 @@ use bytes::Bytes;
 use futures_util::{Stream, stream};
 use quorate::account::{Holder, Share, Transfer, Transfers};
 
-/// A client shows that it still reads by taking this much.
+/// Messages are sent in pieces of this size. Each piece that a client takes shows that it has not
+/// stalled.
 const PIECE_BYTES: usize = 64 << 10;
 
 /// The connection of a request, and the transfers of its principal, once that is known.

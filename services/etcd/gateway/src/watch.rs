@@ -65,7 +65,8 @@ struct Stream {
     ticks: Interval,
     /// The responses that it has taken from its queue.
     taken: VecDeque<WatchResponse>,
-    /// Cover their events: those that it has read itself, and those of the hub.
+    /// The memory reserved for unsent events: those that this stream has read itself, and those
+    /// from the hub.
     shares: [Share; 2],
 }
 
@@ -118,7 +119,7 @@ impl Stream {
         };
         let (tenant, share) = (&self.hub.tenant, &mut self.shares[0]);
         if !tenant.account.events.try_cover(share, PAGE_BYTES_MAX) {
-            // The queue holds a share, too.
+            // Queued events hold memory of the same account, so send them before waiting for room.
             if self.hub.table().has_queued(self.id) {
                 return Ok(());
             }

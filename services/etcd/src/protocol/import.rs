@@ -21,8 +21,8 @@ pub const ITEMS_MAX: usize = 2048;
 pub enum Import {
     /// Closes the key space to clients and to earlier runs.
     Begin,
-    /// Replaces keys, whose events get this order. A pair with version 0 is the event of a delete,
-    /// and leaves nothing if it has no revision either.
+    /// Replaces keys, and records their events in the given order. A pair with version 0 is a
+    /// delete. If it has no revision either, the key is removed without an event.
     Keys(Bounded<KeyValue, ITEMS_MAX>),
     /// Replaces a key whose value begins with the [staged](super::STAGE) part that has the run's
     /// id.

@@ -38,7 +38,7 @@ pub(crate) const FOLLOW: u16 = 237;
 pub(crate) const ARCHIVE_QUEUE: u16 = 238;
 pub(crate) const GROUPS: u16 = 239;
 
-/// Returns a config with `usual` cases for the budget `full`.
+/// Returns a config whose number of cases follows the test budget. It is `usual` for `full`.
 pub(crate) fn cases(usual: u32) -> ProptestConfig {
     ProptestConfig::with_cases(budget(usual.div_ceil(4), usual, usual * 20))
 }

@@ -1,4 +1,5 @@
-//! The operation [`END`](crate::protocol::END), and the intents that it records.
+//! The operation [`END`](crate::protocol::END), which first records an *intent* to end a claim or
+//! lease, and ends it once the client confirms that intent.
 
 use quorate_shard::{Refusal, ShardContext};
 

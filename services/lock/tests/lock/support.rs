@@ -32,7 +32,7 @@ pub(crate) fn builder() -> ShardsBuilder {
     Shards::builder().extension(LockExtension)
 }
 
-/// Returns a config with `usual` cases for the budget `full`.
+/// Returns a config whose number of cases follows the test budget. It is `usual` for `full`.
 pub(crate) fn cases(usual: u32) -> ProptestConfig {
     ProptestConfig::with_cases(budget(usual.div_ceil(4), usual, usual * 20))
 }

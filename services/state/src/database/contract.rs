@@ -100,8 +100,8 @@ pub trait Database: Send + 'static {
     /// Returns a reader. The node calls this when it starts, and after each install.
     fn reader(&mut self) -> Result<Self::Reader>;
 
-    /// Answers a query from the committed content. Up to 16 run at once, beside the commands,
-    /// and up to 48 more whose callers have given up. An error fails only this query.
+    /// Answers a query from the committed content, concurrently with commands. Up to 16 queries run
+    /// at once, plus up to 48 whose callers have given up. An error fails only this query.
     fn query(reader: &Self::Reader, query: Self::Query) -> Result<Self::Answer>;
 }
 

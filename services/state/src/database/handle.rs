@@ -29,7 +29,7 @@ use crate::untyped::{Untyped, not_active_error};
 /// How the handles of a node or a client reach the databases.
 #[derive(Debug)]
 pub struct Link {
-    /// Its session proposes the commands.
+    /// The client whose session proposes the commands.
     pub kv: Kv,
     /// Answers the queries.
     pub queries: Arc<dyn Queries>,
@@ -183,8 +183,9 @@ impl<D: Database> Handle<D> {
         decode_answer(&self.ask(&[], Request::of(&query)?).await?)
     }
 
-    /// Like [`query`](Self::query), and returns the cursor at which the [commands](Self::commands)
-    /// continue that the query has not seen. The commands of the group wait while it runs.
+    /// Like [`query`](Self::query), and also returns a cursor. A stream of
+    /// [commands](Self::commands) from that cursor has exactly those that the query has not seen.
+    /// The commands of the group wait while the query runs.
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! The type that stands for a database in its guards, which gate versions and commands by type.
+//! A replicated type that stands in for a database, because the guards track versions and commands
+//! only for replicated types.
 
 use std::marker::PhantomData;
 

@@ -9,10 +9,11 @@ use quorate_replicator::{Bytes, ReadError, Replicator, ShardKey};
 use quorate_shard::kv::ReadOptions;
 use tokio::sync::Semaphore;
 
-/// The most queries that run at once on a node for callers that wait. The others wait for them.
+/// Maximum number of running queries per node whose callers still wait. Further queries are queued.
 const QUERIES_MAX: usize = 16;
 
-/// The most threads for queries. One whose caller has given up keeps its thread to its end.
+/// Maximum number of threads for queries. A query keeps its thread until it ends, even if its
+/// caller has given up.
 const THREADS_MAX: usize = 64;
 
 /// Begins the failure of a query that has run out of time. Clients recognise it.
@@ -77,7 +78,7 @@ impl Queries for LocalQueries {
             let answered = tokio::task::spawn_blocking(run).await;
             answered.unwrap_or_else(|panic| Some(Answer::Failed(format!("`query`: {panic}"))))
         };
-        // The cause must reach a remote caller before that gives up.
+        // Time out a little early, so that a remote caller learns the cause before its own timeout.
         let left = within.saturating_sub(began.elapsed()).mul_f32(0.95);
         match tokio::time::timeout(left, answer).await {
             Ok(answer) => answer.ok_or(ReadError::Closed),

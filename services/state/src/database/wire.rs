@@ -8,7 +8,8 @@ use serde::de::DeserializeOwned;
 
 use super::contract::Database;
 
-/// Precedes a query whose answer is to be `(position or nil, encoded answer)`. No text has it.
+/// Precedes a query whose answer is to be `(position or nil, encoded answer)`. This byte never
+/// occurs in UTF-8, so no database name starts with it.
 pub(super) const WITH_POSITION: u8 = 0xff;
 
 /// Makes the payload of an encoded command or query for `D`.

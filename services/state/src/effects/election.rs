@@ -26,7 +26,8 @@ const FAILED: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_
 /// The pause between two looks for a halt, and between two attempts at a group lock.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The pause between two looks for the end of a halt, after which an older runner may begin.
+/// How often the runner checks whether a halt has ended. The pause is short, because a runner of
+/// release 0.1.2 may then take the main lock and start.
 const HALTED_PAUSE: Duration = Duration::from_millis(50);
 
 /// The part of one process in the election.
@@ -47,7 +48,8 @@ impl Election {
         Self { kv, locks, name, home, failures: Arc::new(Mutex::new((FAILED, None))) }
     }
 
-    /// Waits until this process has the main lock, or a halt has ended that of its holder.
+    /// Waits until this process has the main lock, or until the lock's group has been halted for so
+    /// long that any holder has lost the lock.
     pub(super) async fn win(&self) -> Result<Term, Error> {
         let acquired = async {
             loop {
@@ -67,13 +69,14 @@ impl Election {
         Ok(Term { election: self.clone(), main, has_groups, groups: Mutex::default() })
     }
 
-    /// Pauses after an error, or returns it if it will not pass.
+    /// Pauses after a transient error. Returns a permanent one.
     pub(super) async fn outlast(&self, error: Error) -> Result<(), Error> {
         let kind = error.kind();
         match kind {
             ErrorKind::Closed => return Err(error),
             ErrorKind::Invalid if !self.may_become_valid().await => return Err(error),
-            // A validator goes on serving when access rules end its right to write.
+            // A denial is permanent only for a remote client. A validator must go on serving when
+            // access rules end its right to write.
             ErrorKind::Denied if self.kv.reads().applied().is_none() => return Err(error),
             _ => {}
         }
@@ -105,7 +108,9 @@ impl Election {
             ShardKey::parse(&format!("{}-{suffix}", wire::LOCK_NAMESPACE)).expect("it is valid")
         };
         let home_groups = self.kv.session().replicator().status().home_groups().len() as u32;
-        // A client's write also needs the home group of its namespace. An added group is no home.
+        // Prefer a name whose home group is `group`, because a client's write also needs the home
+        // group. A group that was added later is no namespace's home, so it is addressed
+        // explicitly.
         let names = (0_u64..).map(|number| named(&number));
         let mut names = names.take_while(|_| group.number() < home_groups);
         names
@@ -114,7 +119,8 @@ impl Election {
     }
 
     async fn acquire(&self, namespace: &ShardKey, wait: Duration) -> Result<Guard, Error> {
-        // A process that may not remove effects would run them again and again.
+        // Test the right to remove effects, with a removal that matches none. A runner without that
+        // right would repeat the same effects forever.
         let none = wire::EffectId::new(Position::origin(GroupId::new(0)), 0);
         Untyped::new(self.kv.clone(), namespace, self.name).remove_effects(none).await?;
         let options = LockOptions::default().ttl(TTL).wait(wait);
@@ -187,7 +193,8 @@ impl Term {
             if seen_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
                 return Ok(None);
             }
-            // A waiter would read the lock, and reads ignore the group in an address.
+            // Do not wait for the lock. Waiting reads it, and a read ignores the group that
+            // `in_group` has set.
             match election.acquire(&election.namespace_in(group), Duration::ZERO).await {
                 Err(error) if error.kind() == ErrorKind::Conflict => {}
                 acquired => *guard = Some(Arc::new(acquired?)),

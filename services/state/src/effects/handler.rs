@@ -25,7 +25,8 @@ pub struct Effect<E> {
 /// A function such as `async fn send(mail: Effect<Mail>) -> Result<(), SendError>`, or a
 /// [`WithCommand`].
 ///
-/// After an error or a panic, it gets the effect again. Give it a timeout of its own.
+/// After an error or a panic, the handler is called again with the same effect. The runner sets no
+/// timeout, so the handler should have its own.
 pub trait EffectHandler<V>: Send + Sync + 'static {
     #[doc(hidden)]
     fn call(&self, effect: Effect<V>) -> Running;

@@ -47,7 +47,7 @@ impl Untyped {
         }
     }
 
-    /// Removes one effect without running it. Returns whether it has waited.
+    /// Removes one effect without running it. Returns whether it was in the outbox.
     pub async fn drop_effect(&self, id: EffectId) -> Result<bool, Error> {
         self.check_type().await?;
         // Every protocol version with effects can remove the oldest.
@@ -61,7 +61,8 @@ impl Untyped {
     pub async fn discard_effects(&self) -> Result<usize, Error> {
         self.check_type().await?;
         let mut discarded = 0;
-        // Commands may emit more meanwhile, but a full outbox is gone after this many.
+        // Bound the loop, because commands may keep emitting. No outbox holds more effects than
+        // this.
         while discarded < OUTBOX_EFFECTS_MAX + EMITTED_EFFECTS_MAX
             && let Some((last, _)) = self.effects(None).await?.pop()
         {

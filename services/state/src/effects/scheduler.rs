@@ -1,4 +1,4 @@
-//! Gives each namespace with waiting effects its turns.
+//! Schedules the namespaces with waiting effects. Each runs its effects in short *turns*.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,15 +24,16 @@ const FAILED: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_
 /// The number of namespaces whose effects run at the same time.
 const TURNS_AT_ONCE: usize = 64;
 
-/// A turn that lasts longer no longer counts, so that calls that hang hold up no other namespace.
+/// A turn that lasts longer than this no longer counts towards `TURNS_AT_ONCE`, so that hanging
+/// calls do not hold up other namespaces.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
-/// The number of turns with those that have stalled. Each holds a page of up to 1 MiB.
+/// Maximum number of turns, including stalled ones. Each holds up to 1 MiB of effects.
 const TURNS_MAX: usize = 1024;
 
 type Report<'a> = &'a (dyn Fn(Option<String>) + Send + Sync);
 
-/// A turn that is over, and its result, unless it has lacked its lock.
+/// A finished turn and its result, which is `None` if another process had the lock.
 type Ended = (Turn, Option<Result<(), Failure>>);
 
 pub(super) struct Scheduler<'a> {
@@ -43,7 +44,7 @@ pub(super) struct Scheduler<'a> {
     resting: BTreeMap<ShardKey, Rest>,
 }
 
-/// A namespace whose last turn has failed, or has lacked its lock.
+/// A namespace that pauses because its last turn failed or could not get the lock.
 struct Rest {
     until: Instant,
     backoff: Backoff,
@@ -70,7 +71,8 @@ impl<'a> Scheduler<'a> {
             let (is_end, now) = (listed.is_empty(), Instant::now());
             let counted = running.values().filter(|began| now - **began < STALLED_AFTER).count();
             let mut room = (TURNS_AT_ONCE - counted).min(TURNS_MAX - running.len());
-            // An operator may have discarded the effect of a failure, which a retry finds out.
+            // Retry failed namespaces even if they are no longer listed. An operator may have
+            // discarded the failing effect, and only a retry clears the failure.
             let due = self.resting.iter().filter(|(_, rest)| is_end && rest.until <= now);
             let due = Vec::from_iter(due.map(|(namespace, _)| namespace.clone()));
             for namespace in listed.into_iter().chain(due) {
@@ -113,8 +115,9 @@ impl<'a> Scheduler<'a> {
         }
     }
 
-    /// Lists the outboxes of all groups through the last namespace of `asked`. A node confirms the
-    /// rights of a client in that namespace's group, so another is next if that group fails.
+    /// Lists the outboxes of all groups, with a query to the last namespace of `asked`. A node
+    /// checks a client's rights in that namespace's group, so if the group fails, the next call
+    /// uses another namespace.
     async fn outboxes(
         &self,
         asked: &mut Vec<ShardKey>,
@@ -124,7 +127,8 @@ impl<'a> Scheduler<'a> {
             *asked = self.kv.session().replicator().shard_of_each_active_group();
             return Ok(Vec::new());
         };
-        // A barrier would keep idle groups awake. Each outbox is then read with one.
+        // Read locally, because a barrier would keep idle groups awake. A turn reads its outbox
+        // with a barrier anyway.
         match self
             .kv
             .ask(namespace, wire::OUTBOXES, &(self.name, after), ReadOptions::local())

@@ -11,11 +11,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::handler::Running;
 use crate::untyped::Untyped;
 
-/// No call begins later than this after the outbox was read, since an operator may discard effects.
-/// The effects that have run are then removed.
+/// The length of a turn. No call starts later than this after the outbox was read, because an
+/// operator may have discarded its effect. The turn then removes the effects that have run.
 const LENGTH: Duration = Duration::from_millis(100);
 
-/// How often a call that lasts is checked against the outbox.
+/// How often the runner checks, during a long call, whether the effect was discarded.
 const DISCARD_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Calls the handler with the id, the namespace and the encoding of an effect.
@@ -44,7 +44,8 @@ pub(super) struct Turn {
     pub(super) handle: Handle,
     /// Passed from turn to turn, so that a removal that fails repeats no call.
     pub(super) handled: Option<Handled>,
-    /// Whether it has removed an effect. A failure is then that of another one.
+    /// Whether the turn has removed an effect. If so, a failure is new, and no repeat of the
+    /// previous turn's.
     pub(super) has_advanced: bool,
 }
 

@@ -38,7 +38,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(15);
 pub struct SourceOptions {
     /// The URL of one member.
     pub url: String,
-    /// The authority of its certificate.
+    /// The certificate authority that has issued the member's TLS certificate.
     pub authority_file: Option<PathBuf>,
     /// The certificate and the key of a client.
     pub identity_files: Option<(PathBuf, PathBuf)>,
@@ -110,7 +110,7 @@ impl Connection {
         request: &impl Message,
     ) -> Result<T, Status> {
         match self.once(method, request).await {
-            // A token lasts for minutes.
+            // The token expires after some minutes, so log in again.
             Err(status) if status.code() == Code::Unauthenticated => self.log_in().await?,
             answer => return answer,
         }
@@ -183,7 +183,7 @@ fn failed(error: impl Error + 'static) -> Status {
     Status::unavailable(Vec::from_iter(causes.map(ToString::to_string)).join(": "))
 }
 
-/// Boxing it compiles the client only once.
+/// A plain or TLS socket. It is boxed so that the client is compiled only once.
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Socket for S {}
@@ -205,7 +205,7 @@ fn tls(
         problem: problem.to_string(),
     };
     let read = |path: &Path| std::fs::read(path).map_err(|error| unusable(path, &error));
-    // The errors of the parser can quote a key.
+    // Do not pass on the parser's errors, which can quote a private key.
     let certificates = |path: &Path| {
         let all: Vec<_> =
             CertificateDer::pem_slice_iter(&read(path)?).map_while(Result::ok).collect();

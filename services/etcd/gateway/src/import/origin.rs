@@ -1,6 +1,7 @@
 //! Checks that the keys of an unfinished import have come from its present source.
 //!
-//! The keys decide, because two etcd clusters with the same settings have the same id.
+//! The check compares keys and not cluster ids, because two etcd clusters with the same settings
+//! have the same id.
 
 use quorate::etcd::protocol::KeyValue;
 
@@ -8,10 +9,10 @@ use super::ImportError;
 use super::source::Source;
 use super::target::Target;
 
-/// The check ends once the source has known this many keys.
+/// The check passes once the source has confirmed this many of the copied keys.
 const WITNESSES: usize = 32;
 
-/// Fails if the source contradicts a key of the copy, or knows none.
+/// Fails if the source's history contradicts a copied key, or confirms none of the copied keys.
 pub(super) async fn check(source: &mut Source, target: &Target) -> Result<(), ImportError> {
     let (mut copy, mut witnesses, mut unknown) = (Target::keys(), 0, None);
     while witnesses < WITNESSES {

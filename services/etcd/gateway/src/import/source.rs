@@ -21,7 +21,8 @@ use crate::messages::{
 /// As the first key and as the end, it selects all keys.
 const ALL: Bytes = Bytes::from_static(&[0]);
 
-/// A range has no limit in bytes, so the number of keys adapts to give about this many.
+/// The target size of a page. etcd limits a range by keys and not by bytes, so the import adapts
+/// the number of keys.
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_KEYS_MAX: i64 = 8192;
 
@@ -47,7 +48,7 @@ impl Source {
         within: Duration,
     ) -> Result<Self, ImportError> {
         let mut source = Self(Connection::open(options, within).await?);
-        // Wrong credentials must not close the key space.
+        // Try a read now, so that wrong credentials fail before the target key space is closed.
         source.fill(&mut Self::keys(0)).await?;
         Ok(source)
     }
@@ -80,7 +81,7 @@ impl Source {
         Keys { pairs: VecDeque::new(), count: 0, next: Some(first) }
     }
 
-    /// Reads further keys if none are left. Returns whether it has.
+    /// Reads the next page if `keys` has no pairs left. Returns whether it has read one.
     pub(super) async fn fill(&mut self, keys: &mut Keys) -> Result<bool, ImportError> {
         let Some(mut request) = keys.next.take_if(|_| keys.pairs.is_empty()) else {
             return Ok(false);

@@ -90,7 +90,8 @@ async fn follow(
     loop {
         let mut history = read(&tenant, &all, revision + 1, Reader::Hub).await;
         if is_unused && matches!(history, Ok(History::Compacted { .. })) {
-            // Nothing is lost if only the first revision has risen.
+            // The first revision of an unused key space can rise, which looks like a compaction but
+            // loses no events. Read again from the beginning.
             history = read(&tenant, &all, 0, Reader::Hub).await;
         }
         is_unused &= matches!(&history, Ok(History::Events { events, .. }) if events.is_empty());
@@ -127,7 +128,7 @@ pub(super) enum History {
 }
 
 pub(super) enum Reader<'a> {
-    /// It waits for new events.
+    /// The hub, which waits for new events.
     Hub,
     /// A watch that is behind, with the revision at its creation, and a share for the events.
     Watch { created: i64, share: &'a mut Share },
@@ -164,7 +165,7 @@ pub(super) async fn read(
         if let Reader::Watch { share, .. } = &mut reader
             && !tenant.account.events.try_cover(share, bytes)
         {
-            // With the largest share, the next attempt cannot run short.
+            // Start over with the largest possible reservation, which cannot be too small.
             (all, bytes, follow.from, **share) =
                 (Vec::new(), 0, Place::first(from), Share::default());
             let largest = tenant.account.events.take(usize::MAX, WITHIN);

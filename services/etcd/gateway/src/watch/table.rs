@@ -57,7 +57,7 @@ struct Stream {
 struct Queue {
     responses: VecDeque<WatchResponse>,
     bytes: usize,
-    /// Covers the events that the hub has queued.
+    /// The memory reserved for the events that the hub has queued.
     share: Share,
     wake: Arc<Notify>,
 }
@@ -67,7 +67,7 @@ pub(super) struct Watch {
     pub(super) request: WatchCreate,
     /// It needs no event before this revision.
     pub(super) from: i64,
-    /// The revision of the node at its creation.
+    /// The node's revision when the watch was created.
     pub(super) created: i64,
     /// Whether it has had no events since the last interval of progress.
     is_quiet: bool,
