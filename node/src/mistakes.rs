@@ -1,4 +1,5 @@
-//! The commands that deal with a mistake of the application.
+//! `skip`, `repair` and `compare`: the commands for an application that panics, or whose state
+//! differs between nodes.
 
 pub(crate) mod arguments;
 pub(crate) mod compare;

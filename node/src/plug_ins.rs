@@ -32,7 +32,7 @@ pub(crate) fn drivers() -> &'static Drivers {
     &installed().drivers
 }
 
-/// Returns what the driver of this name has stated that it tolerates.
+/// Returns the fault tolerance that the driver with this name declares.
 pub(crate) fn tolerance(driver: &str) -> Option<Tolerance> {
     Some(drivers().capabilities(driver)?.tolerance())
 }

@@ -22,7 +22,7 @@ const NEED_SHARDS: [&str; 11] = [
     "bench",
 ];
 
-/// The commands that need it or a database.
+/// The commands that need the standard state machine or a database.
 const NEED_GUARDS: [&str; 2] = ["access", "type"];
 
 /// Adds the stock options and commands to `own`, which has the commands of an application.

@@ -69,7 +69,7 @@ pub(crate) fn run(
     Ok(Exit::Done)
 }
 
-/// Approves the skip. Returns what it still waits for, if the operator must take another step.
+/// Approves the skip. If the operator must do more before it takes effect, returns what is missing.
 fn approve(
     directory: &Path,
     position: Position,

@@ -76,7 +76,7 @@ pub(crate) async fn open(mut config: Config, machine: &Machine) -> Result<Opened
              behind; use --connect, or unset QUORATE_SECRET and cluster.secret_file",
         ));
     }
-    // Like an empty node, it would leave a dead member behind.
+    // Rejoining would add a member that is gone as soon as this command exits.
     config.node.rejoin_if_damaged = false;
     if config.node.open_within.is_zero() {
         // A command has nothing to do before the node serves.

@@ -77,7 +77,7 @@ impl TargetSpec {
         self.with_shards()?.open_any_existing().await
     }
 
-    /// Like `open_existing`, for a command that the guards of a database serve, too.
+    /// Like `open_existing`, for a command that also works on a node with a database.
     pub(crate) async fn open_guarded(self) -> Result<Target, Failure> {
         match &self {
             Self::Local(_, machine) if machine.has_database() => self.open_any_existing().await,

@@ -164,7 +164,8 @@ async fn approve(
         return Ok(Exit::Done);
     }
     let mut problems = answers.values().filter_map(|answer| answer.as_ref().err());
-    // The nodes of other operators deny a client whose own node has approved.
+    // A denial is no failure while the change is pending: the client's own node has approved, and
+    // the nodes of other operators are expected to deny it.
     let is_pending = problems.clone().any(|(kind, _)| *kind == ErrorKind::OutcomeUnknown);
     if let Some((_, denial)) = problems.find(|(kind, _)| *kind == ErrorKind::Denied && !is_pending)
     {
@@ -359,7 +360,7 @@ async fn list(client: &Client, within: Duration, output: Output) -> Result<Exit,
         },
     )?;
     if output == Output::Text {
-        // Scripts count and parse the lines above.
+        // Print this to stderr, because scripts count and parse the lines on stdout.
         eprint_line(&addresses(client));
     }
     Ok(Exit::Done)

@@ -34,7 +34,8 @@ pub(crate) fn signs(statuses: &Statuses) -> Vec<String> {
     }
     signs.extend(groups.values().find_map(|views| different_histories(views)));
     signs.extend(groups.values().find_map(|views| rivals(views)));
-    // The nodes also see a part that is none of their members.
+    // A node can also detect a split with nodes that are not its members, and that this command
+    // therefore has not asked.
     let mut problems = known(statuses).flat_map(|status| &status.problems);
     let reported = problems.find(|it| it.kind == ProblemKind::ClusterSplit.name());
     signs.extend(reported.map(|problem| escaped(&problem.message).to_string()));

@@ -245,7 +245,8 @@ fn lagging(view: &GroupStatus) -> String {
 
 /// Names what the driver does not offer, if anything.
 fn driver_lacks(status: &Status) -> Option<String> {
-    // A node of an earlier release passes no statement on, even for a built-in driver.
+    // A node of an earlier release does not report its driver's capabilities, so fall back to those
+    // of the built-in driver with that name.
     let Some(stated) =
         status.capabilities.or_else(|| builtin::drivers().capabilities(&status.driver))
     else {

@@ -192,7 +192,8 @@ fn stored_in(
     Ok((data_dir, genesis))
 }
 
-/// Scripts match the lines and fields of the first group, so those of the `others` look different.
+/// Prints the results. The `others` groups use another format, so that scripts which match the
+/// first group's lines and fields do not match theirs.
 fn report(audited: &AuditReport, others: &[AuditReport], output: Output) -> Result<(), Failure> {
     let differing =
         others.iter().filter(|it| it.validators.validators() != audited.validators.validators());

@@ -101,7 +101,8 @@ async fn serve(
     let is_damaged = || matches!(stored(), Ok(Some(it)) if it.is_damaged);
     let was_damaged = is_damaged();
     if has_secret && matches!(stored(), Ok(None)) || was_damaged && config.node.rejoin_if_damaged {
-        // Opening waits for other nodes, which the supervisor may have yet to start.
+        // Report the start before opening the node. Opening waits for other nodes, which the
+        // supervisor may start only after this one.
         supervisor::started();
         supervisor::status("looks for its cluster");
         if has_secret && listener.take().is_some() {
@@ -171,7 +172,8 @@ async fn serve(
     let pause = node.status().poll_pause();
     let mut tick = tokio::time::interval(POLL_INTERVAL.max(20 * pause));
     let mut certificates_at = Instant::now();
-    // A task of the application can start only once, so its program needs the supervisor.
+    // The application's tasks can start only once per process. With such tasks, exit and let the
+    // supervisor restart the program, instead of reopening the node.
     let restart = match tasks.is_empty() {
         true => Ok(None),
         false => Err(Failure::data("a checkpoint is damaged; start the node again to replace it")),

@@ -66,7 +66,8 @@ impl Card {
         write(&directory.join(Self::file_name(self.node.node)), self)
     }
 
-    /// Returns the name in a client's TLS certificate. No card can ask for that of another.
+    /// Returns the name in a client's TLS certificate. It ends with the node's id, so a card cannot
+    /// claim the name of another organisation's client.
     pub(crate) fn principal(&self, client: &str) -> String {
         format!("{client}@{}", self.node.node)
     }

@@ -254,7 +254,8 @@ impl Cluster {
 
 /// Waits until no other command changes `directory`, and keeps them out while the result lives.
 ///
-/// Without the directory, or on a file system without locks, the command goes on by itself.
+/// Returns `None` if the directory is missing or the file system has no locks. The command then
+/// continues without the lock.
 pub(crate) fn lock(directory: &Path) -> Option<fs::File> {
     fs::File::open(directory.join(".")).ok().filter(|it| it.lock().is_ok())
 }

@@ -249,7 +249,8 @@ fn answer_card(
     Ok(Exit::Done)
 }
 
-/// Peers accept each certified key of a validator's id, so a new one needs the old one revoked.
+/// Checks that the validator's earlier TLS keys are revoked before it gets a new one. Peers accept
+/// every key that is certified for its id.
 fn check_earlier_keys(authority: &Path, bundle: &Bundle) -> Result<(), Failure> {
     let revocations = revoked::read(authority)?.revocations().map(String::from).collect();
     let node = bundle.node.node;

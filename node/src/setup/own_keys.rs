@@ -107,7 +107,7 @@ fn new_tls_key(path: &Path) -> Result<String, Failure> {
 
 fn check_client(card: &Card, name: &str) -> Result<(), Failure> {
     Subject::client(ClusterId::new([0; 16]), &card.principal(name)).map_err(Failure::usage)?;
-    // All files of the node have a dot in their name.
+    // The name becomes a directory beside the node's files, which all have a dot in their name.
     if name.is_empty()
         || name.contains('.')
         || name == "data"
@@ -176,7 +176,8 @@ pub(crate) fn install(arguments: &InstallArgs, output: Output) -> Result<Exit, F
     Ok(Exit::Done)
 }
 
-/// Writes nothing unless each certificate belongs to its key. The operator's decides who approves.
+/// Writes the certificates of a bundle, but only if each matches its private key. That matters most
+/// for the operator's certificate, which determines who may approve changes.
 fn write_certificates(
     (file, bundle): (&Path, &Bundle),
     card: &Card,

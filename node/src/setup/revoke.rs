@@ -65,8 +65,8 @@ pub(crate) async fn run(
     Ok(Exit::Done)
 }
 
-/// Copies the revocations of a running cluster into its directory. A rotation may be needed because
-/// no node answers any more, so that is only a warning.
+/// Copies the revocations of a running cluster into its directory. An unreachable cluster causes
+/// only a warning, because it may be the very reason for a rotation.
 pub(crate) async fn update_record(
     spec: TargetSpec,
     directory: &Path,
@@ -120,7 +120,8 @@ async fn of_client(
     if own.subject.as_ref() == Some(&subject) {
         return Err(Failure::usage("this is the command's own client; use another one"));
     }
-    // A single node raises its version only with a write, which this makes. The status decides.
+    // A single node raises its protocol version only with a write, which `supports_protocol` makes.
+    // Ignore its result, and check the status instead.
     if let Some(first) = client.replicator().shard_of_each_active_group().first() {
         let _ = client.kv().supports_protocol(first, 5, STATUS_TIMEOUT).await;
     }
@@ -148,7 +149,7 @@ async fn of_client(
     Ok((sha256_hex(revocation.as_bytes()), revocation))
 }
 
-/// Says what still lets the holder in.
+/// Describes the credentials of the revoked client or node that stay valid.
 fn remaining(arguments: &RevokeArgs, keys: &[CertificateInfo]) -> Option<String> {
     Some(
         match (&arguments.client, arguments.node, keys.first().and_then(|it| it.subject.as_ref())) {
@@ -204,7 +205,8 @@ async fn revoke(
         }
     }
     if let Some(name) = &arguments.client {
-        // A renewal certifies the key on a card again, for a later time.
+        // Also revoke the key on the client's card. A renewal would otherwise certify it again,
+        // with a date after this revocation.
         keys.extend(card::certificate_of(directory, name)?);
     }
     if ends_rotation {
@@ -221,7 +223,8 @@ async fn revoke(
             revoked::read(directory)?.revoked_keys().map(|(id, name)| (id.into(), name.into())),
         );
     }
-    // No member depends on a client, or on a node that is none, so these need not all answer.
+    // Wait until a key is unused only if a member may depend on it. No member depends on the key of
+    // a client, or of a node that is not a member.
     let is_needed = |key: &CertificateInfo| match &key.subject {
         Some(Subject::Node { node, .. }) => {
             Some(*node) != arguments.node && member_ids(client).contains(node)
@@ -253,8 +256,9 @@ async fn revoke(
     if ends_rotation {
         Issuer::forget_retired(directory)?;
     }
-    // A node that has missed the revocation proposes for the key until its lease ends. By then, the
-    // next certificate of a revoked client is valid, too.
+    // A node that has missed the revocation still proposes writes for the revoked key until its
+    // write lease ends, so wait that long. By then, the next certificate of a revoked client is
+    // valid, too.
     tokio::time::sleep(WRITE_LEASE + CLOCK_RATE_MARGIN).await;
     remaining(arguments, &keys).iter().for_each(|advice| eprint_line(advice));
     check_in_effect(client, &keys).await?;

@@ -147,7 +147,7 @@ async fn verify(
 }
 
 /// Restores a backup into a temporary directory, if the program has types or a database. Checksums
-/// cannot show that it decodes them.
+/// alone cannot show that this program can decode the data.
 async fn try_restore(
     repository: &Repository,
     id: BackupId,

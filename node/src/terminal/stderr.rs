@@ -69,7 +69,8 @@ pub(crate) fn eprint_line(line: &str) {
     let _ = Messages.write_all(line.as_bytes());
 }
 
-/// Ends a message where it quotes a private key, which was given in the wrong place.
+/// Cuts a message off before any private key in it. A user may have passed a key instead of its
+/// file name.
 pub(crate) fn without_keys(message: &str) -> String {
     match message.split_once("PRIVATE KEY-----") {
         Some((before, _)) => {

@@ -458,7 +458,7 @@ fn mistakes_with_nodes_and_directories_are_reported() {
     nodes[1].wait_for("is ready");
     cluster.ok(&["member", "remove", "n3"]);
     nodes[2] = cluster.serve(3);
-    // The others tell it for ten seconds, and then refuse it.
+    // The other nodes report the removal to n3 for ten seconds, and then refuse its connections.
     let told =
         [["was removed", "empty its data"], ["n3 is not a peer of", "add it to the members"]];
     let find =

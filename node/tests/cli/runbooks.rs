@@ -183,7 +183,7 @@ scenarios! {
                && false || test $? = 1; done"),
         Shell("ssh root@10.0.0.1 systemctl restart quorate@n1"),
         Members(&[1, 2, 3, 4]),
-        // That of a client does not.
+        // The revocation of a client does not wait for the operators.
         Shell("quorate certs revoke host2/state/n2/client/client.pem"),
         Shell("quorate --connect host2/state/n2/client/client.toml status --within 2s 2>&1 \
                | grep revoked"),

@@ -1,4 +1,5 @@
-//! A cluster with a secret on loopback. A machine is a disk and a site, which has three ports.
+//! A cluster with a secret on loopback. Each simulated machine has a data directory (its *disk*)
+//! and a set of three ports (its *site*).
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -136,8 +136,8 @@ impl Relay {
                 number: 0,
             };
             std::thread::scope(|scope| {
-                // All clients share a door. Like a NAT, it gives each dialler a socket of its own,
-                // so that the replies reach the right one.
+                // All clients send to one socket of the relay. Like a NAT, the relay forwards from
+                // a separate socket for each client, so that the replies reach the right one.
                 let mut links = BTreeMap::new();
                 shared.receive(&near, |bytes, dialler| {
                     let link = links.entry(dialler).or_insert_with(|| {

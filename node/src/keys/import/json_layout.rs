@@ -1,12 +1,12 @@
-//! Tells JSON values that span several lines from NDJSON, which may have a truncated line.
+//! Distinguishes JSON values that span several lines from NDJSON, which may have a truncated line.
 
 use std::io::{self, BufRead, Read as _};
 
 use super::json_array::Strings;
 use crate::keys::ndjson::LINE_BYTES_MAX;
 
-/// How many lines after an open bracket can show that they belong to it. The first may be a whole
-/// object.
+/// How many lines after an unclosed bracket are checked for a continuation. One is not enough,
+/// because the first may be a whole object, as in NDJSON.
 const LINES_AHEAD: u8 = 2;
 
 /// Returns whether a line leaves a bracket open, and the next ones continue it.

@@ -1,6 +1,7 @@
 //! The cluster directory's copy of the revocations: a line with the id and the name of each.
 //!
-//! Commands that issue certificates run without the cluster, and a restore may lose revocations.
+//! The copy is needed because the commands that issue certificates run without the cluster, and
+//! because a restore may lose revocations.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -17,7 +17,8 @@ use crate::terminal::stderr::eprint_line;
 
 const TOKENS_FILE: &str = "tokens";
 
-/// The settings that concern one machine, or the members of the earlier cluster.
+/// The settings that are not inherited, because they concern one machine or the members of the
+/// earlier cluster.
 const NOT_KEPT: [(&str, &[&str]); 5] = [
     ("node", &["id", "cluster", "founders", "create_if_missing"]),
     ("cluster", &["join", "advertise", "role"]),
@@ -43,7 +44,8 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// Also gives `cluster` the transport of the earlier one.
+    /// Builds the settings from `arguments` and from the earlier cluster, if any. Also copies that
+    /// cluster's transport to `cluster`.
     pub(crate) fn of(cluster: &mut Cluster, arguments: &InitClusterArgs) -> Result<Self, Failure> {
         let beside = cluster.from.as_ref().map(|(_, data)| data.with_file_name(NODE_FILE));
         let beside =
@@ -123,7 +125,8 @@ fn inherit(file: &Path, cluster: &mut Cluster) -> Result<(Table, Files), Failure
     if let Some(Value::String(url)) =
         section(&mut table, "backup").get_mut("url").filter(|it| it.as_str() != Some(""))
     {
-        // A location takes the backups of one cluster. A bucket must keep its name.
+        // Each cluster needs its own backup location, so append the new id. If the URL is only a
+        // bucket, append it as a path, to keep the bucket's name.
         let old = url.trim_end_matches('/');
         let is_bucket = old.split_once("://").is_some_and(|(_, path)| !path.contains('/'));
         *url = format!("{old}{}{:.8}", if is_bucket { '/' } else { '-' }, cluster.id.to_string());

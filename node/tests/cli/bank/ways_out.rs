@@ -220,7 +220,8 @@ fn repair_of_the_last_state_can_be_undone() {
 #[test]
 fn nodes_of_different_builds_do_not_compare_their_values() {
     let cluster = cluster(3, "raft");
-    // Another process must write the file, or a child of this one could keep it from running.
+    // Write the file from another process. A child of this one could inherit the open file, which
+    // could then not be executed.
     let (other, mut append) = (cluster.place.copy_binary(), std::process::Command::new("sh"));
     assert!(append.args(["-c", "echo >> \"$0\""]).arg(&other).status().unwrap().success());
     let mut odd = cluster.place.bare_of(other);

@@ -1,4 +1,5 @@
-//! The life of a cluster with a secret: lost disks, new addresses, drills and revocations.
+//! Random operations on a cluster with a secret: lost disks, new addresses, restore drills and
+//! revocations.
 //!
 //! A revoked client and one without rights keep trying each port of the node that started last.
 
@@ -48,7 +49,7 @@ struct Member {
 #[derive(Default)]
 struct Target {
     site: AtomicUsize,
-    /// Otherwise most attempts are left out, to save CPU time.
+    /// Whether the node is starting. At other times, most attempts are left out to save CPU time.
     is_starting: AtomicBool,
     revoked: Mutex<Vec<String>>,
 }
