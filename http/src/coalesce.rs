@@ -3,7 +3,8 @@
 //! The HTTP/2 library flushes after each body of 256 bytes or more, although the next response is
 //! often ready. A [`Coalesced`] socket therefore postpones its flushes to the end of the step.
 //!
-//! It also bounds what one step reads, so that no connection keeps its thread for long.
+//! The socket also limits the bytes that one step reads, so that no connection keeps its thread for
+//! long.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};

@@ -30,7 +30,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The pause after a failed accept. The usual cause, a lack of file descriptors, lasts a while.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(250);
 
-/// How long a request waits for a node that is catching up. That covers an election.
+/// How long a request waits for a node that is catching up. It is long enough for an election.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The first byte of a TLS handshake. No HTTP request begins with it.

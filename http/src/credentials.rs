@@ -28,7 +28,8 @@ use crate::tokens::Tokens;
 pub(crate) struct Credentials {
     /// The settings that name the files; `None` if the server does not authenticate.
     sources: Option<(HttpConfig, NetworkConfig)>,
-    /// Present if the node issues its own TLS certificate. It stands in until the node has started.
+    /// A temporary identity for the time until the node has started. Set only if the node issues
+    /// its own TLS certificate.
     provisional: Option<Identity>,
     renewals: Renewals,
     /// Whether the last reload of the tokens has failed.
@@ -52,7 +53,8 @@ impl Credentials {
         Self::load_from(config, None, None)
     }
 
-    /// The server has the identity of the node, or of a `client`. Only a `port` has HTTP/2.
+    /// Loads the credentials, with the TLS identity of `client` if given, or else of the node.
+    /// HTTP/2 is offered only if `port` is set.
     pub(crate) fn load_from(
         config: &Config,
         client: Option<&ClientConfig>,
@@ -168,7 +170,7 @@ impl Credentials {
         Ok(())
     }
 
-    /// Returns `identity`, refusing all that is revoked by now.
+    /// Returns `identity` with the current revocations added.
     fn with_revocations<'a>(&self, identity: &'a Identity) -> Cow<'a, Identity> {
         match self.revocations.get().map(watch::Receiver::borrow) {
             Some(all) if !all.is_subset(identity.revoked()) => {
@@ -182,8 +184,8 @@ impl Credentials {
         self.node.get().map(|identities| Arc::clone(&identities.borrow()))
     }
 
-    /// Takes the revoked keys of a node, and with a cluster's secret its TLS certificate. Returns
-    /// the task that takes the later ones.
+    /// Adopts the node's revocations, and its TLS certificate if the cluster has a secret. Returns
+    /// the task that keeps both up to date.
     pub(crate) fn follow(
         self: &Arc<Self>,
         revocations: Option<watch::Receiver<BTreeSet<String>>>,
@@ -262,7 +264,8 @@ impl Credentials {
                 Ok(_) => return "the certificate names another principal now".into(),
                 Err(reason) => return reason,
             };
-            // The node knows of a revocation before it applies any later write.
+            // Watch the revocations directly, because the node publishes one before it applies any
+            // later write.
             tokio::select! {
                 _ = timeout(left, tls.changed()) => {}
                 true = changed(&mut revocations) => {}

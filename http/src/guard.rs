@@ -1,4 +1,4 @@
-//! What a port follows while it serves: whom to refuse, and when to serve at all.
+//! The state of a node that tells its ports which clients to refuse, and whether to serve at all.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::served::AnyNode;
 #[derive(Debug, Default)]
 #[allow(clippy::exhaustive_structs, reason = "only this workspace uses it")]
 pub struct Guard {
-    /// The stage.
+    /// The stage of the node, which determines the requests that the port may serve.
     pub life: LifeCycle,
     /// The keys and clients to refuse.
     pub revocations: Option<watch::Receiver<BTreeSet<String>>>,

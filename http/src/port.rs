@@ -42,8 +42,8 @@ const STREAMS_MAX: u32 = 256 << 10;
 /// frames may be unread before the connection ends: about 32,000, such as a burst of keep-alives.
 const WINDOW_BYTES: u32 = 16 << 20;
 
-/// The most requests that a stranger may make on one HTTP/2 connection. Each takes memory while
-/// its body is incomplete, or its answer unread.
+/// Maximum number of requests on an HTTP/2 connection whose client has not authenticated. Each
+/// takes memory while its body is incomplete or its answer is unread.
 const UNCLAIMED_REQUESTS_MAX: u32 = 256;
 
 /// The paths that reach the handler at every stage of the node.
@@ -62,7 +62,7 @@ type Handler = Arc<dyn Fn(Request, Connection) -> BoxFuture<'static, Response> +
 #[derive(Debug)]
 pub struct Port {
     listener: Listener,
-    /// Stands in for that of a node.
+    /// The stage and the revocations to use if the port has no node.
     guard: Guard,
 }
 
@@ -117,14 +117,15 @@ impl Port {
             .map(|listener| Self { listener, guard: Guard::default() })
     }
 
-    /// Lets a port without a node follow `guard`.
+    /// Makes a port without a node take its stage and its revocations from `guard`.
     #[doc(hidden)]
     #[must_use]
     pub fn guarded(self, guard: Guard) -> Self {
         Self { guard, ..self }
     }
 
-    /// Answers the probes on `http.listen` for a node with a secret that looks for its cluster.
+    /// Answers health probes on `http.listen` while a node with a secret still looks for its
+    /// cluster.
     #[doc(hidden)]
     pub fn serve_probes(config: &Config) -> Result<Server, ServerError> {
         let address = config.http.address().ok_or(ServerError::NoAddress)?;
@@ -237,7 +238,8 @@ async fn speak(
         };
         let mut is_uncounted = is_http2;
         poll_fn(move |context| {
-            // The handler has its first poll to claim the connection.
+            // Poll before counting the request, so that the handler can authenticate the client and
+            // claim the connection.
             let polled = response.poll_unpin(context);
             let Client { accepted, is_claimed, requests, .. } = &*client.0;
             let is_stranger = std::mem::take(&mut is_uncounted) && !is_claimed.load(Relaxed);
@@ -261,7 +263,8 @@ async fn speak(
     let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
     tokio::select! {
         biased;
-        // Clients spread their calls over all addresses that accept a connection.
+        // A removed node closes the connection, because clients keep sending calls to every address
+        // that accepts one.
         () = removed => return Ok(()),
         () = holder.evicted() => return Err(io::Error::other("the client has stalled")),
         () = closing => connection.as_mut().graceful_shutdown(),

@@ -99,7 +99,7 @@ impl AppState {
     }
 
     pub(crate) fn is_being_upgraded(&self, type_name: &str) -> bool {
-        // Each node announces its types in all groups.
+        // Each node announces its types in all groups, so checking group 0 is enough.
         let shards = self.0.server.served().shards();
         let types = shards.map(|it| it.types_of(quorate::GroupId::new(0))).unwrap_or_default();
         types.iter().any(|it| it.name == type_name && it.has_other_programs())

@@ -74,7 +74,8 @@ impl Tokens {
                 found = Some(name);
             }
         }
-        // A script may have hashed an empty variable.
+        // Refuse a short token even if its hash is listed: a script may have hashed an empty
+        // variable.
         found.filter(|_| token.len() >= TOKEN_BYTES_MIN).cloned()
     }
 }

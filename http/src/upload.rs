@@ -1,4 +1,4 @@
-//! Tells an account how the body of a request arrives.
+//! Reports the progress of a request body to the principal's account, to detect stalled clients.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -7,7 +7,7 @@ use axum::body::{Body, Bytes, HttpBody};
 use hyper::body::{Frame, SizeHint};
 use quorate::account::{Holder, Transfer, Transfers};
 
-/// A body that is one of the `transfers` while its reader waits for the client.
+/// A request body that is registered in `transfers` while the server waits for more of it.
 pub(crate) struct Upload {
     body: Body,
     transfers: Transfers,
