@@ -231,7 +231,8 @@ fn examples_and_tests_share_their_build_of_the_libraries() {
     assert!(built_again.is_empty(), "the root's dev-dependencies lack features: {built_again:#?}");
 }
 
-/// A library without unit tests or doctests turns them off, because even none cost a build.
+/// A library without unit tests or doctests turns them off, because even an empty test target costs
+/// a build.
 #[test]
 fn library_that_turns_its_tests_off_has_none() {
     let metadata = MetadataCommand::new().no_deps().exec().expect("cargo metadata");

@@ -207,7 +207,7 @@ async fn guards_against_lies_follow_the_statement_of_the_driver() {
         let node = cluster.node(wrapped.try_recv().unwrap());
         let moved = Moves::new(node.kv().clone()).move_to(&shard, GroupId::new(0), within).await;
         assert_eq!(matches!(moved, Err(MoveError::Untrusted)), may_lie, "{moved:?}");
-        // No member takes the word of a node that its program is the administrator.
+        // Where members may lie, a node's own program is not trusted as the administrator.
         let granted =
             node.access().grant("ann", "*".parse().unwrap(), &[Right::Admin], within).await;
         assert_eq!(granted.is_err(), may_lie, "{granted:?}");

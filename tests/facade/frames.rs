@@ -1,4 +1,4 @@
-//! The short path on one node: propose a frame, get its decision, and handle it.
+//! The frame API on one node: propose a frame, get its decision, and handle it.
 
 use std::sync::mpsc;
 use std::time::Duration;

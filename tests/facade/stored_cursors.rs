@@ -1,4 +1,5 @@
-//! Subscribers that keep only what they have stored get each frame once, or an error that is true.
+//! A subscriber that resumes from its stored cursor gets each frame once, or an error that
+//! correctly reports lost frames.
 //!
 //! A seed draws writes, trims, restarts and pauses of subscribers. One node first switches between
 //! the drivers. It then grows into a Raft cluster, whose members catch up from snapshots.
@@ -218,7 +219,7 @@ impl Run {
             nodes.push(self.open(id).await);
             let (node, address) = (NodeId::new(id), format!("memory:{id}"));
             let add = MemberChange::Add { node, address, role: MemberRole::Voter };
-            // A slow machine can cost the leader its office meanwhile.
+            // Retry, because the leader may change meanwhile on a slow machine.
             let add = || nodes[0].replicator().change_members(add.clone(), MINUTE);
             until_async("the node is added", MINUTE, add, Result::is_ok).await.unwrap();
         }

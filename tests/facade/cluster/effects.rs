@@ -25,7 +25,7 @@ struct Desk {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Command {
-    /// Emits the numbers of so many bookings.
+    /// Makes this many bookings, and emits the number of each.
     Book(u64),
     BookIn(u64),
     Note(String),

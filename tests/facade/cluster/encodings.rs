@@ -43,7 +43,7 @@ enum Mishap {
     Lagging,
 }
 
-/// Each proposal of a command meets the next mishap.
+/// A replicator that injects the next `Mishap` into each proposal of a command.
 #[derive(Debug)]
 struct Route(Arc<dyn Replicator>, Mutex<VecDeque<Mishap>>);
 
@@ -69,7 +69,7 @@ impl Script for Route {
     }
 }
 
-/// The protocol version of a node, and what a command meets on its way there.
+/// The protocol version of a node, and the faults to inject into a command for it.
 const CASES: [(u8, &[Mishap]); 5] = [
     (4, &[Mishap::RequestLost]),
     (4, &[Mishap::RequestLost, Mishap::OldNode, Mishap::AnswerLost]),

@@ -75,7 +75,7 @@ enum Report {
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
-/// The slow query meets its test when it begins, and again before it ends.
+/// The slow query and its test wait for each other here: when the query begins, and before it ends.
 static MEETING: LazyLock<Barrier> = LazyLock::new(|| Barrier::new(2));
 
 impl<const IS_ODD: bool> Query<Tally<IS_ODD>> for Report {

@@ -33,7 +33,7 @@ struct Jobs {
 
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
-    /// Emits the numbers of so many jobs.
+    /// Starts this many jobs, and emits the number of each.
     Start(u32),
     Report(u32),
     Meet {
@@ -105,7 +105,7 @@ async fn halt(node: &Node, tenant: &ShardKey, bug: &str) {
         .unwrap_err();
 }
 
-/// Starts a runner, and returns its problem.
+/// Starts a runner, and returns a receiver of the problem that it reports.
 fn run(kv: &Kv, handler: impl EffectHandler<u32>) -> watch::Receiver<Option<String>> {
     let (handles, (report, problem)) =
         ((kv.clone(), Locks::new(kv.clone()).unwrap()), watch::channel(None));

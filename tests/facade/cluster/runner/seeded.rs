@@ -26,7 +26,8 @@ struct Outside {
     tenants: BTreeMap<ShardKey, Tenant>,
     /// A call that has succeeded before this time may have lost its runner.
     runner_changed: Instant,
-    /// A panic in the handler would count as its failure.
+    /// Failed checks. They are collected because the runner would catch a panic in the handler, and
+    /// retry.
     violations: Vec<String>,
 }
 
