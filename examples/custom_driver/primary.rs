@@ -30,7 +30,8 @@ const TICK_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_AFTER: Duration = Duration::from_millis(300);
 /// How long a silent peer counts as reachable.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// The primary takes no batch while this many are not applied, because they stay in memory.
+/// The primary accepts no new batch while this many are not applied yet, because they stay in
+/// memory.
 const PROPOSALS_MAX: u64 = 8;
 /// The same limit for a follower. It is higher, so that a follower catches up quickly.
 const BACKLOG_MAX: u64 = 128;
@@ -60,7 +61,8 @@ impl EngineDriver for Primary {
     ) -> Result<Box<dyn Engine>, String> {
         let Opening { node, mut members, checkpoint, log, .. } = opening;
         let hands_over = members.is_empty();
-        // The stored members count, so that an edited configuration cannot make a second primary.
+        // The stored members take precedence, so that an edited configuration cannot make a second
+        // primary.
         if let Some(state) = &log.state {
             members = decode_members(state).map_err(|error| format!("stored members: {error}"))?;
         }
@@ -317,7 +319,8 @@ impl Replica {
         match (head, self.followers.get_mut(&from)) {
             (Head::Append { first, decided }, _) if is_from_primary => {
                 for (index, bytes) in (first..Index::MAX).zip(message.bodies) {
-                    // Without a state, the log must not outgrow the snapshot that is on its way.
+                    // A follower that has lost its state appends nothing, because the snapshot that
+                    // it waits for must cover its whole log.
                     let has_room = !self.is_state_lost && self.last() - self.applied < BACKLOG_MAX;
                     if has_room && index == self.last() + 1 {
                         let body = if bytes.is_empty() { Body::Empty } else { Body::Frames(bytes) };
@@ -345,7 +348,8 @@ impl Replica {
                 (follower.stored, follower.is_state_lost) = (stored, is_state_lost);
             }
             (Head::Read(id), Some(_)) => {
-                // After a crash of the primary, the follower could wait in vain for a later index.
+                // Answer with the durable index. A crash of the primary can lose later entries, and
+                // the follower would wait for them in vain.
                 self.send(from, Head::ReadAt(id, self.stored()), Vec::new(), out);
             }
             _ => return,
@@ -383,7 +387,8 @@ impl Replica {
                 out.snapshots.push((*node, self.checkpoint, Bytes::new()));
                 follower.transfer = Transfer::AtHost;
             } else if follower.is_state_lost {
-                // The seal is of no use, but the host makes a checkpoint for it.
+                // Request a seal only because it makes the host write a checkpoint, which can then
+                // be sent as a snapshot.
                 out.seal = Some(self.applied);
                 follower.transfer = Transfer::Sent { retry_at: now + RETRY_AFTER };
             } else if follower.stored < stored {

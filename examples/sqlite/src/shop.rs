@@ -34,11 +34,13 @@ const QUERY_TIME_MAX: Duration = Duration::from_secs(10);
 /// The time is checked after this many steps of a query.
 const STEPS_PER_CHECK: i32 = 100;
 
-/// SQLite sorts in files of any size. A row takes at least three steps, so these allow a gigabyte.
+/// These limits bound SQLite's temporary files for sorting. A row takes at least three steps, so a
+/// query can sort at most a gigabyte.
 const SORTED_ROW_BYTES_MAX: i32 = 1000;
 const SORTING_STEPS_MAX: i32 = 3_000_000;
 
-/// Nothing interrupts a call of a function. These take linear time, unlike `instr` or `like`.
+/// The functions that a query may call. A call cannot be interrupted, so only those that take
+/// linear time are allowed, and not `instr` or `like`.
 const FUNCTIONS: [&str; 14] = [
     "abs", "avg", "coalesce", "count", "ifnull", "length", "lower", "max", "min", "round",
     "substr", "sum", "unicode", "upper",
