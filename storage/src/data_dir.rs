@@ -73,7 +73,8 @@ pub struct DataDir {
     mode: DataMode,
     /// Whether this is an uncommitted switch or restore, whose data the MANIFEST does not name yet.
     is_pending: bool,
-    /// The inventory's watermark from before the log was read, which a running node may raise.
+    /// The inventory's watermark: the last log block known to be durable. It is read before the
+    /// log, because a running node may raise it meanwhile.
     watermark: Option<u64>,
     // Dropped before the lock, so that no file is still writable when another node locks.
     _fence: Option<Fence>,

@@ -186,7 +186,7 @@ pub(crate) fn remove_if_exists(disk: &dyn Disk, path: &str) -> io::Result<()> {
     }
 }
 
-/// Lists a directory, and succeeds if there is none.
+/// Lists a directory. A missing directory counts as empty.
 pub(crate) fn list_if_exists(disk: &dyn Disk, dir: &str) -> io::Result<Vec<String>> {
     match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
@@ -206,7 +206,8 @@ pub(crate) fn open_if_exists(
     }
 }
 
-/// Whether a read has failed because the bytes are lost, and not for lack of a right or a resource.
+/// Whether a read has failed because the bytes are lost, and not for lack of permission or
+/// resources.
 pub(crate) fn is_lost(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::UnexpectedEof
         || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))

@@ -26,14 +26,15 @@ const GUARD_SUBDIR: &str = "switched-4294967295/log";
 pub(crate) const WATERMARK: &str = "watermark";
 pub(crate) const COVERAGE: &str = "coverage";
 
-/// Far above the coverage of the most groups, and the longest list of revocations.
+/// The size limit of an inventory file. It is far above the coverage of the maximum number of
+/// groups, and above the longest list of revocations.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// Keep a check from overwriting a concurrent write. The parts of a node that write have only the
-/// store id in common, which selects the lock.
+/// These locks keep a check from overwriting a concurrent write. They are global, because the
+/// writers within a node share only the store id, which selects the lock.
 static LOCKS: [Mutex<()>; 256] = [const { Mutex::new(()) }; 256];
 
-/// Reads and writes the small files of a data directory, so that damage cannot change them.
+/// Reads and writes the small files of a data directory, with redundant copies against corruption.
 ///
 /// These are `STAGE`, `FOUNDING`, `ADDRESSES`, `REVOKED` and `*.note`. Each keeps its plain bytes,
 /// and has two copies with checksums once a [`Scrubber`](crate::Scrubber) has run.
@@ -86,7 +87,8 @@ impl Inventory {
         LOCKS[usize::from(self.store[0])].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Older programs remove only files with the first letters of a log or checkpoint file.
+    /// Returns the path of the guard file. Its name must begin like that of a log or checkpoint
+    /// file, because older programs remove only such files.
     fn guard(&self) -> String {
         format!("{GUARD_SUBDIR}/guard-{:032x}", u128::from_be_bytes(self.store))
     }
@@ -112,7 +114,7 @@ impl Inventory {
         [GUARD_SUBDIR, GUARD_DIR, ""].into_iter().try_for_each(|dir| root.sync_dir(dir))
     }
 
-    /// Removes an inventory that no longer counts.
+    /// Removes an inventory that is no longer valid.
     pub(crate) fn discard(&self) -> io::Result<()> {
         for dir in [GUARD_SUBDIR, INVENTORY_DIR] {
             for name in list_if_exists(&*self.root, dir)? {
@@ -120,18 +122,18 @@ impl Inventory {
             }
         }
         for dir in [GUARD_SUBDIR, GUARD_DIR, INVENTORY_DIR] {
-            // An empty directory means nothing.
+            // An empty directory that remains is harmless.
             let _ = self.root.remove_dir(dir);
         }
         Ok(())
     }
 
-    /// Returns the content of an item, if the inventory counts and has it.
+    /// Returns the content of an item, if the inventory is valid and has it.
     pub(crate) fn item(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
         if self.is_current()? { first_intact(name, &self.copies(name, false)?) } else { Ok(None) }
     }
 
-    /// Returns the block that the log must reach.
+    /// Returns the number of the last log block known to be durable. A shorter log has lost data.
     pub(crate) fn watermark(&self) -> io::Result<u64> {
         if !self.is_current()? {
             return Ok(0);
@@ -173,7 +175,8 @@ impl Inventory {
         };
         root.create_dir_all(INVENTORY_DIR)?;
         if let Err(error) = files.iter().zip([&encoded, &encoded, content]).try_for_each(prepare) {
-            // They would excuse later damage.
+            // Remove the temporary files, or a check would mistake later damage for an interrupted
+            // write.
             files.iter().for_each(|path| drop(remove_if_exists(root, &temporary(path))));
             return Err(error);
         }
@@ -228,7 +231,7 @@ pub(crate) enum Check {
     Report,
     /// It rewrites wrong files.
     Mend,
-    /// It also reads past the cache.
+    /// Like `Mend`, but reads from the device instead of the cache.
     Scrub,
 }
 

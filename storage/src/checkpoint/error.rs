@@ -123,7 +123,7 @@ impl CheckpointError {
         }
     }
 
-    /// Describes damage without advice, for a node that mends it.
+    /// Describes the damage without advice for the operator, because the node mends it by itself.
     pub(crate) fn finding(&self) -> String {
         match self {
             Self::Damaged { path, what } => format!("{path} is damaged: {what}"),

@@ -10,7 +10,8 @@ use super::{CheckpointError, CheckpointMode, CheckpointStore, PairReader, Pin};
 use crate::disk::{Fence, Fenced};
 use crate::{Disk, Group, OpenMode};
 
-/// The check of redb's own pages keeps checkpoints waiting, so a larger file gets it at a start.
+/// The largest file whose redb pages a scrub checks. That check blocks new checkpoints, so the
+/// pages of a larger file are checked only when the node starts.
 const PAGE_CHECK_BYTES_MAX: u64 = 16 << 20;
 
 const CACHE_BYTES: usize = 256 << 10;
@@ -19,14 +20,15 @@ pub(crate) fn checkpoint_path(group: Group) -> String {
     Paths::new(group).file
 }
 
-/// Tells the file of a store from one that replaces it.
+/// Identifies the open file of a store, in order to detect that another file has replaced it.
 #[derive(Debug)]
 pub(crate) struct FileId(Weak<Database>);
 
 /// Reads the pairs of a checkpoint through a second handle, which has none of them in its cache.
 #[derive(Debug)]
 pub(crate) struct CheckpointScan {
-    /// Dropped first. When redb closes the handle, it reads pages that the store may have reused.
+    /// Must be dropped first: when redb closes the handle, it reads pages that the store may have
+    /// reused.
     _fence: Fence,
     tables: Vec<PairReader>,
     first_error: Arc<FirstError>,

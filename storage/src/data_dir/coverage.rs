@@ -10,7 +10,8 @@ use crate::inventory::{COVERAGE, Inventory};
 use crate::log::LogCoverage;
 use crate::{CheckpointMeta, Index};
 
-/// It may be older than the files, and then proves less. The order of the fields is stored.
+/// What the checkpoints and the log contained when the inventory was last written. The files may
+/// have advanced since. The order of the fields is stored, and must not change.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Coverage {
     /// By the number of the group.
@@ -27,7 +28,7 @@ pub(super) struct Outline {
 }
 
 impl Coverage {
-    /// Returns the empty coverage, which proves nothing, if no intact one is stored.
+    /// Reads the stored coverage. If no copy is intact, returns an empty one, which proves nothing.
     pub(super) fn read(inventory: &Inventory) -> io::Result<Self> {
         match inventory.item(COVERAGE) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(Self::default()),

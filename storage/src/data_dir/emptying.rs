@@ -1,7 +1,7 @@
-//! Sets all data of a directory aside, so that its node can begin again.
+//! Sets all data of a directory aside, so that its node can start over empty.
 //!
-//! The MANIFEST first gets another name, so that no node starts on a part of the data, and moves
-//! last. The directory `damaged-N` is then a data directory itself.
+//! The MANIFEST is renamed first, so that no node can start on partial data, and is moved last. The
+//! directory `damaged-N` is then a complete data directory itself.
 
 use std::io;
 
@@ -15,15 +15,15 @@ use crate::{Disk, LOG_DIR, set_aside};
 /// Stored; must not change.
 const LEAVING: &str = "MANIFEST.leaving";
 
-/// Revocations concern the cluster, and not one member.
+/// The file that stays in place, because revocations apply to the whole cluster.
 const KEPT: &str = "REVOKED";
 
-/// A disk that has lost this many data sets needs an operator.
+/// How often a directory may set its data aside. After that, an operator must look at the disk.
 const DATA_SETS_MAX: usize = 3;
 
 impl DataDir {
-    /// Moves the data with the id `store` to `damaged-N`. With `None`, it only finishes a move that
-    /// was interrupted. Other data stay.
+    /// Moves all data to `damaged-N`, if the directory's id is `store`. With `None`, this only
+    /// finishes an interrupted move.
     ///
     /// # Errors
     ///

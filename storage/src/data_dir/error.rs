@@ -188,7 +188,8 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
-    /// Describes the damage, without advice, if the directory has its identity but has lost data.
+    /// Describes the damage, if this error means that the directory has lost data but not its
+    /// identity. The text has no advice for the operator.
     pub fn damage(&self) -> Option<String> {
         match self {
             Self::Log(error) => error.is_damage().then(|| error.finding()),

@@ -56,10 +56,12 @@ impl Identity {
         stored.map_or(self.groups, |home: u32| home.min(self.groups))
     }
 
-    /// Returns what a directory with the identity `stored` records when this one opens it.
+    /// Returns the identity to record when a node with the identity `self` opens a directory that
+    /// has recorded `stored`.
     ///
-    /// A new replicated type is left out, so that the previous program can return until the type is
-    /// active. From then on, the log and the checkpoint refuse a program without it.
+    /// A new replicated type is left out, so that the operator can roll back to the previous
+    /// program until the type is active. From then on, the log and the checkpoint refuse a program
+    /// without it.
     pub(super) fn following(&self, stored: &Self) -> Self {
         let words = self.machine.split('+');
         let kept = words.filter(|word| !word.starts_with("type:") || stored.reads_state_of(word));

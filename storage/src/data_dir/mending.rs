@@ -14,11 +14,12 @@ use crate::{
     OpenMode, Opening,
 };
 
-/// A checkpoint that must go.
+/// A damaged checkpoint that must be dropped or replaced.
 struct Replacement {
     group: Group,
     cause: CheckpointError,
-    /// `None` if the log has all entries.
+    /// The metadata for the empty checkpoint that replaces it, or `None` if the log has all
+    /// entries.
     outline: Option<Outline>,
 }
 
@@ -50,8 +51,9 @@ impl DataDir {
     ///
     /// # Errors
     ///
-    /// [Damage](DataDirError::damage) that may have cost a vote, an entry or the only state. The
-    /// log and the checkpoints are then unchanged. Also an error of the disk.
+    /// [Damage](DataDirError::damage) that may have destroyed a vote, an entry or the only copy of
+    /// the state. The log and the checkpoints are then unchanged. The call also fails if the disk
+    /// does.
     pub fn mend(
         &self,
         config: &LogConfig,

@@ -13,7 +13,7 @@ use crate::inventory::{Check, Content, Inventory, WATERMARK, read_file};
 use crate::log::{LogScrub, SegmentScan};
 use crate::{CheckpointError, CheckpointStore, Disk, Group, Index, LogReader};
 
-/// Watches the files of an open directory. Like the log, it is driven by its caller.
+/// Checks the files of an open directory for damage. Like the log, it has no thread of its own.
 #[derive(Debug)]
 pub struct Scrubber {
     root: Arc<dyn Disk>,
@@ -47,15 +47,16 @@ enum Task {
 pub struct Findings {
     /// Describes the damage that was found since the last call.
     pub new: Vec<String>,
-    /// Present while the log has damaged segments. It leaves them behind in its
-    /// [maintenance](crate::Log::maintain), once each of these groups is trimmed past its index.
+    /// The last unreadable index of each group, or `None` if no log segment is damaged. The log's
+    /// [maintenance](crate::Log::maintain) sets the damaged segments aside once each of these
+    /// groups is trimmed past its index.
     pub log: Option<BTreeMap<Group, Index>>,
     /// The groups whose checkpoints need a snapshot, or [`DataDir::mend`].
     pub checkpoints: BTreeSet<Group>,
 }
 
 impl Scrubber {
-    /// Takes the log of `directory`, and the checkpoints of each of its groups.
+    /// Creates a scrubber for `directory`, given its log and the checkpoint store of each group.
     pub fn new(
         directory: &DataDir,
         log: LogReader,
@@ -81,7 +82,8 @@ impl Scrubber {
     ///
     /// # Errors
     ///
-    /// If the disk fails. The inventory then proves less, until a later call succeeds.
+    /// If the disk fails. The inventory then stays out of date until a later call succeeds, and
+    /// cannot reveal the loss of newer writes.
     pub fn record(&mut self) -> Result<(), DataDirError> {
         self.try_record().map_err(disk_error("store its inventory"))
     }
@@ -143,7 +145,8 @@ impl Scrubber {
         };
         let next = match task {
             Task::End => {
-                // The next record checks the guard and the watermark.
+                // Make the next call of `record` check the inventory's guard file and watermark
+                // again.
                 self.recorded = None;
                 return Ok(true);
             }

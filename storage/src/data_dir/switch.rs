@@ -78,7 +78,8 @@ impl DataDir {
             self.manifest.switched + 1,
             "the switch must have begun on this directory"
         );
-        // The inventory ends with the old data. A recovery must succeed even if it is damaged.
+        // The inventory applies only to the old data. Ignore errors, because a recovery must
+        // succeed even if the inventory is damaged.
         let _ = self.check_small_files();
         write_manifest(&*self.disk, &begun.manifest)?;
         (self.data, self.manifest, self.watermark) = (begun.data, begun.manifest, None);

@@ -1,4 +1,4 @@
-//! What a log needs besides its checkpoints, as of one block.
+//! A summary of the log records that no checkpoint covers, as of one block.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::Index;
 
-/// Lets a start prove that damage up to the block `lsn` has cost nothing that a group needs.
+/// Lets a starting node prove that damage up to the block `lsn` has destroyed no record that a
+/// group still needs.
 ///
 /// The order of the fields is stored, and must not change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -140,7 +140,7 @@ impl LogError {
         }
     }
 
-    /// Describes damage without advice, for a node that mends it.
+    /// Describes the damage without advice for the operator, because the node mends it by itself.
     pub(crate) fn finding(&self) -> String {
         match self {
             Self::Corrupt { segment, offset, what, .. } => {

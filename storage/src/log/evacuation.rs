@@ -46,7 +46,8 @@ impl Log {
             let damage = state.damage.as_ref().expect("a segment is damaged");
             (std::mem::replace(&mut state.files, kept), damage.set_aside.clone())
         };
-        // Recovery ignores all segments before a missing one, so the first move decides.
+        // Move the newest segment first. Recovery ignores all segments before a missing one, so
+        // that move is the commit point.
         let moved = set_aside.take(old.into_keys().rev().map(segment_name));
         moved
             .map_err(|error| self.shared.fault(&format!("set a damaged segment aside: {error}")))?;

@@ -301,7 +301,7 @@ impl<'a> Fold<'a> {
         &mut self.builders[at].log
     }
 
-    /// Returns more indexes than the segments can hold.
+    /// Returns an upper bound on the number of indexes that the segments can hold.
     fn reach(&self) -> u64 {
         self.log_bytes / RUN_HEADER as u64 + GAP_MAX
     }

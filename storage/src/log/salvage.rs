@@ -40,7 +40,7 @@ pub(crate) struct ExaminedLog {
 }
 
 impl ExaminedLog {
-    /// Fails with the first damage if it may have cost anything.
+    /// Reads the whole log. Fails with the first damage found, unless no needed record is lost.
     pub(crate) fn new(
         disk: &dyn Disk,
         config: &LogConfig,
@@ -71,7 +71,8 @@ impl ExaminedLog {
         log.map_or((1, 0, None), |log| (log.first(), log.last(), log.reset()))
     }
 
-    /// Leaves the damage behind, and describes it. After a crash, the next start repeats this.
+    /// Sets the damaged segments aside, and describes the damage. After a crash, the next start
+    /// repeats this.
     pub(crate) fn mend(
         self,
         disk: Arc<dyn Disk>,
@@ -108,7 +109,7 @@ impl ExaminedLog {
     }
 }
 
-/// Returns the log and its damaged segments, or `None` without a proof.
+/// Returns the log and its damaged segments, or `None` if needed records may be lost.
 fn salvage(
     disk: &dyn Disk,
     config: &LogConfig,

@@ -20,7 +20,7 @@ const STEP_BYTES: u64 = 256 << 10;
 pub(crate) struct LogScrub(LogReader);
 
 impl LogScrub {
-    /// From now on, the log leaves damage behind instead of stopping.
+    /// Enables mending: from now on, the log sets damaged segments aside instead of stopping.
     pub(crate) fn new(reader: LogReader, set_aside: SetAside) -> Self {
         reader.shared.state().damage = Some(Damage::none(set_aside));
         Self(reader)
@@ -34,7 +34,7 @@ impl LogScrub {
         self.0.shared.state().files.keys().copied().collect()
     }
 
-    /// Keeps the writer of the log away from the watermark.
+    /// Locks the watermark, so that the log's writer does not update it meanwhile.
     pub(crate) fn lock_watermark(&self) -> MutexGuard<'_, Option<Box<dyn DiskFile>>> {
         self.0.shared.watermark.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -67,8 +67,8 @@ impl LogScrub {
         self.0.shared.state().damage.iter_mut().flat_map(|it| it.unreported.drain(..)).collect()
     }
 
-    /// Returns the last unreadable index of each group, or `None` if no segment is damaged. Once no
-    /// group has one, the log may copy the rest.
+    /// Returns the last unreadable index of each group, or `None` if no segment is damaged. Once
+    /// the map is empty, the log may copy the needed records out of the damaged segments.
     pub(crate) fn unreadable(&self) -> Option<BTreeMap<Group, Index>> {
         let shared = &self.0.shared;
         let segments = shared.state().damage.as_ref()?.segments.clone();
@@ -146,7 +146,7 @@ impl LogScrub {
     }
 }
 
-/// The check of the blocks that a segment had when it began.
+/// A running check of one segment. It covers the blocks that existed when the check began.
 #[derive(Debug)]
 pub(crate) struct SegmentScan {
     segment: u32,

@@ -35,7 +35,7 @@ pub(super) struct State {
     pub(super) damage: Option<Damage>,
 }
 
-/// The damage that the log has yet to leave behind.
+/// The damaged segments that the log has yet to set aside.
 #[derive(Debug)]
 pub(super) struct Damage {
     pub(super) segments: BTreeSet<u32>,
@@ -72,7 +72,8 @@ impl Shared {
         inventory::encode(self.store, WATERMARK, &self.state().durable_lsn.to_le_bytes())
     }
 
-    /// Raises the watermark without a flush, so that only a power cut can leave it behind.
+    /// Raises the watermark without a flush. The write survives a crash, but perhaps not a power
+    /// cut.
     pub(super) fn raise_watermark(&self) {
         if let Ok(Some(file)) = self.watermark.try_lock().as_deref() {
             // The scrubber repeats this write, and reports its failure.

@@ -162,7 +162,8 @@ impl Spares {
         }
     }
 
-    /// The bytes of a spare mean nothing, but a segment needs its name and its length.
+    /// Returns whether a spare still exists, and has the length of a segment. Its content is
+    /// irrelevant.
     fn is_whole(&self, spare: &Spare) -> bool {
         !matches!(open_if_exists(&*self.disk, &spare.name, OpenMode::Read), Ok(None))
             && !spare.file.len().is_ok_and(|len| len != self.segment_bytes)

@@ -1,4 +1,4 @@
-//! A data directory notices and mends damage, and takes no power cut for damage.
+//! A data directory notices and mends damage, and does not mistake a power cut for damage.
 
 use std::collections::BTreeMap;
 use std::error::Error;
