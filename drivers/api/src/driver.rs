@@ -71,10 +71,12 @@ pub trait EngineDriver: Send + Sync + 'static {
     /// The name that selects this driver.
     const NAME: &'static str;
 
-    /// What the driver tolerates and offers. State it, and forward it in a wrapper.
+    /// What the driver tolerates and offers. Every driver should set this, and a wrapper must
+    /// forward it.
     ///
-    /// Without a statement, nodes trust each other, but outvote none unless the engine
-    /// [trusts a majority](Engine::trusts_majority). Commands find out by trying what it offers.
+    /// With `None`, nodes trust each other, but stop a node whose state differs from the majority's
+    /// only if the engine [trusts a majority](Engine::trusts_majority). Commands then discover the
+    /// driver's features by trying them.
     const CAPABILITIES: Option<Capabilities> = None;
 
     /// The driver's settings in `[driver.NAME]`.

@@ -154,7 +154,7 @@ pub trait Engine: fmt::Debug + Send {
     }
 
     /// Returns whether members never lie, and a majority of the voters decides. The host calls this
-    /// once, and only if the driver [states nothing](crate::EngineDriver::CAPABILITIES).
+    /// once, and only if the driver [declares no capabilities](crate::EngineDriver::CAPABILITIES).
     ///
     /// If so, hosts report their history hashes to each other, and a batch carries only a hash that
     /// a majority has. Otherwise it carries that of its proposer.
@@ -162,7 +162,8 @@ pub trait Engine: fmt::Debug + Send {
         false
     }
 
-    /// Returns this node's place in the group. The host calls this with [`status`](Self::status).
+    /// Returns the state of this node's membership. The host calls this with
+    /// [`status`](Self::status).
     ///
     /// A node is not ready while it is pending, and its ports close for good once it is removed.
     /// The default suits an engine whose members never change.
@@ -184,8 +185,9 @@ pub trait Engine: fmt::Debug + Send {
         Err("the driver has no other copy of the state".into())
     }
 
-    /// Reports that the leader cannot make the requested snapshot before it has decided further
-    /// batches, for which it may need this node. The host repeats the call while that holds.
+    /// Reports that the leader must decide more batches before it can make the requested snapshot,
+    /// and may need this node for its quorum. The host repeats the call as long as that is the
+    /// case.
     fn postpone_snapshot(&mut self) {}
 
     /// Checks, using only local data, that this node has delivered every batch that its group has

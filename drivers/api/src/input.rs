@@ -150,7 +150,7 @@ pub struct TimerId(pub u64);
 
 /// Identifies a read index request.
 ///
-/// The ids of a group count up from a random 62-bit number at each start of a node, so an id does
-/// not return after a restart. The host ignores an answer with an id that it does not wait for.
+/// The ids of a group count up from a random 62-bit number at each start of a node, so an id is not
+/// reused after a restart. The host ignores an answer with an id that it does not wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);

@@ -17,8 +17,9 @@ pub enum ProtocolVersion {
     V3 = 3,
     /// Batches record calendar time, and the state records its timeline.
     V4 = 4,
-    /// Types have the marked encoding, shapes and migrations. Under Raft, a majority confirms the
-    /// history hash of a batch. An operator can skip a step that panics.
+    /// Replicated types gain an encoding that marks nested options, recorded shapes, and
+    /// migrations. Under Raft, a majority confirms the history hash of a batch. An operator can
+    /// skip a step that panics.
     V5 = 5,
     /// The state records the [id of its history](quorate_replicator::HistoryId).
     V6 = 6,

@@ -96,9 +96,11 @@ pub(crate) struct Core {
     stepped_down_for_disk: bool,
     /// Whether the host has lost its state, and waits for a snapshot.
     is_state_lost: bool,
-    /// For how many ticks the log may grow meanwhile, because the leader can make no snapshot.
+    /// For how many more ticks the log may grow although the state is lost, because the leader
+    /// cannot make a snapshot yet.
     postponed_ticks: u8,
-    /// The candidate for which this node campaigns although it has no state.
+    /// The candidate to which this node, which has lost its state, will hand over after winning the
+    /// election in its place.
     successor: Option<RaftId>,
 }
 

@@ -467,7 +467,7 @@ impl Engine for RaftEngine {
         self.participation.core().map(status::membership).unwrap_or_default()
     }
 
-    // For a released driver that wraps this engine, and so states nothing.
+    // Needed by drivers from earlier releases that wrap this engine, and declare no capabilities.
     fn trusts_majority(&self) -> bool {
         true
     }

@@ -1,8 +1,9 @@
 //! Replaces a leader that seems to have died, without waiting for the election timeout.
 //!
-//! A follower that suspects its leader stops protecting it, and asks for pre-votes. It wins only if
-//! a majority shares the suspicion, so a false one at a minority changes nothing. It also asks the
-//! leader for a hello. A live leader then sends a heartbeat, which ends the suspicion.
+//! A follower that suspects its leader stops ignoring requests for votes, and asks for pre-votes
+//! itself. It wins only if a majority shares the suspicion, so a false one at a minority changes
+//! nothing. It also asks the leader for a hello. A live leader then sends a heartbeat, which ends
+//! the suspicion.
 //!
 //! Followers learn of a death at the same moment. To avoid a split vote, they begin in the order of
 //! their raft ids, and each gives way to an earlier one that it would vote for.
@@ -16,7 +17,8 @@ use crate::core::{Core, CoreMessage};
 use crate::membership::RaftId;
 use crate::timing::FAILOVER_TIMER;
 
-/// A follower begins this fraction of the election timeout after the one before it.
+/// Followers begin their pre-votes one after another, spaced by the election timeout divided by
+/// this.
 const STAGGERS_PER_TIMEOUT: u32 = 50;
 
 /// The pauses between the attempts double, and together they last about one election timeout.

@@ -1,4 +1,4 @@
-//! The validators that seem to have died, whose proposal this node hardly waits for.
+//! Tracks the validators that seem to have died, and shortens the wait for their proposals.
 //!
 //! Only the wait of round 0 is shortened, and safety never depends on it. A hint lasts until the
 //! validator's next message. After a false one, this node ignores hints for a while, because each

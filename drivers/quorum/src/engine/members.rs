@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A node approves a new validator only once that validator is reachable and nearly caught up. The
-//! new ones and those that vote now must be a quorum of the changed set. A lagging node also waits
-//! until it knows the current validators.
+//! new validators and those that currently vote must together form a quorum of the changed set. A
+//! lagging node also waits until it knows the current validators.
 //!
 //! Approvals are valid for one epoch and kept only in memory, so lost approvals must be requested
 //! again. A restarted node forgets its own approvals, but peers count them until newer approvals

@@ -1,4 +1,4 @@
-//! Describes why some validators are no quorum.
+//! Describes why the available validators do not form a quorum.
 
 use quorate_certificate::{FaultModel, ValidatorSet};
 use quorate_replicator::NodeId;

@@ -95,7 +95,7 @@ impl StatusReport<'_> {
         })
     }
 
-    /// Names the validators that are unreachable or do not vote, if the rest is no quorum.
+    /// Names the validators that are unreachable or do not vote, if the rest do not form a quorum.
     fn missing(&self) -> Option<String> {
         let Self { view, peers, consensus, .. } = *self;
         let shortfall = |takes_part: &dyn Fn(NodeId) -> bool| {

@@ -19,7 +19,7 @@ impl Core {
         self.request_snapshot();
         self.lead_for_successor();
         self.election_timer.enforce(&mut self.raw.raft);
-        // A write waits for the running flush, and then for its own.
+        // Allow two timeouts, because a write waits for the running flush, and then for its own.
         if self.is_leader() && self.writes.is_stalled(now, 2 * self.timing.election_timeout) {
             // Commits now depend on the followers alone. A node with a working disk should lead.
             let term = self.term();
@@ -28,7 +28,8 @@ impl Core {
         } else if self.is_leader() || self.may_campaign() {
             self.raw.tick();
         } else if self.raw.raft.state != StateRole::Candidate {
-            // A candidate's time counts only once its vote is durable, and its requests are sent.
+            // A candidate's election timer runs only once its vote is durable and its requests are
+            // sent.
             self.tick_without_election();
         }
         self.update_election_timer();
@@ -102,7 +103,7 @@ impl Core {
             && self.raw.raft.raft_log.is_up_to_date(message.index, message.log_term)
     }
 
-    /// Starts an election that a majority's trust in its leader prevents.
+    /// Starts an election with a pre-vote, which fails if a majority still trusts the leader.
     pub(crate) fn campaign_with_pre_vote(&mut self) {
         if self.may_campaign() {
             self.campaign(false);

@@ -34,7 +34,7 @@ impl Core {
         self.is_state_lost
     }
 
-    /// Lets the log grow for a while. The request for a snapshot follows its last entry.
+    /// Lets the log grow for a while. Later requests for a snapshot name the new last entry.
     pub(crate) const fn postpone_snapshot(&mut self) {
         self.postponed_ticks = POSTPONED_TICKS;
     }
@@ -68,7 +68,8 @@ impl Core {
         self.raw.raft.msgs.push(request);
     }
 
-    /// Remembers a candidate that cannot get the vote of this node, which cannot serve either.
+    /// If this node has lost its state, remembers a candidate whose log is too old to get its vote.
+    /// This node then campaigns itself, and hands over to that candidate.
     pub(super) fn note_candidate(&mut self, request: &Message) {
         if self.is_state_lost
             && !self.raw.raft.raft_log.is_up_to_date(request.index, request.log_term)
@@ -77,7 +78,7 @@ impl Core {
         }
     }
 
-    /// Hands a leadership without a state over. Call this at each tick.
+    /// Transfers the leadership if this node leads without a state. Call this at each tick.
     pub(super) fn lead_for_successor(&mut self) {
         if !self.is_state_lost || !self.is_leader() || self.raw.raft.lead_transferee.is_some() {
             return;

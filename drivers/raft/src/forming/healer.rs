@@ -111,7 +111,7 @@ impl Healer {
         Some((node, change))
     }
 
-    /// Returns whether one of `learners` has just asked for more than it has.
+    /// Returns whether one of `learners` is asking to become a voter.
     pub fn has_applicant_among(&self, learners: &[NodeId]) -> bool {
         let mut applicants = learners.iter().filter_map(|node| self.applicants.get(node));
         applicants.any(|it| it.last.role == RequestedRole::Voter)
@@ -162,7 +162,8 @@ impl View<'_> {
         let at_address = at_address.filter(|it| *it != node && self.book.get(*it) == Some(address));
         let (voters, learners): (Vec<_>, Vec<_>) = at_address.partition(|it| votes(*it));
         if self.groups.iter().all(|group| group.members.contains(&node)) {
-            // A lost member may fall silent, or its name may arrive, only after the promotion.
+            // The node votes already, but the member that it replaces may remain: that member may
+            // have fallen silent, or turned out to share the address, only after the promotion.
             let old = voters
                 .into_iter()
                 .chain(learners)
@@ -225,7 +226,8 @@ impl View<'_> {
     }
 }
 
-/// Returns whether the sender can dial `node`. An earlier release tells only of its connections.
+/// Returns whether the sender can dial `node`. Earlier releases do not report that, so their
+/// connections count instead.
 fn reaches(sender: &Introduction, node: NodeId) -> bool {
     sender.dialled.as_ref().unwrap_or(&sender.connected).contains(&node)
 }

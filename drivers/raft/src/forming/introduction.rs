@@ -43,13 +43,15 @@ pub struct Introduction {
     pub founding: Option<u64>,
     /// The index of the last change of the first group's members, if the node is among them.
     pub listed_at: Option<u64>,
-    /// The nodes that have answered at their addresses in its last round.
+    /// The nodes that answered when the sender last dialled their addresses.
     pub dialled: Option<BTreeSet<NodeId>>,
     /// Whether the process has begun with an empty directory.
     pub is_new: bool,
-    /// Whether its data has been restored or recovered, so that it may be a drill.
+    /// Whether the node's data was restored or recovered. It may then be a test copy of a live
+    /// cluster.
     pub is_fork: bool,
-    /// After how much silence of a voter the node replaces that one, instead of adding a vote.
+    /// If set, the node does not join as an additional voter, but replaces a voter that has been
+    /// silent for this long.
     pub replace_after: Option<Duration>,
 }
 
@@ -83,7 +85,8 @@ impl Introduction {
         Self { is_waiting, is_fork, members, connected, addresses, founding, listed_at, ..self }
     }
 
-    /// Returns an introduction that asks who answers, and passes on nothing.
+    /// Returns a minimal introduction, without ids or addresses of nodes, to find out who listens
+    /// at an address.
     #[must_use]
     pub fn probe(&self) -> Self {
         Self {
@@ -99,9 +102,11 @@ impl Introduction {
         self.founding.zip(other.founding).is_some_and(|(one, other)| one != other)
     }
 
-    /// Returns whether this node may take in what another one says.
+    /// Returns whether this node may use the introduction `theirs`, which it must not if that comes
+    /// from another founding.
     pub fn believes(&self, theirs: &Self) -> bool {
-        // A member of an earlier release names no founding, but its own members list this node.
+        // Earlier releases report no founding. Such a sender is from another cluster if its list of
+        // members lacks this node.
         let is_stranger = theirs.founding.is_none()
             && self.listed_at.is_some()
             && !theirs.members.is_empty()
@@ -109,7 +114,8 @@ impl Introduction {
         !self.is_foreign_to(theirs) && !is_stranger
     }
 
-    /// Returns whether this node is a cluster of its own where an earlier founding misses a member.
+    /// Returns whether this node has founded a cluster of its own at an address where the sender's
+    /// cluster expects one of its members.
     pub fn is_in_place_of_member(&self, theirs: &Self) -> bool {
         let is_here = |(node, at)| Some(at) == self.address() && Some(node) != theirs.node;
         let are_originals = self.is_foreign_to(theirs) && !self.is_fork && !theirs.is_fork;

@@ -67,7 +67,8 @@ impl Newcomer {
         }
     }
 
-    /// Names the address of this node. Behind a NAT, it may be unable to dial that itself.
+    /// Sets the address at which others reach this node. Behind a NAT, the node may be unable to
+    /// dial that address itself.
     pub fn advertise(&mut self, address: String) {
         self.advertised = Some(address);
     }
@@ -123,7 +124,8 @@ impl Newcomer {
             });
         }
         let answer = |address: &String| answers.get(address)?.as_ref().ok();
-        // The other founders dial only the founders' addresses, which confirms the operator's word.
+        // Trust the advertised address once another process has dialled this one, because founders
+        // dial only the founders' addresses. A single founder cannot wait for that.
         let advertised =
             self.advertised.as_ref().filter(|_| self.is_dialled || founders.len() == 1);
         let is_own = |address: &&String| match answer(address) {

@@ -44,7 +44,8 @@ impl Peer {
 }
 
 impl Peers {
-    /// Returns whether so many validators are reported as unreachable that the rest is no quorum.
+    /// Returns whether so many validators are reported as unreachable that the rest cannot form a
+    /// quorum.
     pub(crate) fn lack_quorum(&self, view: &View) -> bool {
         let is_down = |node| self.get(NodeId::new(node)).is_some_and(|peer| peer.is_down);
         let rest = view.validators().validators().iter().filter(|known| !is_down(known.node));

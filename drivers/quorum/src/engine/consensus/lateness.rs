@@ -1,8 +1,9 @@
 //! Detection of a proposer that is much slower than a quorum, usually because it is far away.
 //!
-//! Its precommit arrives long after the others have decided without it, and they all wait as long
-//! for its next proposal. The measure is the time from the proposal to the decision, so validators
-//! that are equally far apart are never late. A late proposer is [suspected](super::suspicion).
+//! Such a proposer's precommit arrives long after the others have decided without it, and its next
+//! proposal is delayed just as long. The delay is measured against the time from the proposal to
+//! the decision, so validators that are equally far apart are never late. A late proposer is
+//! [suspected](super::suspicion).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,18 +21,19 @@ const LATE_AFTER_MIN: Duration = Duration::from_millis(20);
 const LATE_HEIGHTS: u32 = 8;
 const HEIGHTS: u32 = 10;
 
-/// Validators act only at every fourth height, so that they do it together.
+/// Validators suspect a slow proposer only at every fourth height, so that they all do so at once.
 const STEP: u64 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Lateness {
     /// One bit for each height of a proposer, set if it was late. The lowest is the newest.
     late: BTreeMap<NodeId, u16>,
-    /// The last height of which the proposer's precommit has arrived before the decision.
+    /// The last height at which the proposer's precommit arrived before the decision.
     timely: u64,
     /// When the last proposal has arrived.
     proposed_at: Now,
-    /// A decided height whose proposer's precommit is missing, and from when that is late.
+    /// A decided height that still lacks its proposer's precommit, the proposer, and the time from
+    /// which the precommit counts as late.
     awaited: Option<(u64, NodeId, Now)>,
 }
 
@@ -63,7 +65,7 @@ impl Lateness {
     /// Returns whether the proposer of the next height should lose its turn.
     pub(super) fn is_proposer_slow(&self, view: &View) -> bool {
         let proposer = view.proposer_of(0);
-        // Each turn begins with a chance to do better.
+        // A proposer always gets the first height of its turn, in case it has become faster.
         let has_had_chance = view.mark.proposer == Some(proposer.number());
         let is_slow = |late: &u16| late & 1 == 1 && late.count_ones() >= LATE_HEIGHTS;
         view.next() % STEP == STEP - 1

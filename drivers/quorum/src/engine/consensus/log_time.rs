@@ -93,7 +93,7 @@ impl Clock {
         self.peers.remove(&node);
     }
 
-    /// Defers a candidate until the clocks are compared, and at most `by` this time.
+    /// Defers a candidate until the clocks are compared, but for no longer than `by`.
     pub(super) fn defer(
         &mut self,
         proposed: Proposed,
@@ -164,9 +164,9 @@ impl Clock {
         highest.is_some_and(|time| time.plus_ms(view.genesis.log_time_drift_max_ms()) >= own)
     }
 
-    /// Returns whether a quorum's clocks are known, and too few are near the local one for the
-    /// others to adopt it. That lasts while a validator is silent, so waiting would fail every
-    /// round 0.
+    /// Returns whether the local clock is ahead, with too little support for the others to adopt
+    /// its time, although a quorum's clocks are known. This can last as long as a validator is
+    /// silent, so waiting for the clocks to agree would make every round 0 fail.
     pub(super) fn is_alone(&self, view: &View) -> bool {
         let (Some(own), validators) = (self.own_at(view.now), view.validators()) else {
             return false;

@@ -150,7 +150,8 @@ impl Consensus {
         }
     }
 
-    /// Gives a proposer that has been heard after all its full time.
+    /// Restores the full wait for the proposal of round 0, because the proposer has turned out
+    /// alive.
     pub(crate) fn restore_first_wait(&mut self, out: &mut Output) {
         if self.first_wait == FirstWait::Shortened {
             self.set_first_wait(FirstWait::Restored, self.timing.propose, out);
@@ -196,7 +197,8 @@ impl Consensus {
         }
     }
 
-    /// Asks the host to validate the candidates again that wait for the clock.
+    /// Asks the host to validate again the candidates that were deferred because of their
+    /// timestamps.
     pub(crate) fn recheck_early(&mut self, tickets: &mut Tickets, out: &mut Output) {
         for proposed in self.clock.take_early() {
             self.candidates.request_check(proposed, tickets, out);

@@ -80,8 +80,9 @@ impl Preconditions {
         self.check_quorum(&changed, votes, view).map_err(Blocker::Temporary)
     }
 
-    /// Checks that the `changed` validators could decide. Otherwise not even another change could
-    /// help them. The new ones have passed [`check_joining`](Self::check_joining).
+    /// Checks that enough of the `changed` validators are available to form a quorum. Otherwise the
+    /// group could not even decide to undo the change. New validators have already passed
+    /// [`check_joining`](Self::check_joining).
     fn check_quorum(&self, changed: &ValidatorSet, votes: bool, view: &View) -> Result<(), String> {
         let is_near = |height: u64| height.saturating_add(JOIN_LAG_MAX) >= view.mark.height;
         let takes_part = |node| match node == view.node {
