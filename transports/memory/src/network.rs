@@ -184,7 +184,7 @@ impl Topology {
         network.version.fetch_add(1, Ordering::Release);
     }
 
-    /// Tells the nodes that can reach `gone` of its end, as its closed port would.
+    /// Hints to the nodes that can reach `gone` that it has died, as a closed port would.
     fn hint_death(&self, gone: NodeId) {
         for node in self.nodes.values().flatten() {
             let can_tell =

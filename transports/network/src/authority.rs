@@ -60,8 +60,9 @@ impl Authority {
         })
     }
 
-    /// Certifies the key of `successor`. OpenSSL tries only the first path, which this leads on to
-    /// the old authority. With equal names, that step does not count for the length of the path.
+    /// Cross-signs the key of `successor`. OpenSSL tries only the first path that it finds, and
+    /// this certificate extends that path to the old authority. Both authorities have the same
+    /// name, so the extra certificate does not count towards the path length limit.
     pub(crate) fn certify_successor(&self, successor: &Self) -> Result<String, CredentialError> {
         let (own, next) = (self.info()?, successor.info()?);
         let validity =
@@ -179,8 +180,8 @@ impl Authority {
         Ok((Secret(key.serialize_pem()), request))
     }
 
-    /// Like [`issue_for_hosts`](Self::issue_for_hosts), for the key of a PKCS #10 request, of which
-    /// nothing else counts. Returns the certificate in PEM format.
+    /// Like [`issue_for_hosts`](Self::issue_for_hosts), for the key of a PKCS #10 request. All
+    /// other fields of the request are ignored. Returns the certificate in PEM format.
     ///
     /// # Errors
     ///
@@ -296,14 +297,15 @@ impl Issued {
     }
 }
 
-/// The default follows from the key, which may be certified more than once.
+/// Returns a random serial number. The default is derived from the key, and would repeat if a key
+/// is certified twice.
 fn random_serial() -> rcgen::SerialNumber {
     fastrand::u64(1 << 62..1 << 63).into()
 }
 
 fn of_authority(common_name: &str, validity: Validity) -> CertificateParams {
     let mut params = parameters(common_name, validity);
-    // The one intermediate is the node issuer of a cluster's secret.
+    // Allow one intermediate authority: the issuer of node certificates in a cluster's secret.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

@@ -42,7 +42,8 @@ pub struct ClusterSecret {
     /// The certificates of the issuer in PEM, one from each authority.
     chain_pem: String,
     authority_pem: String,
-    /// The further certificates of a listed authority's key, which nodes present after the chain.
+    /// Additional certificates for the key of an authority that is already listed, such as
+    /// cross-signed ones. Nodes present them after their chain.
     link_pem: String,
     founders: Vec<String>,
     found_until: Option<SystemTime>,

@@ -1,4 +1,5 @@
-//! Accepts the clients of another authority on one port, under the names that an operator maps.
+//! Lets one port accept clients of an external authority, whose names the operator maps to
+//! principals.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,7 +17,7 @@ use crate::{CertificateInfo, CredentialError, Identity, Subject, certificate, fi
 /// The authorities outside of the cluster that a port trusts.
 #[derive(Debug)]
 pub struct ForeignAuthorities {
-    /// Each with the id of its key.
+    /// A verifier for each authority, with the id of the authority's key.
     pub(crate) verifiers: Vec<(String, Arc<dyn ClientCertVerifier>)>,
     /// The principal of each common name.
     principals: BTreeMap<String, String>,
@@ -47,9 +48,9 @@ impl ForeignAuthorities {
         Ok(Self { verifiers, principals })
     }
 
-    /// Returns the client that a certificate stands for, if its name is mapped, and for how long.
-    /// Returns `None` for a certificate of another authority, and the reason if the chain is
-    /// invalid, or `node` has revoked a part of it.
+    /// Verifies a client's certificate chain. Returns the client, if its common name is mapped, and
+    /// the certificate's remaining lifetime. Returns `None` if none of these authorities has issued
+    /// it, and an error if the chain is invalid or `node` has revoked a part of it.
     pub fn check(
         &self,
         chain: &[CertificateDer<'_>],
@@ -57,7 +58,8 @@ impl ForeignAuthorities {
     ) -> Option<Result<(Option<Subject>, Duration), String>> {
         let (first, others) = chain.split_first()?;
         let mut info = CertificateInfo::from_der(first).ok()?;
-        // Such an authority can write any of the cluster's subjects into a certificate.
+        // Use only the mapped name, because an external authority could put any of the cluster's
+        // subjects into a certificate.
         info.subject = certificate::exact_common_name(first)
             .and_then(|name| Subject::client(node.cluster(), self.principals.get(&name)?).ok());
         let is_allowed = |id: &String| !is_revoked_for_clients(id, node.revoked());

@@ -218,8 +218,8 @@ pub struct Expiry {
     pub certificate: SystemTime,
     /// When the last of the trusted authorities expires, or the secret if that comes first.
     pub authority: SystemTime,
-    /// From when the renewal of the local certificate is overdue: in the last quarter of its
-    /// lifetime, and at most 30 days before its end. Issuers renew at the last third.
+    /// The time from which the renewal of the local certificate is overdue: the last quarter of its
+    /// lifetime, but at most 30 days before it expires. Issuers usually renew when a third is left.
     pub certificate_warning: SystemTime,
     /// The same for the authority.
     pub authority_warning: SystemTime,

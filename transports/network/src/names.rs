@@ -1,7 +1,8 @@
 //! Looks up host names, so that a slow name server delays only the first connection to each.
 //!
-//! A lookup outlasts the dial that has begun it. Later dials take the last answer unless a new one
-//! comes soon. An outdated address is harmless, because TLS identifies the other end.
+//! A lookup continues even if the dial that started it gives up. Later dials use the last answer
+//! unless a new one comes soon. An outdated address is harmless, because TLS identifies the other
+//! end.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -57,7 +58,7 @@ async fn lookup_with(
     };
     if name.send_if_modified(|name| !std::mem::replace(&mut name.is_asked, true)) {
         let (asked, address) = (name.clone(), address.to_owned());
-        // A thread of the runtime would delay its shutdown.
+        // Use a detached thread, because a blocking task would delay the runtime's shutdown.
         let ask = move || answer(&asked, resolve(&address));
         if let Err(error) = std::thread::Builder::new().name("quorate-lookup".into()).spawn(ask) {
             answer(&name, Err(error));

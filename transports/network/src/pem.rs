@@ -1,4 +1,5 @@
-//! Reads PEM text as people paste it. The errors never quote it, because it may hold a key.
+//! Reads PEM text, and tolerates the damage of copy and paste. Errors never quote the text, because
+//! it may hold a key.
 
 use rustls::pki_types::pem::{Error, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -9,8 +10,8 @@ use crate::CredentialError;
 /// replaced.
 const CERTIFICATES_MAX: usize = 8;
 
-/// Removes byte order marks and indents. A text of one line gets its breaks back, also before each
-/// of `labels`.
+/// Removes byte order marks and indentation. If the text has been joined into one line, restores
+/// the line breaks around the PEM markers and before each of `labels`.
 pub(crate) fn tidy(text: &str, labels: &[&str]) -> String {
     let mut text = text.replace('\u{feff}', "");
     if !text.trim().contains('\n') {

@@ -16,11 +16,12 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// The hash of each file, if it can be read.
 type Contents = Vec<Option<String>>;
 
-/// Some files, and the contents that are in use.
+/// Watches a set of TLS files for changes.
 #[derive(Clone, Debug, Default)]
 pub struct Renewals {
     paths: Vec<PathBuf>,
-    /// `None` after a failure, which even the former contents end.
+    /// The contents in use. `None` after a failed reload, so that even a return to the former
+    /// contents is reloaded.
     loaded: Option<Contents>,
     /// The contents at the last look.
     seen: Contents,
@@ -51,7 +52,8 @@ impl Renewals {
     }
 
     fn look<E: Display>(mut self, owner: &str, reload: impl FnOnce() -> Result<(), E>) -> Self {
-        // Half of a list of authorities would be valid, so the files must have come to rest.
+        // Reload only once two polls have seen the same contents, because a half-written list of
+        // authorities would parse as valid.
         let is_at_rest = std::mem::replace(&mut self.seen, read(&self.paths)) == self.seen;
         if is_at_rest && self.loaded.as_ref() != Some(&self.seen) {
             match reload() {
@@ -70,7 +72,7 @@ impl Renewals {
 }
 
 fn read(paths: &[PathBuf]) -> Contents {
-    // A pipe can be read only once.
+    // Skip all but regular files, because a pipe can be read only once.
     let read = |path: &PathBuf| path.is_file().then(|| files::read_public(path).ok()).flatten();
     paths.iter().map(|path| read(path).map(|text| sha256_hex(text.as_bytes()))).collect()
 }

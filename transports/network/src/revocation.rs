@@ -8,7 +8,8 @@ use quorate_replicator::key_file::{REVOKED_CLIENT, REVOKED_IF_CLIENT};
 
 use crate::{CertificateInfo, Subject};
 
-/// Returns the revocation of all certificates of a client whose validity begins up to this second.
+/// Returns a revocation of all certificates of the client `name` whose validity begins no later
+/// than `until`, in whole seconds.
 pub fn client_revocation(name: &str, until: SystemTime) -> String {
     format!("{}{}", prefix(name), humantime::format_rfc3339_seconds(until))
 }
@@ -41,7 +42,8 @@ impl CertificateInfo {
     }
 }
 
-/// Returns whether a key is revoked on which no node depends.
+/// Returns whether a key that only clients rely on is revoked. Unlike for the key of a node,
+/// revocations that are limited to clients count too.
 pub(crate) fn is_revoked_for_clients(key_id: &str, revocations: &BTreeSet<String>) -> bool {
     revocations.contains(key_id) || revocations.contains(&format!("{REVOKED_IF_CLIENT}{key_id}"))
 }

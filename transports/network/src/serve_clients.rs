@@ -108,8 +108,8 @@ pub(crate) async fn serve(guard: ClientGuard) {
     lanes.shutdown().await;
 }
 
-/// Takes no further step once the node has ended the connection, so that a waiting call of a
-/// revoked client stays without effect.
+/// Serves a lane, and stops polling it once the node has ended the connection. A waiting call of a
+/// revoked client thus has no effect.
 async fn serve_lane(clients: Arc<dyn Clients>, connected: Arc<ConnectedClient>, lane: Lane) {
     let mut served = clients.serve(&connected.name, lane);
     poll_fn(|context| {

@@ -1,4 +1,4 @@
-//! Signs certificates so that they name their authority with exactly its bytes.
+//! Signs certificates so that their issuer name equals the authority's subject byte for byte.
 //!
 //! Verifiers compare names byte by byte. rcgen keeps one value for each kind of attribute, which
 //! changes a name such as `DC=com, DC=example`. So it only makes a draft, whose names are replaced.

@@ -299,7 +299,7 @@ impl<P: Protocol + ?Sized> NetworkTransport<P> {
         })
     }
 
-    /// Returns whether this node listens on `address` itself, without a translation between.
+    /// Returns whether this node listens on `address` itself, without a NAT in between.
     #[doc(hidden)]
     pub async fn is_at(&self, address: &str) -> bool {
         resolve::is_local(address, self.node.listens_on).await

@@ -167,7 +167,8 @@ impl PeerVerifier {
                     Ok(()) => self.check_path(der, through.first(), authority, now),
                     // Another authority may have signed it.
                     Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => continue,
-                    // An authority has the same name as the one that it replaces.
+                    // An authority and its successor share a name, so this may just be the wrong
+                    // one of the two. Keep the earlier error.
                     Err(Error::InvalidCertificate(CertificateError::BadSignature))
                         if problem.is_some() =>
                     {

@@ -17,8 +17,9 @@ use quinn_proto::RttEstimator;
 /// Above `u32::MAX`, quinn also turns pacing off.
 const LIFTED_WINDOW_BYTES: u64 = 1 << 40;
 
-/// A peer acknowledges at once only more than ten packets. With the usual window of ten, each first
-/// flight of a quiet connection, as to a new leader, would wait for a delayed acknowledgement.
+/// The initial congestion window. A peer delays its acknowledgement until it has more than ten
+/// packets. With the usual window of ten, each first flight of a quiet connection, as to a new
+/// leader, would wait for a delayed acknowledgement.
 const INITIAL_WINDOW_BYTES: u64 = 32 * 1452;
 
 /// Sends the pending close of a connection. The connection or its endpoint must be closed already.

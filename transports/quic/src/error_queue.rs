@@ -1,7 +1,7 @@
 //! Reads the ICMP errors that Linux queues for a UDP socket, and remembers the closed ports.
 //!
-//! Each error also fails the socket's next send or receive, whichever peer that concerns, and
-//! takes space from its receive buffer. So every failed call must [drain](ErrorQueue::drain) it.
+//! Each error also fails the socket's next send or receive, whichever peer that concerns, and takes
+//! space from its receive buffer. So every failed call must [drain](ErrorQueue::drain) the queue.
 
 use std::collections::VecDeque;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -30,7 +30,8 @@ pub(crate) struct ErrorQueue {
 
 impl ErrorQueue {
     pub(crate) fn enable(socket: &UdpSocket) -> Self {
-        // An IPv4 socket lacks the second option. Without either, the probes remain.
+        // Ignore errors: an IPv4 socket lacks the second option, and probes detect a closed port
+        // even without either.
         let _ = setsockopt(socket, sockopt::Ipv4RecvErr, &true);
         let _ = setsockopt(socket, sockopt::Ipv6RecvErr, &true);
         Self { refusals: Mutex::default() }

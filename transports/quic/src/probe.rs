@@ -1,7 +1,8 @@
 //! Notices that the process at the other end of a connection has died.
 //!
-//! QUIC ignores the ICMP error with which a machine refuses a datagram for a closed port. Such
-//! an error counts here while an answer is overdue. It has two sources:
+//! QUIC ignores the ICMP error with which a machine refuses a datagram for a closed port. This
+//! module treats such an error as a sign of death if an answer is overdue. Two kinds of datagram
+//! can cause it:
 //!
 //! 1. The connection's own datagrams. A busy one uses up the few errors that a machine sends.
 //! 2. *Probes* from a connected socket: single bytes, which a live node drops. A client that waits
@@ -22,7 +23,7 @@ use crate::socket::Refusals;
 /// The first probe follows a write by this much, plus two round trips. The pauses then double.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 
-/// No probe follows a longer pause, because the timeouts take over.
+/// The longest pause between probes. After that, probing ends, and the usual timeouts take over.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// How long a refusal counts. After this time, Linux sends another one.
@@ -63,7 +64,8 @@ pub(crate) async fn refusal(
         last.is_some_and(|at| at > began && at.elapsed() < REFUSAL_AGE_MAX)
     };
     let mut socket = connected(connection.remote_address()).await.ok();
-    // A NAT or a firewall may refuse all senders but the connection's own.
+    // Disable probes if one is refused right away: a NAT or a firewall may refuse every source port
+    // but that of the connection.
     if is_refused(socket.as_ref(), first_pause()).await {
         socket = None;
     }

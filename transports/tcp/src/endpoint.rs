@@ -33,7 +33,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 const REDIAL_PAUSES: [Duration; 3] =
     [Duration::ZERO, Duration::from_millis(5), Duration::from_millis(20)];
 
-/// A later refusal would gain nothing over the timeouts.
+/// How long to look for a closed port. After that, the usual timeouts detect the death just as
+/// soon.
 const REDIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The protocol TLS 1.3 over TCP.
