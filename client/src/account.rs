@@ -1,7 +1,8 @@
-//! What each principal takes of a node's memory and time, on all ports together.
+//! Limits how much of a node's memory and time each principal uses, across all ports.
 //!
-//! A principal that has used up a part of its *account* waits. No other principal does. Its
-//! stalled clients give way to the others. `docs/access.md` has the numbers.
+//! Each principal has an *account* of several budgets. If it exhausts one, its calls wait, but
+//! those of other principals do not. Its stalled clients are disconnected to make room for its
+//! other clients. `docs/access.md` lists the limits.
 
 mod budget;
 mod lease;
@@ -42,13 +43,13 @@ pub struct Account {
     pub calls: Budget,
     /// The bytes of large responses, until they are sent.
     pub responses: Budget,
-    /// The number of calls that last for as long as their client likes.
+    /// The number of open streams: calls that last until the client ends them.
     pub streams: Budget,
-    /// The bytes of their small messages, until these are sent.
+    /// The bytes of small messages on streams, until they are sent.
     pub messages: Budget,
     /// The bytes of events that are queued for streams.
     pub events: Budget,
-    /// The transfers that keep requests from ending.
+    /// The transfers that wait for a client while their requests hold a share of `requests`.
     pub of_requests: Transfers,
     /// The transfers of responses and messages.
     pub of_responses: Transfers,
@@ -88,7 +89,8 @@ impl Account {
         }
     }
 
-    /// Runs `work`, but lets other principals use the thread after each millisecond of this one.
+    /// Runs `work`, but yields the thread to other principals whenever this principal has used it
+    /// for a millisecond.
     pub fn by_turns<F: Future + Unpin>(&self, mut work: F) -> impl Future<Output = F::Output> {
         std::future::poll_fn(move |context| self.turns.poll(&mut work, context))
     }

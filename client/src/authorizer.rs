@@ -105,7 +105,8 @@ impl Authorizer {
         self.rights.check_monitor()
     }
 
-    /// Answers a query of a database, which sees all its namespaces.
+    /// Answers a query of a database. Such a query can read the data of all namespaces in that
+    /// database.
     pub(crate) async fn ask_database(
         &self,
         queries: &dyn Queries,

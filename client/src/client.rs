@@ -141,7 +141,8 @@ impl Client {
             }
         };
         let status = link.status();
-        // One node must not be able to turn away a client that confirms answers.
+        // A client that confirms answers skips this check, or a single lying node could keep it
+        // from connecting.
         if genesis.is_some() && !config.confirm_answers && !status.members_may_lie() {
             links.close();
             network.close().await;
@@ -167,8 +168,9 @@ impl Client {
                 marks_proposals,
             ))
         };
-        // The node refuses frames without the mark, so no write of `kv` reaches such a machine.
-        // The guards of a database take their own operations, and refuse the others.
+        // `kv` sends its frames without the mark for a custom machine, so the node refuses them
+        // before they reach that machine. With a database, the guards accept their own operations,
+        // such as changes of access rules, and refuse all others.
         let unmarked = has_custom_machine.then(|| remote(trust.clone(), false));
         let remote = remote(trust, has_custom_machine);
         if let Err(problem) = remote.find_known_changes(config.connect_within).await {

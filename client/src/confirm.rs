@@ -1,4 +1,4 @@
-//! Believes an answer only if so many validators give it that one of them must be honest.
+//! Accepts an answer only if enough validators agree on it that one of them must be honest.
 //!
 //! ```text
 //!   call --+--> n1 --> answer --+

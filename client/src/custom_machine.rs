@@ -2,7 +2,8 @@
 //!
 //! Such a machine may give any payload a meaning, so a node cannot recognise a put by its bytes. A
 //! client therefore marks the proposals that are meant for the machine, and the node refuses all
-//! others. Released clients mark none. A database tells its frames apart by itself.
+//! others. Clients of earlier releases mark nothing. A database needs no mark, because it
+//! recognises its own frames.
 
 use quorate_replicator::ProposeError;
 use quorate_shard::kv::KvReadError;
@@ -42,7 +43,8 @@ pub(crate) fn unmarked(request: Request) -> Request {
     if let Request::ForCustomMachine(marked) = request { *marked } else { request }
 }
 
-/// Returns whether a request reads namespaces, other than for the guards of a database.
+/// Returns whether a request reads namespaces of the built-in store. Queries that the guards of a
+/// database answer do not count.
 pub(crate) fn reads_namespaces(request: &Request) -> bool {
     match request {
         Request::Query { question, .. } => !Guards::answers(question),

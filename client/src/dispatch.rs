@@ -75,7 +75,8 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    /// Returns what it takes of an account. The node copies a frame to add the principal's name.
+    /// Returns the bytes to charge to the account. They count twice, because the node copies a
+    /// frame to add the principal's name.
     const fn weight(&self) -> usize {
         2 * self.bytes as usize + 1024
     }
@@ -89,7 +90,7 @@ pub(crate) async fn next(receiver: &mut LaneReceiver) -> Result<Option<Call>, La
     Ok(Some(Call { number, request, within, bytes }))
 }
 
-/// What a call takes of the budget of all clients, and of its own account.
+/// A call's shares of two budgets: the one for all clients, and that of its principal's account.
 type Capacity = (Share, Share);
 
 /// A linearizable get that needs only a read barrier.
@@ -192,7 +193,8 @@ impl Dispatcher {
                     while let Some(finished) = next {
                         unanswered -= finished.calls();
                         self.answer(finished, &mut answers, sender).await?;
-                        // Without tokio's budget, each remaining call would be polled in vain.
+                        // Once tokio's cooperative budget is used up, polling the remaining calls
+                        // would make no progress.
                         let more = has_budget_remaining().then(|| running.next().now_or_never());
                         next = more.flatten().flatten();
                     }
@@ -336,7 +338,8 @@ impl Dispatcher {
         if gets.iter().all(|get| reads.needs_only_barrier(&get.shard)) {
             return Finished::Barrier(reads, gets, barrier);
         }
-        // The barrier has revealed a move or slow work, so each get needs one of its own.
+        // After the shared barrier, the namespace has turned out to be moved or busy with slow
+        // work, so each get runs separately.
         let options = ReadOptions::default().within(within);
         let separately = gets.into_iter().map(|get| async move {
             protocol::answer(get.number, &reads.get(&get.shard, &get.key, options).await)
@@ -509,7 +512,8 @@ impl Dispatcher {
                 protocol::answer(number, &source.map(ProblemSource::problems).unwrap_or_default())
             }
             Request::CompareState { group } => {
-                // The answer names the members that were silent, so it must arrive in time.
+                // Time out before the client does, so that it gets the error that names the silent
+                // members.
                 protocol::answer(
                     number,
                     &replicator.compare_state(group, within.mul_f32(0.9)).await,

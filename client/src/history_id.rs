@@ -29,7 +29,7 @@ pub(crate) async fn of_cluster(links: &Links, within: Duration) -> Result<Histor
     }
 }
 
-/// Asks one node, once for each link.
+/// Asks one node for the id. The link caches the answer.
 pub(crate) async fn of_node(link: &Link, deadline: Instant) -> Result<HistoryId, ReadError> {
     if !link.knows_protocol_6 {
         return Err(ReadError::NoHistoryId);

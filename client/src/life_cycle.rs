@@ -1,4 +1,4 @@
-//! The stage of a node's life, which decides what its ports serve.
+//! The stages of a node's life cycle, which decide what its ports serve.
 //!
 //! ```text
 //!   empty directory --> Waiting --> CatchingUp --> Serving --> Removed or Damaged
@@ -11,29 +11,31 @@ use std::time::Duration;
 use quorate_replicator::Health;
 use tokio::sync::watch;
 
-/// What a node may serve.
+/// A stage in the life cycle of a node. It decides which calls the node serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Stage {
-    /// It waits for the leader to add it, and serves only probes.
+    /// The node waits for the leader to add it, and serves only probes.
     Waiting,
-    /// It may lack access rules and revocations, and serves only probes.
+    /// The node may still lack access rules and revocations, and serves only probes.
     CatchingUp,
-    /// It has the rules from before its restart. It serves reads, and holds writes back.
+    /// The node has only the access rules from before its restart. It serves reads, and delays
+    /// writes.
     Resuming,
-    /// It serves everything, but is ready only once it has the vote that it is meant to have.
+    /// The node serves all calls. If it is to become a voter, it is ready only once it is one.
     Serving {
-        /// Whether the cluster tolerates one failure less than it seems to.
+        /// Whether the node has yet to become a voter. Until then, the cluster tolerates one
+        /// failure fewer than its size suggests.
         awaits_vote: bool,
     },
-    /// It is no member any more, and learns of no further revocation.
+    /// The node is no longer a member. It serves no calls, because it would miss new revocations.
     Removed,
-    /// It has founded a second cluster.
+    /// The node has founded a second cluster by mistake, and serves no calls.
     Damaged,
 }
 
 impl Stage {
-    /// Returns why the node is not ready. Any stranger may read that.
+    /// Returns why the node is not ready. Unauthenticated clients can read this text.
     pub const fn reason(&self) -> Option<&'static str> {
         Some(match self {
             Self::Waiting => "this node is new, and waits for the leader to add it",
@@ -57,7 +59,7 @@ impl Stage {
         matches!((self, is_write), (Self::Serving { .. }, _) | (Self::Resuming, false))
     }
 
-    /// Returns whether calls would wait in vain.
+    /// Returns whether the stage is final, so that the node will never admit a call again.
     pub const fn has_ended(&self) -> bool {
         matches!(self, Self::Removed | Self::Damaged)
     }
@@ -96,7 +98,7 @@ impl LifeCycle {
         match (stage.reason(), of_groups) {
             (None, health) | (_, health @ (Health::Closed | Health::Faulted { .. })) => health,
             (Some(cause), _) if stage == Stage::Damaged => Health::Faulted { cause: cause.into() },
-            // The groups know better what they wait for.
+            // Prefer the groups' reason for waiting, which is more specific.
             (_, health)
                 if health != Health::Ready && !matches!(stage, Stage::Waiting | Stage::Removed) =>
             {
@@ -106,7 +108,7 @@ impl LifeCycle {
         }
     }
 
-    /// Completes at a stage that `fits`.
+    /// Completes once the node is in a stage for which `fits` returns `true`.
     pub fn until<F: Fn(&Stage) -> bool>(&self, fits: F) -> impl Future<Output = ()> + use<F> {
         let mut stages = self.0.subscribe();
         async move {

@@ -20,7 +20,8 @@ use crate::transport::Network;
 /// The nodes of these releases end a lane at the requests of protocol version 6.
 const RELEASES_BEFORE_PROTOCOL_6: [&str; 3] = ["0.1.0", "0.1.1", "0.1.2"];
 
-/// The first driver that a client has met, with its statement. Later links need not ask.
+/// The name and the capabilities of the first driver that a client has met. Later links reuse them
+/// instead of asking.
 pub(crate) type Stated = OnceLock<(String, Option<Capabilities>)>;
 
 /// Lanes reserved for calls, pages and notices. The rest are available for subscriptions.
@@ -38,7 +39,7 @@ pub(crate) struct Link {
     pub(crate) pages: Calls,
     /// Whether the node is recent enough to report timelines.
     pub(crate) knows_timelines: bool,
-    /// Whether the node knows the requests that came with that version.
+    /// Whether the node knows the requests of protocol version 6.
     pub(crate) knows_protocol_6: bool,
     pub(crate) has_custom_machine: bool,
     /// The id of the node's history, once it has reported it.
@@ -232,7 +233,7 @@ impl Link {
     }
 }
 
-/// Asks for the statement of the node's driver. The caller of `open` limits the wait.
+/// Asks for the capabilities of the node's driver. The caller of `open` limits the wait.
 async fn capabilities(calls: &Calls, node: NodeId) -> Result<Option<Capabilities>, String> {
     let answer = calls.ask(&Request::Capabilities, Instant::now() + TIMEOUT_MAX).await;
     let stated = answer.ok().and_then(|answer| decode_all(&answer).ok());

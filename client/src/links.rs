@@ -27,7 +27,8 @@ use crate::transport::Network;
 const STAGGER: Duration = Duration::from_millis(250);
 
 /// Timeout from the first packet to the first status. A silent node must not stop the client from
-/// retrying the others. It ends just after that of the handshake, whose error says more.
+/// retrying the others. This timeout is slightly longer than that of the handshake, whose error is
+/// more specific.
 const OPEN_TIMEOUT: Duration = Duration::from_millis(5100);
 
 /// The pauses after all nodes have failed.
@@ -230,7 +231,7 @@ impl Links {
         self.dialler.groups.get().copied()
     }
 
-    /// Returns the statement of the driver, which all links of the client share.
+    /// Returns the cached capabilities of the driver, which all links of the client share.
     pub(crate) fn stated(&self) -> Arc<Stated> {
         Arc::clone(&self.dialler.stated)
     }

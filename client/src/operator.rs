@@ -1,4 +1,4 @@
-//! Lets only the operators of a node ask it for changes of members, if it names any.
+//! Restricts membership changes to a node's operators, if its configuration lists any.
 //!
 //! A key identifies an operator. A name would not: the authority can certify any name, and the
 //! administrator can give it any right.
@@ -13,9 +13,10 @@ use quorate_transport_network::Lane;
 /// Whether the client of a lane is an operator of this node.
 #[derive(Debug)]
 pub(crate) enum Operator {
-    /// The node names none, so the access rules decide.
+    /// The node lists no operators, so the access rules decide.
     NotRequired,
-    /// It needs no right, so it gets the node's own replicator.
+    /// The client is an operator. It bypasses the access rules, and so gets the node's own
+    /// replicator.
     Yes(Arc<dyn Replicator>),
     No,
 }
@@ -40,14 +41,15 @@ impl Operator {
         if let Self::Yes(node) = self { &**node } else { authorized }
     }
 
-    /// `authorized` has the rights of the client.
+    /// Changes the members, if the client may. `authorized` is the replicator that enforces the
+    /// client's access rules.
     pub(crate) async fn change_members(
         &self,
         authorized: &dyn Replicator,
         change: MemberChange,
         within: Duration,
     ) -> Result<(), AdminError> {
-        // The answer says what an unfinished change waits for, so it must arrive in time.
+        // Time out before the client does, so that it learns what an unfinished change waits for.
         let is_approval = matches!(change, MemberChange::Approve { .. });
         let within =
             if is_approval { within - (within / 10).min(Duration::from_secs(1)) } else { within };

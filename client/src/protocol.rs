@@ -198,7 +198,7 @@ pub(crate) enum Request {
     },
     /// Only a node with protocol version 6 knows this request.
     HistoryId,
-    /// Requests the statement of the driver. Only a node with protocol version 6 knows this.
+    /// Requests the capabilities of the driver. Only a node with protocol version 6 knows this.
     Capabilities,
     /// Repeats a read for this time. Only a node with protocol version 6 knows this request.
     Samples {
@@ -346,7 +346,7 @@ pub(crate) fn answer(number: u64, answer: &impl Serialize) -> Vec<Bytes> {
     answers.take()
 }
 
-/// Joins the messages of an [`answer`] to its body.
+/// Reassembles the body of an [`answer`] from its messages.
 pub(crate) fn body(messages: &[Bytes]) -> Bytes {
     Vec::from_iter(messages.iter().map(|message| &message[ANSWER_HEAD_BYTES..])).concat().into()
 }

@@ -320,7 +320,8 @@ impl Remote {
             .await
     }
 
-    /// Asks the nodes that may still prove their answer. If one does, abandons the link `main`.
+    /// Asks each node that has not yet failed to prove its answer. If one gives a proof, the client
+    /// abandons the link `main`.
     ///
     /// The main link soon returns to the leader, so it can miss some nodes if others are slow.
     async fn ask_the_rest<T: DeserializeOwned + Decisions>(
@@ -670,7 +671,8 @@ impl Replicator for Remote {
         status.health = state.health(status.health);
         self.validators.iter().for_each(|it| it.correct_log_times(&mut status));
         if self.trust.is_some() && !status.members_may_lie() {
-            // The genesis says that this node may lie, also about its driver.
+            // Having a genesis means that nodes may lie, so do not trust what this node reports
+            // about its driver.
             status.capabilities = Some(Capabilities::new(Tolerance::Lies, &[]));
         }
         status

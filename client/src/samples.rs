@@ -1,7 +1,7 @@
 //! Repeats a read for some time, so that a client can find an answer that several nodes share.
 //!
-//! All nodes pass through the same states. If the times of two overlap, the last answer of one is
-//! almost always among those of the other. A node keeps nothing beyond the call.
+//! All nodes pass through the same states. If the sampling periods of two nodes overlap, the last
+//! answer of one is almost always among those of the other. A node keeps nothing beyond the call.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::protocol::Request;
 /// The most reads for one request.
 pub(crate) const SAMPLES_MAX: usize = 256;
 
-/// The shortest time from one read to the next. A height takes longer.
+/// The shortest time from one read to the next. Deciding a height takes longer than this.
 const INTERVAL: Duration = Duration::from_millis(1);
 
 pub(crate) type Digest = [u8; 32];

@@ -187,7 +187,8 @@ impl Service {
                     return match self.admit(Duration::MAX).await {
                         Ok(()) => Ok(Some(call)),
                         Err(reason) => {
-                            // A client that knows no other node returns at once.
+                            // Pause, because a client that knows no other node would reconnect at
+                            // once.
                             tokio::time::sleep(STATUS_INTERVAL).await;
                             Err(reason.into())
                         }
@@ -199,7 +200,8 @@ impl Service {
         Ok(None)
     }
 
-    /// Returns the status for a client whose rights the node cannot know.
+    /// Returns the status that any client may see, for use while the node lacks current access
+    /// rules.
     fn public_status(&self) -> Status {
         let mut status = self.replicator.status();
         status.health = self.life.health(status.health);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_replicator::{Health, Status};
 use tokio::time::Instant;
 
-/// Without news, the status is fetched this many times less often than it may be.
+/// If only counters can have changed, the pause between two fetches is this many times the minimum.
 const COUNTERS_SLOWDOWN: u32 = 20;
 
 /// A shorter pause is not worth a timer.

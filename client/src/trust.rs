@@ -128,7 +128,7 @@ impl Trust {
         })
     }
 
-    /// Returns whether some node has proved the known validator change of each group.
+    /// Returns whether each group's validator changes are proved up to the one in `known_changes`.
     pub(crate) fn has_known_changes(&self) -> bool {
         let mut known = (0..).map(GroupId::new).zip(&self.known_changes);
         known.all(|(group, known)| self.of(group, |it| it.history.changed()) >= known.height)

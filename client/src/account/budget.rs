@@ -1,4 +1,4 @@
-//! A bounded amount, mostly of bytes, of which calls take shares.
+//! A limit on a resource, usually bytes of memory, from which calls reserve shares.
 //!
 //! While less than a quarter is left, the budget evicts [stalled](super::stalls) holders.
 
@@ -16,11 +16,12 @@ use super::tally::Tally;
 /// The pause between two rounds of evictions, in which the evicted give their shares back.
 const EVICTION_PAUSE: Duration = Duration::from_millis(50);
 
-/// The amount. Calls that wait for it are served in order.
+/// A limited amount of a resource. Calls that wait for a share are served in order.
 #[derive(Clone, Debug)]
 pub struct Budget {
     left: Arc<Semaphore>,
-    /// A larger need counts as this large, so that it is possible, and leaves room for others.
+    /// The largest share. A call that needs more is charged only this much, so that it can run at
+    /// all, and leaves room for others.
     share_max: usize,
     /// With less than this left, the budget is *low*.
     reserve: usize,
@@ -30,7 +31,7 @@ pub struct Budget {
     tally: Arc<Tally>,
 }
 
-/// A part of one budget. Dropping it gives that back.
+/// A reserved part of a budget. Dropping it returns the amount to the budget.
 #[derive(Debug, Default)]
 pub struct Share(Option<OwnedSemaphorePermit>);
 
@@ -53,7 +54,8 @@ impl Budget {
         Self { share_max: size, ..Self::new(size, &Transfers::default(), "this node", &tally) }
     }
 
-    /// Makes `share` cover `amount`, unless the budget lacks that now.
+    /// Grows `share` to `amount` without waiting. Returns `false` if the budget has too little
+    /// left.
     pub fn try_cover(&self, share: &mut Share, amount: usize) -> bool {
         let held = share.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         let missing = amount.min(self.share_max).saturating_sub(held);
@@ -61,7 +63,7 @@ impl Budget {
             return true;
         }
         let more = Arc::clone(&self.left).try_acquire_many_owned(missing as u32);
-        // A task of its own, because a stalled client stops the polls of its waiting calls.
+        // Evict in a separate task, because the waiting calls of a stalled client are not polled.
         if (more.is_err() || self.is_low()) && !self.is_evicting.swap(true, SeqCst) {
             tokio::spawn(self.clone().evict_while_low());
         }
@@ -73,14 +75,14 @@ impl Budget {
         true
     }
 
-    /// Returns a share, unless the budget lacks `amount` now.
+    /// Reserves `amount` without waiting. Returns `None` if the budget has too little left.
     pub fn try_take(&self, amount: usize) -> Option<Share> {
         let mut share = Share::default();
         self.try_cover(&mut share, amount).then_some(share)
     }
 
-    /// Waits for a share, at most `within`. The caller must hold none, or two could wait for each
-    /// other.
+    /// Waits up to `within` for a share of `amount`. The caller must not hold a share of this
+    /// budget already, or two callers could deadlock.
     ///
     /// # Cancel safety
     ///
@@ -95,7 +97,8 @@ impl Budget {
         Some(Share(Box::pin(timeout(within, taken)).await.ok()?.ok()))
     }
 
-    /// A waiting call has taken all that was left.
+    /// Returns whether less than the reserve is left. That includes the case that a call waits,
+    /// because the semaphore assigns all remaining permits to it.
     fn is_low(&self) -> bool {
         self.left.available_permits() < self.reserve
     }

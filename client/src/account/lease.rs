@@ -35,7 +35,7 @@ impl Lease {
         })
     }
 
-    /// Records that a barrier has passed which `began` at this time.
+    /// Extends the lease after a read barrier has passed. `began` is when the barrier started.
     pub(crate) fn renew(&self, began: Instant) {
         let (mut times, ends_at) = (self.times(), began + WRITE_LEASE);
         if times.as_ref().is_none_or(|times| times.ends_at < ends_at) {

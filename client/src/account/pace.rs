@@ -1,4 +1,4 @@
-//! Limits the share of the time for which a principal's costly writes hold up all others.
+//! Throttles a principal whose costly writes delay the calls of other principals.
 //!
 //! Every node measures these writes as it applies them, whichever node has proposed them. Each
 //! adds to the principal's *debt*, which time pays off. The debt counts in full only while the
@@ -14,15 +14,16 @@ use super::budget::{Budget, Share};
 use super::mutex::lock;
 use super::tally::Tally;
 
-/// The maximum is below the usual deadline of a call, so that one large delete fails no later
-/// write.
+/// The terms for a principal that has a rival. The maximum debt is below the usual timeout of a
+/// call, so that one large delete does not make later writes fail.
 const BESIDE_RIVALS: Terms =
     Terms { factor: 16, free: Duration::from_millis(100), max: Duration::from_secs(4) };
 
-/// Only seconds of such writes without a pause cause a wait. Other nodes may have readers.
+/// The terms for a principal without a known rival, which waits only after seconds of continuous
+/// costly writes. It is still throttled, because other nodes may have readers.
 const ALONE: Terms = Terms { factor: 2, free: Duration::from_secs(4), max: Duration::from_secs(5) };
 
-/// The most debt for one write, which is therefore free if there is no rival.
+/// The most debt that one write can add. Without a rival, a single write thus never causes a wait.
 const CHARGE_MAX: Duration = ALONE.free;
 
 /// How long a rival counts after its last call, and the pause that ends a series of costly writes.
@@ -42,7 +43,7 @@ impl Terms {
     }
 }
 
-/// Knows when two principals have last used a node one after the other.
+/// Records when a node was last used by two different principals in succession.
 #[derive(Debug, Default)]
 pub(super) struct Rivalry {
     hasher: RandomState,
@@ -59,7 +60,8 @@ impl Rivalry {
     }
 }
 
-/// The beginning of a series of costly writes, and when it is paid under each of the terms.
+/// When a series of costly writes began, and when its debt is paid off under each of the two
+/// `Terms`.
 #[derive(Clone, Copy, Debug)]
 struct Series {
     began: Instant,
@@ -70,7 +72,7 @@ struct Series {
 #[derive(Debug)]
 pub(crate) struct Pace {
     series: Mutex<Option<Series>>,
-    /// Has room for one write.
+    /// Lets throttled writes proceed one at a time.
     queue: Budget,
     rivalry: Arc<Rivalry>,
     tally: Arc<Tally>,
@@ -116,8 +118,9 @@ impl Pace {
         !self.debt().1.is_zero()
     }
 
-    /// Waits until the debt is small. The next caller waits for the share, at most `within`, so
-    /// that the cost of this write is known by then. The share is empty once all is paid.
+    /// Waits until the debt is small enough for a write. Hold the returned share during the write:
+    /// the next caller waits for it, up to `within`, and so sees the cost of this write. The share
+    /// is empty if no debt is left.
     pub(crate) async fn wait(&self, within: Duration) -> Option<Share> {
         let turn = self.queue.take(1, within).await?;
         if self.has_debt() {

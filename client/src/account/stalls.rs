@@ -1,4 +1,4 @@
-//! Knows which clients keep the node waiting, and ends those that have done so for longest.
+//! Tracks the clients for which the node waits, and disconnects those that have stalled longest.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,10 +12,11 @@ use super::mutex::lock;
 /// A holder is *stalled* if none of its transfers has advanced for this long.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Or if one has not for this long. Its transfers may take turns on a slow link.
+/// A holder is also stalled if any one transfer has not advanced for this long. This limit is
+/// longer, because transfers may take turns on a slow link.
 const PATIENCE_BESIDE_OTHERS: Duration = Duration::from_secs(8);
 
-/// A connection, lane or request of a client. Its end frees all its shares.
+/// A connection, lane or request that holds shares of budgets. Evicting it frees all of them.
 #[derive(Clone, Debug, Default)]
 pub struct Holder(Arc<HolderState>);
 
@@ -26,13 +27,13 @@ struct HolderState {
 }
 
 impl Holder {
-    /// Completes when the holder must end.
+    /// Completes when the holder has been evicted. The caller must then close it.
     ///
     /// # Cancel safety
     ///
     /// Cancel safe.
     pub async fn evicted(&self) {
-        // The sender is in `self`.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.0.is_evicted.subscribe().wait_for(|it| *it).await;
     }
 
@@ -45,7 +46,7 @@ impl Holder {
 /// When a transfer has last advanced, and its number.
 type Key = (Instant, u64);
 
-/// The transfers that wait for clients, which meanwhile keep their shares of some budgets.
+/// The transfers in which the node waits for a client that holds shares of a budget.
 #[derive(Clone, Debug, Default)]
 pub struct Transfers(Arc<Mutex<Table>>);
 
@@ -55,7 +56,7 @@ struct Table {
     count: u64,
 }
 
-/// Bytes that a client has yet to take or to send. Drop it when they are through.
+/// Bytes that a client has yet to receive or send. Drop this value when the transfer is complete.
 #[derive(Debug)]
 pub struct Transfer {
     all: Transfers,
@@ -82,7 +83,7 @@ impl Transfers {
 }
 
 impl Transfer {
-    /// Notes that some of the bytes are through.
+    /// Records that the transfer has made progress.
     pub fn advance(&self) {
         let (mut table, mut key) = (lock(&self.all.0), lock(&self.key));
         if let Some(holder) = table.holders.remove(&key) {

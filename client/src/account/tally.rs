@@ -1,4 +1,4 @@
-//! Counts and reports what the budgets of a node have done to its clients.
+//! Counts and reports how often a node's budgets have delayed calls or evicted clients.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::mutex::lock;
 
-/// The shortest time between two warnings, and the time for which each is a problem of the node.
+/// The shortest time between two warnings, and how long the node lists each among its problems.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]

@@ -1,8 +1,8 @@
 //! Shares the threads of the ports among principals.
 //!
 //! The runtime serves tasks in order, so a thousand long calls of one principal would delay every
-//! other call a thousand times. Once a principal has used its *slice*, its tasks therefore wait
-//! here until the other ready tasks have run.
+//! other call a thousand times. Once a principal has used its *slice* of time, its tasks therefore
+//! wait here until the other ready tasks have run.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -60,7 +60,8 @@ impl Turns {
     }
 }
 
-/// Starts the slices. It is a task of its own, because a stalled client stops the polls of a call.
+/// Starts each new time slice. It runs as a separate task, because the calls of a stalled client
+/// are not polled.
 struct Dispenser(Arc<Turns>);
 
 impl Dispenser {

@@ -161,7 +161,7 @@ impl AuthorizedReads {
         applied.get(shard, b"", options).await?;
         let turn = account.slow_query.take(1, options.within).await;
         let turn = turn.ok_or(ReadError::Overloaded { resource: Resource::Reads, limit: 1 })?;
-        // The reads that have waited for the last one come first.
+        // Yield, so that reads which the previous slow query has blocked run first.
         tokio::task::yield_now().await;
         let (held, shards, shard) =
             ((shards.occupancy().occupy(shard), turn), shards.clone(), shard.clone());

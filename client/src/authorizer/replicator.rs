@@ -24,7 +24,8 @@ use super::rights::{Need, Rights, STATUS, read_error};
 use super::{status, subscription};
 use crate::account::{PROPOSAL_BYTES_MAX, Share};
 
-/// What a frame takes of an account besides its payload. This bounds the number of frames.
+/// The bytes that an account is charged for each frame, in addition to its payload. This bounds the
+/// number of frames.
 const FRAME_BYTES_MIN: usize = 1024;
 
 fn weight(frames: &[Frame]) -> usize {
@@ -68,7 +69,8 @@ impl AuthorizedReplicator {
         }
     }
 
-    /// Returns the share of frames that need not wait. Renewals of locks are never paced.
+    /// Charges `frames` to the account if they can be proposed at once, or else returns what they
+    /// must wait for. Renewals of locks are never throttled.
     fn try_admit(&self, frames: &[Frame]) -> Result<Share, Wait> {
         let Rights { account, shards, .. } = &*self.rights;
         let barrier = frames.first().filter(|_| account.lease.claim_renewal());
@@ -98,7 +100,8 @@ impl AuthorizedReplicator {
                 if wait.is_paced { account.pace.wait(within).await? } else { Share::default() };
             Some((turn, account.proposals.take(wait.bytes, within).await?))
         };
-        // A caller that has given up would learn only that the outcome is unknown.
+        // Give up a little before the caller does, so that it gets a definite refusal instead of an
+        // unknown outcome.
         match timeout(left() - left() / 8, admitted).await {
             Ok(Some(held)) => Ok(Some((held, left()))),
             _ => Err(ProposeError::Overloaded {

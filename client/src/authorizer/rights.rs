@@ -25,7 +25,8 @@ pub(super) enum Need<'a> {
     Position(&'a ShardKey),
     /// The right to administer the cluster, by the rules of the group of this namespace.
     ClusterAdmin(&'a ShardKey),
-    /// The right to read all namespaces, by the rules of the group of this one.
+    /// The right to read all namespaces, checked against the access rules of the given namespace's
+    /// group.
     Whole(&'a ShardKey),
     /// A right on all namespaces.
     All(Right),

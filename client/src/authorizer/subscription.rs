@@ -88,7 +88,8 @@ impl AuthorizedHandler {
     ) -> Result<(), HandlerError> {
         let Some(last) = batch.last() else {
             let Some(cursor) = cursor else { return Ok(()) };
-            // Without the right, this cursor may have passed frames that were withheld.
+            // Check the right first: if the client has lost it, this cursor may have skipped frames
+            // that were withheld.
             self.reach(cursor).map_err(HandlerError::new)?;
             return self.inner.handle_with_cursor(&[], None, cursor).await;
         };

@@ -21,8 +21,8 @@ pub(crate) fn merge_of_query(query: &[u8]) -> Merge<Bytes> {
     }
 }
 
-/// Nodes keep histories of different lengths. The lowest start skips no change that one of them
-/// has.
+/// Merges `Compacted` answers, which differ because nodes retain different amounts of history. It
+/// takes the lowest `oldest`, so that the caller skips no change that some node still has.
 pub(crate) fn merge_compacted(
     validators: &Validators,
     answers: &BTreeMap<NodeId, Changes>,
@@ -35,7 +35,8 @@ pub(crate) fn merge_compacted(
     validators.include_honest(starts.map(|it| it.1)).then_some(Changes::Compacted { oldest })
 }
 
-/// Among a quorum, the log time and the protocol version each lie between those of honest nodes.
+/// Merges the clock readings of a quorum. The resulting log time and protocol version each lie
+/// between the values of honest nodes.
 fn merge_clocks(validators: &Validators, answers: &BTreeMap<NodeId, Bytes>) -> Option<Bytes> {
     let all = Vec::from_iter(bodies::<(LogTime, u8)>(answers));
     validators.is_quorum(all.iter().map(|it| it.1)).then_some(())?;
@@ -47,7 +48,8 @@ fn merge_clocks(validators: &Validators, answers: &BTreeMap<NodeId, Bytes>) -> O
     Some(answer.into())
 }
 
-/// The sizes are those of each node's last checkpoint, so they stay unconfirmed.
+/// Merges the lists of replicated types. Their sizes come from each node's last checkpoint, and so
+/// are not confirmed.
 fn merge_types(validators: &Validators, answers: &BTreeMap<NodeId, Bytes>) -> Option<Bytes> {
     let all = Vec::from_iter(bodies::<Bytes>(answers).filter_map(|(encoded, node)| {
         let mut types: Vec<TypeStatus> = wire::decode_request(&encoded).ok()?;

@@ -1,8 +1,9 @@
 //! Proposes frames through all validators, and compares their decisions and replies.
 //!
-//! The session applies a frame once, whichever copy is decided. A node that gets its copy late has
-//! forgotten a long reply, so the honest nodes give at most two answers. They have more than two
-//! thirds of the power, so one of the two is always confirmed.
+//! The session applies a frame once, whichever copy is decided. A node that gets its copy late no
+//! longer has the reply if that was long, so honest nodes give at most two different answers: with
+//! and without the reply. They have more than two thirds of the power, so one of the two is always
+//! confirmed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,14 +21,16 @@ use crate::links::NoLink;
 use crate::protocol::{self, Request};
 use crate::trust::Decisions;
 
-/// How long confirmed accepts wait for their proofs. A liar can delay the check of its own.
+/// How long confirmed accepts wait for their proofs. A lying node could otherwise stall the call by
+/// delaying the check of its proof.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The decisions that one node reports for the frames of a call.
 type Report = (Arc<Link>, Vec<Decision>);
 
 impl Validators {
-    /// Returns `unknown`, in which each confirmed decision has replaced its timeout.
+    /// Proposes through all validators. `unknown` has a timeout for each frame, and is returned
+    /// with the confirmed decisions filled in.
     pub(crate) async fn propose<T: DeserializeOwned + Decisions>(
         &self,
         request: &Request,
@@ -113,8 +116,8 @@ impl Validators {
         })
     }
 
-    /// Returns the error that ends the call, if `error` is one. An overload never is: any other
-    /// node may still propose the frames.
+    /// Returns the error with which to end the call, if `error` is final and enough nodes report
+    /// it. An overload is never final, because another node may still propose the frames.
     fn final_error(
         &self,
         error: ProposeError,

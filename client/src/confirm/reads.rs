@@ -3,8 +3,9 @@
 //! An honest node has passed its own barrier during the call, so each of its answers is as fresh as
 //! the caller has asked. Answers of different attempts therefore confirm each other.
 //!
-//! Beside writes, nodes may answer at different heights. After a disagreement, the client asks for
-//! [samples](crate::samples) over ever longer times, until those of two nodes overlap.
+//! During concurrent writes, nodes may answer at different heights. After a disagreement, the
+//! client asks for [samples](crate::samples) over ever longer times, until those of two nodes
+//! overlap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::samples::{self, Digest, Samples};
 /// How long the slower nodes have to end a disagreement, before the others are asked again.
 const DISAGREEMENT_PAUSE: Duration = Duration::from_millis(1);
 
-/// The time of a node's first samples. It doubles with each attempt.
+/// How long a node samples a read at the first request for samples. It doubles with each attempt.
 const SAMPLING_FIRST: Duration = Duration::from_millis(2);
 
 /// The client remembers about this many answers of each node.
@@ -113,7 +114,8 @@ impl Validators {
         Err(ReadError::Unconfirmed { problem }.into())
     }
 
-    /// Asks one node, for samples if they have a time. Also returns whether it knows that request.
+    /// Sends `read` to one node, which repeats it for the time `sampling` if that is set. The
+    /// returned flag says whether the node supports sampling.
     async fn sample(
         &self,
         node: NodeId,
@@ -154,7 +156,7 @@ impl Validators {
 }
 
 impl Answers {
-    /// Returns the number of attempts.
+    /// Records the digests of one attempt, and returns the number of attempts so far.
     fn add(&mut self, earlier: &[u8], last: &[u8]) -> u32 {
         if self.digests.len() > DIGESTS_MAX {
             self.digests.clear();

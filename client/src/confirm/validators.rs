@@ -25,7 +25,8 @@ const LEARN_INTERVAL: Duration = Duration::from_secs(5);
 /// The delay before a node is asked again after an error of its own.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// The last link to each node that has reported the changes of validators. It may be lost.
+/// The latest link to each node that has reported its validator changes. The link may have broken
+/// since.
 type Linked = BTreeMap<NodeId, Arc<Link>>;
 
 #[derive(Debug)]
@@ -88,7 +89,8 @@ impl Validators {
         }
     }
 
-    /// Returns whether an honest node has reported the changes. A founder could hide them.
+    /// Returns whether enough nodes have reported their validator changes that one of them is
+    /// honest. A lying founder could hide the changes.
     fn is_informed(&self, linked: &Linked) -> bool {
         3 * linked.len() >= self.listed.len()
     }
@@ -144,7 +146,8 @@ impl Validators {
         (0..reports.len()).rfind(is_reached).map(|at| reports[at].0)
     }
 
-    /// Replaces the log times in the status of one node. Sessions sign them when they open.
+    /// Replaces the log times in one node's status with values that the validators support. A
+    /// session signs the log time when it opens, so it must not rely on a single node.
     pub(crate) fn correct_log_times(&self, status: &mut Status) {
         let all = Vec::from_iter(self.linked.borrow().values().map(|it| (it.status(), it.node)));
         for (number, group) in status.groups.iter_mut().enumerate() {
