@@ -666,7 +666,7 @@ impl<'t> Cluster<'t> {
         {
             self.oracle.check_state(node)?;
         }
-        // A machine without power refuses nothing.
+        // A machine without power sends no refusals for closed ports, so its peers get no hints.
         if keep.is_none() && self.machines[machine_index].is_up() {
             self.plan_hints(machine_index);
         }

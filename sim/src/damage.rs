@@ -1,6 +1,7 @@
 //! Simulates whole nodes whose files get damaged, with power cuts while they heal.
 //!
-//! All damage of a run hits one machine, except that to log which checkpoints cover.
+//! All damage of a run hits one machine. The exception is damage to log entries that checkpoints
+//! cover, which can hit all machines.
 
 mod injury;
 
@@ -77,7 +78,8 @@ async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
     Ok(())
 }
 
-/// One running node loses a checkpoint, or all do. Only one alone may give up its memory for it.
+/// Deletes the checkpoint of one running node, or of all. A node may ask for a restart, which
+/// discards the state in its memory, only in the first case.
 async fn lost_checkpoints(cluster: &mut Cluster<'_>) -> Checked {
     let (is_alone, path) = (cluster.rng.bool(), format!("checkpoint/{}.redb", cluster.group));
     let ids = if is_alone { vec![cluster.any_running()] } else { cluster.ids.clone() };
@@ -102,7 +104,8 @@ async fn lost_checkpoints(cluster: &mut Cluster<'_>) -> Checked {
     Ok(())
 }
 
-/// All nodes lose power, and each returns with a flipped bit in log that its checkpoints cover.
+/// All nodes lose power, and each returns with a flipped bit in a part of the log that its
+/// checkpoints cover.
 async fn covered_log_everywhere(cluster: &mut Cluster<'_>) -> Checked {
     cluster.record("covered log on all nodes");
     cluster.run_for(1000).await?;

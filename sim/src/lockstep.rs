@@ -1,4 +1,4 @@
-//! What the simulations of whole nodes share. They run the real host in paused time.
+//! Shared code of the simulations of whole nodes, which run the real host in tokio's paused time.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -49,7 +49,7 @@ pub(crate) const SPARES: [NodeId; 2] = [NodeId::new(101), NodeId::new(102)];
 
 pub(crate) struct Node {
     pub(crate) replicator: Arc<dyn Replicator>,
-    /// By group.
+    /// The client of each group.
     clients: Vec<Client>,
     pub(crate) transport: Arc<MemoryTransport>,
     _activator: Activator,
@@ -74,7 +74,7 @@ pub(crate) struct Cluster<'a> {
     pub(crate) last_entry: u64,
     cases: Coverage,
     writes: JoinSet<Option<(u64, GroupId)>>,
-    /// At how many of eight commands a node begins a slow read.
+    /// How many out of eight commands are accompanied by a slow read.
     slow_read_rate: u8,
     slow_reads: JoinSet<bool>,
     effects: BTreeMap<GroupId, Effects>,
@@ -287,7 +287,8 @@ impl<'a> Cluster<'a> {
         (0..self.host.groups).map(GroupId::new)
     }
 
-    /// Returns the status of a replica whose members are not just the cluster's nodes, as voters.
+    /// Returns the status of a replica whose members are not exactly the cluster's nodes, all as
+    /// voters.
     fn group_with_other_members(&self) -> Option<GroupStatus> {
         let mut groups = self.running.values().flat_map(|it| it.replicator.status().groups);
         groups.find(|it| it.members != self.ids || !it.learners.is_empty())

@@ -86,7 +86,8 @@ impl Injury {
     }
 
     fn places(&mut self, bytes: &[u8]) -> Vec<usize> {
-        // Other bytes depend on the random ids of sessions, and a seed must repeat its run.
+        // Choose places by the file's structure. Its other bytes depend on random session ids, and
+        // the seed must reproduce the run.
         let (blocks, inside) = (blocks(bytes), self.rng.usize(..64));
         match self.target {
             Target::Log => Vec::from_iter(self.rng.choice(blocks).map(|at| at + inside)),

@@ -30,7 +30,7 @@ const DEADLINE_PAUSE_MS: u64 = 100;
 /// The pause before a deadline that has found the outbox full is tried again.
 const FULL_OUTBOX_PAUSE_MS: u64 = 1000;
 
-/// While effects wait, one in this many operations is that of a handler that has run some.
+/// While effects are pending, one in this many operations removes some, as a handler would.
 const HANDLED_IN: u8 = 8;
 
 /// The simulated log has small segments, so that they fill and are recycled in a short run.
@@ -264,7 +264,8 @@ impl TypeModel {
         if let Some(position) = position {
             history.outbox.add(history.newest.0, position, effects);
         }
-        // A row stores no deadline as zero, so its earliest is at one millisecond.
+        // A row uses zero for "no deadline", so the earliest deadline that it can store is one
+        // millisecond.
         history.due = view.deadline.map(|at| at.max(LogTime::from_ms(1)));
         history.views.insert(history.newest.0, view);
         Ok(reply)

@@ -116,7 +116,8 @@ impl<T: Simulated> Examination<T> {
         attempts.enumerate().find(|(number, attempt)| *attempt != self.attempts[*number])
     }
 
-    /// Repeats a step until an order shows that its encoding has by chance.
+    /// Repeats a step to detect an encoding whose order varies by chance, such as that of a hash
+    /// map.
     fn unstable_at(&self, number: usize) -> Option<Fault> {
         (0..REPLAYS).find_map(|_| {
             let (step, mut value) = (&self.steps[number], self.value_before(number).ok()?);

@@ -43,7 +43,7 @@ pub(super) struct Replica<'a> {
 }
 
 impl<'a> Replica<'a> {
-    /// Restores a checkpoint, and replays the log behind it.
+    /// Restores a checkpoint, and replays the log after it.
     pub(super) fn start(
         program: &'a Program,
         checkpoint: Checkpoint,

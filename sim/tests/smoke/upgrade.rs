@@ -1,4 +1,4 @@
-//! The simulation of an upgrade passes the recipes, and finds the mistakes.
+//! The upgrade simulation accepts correct changes of a type, and detects faulty ones.
 
 use quorate_shard::state::{Context, Emits, Migration, Replicated};
 use quorate_sim::{Driver, Simulation};

@@ -48,7 +48,7 @@ impl Step {
             *value = T::default();
             return (None, Vec::new());
         };
-        // Clones share their effects, which an earlier panic may have left.
+        // Clones of a context share their effects. Discard any that an earlier panic has left.
         context.take_encoded_effects();
         let reply = match self {
             Self::Command(command, _) => {

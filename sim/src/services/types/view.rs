@@ -58,7 +58,8 @@ impl PartialEq for View {
 
 impl Eq for View {}
 
-/// A restart may lose such a sign. Where it does not, the encoding has it.
+/// Removes the sign of each negative zero in `text`, because a restart may lose it. A sign that
+/// does survive still shows in the encoding.
 fn without_signs_of_zero(text: &str) -> String {
     if !text.contains("-0") {
         return text.into();
