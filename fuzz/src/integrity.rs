@@ -27,7 +27,7 @@ const HEAD: &[u8] = b"\xffnotice";
 
 const HASH_BYTES: usize = blake3::OUT_LEN;
 
-/// The steps in which a replica gets to its halt, and repeats its standing.
+/// How many calls of `step` a replica needs to halt, and to repeat its vote on the skip.
 const STEPS: u8 = 5;
 
 /// The input is a note without its checksum.
