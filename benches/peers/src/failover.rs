@@ -1,4 +1,4 @@
-//! The rows that take the leader away, and measure the pause in the writes.
+//! The benchmarks that take the leader away, and measure how long writes pause.
 
 mod cluster;
 mod writer;

@@ -13,7 +13,8 @@ use crate::network::store::Connection;
 
 const PUT_PAUSE: Duration = Duration::from_millis(1);
 
-/// etcd drops a call that it has forwarded to a dead leader, and the native client retries itself.
+/// How long the writer waits before it repeats a put, because etcd drops a call that it has
+/// forwarded to a dead leader. The native client retries by itself.
 const REPEAT_AFTER: Duration = Duration::from_millis(50);
 
 const PAUSE_MAX: Duration = Duration::from_secs(30);
