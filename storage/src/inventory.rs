@@ -7,10 +7,11 @@
 //!     STAGE, g0.note, ...    the content of the small file with that name
 //! ```
 //!
-//! 1. The inventory counts only while its *guard* exists. To older programs, which change files
-//!    without the inventory, that file is a leftover of a driver switch, so they remove it first.
-//! 2. A write prepares all its files under temporary names before it renames one. Files that differ
-//!    beside a temporary one were thus interrupted, and are not damaged.
+//! 1. The inventory is valid only while its *guard file* exists. Older programs change files
+//!    without updating the inventory. They first remove the guard file, because it looks like a
+//!    leftover of a driver switch.
+//! 2. A write prepares all its files under temporary names before it renames one. If copies differ
+//!    while a temporary file exists, a write was interrupted, and they are not damaged.
 
 use std::collections::BTreeSet;
 use std::io;

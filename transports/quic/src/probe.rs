@@ -4,7 +4,8 @@
 //! module treats such an error as a sign of death if an answer is overdue. Two kinds of datagram
 //! can cause it:
 //!
-//! 1. The connection's own datagrams. A busy one uses up the few errors that a machine sends.
+//! 1. The connection's own datagrams. A machine limits the rate of its ICMP errors, and a busy
+//!    connection uses them all up.
 //! 2. *Probes* from a connected socket: single bytes, which a live node drops. A client that waits
 //!    for an answer sends nothing else.
 

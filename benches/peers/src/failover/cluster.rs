@@ -128,7 +128,7 @@ impl Cluster {
         server::wait_for(servers, Duration::from_millis(100), |_| runtime.block_on(attempt()))
     }
 
-    /// Takes a node away with a signal, and returns when the signal was sent.
+    /// Takes a node away with a signal, and returns the time of that signal.
     pub(super) fn lose(&self, index: usize, loss: Loss) -> Result<Instant> {
         self.servers[index].signal(if loss == Loss::Killed {
             Signal::KILL
