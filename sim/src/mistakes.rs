@@ -284,8 +284,8 @@ async fn compare_until(
     cluster.until(failure, is_done).await
 }
 
-/// Starts a node that will compute another value, once no node's values count as a copy from a
-/// snapshot.
+/// Starts a node that will compute another value. Then waits until no node's values count as a
+/// copy from a snapshot.
 async fn start_odd_value(cluster: &mut Cluster<'_>) -> Checked<NodeId> {
     let odd = start_odd(cluster, Program::OddValue).await?;
     let applied = cluster.ids.iter().map(|id| cluster.status(*id).applied).max();

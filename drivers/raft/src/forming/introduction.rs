@@ -50,8 +50,8 @@ pub struct Introduction {
     /// Whether the node's data was restored or recovered. It may then be a test copy of a live
     /// cluster.
     pub is_fork: bool,
-    /// If set, the node does not join as an additional voter, but replaces a voter that has been
-    /// silent for this long.
+    /// If set, and the node cannot reach some voter, it replaces that voter after this much silence
+    /// instead of joining as an additional one.
     pub replace_after: Option<Duration>,
 }
 
