@@ -26,7 +26,7 @@ pub(crate) struct Job<'a> {
     signals: &'a mut Signals,
     /// SIGTSTP, if the terminal does not send it to the command.
     suspensions: Signals,
-    /// SIGCHLD, if this process adopts the orphans of the command.
+    /// SIGCHLD, because this process adopts the orphans of the command.
     child_exits: Signals,
     watchdog: Option<Watchdog>,
 }
@@ -51,12 +51,11 @@ impl<'a> Job<'a> {
             if !is_ignored(Signal::TSTP) {
                 suspensions.catch(Signal::TSTP.as_raw())?;
             }
-        } else {
-            child_exits.catch(Signal::CHILD.as_raw())?;
         }
+        child_exits.catch(Signal::CHILD.as_raw())?;
         let watchdog = Watchdog::start(grace, is_group);
         // After the start of the watchdog, which would otherwise count as part of the command.
-        let adoption = if is_group { None } else { Adoption::begin() };
+        let adoption = Adoption::begin();
         let child = command.kill_on_drop(true).spawn()?;
         let id = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?));
         let id = id.expect("the child has not been reaped");
@@ -111,7 +110,7 @@ impl<'a> Job<'a> {
     fn forward(&mut self, signal: Signal) {
         // The terminal sends ^C and ^\ to its whole foreground group.
         let is_delivered = matches!(signal, Signal::INT | Signal::QUIT)
-            && !matches!(self.processes, Processes::Group(_))
+            && !matches!(self.processes, Processes::Group(..))
             && tcgetpgrp(io::stdin()) == Ok(getpgrp());
         if !is_delivered {
             self.processes.signal(signal);

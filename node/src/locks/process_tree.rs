@@ -1,4 +1,4 @@
-//! Finds the processes of a command that has no process group of its own. Works only on Linux.
+//! Finds the processes of a command, whatever their process groups. Works only on Linux.
 
 use std::collections::HashSet;
 use std::fs;

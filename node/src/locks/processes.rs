@@ -4,7 +4,8 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use rustix::process::{
-    Pid, Signal, kill_process, kill_process_group, test_kill_process, test_kill_process_group,
+    Pid, Signal, getpgid, kill_process, kill_process_group, test_kill_process,
+    test_kill_process_group,
 };
 use tokio::time::{Instant, sleep};
 
@@ -16,8 +17,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A command, and those of its processes that signals can reach.
 #[derive(Debug)]
 pub(crate) enum Processes {
-    /// The process group that the command leads.
-    Group(Pid),
+    /// The process group that the command leads, and its descendants if the system lists them.
+    /// Programs such as `timeout` leave the group.
+    Group(Pid, Option<ProcessTree>),
     /// The descendants of a command that shares its group with other processes.
     Tree(ProcessTree),
     /// Only the command, on a system that does not list its descendants.
@@ -28,7 +30,7 @@ impl Processes {
     /// Returns the processes of the command `id`, which leads a process group if `is_group`.
     pub(crate) fn of(id: Pid, is_group: bool, adoption: Option<Adoption>) -> Self {
         if is_group {
-            return Self::Group(id);
+            return Self::Group(id, ProcessTree::new(id, adoption));
         }
         ProcessTree::new(id, adoption).map_or(Self::Single(id), Self::Tree)
     }
@@ -36,7 +38,18 @@ impl Processes {
     /// Sends a signal to all. Errors are ignored: a process has exited, or we may not signal it.
     pub(crate) fn signal(&mut self, signal: Signal) {
         match self {
-            Self::Group(id) => _ = kill_process_group(*id, signal),
+            Self::Group(group, tree) => {
+                // Scan first: once a parent has exited, the scan may not find its children.
+                let members = tree.as_mut().map(ProcessTree::scan).unwrap_or_default();
+                let _ = kill_process_group(*group, signal);
+                match tree {
+                    Some(tree) if signal == Signal::KILL => kill_tree(tree),
+                    _ => members
+                        .into_iter()
+                        .filter(|id| getpgid(Some(*id)) != Ok(*group))
+                        .for_each(|id| _ = kill_process(id, signal)),
+                }
+            }
             Self::Tree(tree) if signal == Signal::KILL => kill_tree(tree),
             Self::Tree(tree) => tree.scan().into_iter().for_each(|id| _ = kill_process(id, signal)),
             Self::Single(id) => _ = kill_process(*id, signal),
@@ -56,15 +69,20 @@ impl Processes {
 
     /// Removes the zombies of processes that this one has adopted.
     pub(crate) fn reap(&self) {
-        if let Self::Tree(tree) = self {
+        if let Self::Tree(tree) | Self::Group(_, Some(tree)) = self {
             tree.reap();
         }
     }
 
     fn is_any_running(&mut self) -> bool {
+        // A zombie would still count as a member of its group.
+        self.reap();
         match self {
-            Self::Group(id) => test_kill_process_group(*id).is_ok(),
-            Self::Tree(tree) => tree.scan().into_iter().any(|id| test_kill_process(id).is_ok()),
+            Self::Group(id, _) if test_kill_process_group(*id).is_ok() => true,
+            Self::Group(_, None) => false,
+            Self::Tree(tree) | Self::Group(_, Some(tree)) => {
+                tree.scan().into_iter().any(|id| test_kill_process(id).is_ok())
+            }
             Self::Single(id) => test_kill_process(*id).is_ok(),
         }
     }

@@ -145,3 +145,19 @@ fn adopted_processes_do_not_remain_as_zombies() {
     cluster.place.write("done", "");
     assert_eq!(holder.end().0, 0);
 }
+
+#[test]
+fn processes_that_leave_the_process_group_end_with_the_lock() {
+    for is_killed in [false, true] {
+        let cluster = Cluster::new(1, "local").with_patient_client();
+        let _nodes = cluster.serve_all();
+        let script = "trap 'echo started >&2' USR1; \
+                      (trap '' USR1; exec bash -c 'set -m; sh stubborn.sh & wait') & wait; wait";
+        let mut holder = Process::spawn(lock_run(&cluster, "10s", script));
+        let id = process_id(&cluster, "pid");
+        holder.signal(Signal::USR1);
+        holder.wait_for("started");
+        holder.signal(if is_killed { Signal::KILL } else { Signal::TERM });
+        wait_until(|| !is_running(id));
+    }
+}
