@@ -69,6 +69,9 @@ struct Receipt {
     created: u64,
     since: u64,
     handled: Vec<(u8, Place)>,
+    /// Absent below protocol version 6, when an older node may have to read the receipt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sync_number: Option<u64>,
 }
 
 impl EventStore {
@@ -90,7 +93,7 @@ impl EventStore {
     ) -> Result<Consumer, KvError> {
         let GroupOptions { filter, start, lease, receipt } = options;
         filter.check().map_err(KvError::Refused)?;
-        let Receipt { member, created, since, handled } = match receipt {
+        let Receipt { member, created, since, handled, sync_number } = match receipt {
             Some(bytes) => envelope::decode_body(&bytes)
                 .map_err(|_| KvError::Refused(Refusal::malformed("the receipt is invalid")))?,
             None => {
@@ -104,6 +107,8 @@ impl EventStore {
             group: group.into(),
             member,
             lease,
+            sync_number,
+            resumed: mask_of(&handled),
             assignment: Assignment { created, partitions: handled, ..Assignment::default() },
             delivered: None,
             sync_at: Instant::now(),
@@ -116,8 +121,11 @@ impl EventStore {
             Start::After(place) => Some(place),
         };
         consumer.sync(SyncStep::Join { filter, after }).await?;
-        // A group cannot have missed the events that were removed before it existed.
-        consumer.reader.since = since.max(consumer.assignment.created);
+        // A group cannot have missed the events that were removed before it existed, unless it
+        // continues from a position that the caller has stored.
+        let has_position = after.is_some_and(|place| place != Place::default());
+        consumer.reader.since =
+            if has_position { since } else { since.max(consumer.assignment.created) };
         Ok(consumer)
     }
 
@@ -150,6 +158,22 @@ impl EventStore {
     /// Same as [`append`](Self::append).
     pub async fn remove_group(&self, shard: &ShardKey, group: &str) -> Result<bool, KvError> {
         self.call(shard, protocol::REMOVE_GROUP, &group).await
+    }
+
+    /// Sends a sync, and also returns whether the group has accepted its number.
+    async fn sync_group(
+        self,
+        shard: ShardKey,
+        request: GroupSync,
+        number: Option<u64>,
+    ) -> Result<(Assignment, bool), KvError> {
+        match self.call(&shard, protocol::SYNC_GROUP, &(&request, number.unwrap_or(0))).await {
+            // Below protocol version 6, the group refuses a numbered sync.
+            Err(KvError::Refused(Refusal::Malformed { .. })) if number.is_none() => {
+                Ok((self.call(&shard, protocol::SYNC_GROUP, &request).await?, false))
+            }
+            synced => Ok((synced?, true)),
+        }
     }
 
     /// Stores in a group that it knows of the removals up to `revision`. Returns whether the loss
@@ -189,12 +213,16 @@ pub struct Consumer {
     group: String,
     member: u64,
     lease: Duration,
+    /// The number of the last sync, once the group has accepted a numbered one.
+    sync_number: Option<u64>,
+    /// The partitions of the receipt that this consumer continues from, as bits.
+    resumed: u32,
     /// The last reply of the group. Its positions advance as the caller handles events.
     assignment: Assignment,
     delivered: Option<Delivered>,
     sync_at: Instant,
     /// The sync of a cancelled call, with its start.
-    syncing: InFlight<(Instant, GroupSync), Result<Assignment, KvError>>,
+    syncing: InFlight<(Instant, GroupSync), Result<(Assignment, bool), KvError>>,
     /// Resolves to whether the caller must learn of a loss.
     loss: InFlight<(), bool>,
 }
@@ -206,6 +234,8 @@ struct Delivered {
     mask: u32,
     /// The position after it.
     next: Place,
+    /// The position of its last event.
+    last: Place,
     /// How far the caller has committed it.
     committed: Option<Place>,
 }
@@ -267,25 +297,30 @@ impl Consumer {
             let request = Follow { since: known, ..self.reader.request(after, mask) };
             let Reader { store, shard, since, .. } = &self.reader;
             let group = (self.group.clone(), self.assignment.created);
-            self.loss.start((), store.clone().record_loss(shard.clone(), group, request, *since));
+            let is_new = store.clone().record_loss(shard.clone(), group, request, *since);
+            // The holder of a receipt may be repeating a call whose report it has never received.
+            let is_resumed = mask & self.resumed != 0;
+            self.loss.start((), async move { is_new.await || is_resumed });
             self.report_loss().await?;
         }
         let next = next.min(ahead.unwrap_or(Place::END));
         events.retain(|(_, event)| event.place() <= next);
-        if events.is_empty() {
-            advance(&mut self.assignment.partitions, mask, next);
-        } else {
-            self.delivered = Some(Delivered { mask, next, committed: None });
+        match events.last() {
+            None => advance(&mut self.assignment.partitions, mask, next),
+            Some((_, event)) => {
+                self.delivered =
+                    Some(Delivered { mask, next, last: event.place(), committed: None });
+            }
         }
         Ok(Batch { events, next, more: more || ahead.is_some() })
     }
 
     /// Stores that the last batch is handled up to `upto`: its [`next`](Batch::next), or the
-    /// [position](crate::Event::place) of one of its events. Streams may then move to other
-    /// members. A batch can be committed in several steps, but abandon it after a `false`.
+    /// [position](crate::Event::place) of one of its events. Streams may move to other members
+    /// once the whole batch is committed, or the next one is requested.
     ///
-    /// Returns `false` if another member may have got the same events: the lease had ended, or
-    /// streams of the batch have moved at an earlier commit.
+    /// Returns `false` if the lease had ended, so that another member may have got the same events.
+    /// Abandon the batch then.
     ///
     /// # Errors
     ///
@@ -296,15 +331,22 @@ impl Consumer {
     /// As after an error.
     pub async fn commit(&mut self, upto: Place) -> Result<bool, KvError> {
         let mut has_moved = false;
-        if let Some(Delivered { mask, next, committed }) = &mut self.delivered
+        if let Some(Delivered { mask, next, committed, .. }) = &mut self.delivered
             && *committed < Some(upto.min(*next))
         {
             let partitions = &mut self.assignment.partitions;
-            let owned = partitions.iter().fold(0, |owned, (number, _)| owned | bit(*number));
-            has_moved = *mask & !owned != 0;
+            has_moved = *mask & !mask_of(partitions) != 0;
             advance(partitions, *mask, *committed.insert(upto.min(*next)));
         }
-        Ok(self.sync(SyncStep::Rebalance).await? && !has_moved)
+        // The member keeps its streams while it may handle the rest of the batch.
+        let is_partial = self.delivered.is_some_and(|it| it.committed < Some(it.last));
+        let was_member =
+            self.sync(if is_partial { SyncStep::Renew } else { SyncStep::Rebalance }).await?;
+        if is_partial {
+            // If the caller abandons the rest, the next poll must share the streams.
+            self.sync_at = Instant::now();
+        }
+        Ok(was_member && !has_moved)
     }
 
     /// Renews the lease while a batch takes long. Returns `false` if it had ended; abandon the
@@ -344,12 +386,13 @@ impl Consumer {
     pub fn receipt(&self) -> Bytes {
         let mut handled = self.assignment.partitions.clone();
         // After a commit, the caller may have abandoned the rest of the batch.
-        if let Some(Delivered { mask, next, committed: None }) = self.delivered {
+        if let Some(Delivered { mask, next, committed: None, .. }) = self.delivered {
             advance(&mut handled, mask, next);
         }
+        let Self { member, sync_number, .. } = *self;
         let (created, since) = (self.assignment.created, self.reader.since);
         let mut bytes = Vec::new();
-        envelope::write_body(&mut bytes, &Receipt { member: self.member, created, since, handled });
+        envelope::write_body(&mut bytes, &Receipt { member, created, since, handled, sync_number });
         bytes.into()
     }
 
@@ -379,15 +422,23 @@ impl Consumer {
             // Without a reply the assignment is unknown, so the next poll must sync first.
             self.sync_at = Instant::now();
             let (store, shard) = (self.reader.store.clone(), self.reader.shard.clone());
-            self.syncing.start((self.sync_at, request.clone()), async move {
-                store.call(&shard, protocol::SYNC_GROUP, &request).await
-            });
+            self.sync_number = self.sync_number.map(|last| last.saturating_add(1));
+            let sent = store.sync_group(shard, request.clone(), self.sync_number);
+            self.syncing.start((self.sync_at, request), sent);
         }
-        let ((began, _), assignment) = self.syncing.finish().await;
-        self.assignment = assignment?;
+        let ((began, _), synced) = self.syncing.finish().await;
+        let (assignment, is_numbered) = synced?;
+        self.assignment = assignment;
+        if is_numbered {
+            self.sync_number.get_or_insert(0);
+        }
         self.sync_at = began + if self.is_settled() { interval } else { UNSETTLED_INTERVAL };
         Ok(self.assignment.was_member)
     }
+}
+
+fn mask_of(partitions: &[(u8, Place)]) -> u32 {
+    partitions.iter().fold(0, |mask, (number, _)| mask | bit(*number))
 }
 
 fn bit(partition: u8) -> u32 {

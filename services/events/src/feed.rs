@@ -40,8 +40,7 @@ fn read(request: &Follow, view: ShardView<'_>) -> Feed {
     let Follow { after, max, ref filter, since, .. } = *request;
     // The reader may have seen events of a lost timeline, or of a removed namespace.
     let is_skipped = view.has_skipped(after.revision);
-    let lost = is_skipped && since < view.revision_floor()
-        || removals::is_lost(view, after, since, |stream| request.has_stream(stream));
+    let lost = is_skipped && since < view.revision_floor() || removals::is_lost(view, request);
     let end = Place::end_of(view.revision());
     // Never move back from a position that may come from a node that is further ahead.
     if end <= after {

@@ -40,6 +40,9 @@ pub(crate) struct GroupRow {
     /// For each partition, the revision up to which the members know of removals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reported: Option<[u64; PARTITIONS]>,
+    /// The highest number among each member's syncs.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    sync_numbers: BTreeMap<u64, u64>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -66,9 +69,21 @@ impl GroupRow {
     /// Removes the members for which `stays` is false, and frees their partitions.
     fn retain_members(&mut self, stays: impl Fn(u64, LogTime) -> bool) {
         self.members.retain(|member, until| stays(*member, *until));
+        self.sync_numbers.retain(|member, _| self.members.contains_key(member));
         for partition in &mut self.partitions {
             partition.owner = partition.owner.filter(|owner| self.members.contains_key(owner));
         }
+    }
+
+    /// Records the number of a sync. Returns `false` if that sync, or a later one, was applied.
+    fn note_sync(&mut self, member: u64, number: u64) -> bool {
+        // Fields are stored by position, so the one before must be present.
+        self.reported.get_or_insert_default();
+        let is_new = self.sync_numbers.get(&member).is_none_or(|last| *last < number);
+        if is_new {
+            self.sync_numbers.insert(member, number);
+        }
+        is_new
     }
 
     /// Returns the number of partitions that a member should own.
@@ -79,11 +94,11 @@ impl GroupRow {
     }
 
     /// Moves a member towards its share: it frees its surplus, or takes free partitions.
-    fn rebalance(&mut self, member: u64) {
+    fn rebalance(&mut self, member: u64, may_free: bool) {
         let share = self.share(member);
         let mut owned = self.partitions.iter().filter(|it| it.owner == Some(member)).count();
         for Partition { owner, .. } in &mut self.partitions {
-            if owned > share && *owner == Some(member) {
+            if may_free && owned > share && *owner == Some(member) {
                 (*owner, owned) = (None, owned - 1);
             } else if owned < share && owner.is_none() {
                 (*owner, owned) = (Some(member), owned + 1);
@@ -93,7 +108,10 @@ impl GroupRow {
 }
 
 pub(crate) fn sync(body: &[u8], context: &mut ShardContext<'_>) -> Result<Assignment, Refusal> {
-    let request: GroupSync = envelope::decode_body(body)?;
+    let (request, number) = match envelope::decode_body::<(GroupSync, u64)>(body) {
+        Ok((request, number)) if context.protocol() >= 6 => (request, Some(number)),
+        _ => (envelope::decode_body(body)?, None),
+    };
     keys::check_lease(request.lease_ms)?;
     let mut group = open(&request, context)?;
     let GroupSync { group: name, member, lease_ms, handled, step, .. } = request;
@@ -113,8 +131,10 @@ pub(crate) fn sync(body: &[u8], context: &mut ShardContext<'_>) -> Result<Assign
         group.members.insert(member, context.log_time().plus_ms(lease_ms));
         // This text is hashed into the history and must not change.
         Refusal::at_most("number of members", group.members.len() as u64, PARTITIONS as u64)?;
+        // A late sync may arrive while the member handles its next batch.
+        let is_new = number.is_none_or(|number| group.note_sync(member, number));
         if step != SyncStep::Renew {
-            group.rebalance(member);
+            group.rebalance(member, is_new);
         }
     }
     group.write(context, name.as_bytes())?;
@@ -180,6 +200,7 @@ fn open(request: &GroupSync, context: &ShardContext<'_>) -> Result<GroupRow, Ref
                 members: BTreeMap::new(),
                 partitions: [Partition { owner: None, handled }; PARTITIONS],
                 reported: None,
+                sync_numbers: BTreeMap::new(),
             })
         }
         (None, _) => Err(Refusal::malformed("a member has not joined its group")),

@@ -12,6 +12,7 @@
 //! LABEL_VALUES   label 0 value                    number of streams
 //! TRIMMED        "."                              newest removed event that REMOVALS lacks:
 //!                                                 revision, number
+//!                partition, one byte              the same for one partition, from protocol 6
 //! REMOVALS       sequence number                  revision of the removal; revision and number of
 //!                                                 the newest removed event; stream
 //! PURGES         stream                           nothing; due when more events are to be removed
@@ -56,8 +57,8 @@ pub(crate) const TABLES: &[Table] = &[
     Table::new(GROUPS),
 ];
 
-/// The only key of [`TRIMMED`]. Its row is no larger than the smallest event, so trimming always
-/// frees enough space for it. The key is stored and must not change.
+/// The key of [`TRIMMED`] for all partitions. Its row is no larger than the smallest event, so
+/// trimming always frees enough space for it. The key is stored and must not change.
 pub(crate) const LATEST: &[u8] = b".";
 
 /// Upper bound for stored numbers. A valid counter is never close to overflowing.

@@ -11,6 +11,7 @@
 //! | [`LEASE`] | optional [`ArchiveJob`](crate::ArchiveJob), milliseconds | the job, if any |
 //! | [`DELETE`] | stream, expected, optional revision of its job | [`Removed`](crate::Removed) |
 //! | [`SYNC_GROUP`] | [`GroupSync`] | [`Assignment`] |
+//! | `SYNC_GROUP` with a number | `GroupSync`, number | `Assignment` |
 //! | `SYNC_GROUP` after a loss | group, created, partitions as bits, revision | the previous revision |
 //! | [`REMOVE_GROUP`] | group | did it exist? |
 //!
@@ -22,6 +23,8 @@
 //! From protocol version 4, a group stores for each partition the revision up to which its members
 //! know of removals. This is a second body of `SYNC_GROUP`, because a released node refuses that,
 //! whereas an unknown kind in its log would stop it.
+//!
+//! From protocol version 6, a member numbers its syncs. A late or repeated one frees no partition.
 //!
 //! | query | body | reply |
 //! |---|---|---|

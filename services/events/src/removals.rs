@@ -4,7 +4,8 @@ use std::ops::Bound;
 
 use quorate_shard::{Refusal, ShardContext, ShardView, Update};
 
-use crate::limits::{REMOVALS_KEPT, TRIM_EVENTS_MAX};
+use crate::limits::{PARTITIONS, REMOVALS_KEPT, TRIM_EVENTS_MAX};
+use crate::protocol::{Follow, partition};
 use crate::{Place, keys};
 
 /// Removes a stream's oldest events while `is_covered` holds, as many as one operation may. Returns
@@ -55,9 +56,12 @@ pub(crate) fn record(
     if let Some(oldest) = sequence.checked_sub(REMOVALS_KEPT).map(u64::to_be_bytes)
         && let Some(row) = context.get(keys::REMOVALS, &oldest)
     {
-        let (forgotten, _) = keys::place(keys::number(row.bytes()).1);
+        let (forgotten, of) = keys::place(keys::number(row.bytes()).1);
+        let partition = [partition(keys::text(of))];
         context.remove(keys::REMOVALS, &oldest);
-        record_unnamed(context, forgotten)?;
+        // The other members of a consumer group may be far behind, without missing anything.
+        let key = if context.protocol() >= 6 { &partition } else { keys::LATEST };
+        raise_trimmed(context, key, forgotten)?;
     }
     let [at, revision, number] =
         [context.revision(), latest.revision, latest.number].map(u64::to_be_bytes);
@@ -67,7 +71,11 @@ pub(crate) fn record(
 
 /// Records that events up to `latest` are removed from any stream.
 pub(crate) fn record_unnamed(context: &mut ShardContext<'_>, latest: Place) -> Result<(), Refusal> {
-    context.update(keys::TRIMMED, keys::LATEST, |row, new| {
+    raise_trimmed(context, keys::LATEST, latest)
+}
+
+fn raise_trimmed(context: &mut ShardContext<'_>, key: &[u8], latest: Place) -> Result<(), Refusal> {
+    context.update(keys::TRIMMED, key, |row, new| {
         if row.is_some_and(|row| keys::place(row.bytes()).0 > latest) {
             return Ok(Update::Keep);
         }
@@ -82,15 +90,16 @@ pub(crate) fn has_any(context: &ShardContext<'_>) -> bool {
     context.range(keys::REMOVALS, Bound::Unbounded, Bound::Unbounded).next().is_some()
 }
 
-/// Returns whether a wanted stream may have lost an event that follows `after`, by a removal later
-/// than revision `since`.
-pub(crate) fn is_lost(
-    view: ShardView<'_>,
-    after: Place,
-    since: u64,
-    is_wanted: impl Fn(&str) -> bool,
-) -> bool {
-    let unnamed = view.get(keys::TRIMMED, keys::LATEST).map(|row| keys::place(row.bytes()).0);
+/// Returns whether the reader may have lost an event, by a removal later than its revision `since`.
+pub(crate) fn is_lost(view: ShardView<'_>, request: &Follow) -> bool {
+    let Follow { after, since, partitions, .. } = *request;
+    let is_read = |key: &[u8]| match *key {
+        [number] if usize::from(number) < PARTITIONS => partitions & (1 << number) != 0,
+        _ => true,
+    };
+    let trimmed = view.range(keys::TRIMMED, Bound::Unbounded, Bound::Unbounded);
+    let unnamed =
+        trimmed.filter(|(key, _)| is_read(key)).map(|(_, row)| keys::place(row.bytes()).0).max();
     // The oldest record bounds the revisions of the forgotten removals.
     let oldest = view.range(keys::REMOVALS, Bound::Unbounded, Bound::Unbounded).next();
     let has_forgotten = oldest
@@ -104,5 +113,5 @@ pub(crate) fn is_lost(
         // An event is removed at a later revision than its own.
         .take_while(|(at, _)| *at > since.max(after.revision))
         .map(|(_, row)| keys::place(row))
-        .any(|(latest, stream)| latest > after && is_wanted(keys::text(stream)))
+        .any(|(latest, stream)| latest > after && request.has_stream(keys::text(stream)))
 }

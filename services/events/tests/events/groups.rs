@@ -113,3 +113,18 @@ fn group_stores_reported_losses_for_each_partition_from_protocol_4() {
     assert_eq!(code(record(harness, created + 1, 0b01, 2)), NO_GROUP);
     record(harness, created, 0b01, 99).expect_err("that revision is in the future");
 }
+
+#[test]
+fn numbered_sync_needs_protocol_6_and_its_number_is_stored() {
+    let harness = &mut Harness::new(Limits::default());
+    let owned = |harness: &mut Harness, number: u64| {
+        harness.op::<Assignment>(SYNC_GROUP, &(join(1), number)).map(|it| it.partitions.len())
+    };
+    harness.protocol = 5;
+    assert!(matches!(owned(harness, 1), Err(Refusal::Malformed { .. })));
+    harness.protocol = 6;
+    assert_eq!(owned(harness, 1), Ok(32));
+    sync(harness, join(2)).unwrap();
+    harness.reopen();
+    assert_eq!([0, 1, 2].map(|number| owned(harness, number)), [Ok(32), Ok(32), Ok(16)]);
+}

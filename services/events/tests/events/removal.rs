@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_events::limits::{REMOVALS_KEPT, TRIM_EVENTS_MAX};
-use quorate_events::protocol::{CLOSED, DELETING, Follow};
+use quorate_events::protocol::{CLOSED, DELETING, Follow, partition};
 use quorate_events::{
     Appended, ArchiveJob, ArchiveQueue, Feed, Filter, Head, History, Place, Removed, Saved,
 };
@@ -160,4 +160,23 @@ fn archive_job_is_leased_again_until_it_is_completed() {
     // The first archiver completes its job late.
     let _ = harness.append("a", 1).unwrap();
     assert_eq!(harness.op(DELETE, &("a", (), 2)), Ok(Removed::Missing));
+}
+
+#[test]
+fn forgotten_removal_concerns_only_its_partition_from_protocol_6() {
+    for protocol in [5, 6] {
+        let mut harness = Harness::new(Limits::default());
+        harness.protocol = protocol;
+        for stream in std::iter::once("a").chain(["order-1"; REMOVALS_KEPT as usize]) {
+            let _ = (harness.append(stream, 1).unwrap(), delete(&mut harness, stream));
+        }
+        harness.reopen();
+        let is_lost = |stream| {
+            let (after, filter, partitions) =
+                (Place::default(), Filter::default(), 1 << partition(stream));
+            let request = Follow { after, max: 1, filter, partitions, since: 0 };
+            harness.ask::<(Feed, u64)>(FOLLOW, &request).unwrap().0.lost
+        };
+        assert_eq!(["a", "order-2"].map(is_lost), [true, protocol == 5]);
+    }
 }

@@ -240,7 +240,7 @@ async fn group_learns_of_each_loss_once_although_its_member_starts_again() {
 }
 
 #[tokio::test]
-async fn batch_is_committed_in_steps_until_its_streams_move() {
+async fn batch_is_committed_in_steps_and_its_streams_move_only_after_the_last() {
     let (store, shard) = open().await;
     let mut options = GroupOptions::default().lease(LONG);
     let mut consumer = store.join(&shard, "g", options.clone()).await.unwrap();
@@ -258,7 +258,66 @@ async fn batch_is_committed_in_steps_until_its_streams_move() {
     store.join(&shard, "g", options).await.unwrap();
     assert_eq!(position().await, places[1], "the receipt skips no event");
 
-    let _other = store.join(&shard, "g", GroupOptions::default().lease(LONG)).await.unwrap();
-    assert!(consumer.commit(places[2]).await.unwrap());
-    assert!(!consumer.commit(places[3]).await.unwrap());
+    assert!(consumer.renew().await.unwrap());
+    let mut other = store.join(&shard, "g", GroupOptions::default().lease(LONG)).await.unwrap();
+    for (place, has_moved) in [(places[2], false), (places[3], true)] {
+        assert!(consumer.commit(place).await.unwrap());
+        other.commit(Place::default()).await.unwrap();
+        assert_eq!(other.is_settled(), has_moved);
+    }
+}
+
+/// Joins the group `g`, and returns the options with which a call continues as that member.
+async fn with_receipt(store: &EventStore, shard: &ShardKey) -> GroupOptions {
+    let mut options = GroupOptions::default().lease(LONG);
+    options.receipt = Some(store.join(shard, "g", options.clone()).await.unwrap().receipt());
+    options
+}
+
+#[tokio::test]
+async fn repeated_call_with_a_receipt_reports_the_loss_again() {
+    let (store, shard) = open().await;
+    let options = with_receipt(&store, &shard).await;
+    append(&store, &shard, "a").await;
+    append(&store, &shard, "b").await;
+    let _ = store.delete(&shard, "a", None).await.unwrap();
+    let mut later = options.clone();
+    for _ in 0..2 {
+        let mut consumer = store.join(&shard, "g", options.clone()).await.unwrap();
+        assert!(matches!(consumer.next().await, Err(SubscriptionError::Lost)));
+        later.receipt = Some(consumer.receipt());
+    }
+    let mut consumer = store.join(&shard, "g", later).await.unwrap();
+    assert_eq!(names(&consumer.next().await.unwrap()), ["b1"]);
+}
+
+#[tokio::test]
+async fn late_call_takes_no_stream_from_a_member_with_a_batch() {
+    let (store, shard) = open().await;
+    append(&store, &shard, "a").await;
+    let options = with_receipt(&store, &shard).await;
+    let mut busy = store.join(&shard, "g", options.clone()).await.unwrap();
+    let batch = busy.next().await.unwrap();
+    let mut other = store.join(&shard, "g", GroupOptions::default().lease(LONG)).await.unwrap();
+    store.join(&shard, "g", options).await.unwrap();
+    other.commit(Place::default()).await.unwrap();
+    assert!(!other.is_settled());
+    busy.commit(batch.next).await.unwrap();
+    other.commit(Place::default()).await.unwrap();
+    assert!(other.is_settled());
+}
+
+#[tokio::test]
+async fn new_group_reports_a_loss_only_after_a_given_position() {
+    let (store, shard) = open().await;
+    for stream in ["a", "b", "c"] {
+        append(&store, &shard, stream).await;
+    }
+    let _ = store.delete(&shard, "b", None).await.unwrap();
+    let mut oldest = store.join(&shard, "oldest", GroupOptions::default()).await.unwrap();
+    let first = oldest.next().await.unwrap().events[0].1.place();
+    let options = GroupOptions::default().start(Start::After(first));
+    let mut resumed = store.join(&shard, "resumed", options).await.unwrap();
+    assert!(matches!(resumed.next().await, Err(SubscriptionError::Lost)));
+    assert_eq!(names(&resumed.next().await.unwrap()), ["c1"]);
 }
