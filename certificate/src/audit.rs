@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::audited_change::AuditedChange;
 use crate::call::{CallError, verify_body_calls};
-use crate::change::MembersBody;
-use crate::change_proposal::ChangeProposal;
 use crate::codec::hex;
 use crate::decided::Decided;
 use crate::evidence::{Evidence, EvidenceError};
@@ -32,7 +31,6 @@ pub struct Audit {
     inherited: Option<[u8; 32]>,
     /// History hashes claimed by headers, by index.
     claims: BTreeMap<u64, [u8; 32]>,
-    changes: Vec<AuditedChange>,
     evidence: Vec<Evidence>,
     /// A height and header id that the history must contain.
     wanted: Option<(u64, ValueId)>,
@@ -63,20 +61,6 @@ pub struct AuditReport {
     pub changes: Vec<AuditedChange>,
     /// Verified evidence of misbehaviour. Other misbehaviour may have gone unrecorded.
     pub evidence: Vec<Evidence>,
-}
-
-/// A decided change of the validators.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct AuditedChange {
-    /// The height that decided the change, which takes effect two heights later.
-    pub height: u64,
-    /// The id of the header of that height.
-    pub id: ValueId,
-    /// A human-readable description of the change.
-    pub words: String,
-    /// The validators whose operators approved the change with a valid signature.
-    pub approved_by: Vec<u64>,
 }
 
 /// The first problem found in a history.
@@ -201,7 +185,6 @@ impl Audit {
             first: 0,
             inherited: None,
             claims: BTreeMap::new(),
-            changes: Vec::new(),
             evidence: Vec::new(),
             wanted: None,
         }
@@ -252,9 +235,7 @@ impl Audit {
                 .map_err(|error| AuditError::Call { height, error })?;
         }
         if header.kind == BodyKind::Members {
-            let change = self.change(&header, decided.body);
-            self.validators.apply(height, decided.body)?;
-            self.changes.extend(change);
+            self.validators.add_verified(&header, decided.body)?;
         }
         self.claims.insert(index, header.state);
         if self.claims.len() > CLAIMS_MAX {
@@ -268,18 +249,6 @@ impl Audit {
                 (index + 1 == height && header.previous == origin).then_some(header.state);
         }
         Ok(header)
-    }
-
-    /// Describes a decided change. Must be called before the change is applied.
-    fn change(&self, header: &Header, body: &[u8]) -> Option<AuditedChange> {
-        let (height, id) = (header.height, header.id());
-        let (proposal, approvals) = ChangeProposal::of(&MembersBody::decode(body).ok()?).ok()?;
-        let (chain, set) = (self.validators.chain(), self.validators.at(height.saturating_add(1)));
-        let is_valid = |(node, approval): &(u64, _)| {
-            proposal.verify_approval(chain, set, *node, approval).is_ok().then_some(*node)
-        };
-        let approved_by = approvals.iter().filter_map(is_valid).collect();
-        Some(AuditedChange { height, id, words: proposal.to_string(), approved_by })
     }
 
     /// Verifies and adds evidence. All changes up to its epoch must have been added.
@@ -338,7 +307,7 @@ impl Audit {
             id,
             epoch,
             validators: validators.at(u64::MAX).clone(),
-            changes: self.changes.clone(),
+            changes: validators.verified.clone(),
             evidence: self.evidence.clone(),
         })
     }

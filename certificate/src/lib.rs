@@ -42,6 +42,7 @@
 //! 4. No input bytes cause a panic, and their length bounds the memory used.
 
 mod audit;
+mod audited_change;
 mod body;
 mod call;
 mod call_frame;
@@ -67,7 +68,8 @@ mod validator;
 mod validator_history;
 mod vote;
 
-pub use audit::{Audit, AuditError, AuditReport, AuditedChange};
+pub use audit::{Audit, AuditError, AuditReport};
+pub use audited_change::AuditedChange;
 pub use body::{FrameProof, FrameProofs, ProvenFrame, body_hash, frames_of, is_provable};
 pub use call::{
     CALLS_MAX, CallError, CallKey, CallProblem, call_bytes, session_of, verify_body_calls,

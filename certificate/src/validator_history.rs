@@ -1,5 +1,6 @@
 //! The validator set of each height, derived from the decided changes.
 
+use crate::audited_change::AuditedChange;
 use crate::certificate::{Certificate, CertificateError, verify_certificate, verify_header};
 use crate::change::{ChangeError, MembersBody};
 use crate::codec::Malformed;
@@ -17,7 +18,7 @@ pub const CHANGE_DELAY: u64 = 2;
 ///
 /// Only the batches that change the validators are needed. With those, any decided batch can be
 /// verified without the rest of the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Eq)]
 pub struct ValidatorHistory {
     genesis: [u8; 32],
     group: u32,
@@ -31,6 +32,16 @@ pub struct ValidatorHistory {
     sets: Vec<(u64, ValidatorSet)>,
     /// The height of the newest change; 0 before the first.
     changed: u64,
+    /// The changes that came with a certificate, which an audit lists.
+    pub(crate) verified: Vec<AuditedChange>,
+}
+
+/// Two histories are equal whether their changes were pushed or applied.
+impl PartialEq for ValidatorHistory {
+    fn eq(&self, other: &Self) -> bool {
+        (self.genesis, self.group, &self.sets, self.changed)
+            == (other.genesis, other.group, &other.sets, other.changed)
+    }
 }
 
 /// Why a batch is not decided by the validators of its height.
@@ -119,6 +130,7 @@ impl ValidatorHistory {
             calls: genesis.signed_frames().then(|| genesis.validators().scheme()),
             sets: vec![(0, genesis.validators().clone())],
             changed: 0,
+            verified: Vec::new(),
         }
     }
 
@@ -253,8 +265,21 @@ impl ValidatorHistory {
         if kind != BodyKind::Members {
             return Err(HistoryError::Kind { height, kind });
         }
-        self.apply(height, decided.body)?;
+        self.add_verified(&header, decided.body)?;
         Ok(header)
+    }
+
+    /// Adds a change whose certificate the caller has verified.
+    pub(crate) fn add_verified(
+        &mut self,
+        header: &Header,
+        body: &[u8],
+    ) -> Result<(), HistoryError> {
+        let approvers = self.at(header.height.saturating_add(1));
+        let change = AuditedChange::of(header, body, &self.chain, approvers);
+        self.apply(header.height, body)?;
+        self.verified.extend(change);
+        Ok(())
     }
 
     /// Adds a change without checking a certificate. The caller, such as the driver, must know that

@@ -134,6 +134,8 @@ fn trimmed_history_needs_earlier_changes() {
     for first in 2..=chain.blocks.len() {
         let audited = audit_file(&chain, &chain.file_from(first)).unwrap();
         assert_eq!((audited.first, audited.height), (first as u64, 14));
+        assert_eq!(audited.changes, audit_file(&chain, &chain.file_from(1)).unwrap().changes);
+        assert!(!audited.changes.is_empty());
         let mut writer = HistoryWriter::new(Vec::new(), &chain.genesis, 0).unwrap();
         for block in &chain.blocks[first - 1..] {
             writer.batch(block.as_decided()).unwrap();

@@ -1,7 +1,7 @@
 //! Builds decided histories that include validator changes.
 
 use quorate_certificate::{
-    Audit, BodyKind, Certificate, Decided, Genesis, Header, HistoryWriter, MembersBody, NewKey,
+    Audit, BodyKind, Certificate, ChangeProposal, Decided, Genesis, Header, HistoryWriter, NewKey,
     Scheme, SigningKey, ValidatorChange, ValidatorHistory, ValueId, VoteType, body_hash,
     vote_bytes,
 };
@@ -102,7 +102,7 @@ impl Chain {
     }
 
     pub(crate) fn change(&mut self, change: ValidatorChange) {
-        let body = MembersBody { changes: vec![change], note: Default::default() };
+        let body = ChangeProposal::new(vec![change], Vec::new()).unwrap().body(&[]);
         self.decide(BodyKind::Members, &body.encode());
     }
 
