@@ -238,8 +238,8 @@ fn answer_card(
     if is_known {
         check_earlier_keys(authority, &bundle)?;
     }
+    bundle.write(authority, cluster.nodes.keys().copied())?;
     cluster.write(authority)?;
-    bundle.write(authority)?;
     let file = authority.join(Bundle::file_name(node)).display().to_string();
     print_done(
         output,

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use quorate::access::Policy;
+use quorate::access::{Policy, ROOT};
 use quorate::account::WRITE_LEASE;
 use quorate::tls::{CertificateInfo, Identity, Subject, client_revocation, sha256_hex};
 use quorate::{Client, ClientConfig, MemberChange, NodeId, ReplicatorExt as _};
@@ -241,8 +241,14 @@ async fn revoke(
             ))
         })?;
     }
-    let edit =
-        |policy: &mut Policy| entries.iter().try_for_each(|(id, name)| policy.revoke_key(id, name));
+    let has_key = |name: &&str| policies[0].keys().any(|(principal, _)| principal == *name);
+    // Rules need the key of the root, so the administrator can only replace that one.
+    let signer = arguments.client.as_deref().filter(has_key).filter(|name| *name != ROOT);
+    let edit = |policy: &mut Policy| {
+        // Only the node that a client dials checks its TLS key, and a validator may skip that.
+        signer.iter().for_each(|name| policy.remove_key(name));
+        entries.iter().try_for_each(|(id, name)| policy.revoke_key(id, name))
+    };
     let policy = client
         .access()
         .change(edit, within)
@@ -260,6 +266,12 @@ async fn revoke(
     // write lease ends, so wait that long. By then, the next certificate of a revoked client is
     // valid, too.
     tokio::time::sleep(WRITE_LEASE + CLOCK_RATE_MARGIN).await;
+    if let Some(name) = arguments.client.as_deref().filter(has_key) {
+        let state = if signer.is_some() { "is removed, too" } else { "stays valid" };
+        eprint_line(&format!(
+            "the signing key of {name} {state}; `quorate access key` sets a new one"
+        ));
+    }
     remaining(arguments, &keys).iter().for_each(|advice| eprint_line(advice));
     check_in_effect(client, &keys).await?;
     Ok(entries)

@@ -146,3 +146,49 @@ fn renewal_lets_neither_a_revoked_client_nor_a_second_key_of_the_node_in() {
     install();
     place.ok(&format!("{put} 2m"));
 }
+
+#[test]
+fn card_with_the_keys_of_another_is_refused() {
+    let place = TestDir::new();
+    let [first, mut copied] = [1, 2].map(|n| {
+        place.ok(&format!("validator init n{n}=127.0.0.1:{n} --out n{n}"));
+        let text = fs::read_to_string(place.path(&format!("n{n}/n{n}.card"))).unwrap();
+        text.parse::<toml::Table>().unwrap()
+    });
+    copied["client_requests"] = first["client_requests"].clone();
+    place.write("copied.card", copied.to_string());
+    place.ok("init-cluster --cards n1/n1.card --out cluster");
+    for line in [
+        "init-cluster --cards n1/n1.card,copied.card --out other",
+        "init-node --card copied.card --authority cluster",
+    ] {
+        refused(&run(&place, line), 2, &["share a TLS key"]);
+    }
+    place.ok("init-node --card n2/n2.card --authority cluster");
+}
+
+#[test]
+fn revocation_of_a_client_removes_its_signing_key() {
+    let (place, address) = (TestDir::new(), free_addresses(1).remove(0));
+    place.ok(&format!("init-cluster --driver quorum --signed-frames --nodes n1={address} --out c"));
+    let keys = ["quorate-root", "client", "ann"]
+        .map(|name| (name, place.ok(&format!("access keygen c/client/{name}.signing"))));
+    let config = fs::read_to_string(place.path("c/client/client.toml")).unwrap();
+    place.write(
+        "c/client/client.toml",
+        config.replace("\nkey_file", "\nsigning_key_file = 'client.signing'\nkey_file"),
+    );
+    let mut serve = place.bare();
+    serve.args(["serve", "--config", "c/n1/node.toml"]);
+    let mut node = Process::spawn(serve);
+    node.wait_for("is ready");
+    let admin =
+        |line: &str| place.ok(&format!("--connect c/client/client.toml {line} --within 2m"));
+    for (name, key) in &keys {
+        admin(&format!("access key {name} {}", key.trim()));
+    }
+    admin("access grant client * admin");
+    admin("certs revoke --client ann --authority c");
+    let listed = admin("access list -o json");
+    assert_eq!(keys.map(|(_, key)| listed.contains(key.trim())), [true, true, false], "{listed}");
+}

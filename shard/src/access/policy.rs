@@ -379,6 +379,11 @@ impl Policy {
         Ok(())
     }
 
+    /// Removes the signing key of `principal`, if it has one. Its rules stay.
+    pub fn remove_key(&mut self, principal: &str) {
+        self.keys.remove(principal);
+    }
+
     /// Removes all rules, limits and signing keys. Revoked keys stay revoked.
     pub fn clear(&mut self) {
         let revoked = std::mem::take(&mut self.revoked);
