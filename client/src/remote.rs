@@ -670,6 +670,11 @@ impl Replicator for Remote {
         let state = self.runtime_problem().map_or(state, ConnectionState::Connecting);
         status.health = state.health(status.health);
         self.validators.iter().for_each(|it| it.correct_log_times(&mut status));
+        if self.trust.is_some() {
+            // Validators have no added groups, and calls to invented ones would fail.
+            status.groups.truncate(self.groups as usize);
+            status.added_groups = 0;
+        }
         if self.trust.is_some() && !status.members_may_lie() {
             // Having a genesis means that nodes may lie, so do not trust what this node reports
             // about its driver.

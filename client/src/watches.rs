@@ -10,6 +10,7 @@ use quorate_replicator::{NodeId, ReadError, ShardKey};
 use quorate_shard::kv::{Changes, KvReadError, LongPoll, ReadOptions, WaitingQuery};
 use quorate_shard::limits::PAGE_KEYS_MAX;
 use quorate_shard::{Refusal, envelope};
+use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::confirm::merge_compacted;
@@ -24,6 +25,22 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a search asks such a node again.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Any answer but `Compacted`, which fails to decode, so that a confirming client ignores it.
+#[derive(Deserialize)]
+#[serde(try_from = "Changes")]
+struct Retained(Changes);
+
+impl TryFrom<Changes> for Retained {
+    type Error = &'static str;
+
+    fn try_from(page: Changes) -> Result<Self, Self::Error> {
+        match page {
+            Changes::Compacted { .. } => Err("the changes are compacted"),
+            page => Ok(Self(page)),
+        }
+    }
+}
+
 /// Implements [`Reads::next_changes`](quorate_shard::kv::Reads::next_changes).
 pub(crate) async fn next_changes(
     remote: &Remote,
@@ -37,7 +54,12 @@ pub(crate) async fn next_changes(
     if remote.awaited_by_all(&query, within).await {
         let page =
             remote.read_merged(plain_read(shard, poll, options), options.within, merge_compacted);
-        return page.await.map_err(|error| outlast_node(remote, error));
+        let page = page.await.map_err(|error| outlast_node(remote, error))?;
+        let Changes::Compacted { .. } = page else { return Ok(page) };
+        // Slower validators may still have the changes.
+        let retained =
+            remote.read::<Retained, KvReadError>(plain_read(shard, poll, options), SEARCH_TIMEOUT);
+        return Ok(retained.await.map_or(page, |Retained(changes)| changes));
     }
     match long_poll(remote, (query, within), shard, poll, options).await {
         Ok(Changes::Compacted { oldest }) => tokio::select! {

@@ -114,6 +114,9 @@ impl Script for Liar {
     fn status(&self) -> Status {
         let mut status = self.real.status();
         status.groups[0].leader = Some(status.node);
+        let mut invented = status.groups[0].clone();
+        (invented.group, status.added_groups) = (GroupId::new(1), 1);
+        status.groups.push(invented);
         status
     }
 }
@@ -204,6 +207,7 @@ async fn liar_fools_only_a_client_that_does_not_confirm() {
         "eve"
     );
     assert!(gets_lock(&fooled).await);
+    assert_eq!(fooled.replicator().status().groups.len(), 1);
 
     let (resource, cause) = (Resource::Frames, || "trust me".to_owned());
     let lies = [
@@ -317,4 +321,37 @@ async fn disagreement_is_never_a_refusal() {
         assert_eq!(answer.await, Ok(Decision::Timeout));
     }
     consortium.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn watch_gets_the_changes_that_only_two_validators_retain() {
+    let builder = |node| {
+        Shards::builder().limit(|it| it.changes_max = 1).history_bytes(if node < 2 {
+            0
+        } else {
+            1 << 20
+        })
+    };
+    let served = Served::open_shards(found, 4, builder).await;
+    let (mut config, _directory) = trusting(&validating(4).0);
+    (config.confirm_answers, config.groups, config.connect_within) = (true, Some(1), WITHIN);
+    let client = served.client_with(config, &[0, 1, 2, 3]).await;
+    let mut watches = Vec::new();
+    // The order of the answers varies.
+    for _ in 0..16 {
+        watches.push(client.watch(&shard(), WatchOptions::default()).await.unwrap());
+    }
+    for key in [b"a", b"b", b"c"] {
+        client.kv().put(&shard(), key, b"", put()).await.unwrap();
+    }
+    for mut watch in watches {
+        let first = loop {
+            if let WatchEvent::Change { change, .. } = watch.next().await.unwrap() {
+                break change;
+            }
+        };
+        assert_eq!(first.key, "a");
+    }
+    client.close().await;
+    served.close().await;
 }
