@@ -61,7 +61,7 @@ pub(crate) fn read_all(
     stream::iter(entries).map(move |entry| read(store.clone(), entry)).buffered(TRANSFERS_MAX)
 }
 
-async fn read(store: Store, entry: ChunkEntry) -> Result<BackupChunk, BackupError> {
+pub(crate) async fn read(store: Store, entry: ChunkEntry) -> Result<BackupChunk, BackupError> {
     let ChunkEntry { group, part, hash, bytes } = entry;
     let problem = match store.get(&name(hash), bytes).await {
         Ok(Some(bytes)) if blake3::hash(&bytes) == hash => {

@@ -1,6 +1,6 @@
 //! Makes a backup.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use quorate::{BackupHead, BackupRequest, BackupSource, Consistency, Replicator};
@@ -18,6 +18,10 @@ use crate::repository::{self, Repository};
 
 /// How often a backup checks whether a prune has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// One of this many consecutive backups reads a reused chunk back. A corrupt chunk would otherwise
+/// spoil all later backups.
+const CHECK_PERIOD: u64 = 4;
 
 /// Options of [`Repository::backup`].
 #[derive(Clone, Debug)]
@@ -91,7 +95,9 @@ impl Repository {
             owner.check(&self.store, previous)?;
             self.check_successor(previous, &manifest.head)?;
         }
-        let written_bytes = self.transfer(&mut *source, stored, &mut manifest, lease).await?;
+        let number = ids.last().map_or(1, |last| last.number.saturating_add(1));
+        let written_bytes =
+            self.transfer(number, &mut *source, stored, &mut manifest, lease).await?;
         drop(source);
 
         let bytes = manifest.encode();
@@ -105,7 +111,7 @@ impl Repository {
         {
             owner.check(&self.store, &first)?;
         }
-        let id = BackupId::of(ids.last().map_or(1, |last| last.number.saturating_add(1)), &bytes);
+        let id = BackupId::of(number, &bytes);
         lease.renew().await?;
         self.store.put(&repository::name(id), bytes.into()).await?;
         let backup = manifest.info(id);
@@ -130,20 +136,31 @@ impl Repository {
     /// Lists all chunks in the manifest, and writes the new ones. Returns the bytes written.
     async fn transfer(
         &self,
+        number: u64,
         source: &mut dyn BackupSource,
         mut stored: HashMap<ChunkHash, u64>,
         manifest: &mut Manifest,
         lease: &mut Lease<'_>,
     ) -> Result<u64, BackupError> {
         let (mut writes, mut written_bytes) = (JoinSet::new(), 0);
+        // The chunks that this backup has checked, or has begun to write.
+        let mut seen = HashSet::new();
         while let Some(chunk) = source.next().await? {
             lease.renew().await?;
             let entry = ChunkEntry::of(&chunk);
             manifest.chunks.push(entry);
             // A stored chunk of another size was truncated.
             if stored.insert(entry.hash, entry.bytes) == Some(entry.bytes) {
-                continue;
+                let is_due = u64::from(entry.hash[0]) % CHECK_PERIOD == number % CHECK_PERIOD;
+                if !is_due || !seen.insert(entry.hash) {
+                    continue;
+                }
+                match chunks::read(self.store.clone(), entry).await {
+                    Ok(_) => continue,
+                    Err(error) => tracing::warn!("{error}; writing the chunk again"),
+                }
             }
+            seen.insert(entry.hash);
             if writes.len() >= TRANSFERS_MAX {
                 joined(writes.join_next().await.expect("writes are running"))?;
             }

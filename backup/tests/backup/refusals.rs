@@ -37,7 +37,7 @@ async fn truncated_changed_or_missing_object_is_refused() {
 }
 
 #[tokio::test]
-async fn full_backup_repairs_a_chunk() {
+async fn full_backup_repairs_a_chunk_and_so_do_four_others() {
     let harness = Harness::new();
     let mut config = harness.config("n1");
     config.checkpoint.interval = Duration::from_secs(1 << 30);
@@ -49,6 +49,12 @@ async fn full_backup_repairs_a_chunk() {
     let mut full = options();
     full.full = true;
     harness.repository.backup(&**node.replicator(), &full).await.unwrap();
+    harness.repository.verify(id).await.unwrap();
+
+    fs::write(&chunk, vec![0; fs::read(&chunk).unwrap().len()]).unwrap();
+    for _ in 0..4 {
+        harness.backup(&node).await.unwrap();
+    }
     harness.repository.verify(id).await.unwrap();
     node.close().await.unwrap();
 }
