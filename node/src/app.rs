@@ -11,6 +11,7 @@ use quorate::state::{EffectHandler, Emits, Replicated};
 use quorate::{Config, Drivers, Namespaces, Node, StateMachine, Transports};
 
 use crate::cli::{Cli, Global};
+use crate::effect_threads::OnOwnThreads;
 use crate::exit::{Exit, Failure};
 use crate::help::definition;
 use crate::invocation::Invocation;
@@ -106,8 +107,9 @@ impl App {
     }
 
     /// Lets the `serve` processes run `handler` for the effects of `T`, as [`Node::run_effects`].
+    /// The handler has threads of its own, so a call that blocks delays only other effects.
     pub fn effects<T: Emits>(self, handler: impl EffectHandler<T::Effect>) -> Self {
-        self.task(|node| async move { node.run_effects::<T>(handler).await })
+        self.task(|node| async move { node.run_effects::<T>(OnOwnThreads::new(handler)).await })
     }
 
     /// Adds extensions or rules. `extend` runs for each state machine that a command creates.

@@ -10,6 +10,7 @@
 mod app;
 mod cli;
 mod dispatch;
+mod effect_threads;
 mod events;
 mod exit;
 mod help;

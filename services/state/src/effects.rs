@@ -20,6 +20,7 @@ use quorate_shard::state::{Emits, wire};
 use self::election::Election;
 use self::handler::{Effect, EffectHandler, Running};
 use self::scheduler::Scheduler;
+use crate::untyped::Untyped;
 
 /// Calls `handler` with the effects of `T` whenever this process is elected. Passes a persistent
 /// failure to `report`, and `None` once the failure is over. Returns when the node or client has
@@ -33,11 +34,23 @@ pub async fn run_effects<T: Emits>(
     handler: impl EffectHandler<T::Effect>,
     report: impl Fn(Option<String>) + Send + Sync,
 ) -> Result<(), Error> {
+    let (handler, reader) = (Arc::new(handler), kv.clone());
     let handle = move |id, namespace, encoded: &[u8]| -> Running {
-        match wire::decode(encoded) {
-            Ok(value) => handler.call(Effect { id, namespace, value }),
-            Err(it) => Box::pin(async move { Err(format!("this program cannot decode it: {it}")) }),
-        }
+        let (handler, decoded) = (Arc::clone(&handler), decode::<T>(encoded));
+        let outbox = Untyped::new(reader.clone(), &namespace, T::NAME);
+        Box::pin(async move {
+            let (value, is_whole) = decoded?;
+            // A newer program may leave out what it no longer needs.
+            if !is_whole
+                && let Some(active) = outbox.active_version().await.map_err(|it| it.to_string())?
+                && active > T::VERSION
+            {
+                return Err(format!(
+                    "this program would ignore a part of it; upgrade it to version {active}"
+                ));
+            }
+            handler.call(Effect { id, namespace, value }).await
+        })
     };
     let election = Election::new(kv.clone(), locks, T::NAME);
     let mut scheduler = Scheduler::new(kv, T::NAME, Arc::new(handle), &report);
@@ -60,4 +73,12 @@ pub async fn run_effects<T: Emits>(
         }
     };
     if error.kind() == ErrorKind::Closed { Ok(()) } else { Err(error) }
+}
+
+/// Decodes an effect, and returns whether the value has all of it. serde skips unknown fields.
+fn decode<T: Emits>(encoded: &[u8]) -> Result<(T::Effect, bool), String> {
+    let value =
+        wire::decode(encoded).map_err(|it| format!("this program cannot decode it: {it}"))?;
+    let is_whole = wire::Encoding::of(encoded).encode(&value).is_ok_and(|again| again == encoded);
+    Ok((value, is_whole))
 }

@@ -381,3 +381,62 @@ fn map_changes_and_drops_entries_without_touching_its_clone() {
     );
     assert!(map.len() == 334 && before.iter().all(|(key, value)| key == value));
 }
+
+/// A program whose effects have the type `E`. It emits the effect that it gets as its command.
+#[derive(Default, Serialize, Deserialize)]
+struct Till<const VERSION: u32, E>(std::marker::PhantomData<E>);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Amount {
+    amount: u64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Charge {
+    amount: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    currency: Option<String>,
+}
+
+impl<
+    const VERSION: u32,
+    E: Default + Serialize + serde::de::DeserializeOwned + Send + Sync + 'static,
+> Replicated for Till<VERSION, E>
+{
+    const NAME: &str = "till";
+    const VERSION: u32 = VERSION;
+    type Command = E;
+    type Reply = ();
+
+    fn apply(&mut self, effect: E, context: &Context) {
+        context.emit::<Self>(&effect).unwrap();
+    }
+}
+
+impl<
+    const VERSION: u32,
+    E: Default + Serialize + serde::de::DeserializeOwned + Send + Sync + 'static,
+> Emits for Till<VERSION, E>
+{
+    type Effect = E;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_newer_runner_may_ignore_a_field_of_an_effect() {
+    let cluster = start(Cluster::builder("raft", 1).register::<Till<2, Charge>>()).await;
+    let [node] = nodes(&cluster);
+    for (amount, currency) in [(1, None), (2, Some("JPY".into()))] {
+        node.state::<Till<2, Charge>>(&shard())
+            .within(MINUTE)
+            .propose(Charge { amount, currency })
+            .await
+            .unwrap();
+    }
+    let (sender, mut amounts) = mpsc::unbounded_channel();
+    let handler =
+        move |effect: Effect<Amount>| std::future::ready(sender.send(effect.value.amount));
+    timeout(MINUTE, node.run_effects::<Till<1, Amount>>(handler.clone())).await.unwrap_err();
+    assert_eq!((amounts.try_recv(), amounts.len()), (Ok(1), 0));
+    timeout(MINUTE, node.run_effects::<Till<3, Amount>>(handler)).await.unwrap_err();
+    assert_eq!(amounts.try_recv(), Ok(2));
+}

@@ -24,6 +24,11 @@ impl Untyped {
         named(&types, &self.name).map(drop)
     }
 
+    pub(super) async fn active_version(&self) -> Result<Option<u32>, Error> {
+        let types = self.read(|options| self.kv.types(&self.namespace, options)).await?;
+        Ok(named(&types, &self.name)?.active_version)
+    }
+
     /// Removes the waiting effects up to `last`, which is in the first page. Returns their number.
     pub(super) async fn remove_effects(&self, last: EffectId) -> Result<usize, Error> {
         self.call(wire::EFFECTS_DONE, &(&*self.name, last)).await
