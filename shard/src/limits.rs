@@ -25,6 +25,7 @@ pub const PAGE_BYTES_MAX: usize = 1 << 20;
 pub const PAGE_NAMESPACES_MAX: usize = 1000;
 
 /// A page of an organisation scan ends once it has loaded this many bytes of cold namespaces.
+/// Each counts as at least 1 MiB.
 pub const PAGE_LOADED_BYTES_MAX: u64 = 16 << 20;
 
 /// A page of changes ends with the revision that reaches this many examined changes, so that a

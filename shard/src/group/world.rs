@@ -18,6 +18,9 @@ use crate::routing::placements::Placements;
 use crate::shard::{Shard, ShardView, State};
 use crate::state::catalog::GroupTypes;
 
+/// The least that the load of a cold shard counts for, because each one waits for the disk.
+const LOAD_BYTES_MIN: u64 = 1 << 20;
+
 /// The shards of one machine. Each restore creates a new `World`.
 pub(crate) struct World {
     /// For lookups only. Iterating would hold the map's locks while frames are applied.
@@ -156,7 +159,7 @@ impl World {
         };
         let state = self.lock(&shard)?;
         if state.cold.is_some() {
-            *loaded_bytes += state.bytes;
+            *loaded_bytes += state.bytes.max(LOAD_BYTES_MIN);
             return self.read_copy(&shard, state, read).map(Some);
         }
         Ok(Some(read(ShardView { state: &state })))

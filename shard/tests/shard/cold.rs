@@ -220,14 +220,15 @@ fn listings_and_eviction_load_nothing() {
 
 #[test]
 fn organisation_scan_keeps_nothing_and_loads_a_bounded_amount_per_page() {
-    let count = 20;
-    let harness = filled(builder(&File::default()), count, &vec![7; 1 << 20]);
-    assert_eq!((cool(&harness.shards, 0), PAGE_LOADED_BYTES_MAX), (count as u64, 16 << 20));
-    let (kv, scan) = (harness.shards.kv(), Scan::prefix(b"missing"));
-    let next = kv.scan_org("acme", &scan).unwrap().next.expect("the page ends early");
-    assert_eq!(harness.shards.cold_status().loads, 16);
-    assert_eq!(kv.scan_org("acme", &scan.after(next)).unwrap().next, None);
-    assert_eq!(harness.shards.cold_status().namespaces, count as u64);
+    for (count, bytes) in [(20, 1), (20, 1 << 20)] {
+        let harness = filled(builder(&File::default()), count, &vec![7; bytes]);
+        assert_eq!((cool(&harness.shards, 0), PAGE_LOADED_BYTES_MAX), (count as u64, 16 << 20));
+        let (kv, scan) = (harness.shards.kv(), Scan::prefix(b"missing"));
+        let next = kv.scan_org("acme", &scan).unwrap().next.expect("the page ends early");
+        assert_eq!(harness.shards.cold_status().loads, 16);
+        assert_eq!(kv.scan_org("acme", &scan.after(next)).unwrap().next, None);
+        assert_eq!(harness.shards.cold_status().namespaces, count as u64);
+    }
 }
 
 #[test]
