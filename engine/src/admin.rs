@@ -105,6 +105,10 @@ impl Administration {
             // would already connect to any new member that the request names.
             let reason = "a node takes admin requests only from its own operator".into();
             Err(AdminError::Refused { reason })
+        } else if self.requests.has_succeeded(from, ticket) {
+            // A late copy must not undo a later request.
+            let packet = Packet::AdminAnswer { ticket, answer: Ok(()) };
+            return vec![Command::Send(Sent::to_one(from, packet))];
         } else if leader == Some(self.node) {
             self.requests.add_forwarded(from, ticket, deadline)
         } else {
@@ -220,6 +224,8 @@ mod tests {
         let reply = admin.engine_answered(Now::ZERO, *ticket, Ok(()), &mut Vec::new());
         let packet = Packet::AdminAnswer { ticket: 7, answer: Ok(()) };
         assert_eq!(reply, Some(Sent::to_one(node(2), packet)));
+        let late = admin.receive((node(2), false), 7, add_node(), LATER, Some(node(1)));
+        assert!(matches!(&late[..], [Command::Send(again)] if Some(again) == reply.as_ref()));
     }
 
     #[test]

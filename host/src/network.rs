@@ -36,6 +36,7 @@ pub(crate) struct Network {
     /// The real time at which the round of the last heartbeat began.
     heartbeat_at: Option<Instant>,
     peer_set: PeerSet,
+    /// Rounds run on any thread, so they enter the runtime before they call the transport.
     runtime: Handle,
 }
 
@@ -59,8 +60,14 @@ impl Network {
         let capacity =
             Channel::ALL.map(|channel| (channel, Arc::new(Semaphore::new(WAITING_BYTES_MAX))));
         let inbox = Arc::clone(&answerer.shared.inbox);
-        let receiver =
-            Receiver { inbox, answerer, inspectors, snapshots: Arc::clone(&snapshots), capacity };
+        let receiver = Receiver {
+            inbox,
+            answerer,
+            inspectors,
+            snapshots: Arc::clone(&snapshots),
+            capacity,
+            runtime: runtime.clone(),
+        };
         transport.receive(Arc::new(receiver));
         let peer_set = PeerSet::new(transport.local_id()).among_liars(may_members_lie);
         let (liveness, heartbeat_at) = (Liveness::new(now), None);
@@ -70,6 +77,7 @@ impl Network {
     /// Queues a packet for each recipient. A full queue drops the packet, as any network may, and
     /// the protocol retransmits it if needed.
     pub(crate) fn send(&self, group: usize, sent: &Sent) {
+        let _context = self.runtime.enter();
         let bytes = sent.packet.encode(group_id(group));
         let channel = sent.packet.channel(sent.urgent);
         for to in &sent.to {
@@ -92,6 +100,7 @@ impl Network {
     pub(crate) fn tick(&mut self, now: Duration, stopped: Vec<usize>) -> Vec<NodeId> {
         let (announce, gone) = self.liveness.tick(now);
         if announce {
+            let _context = self.runtime.enter();
             if let Some(reached) = self.peer_set.tick(now) {
                 self.transport.members(&reached);
             }
@@ -137,6 +146,7 @@ impl Network {
 
     /// Sets the transport's members. Removed members stay reachable for a grace period.
     pub(crate) fn members(&mut self, now: Duration, members: MemberList) {
+        let _context = self.runtime.enter();
         let before: Vec<_> = self.peers().collect();
         let reached = self.peer_set.members(now, members, before);
         self.transport.members(&reached);
@@ -145,6 +155,7 @@ impl Network {
     /// Handles the member list that a peer announced.
     pub(crate) fn receive_members(&mut self, now: Duration, from: NodeId, members: MemberList) {
         if let Some(reached) = self.peer_set.receive_members(now, from, members) {
+            let _context = self.runtime.enter();
             self.transport.members(&reached);
         }
     }
@@ -179,6 +190,8 @@ struct Receiver {
     snapshots: Arc<Snapshots>,
     /// Free queue capacity. It is per channel, so that a flood of entries cannot delay votes.
     capacity: [(Channel, Arc<Semaphore>); Channel::ALL.len()],
+    /// A transport may deliver on threads of its own.
+    runtime: Handle,
 }
 
 impl fmt::Debug for Receiver {
@@ -197,6 +210,7 @@ async fn inspected(
     from: NodeId,
     packet: Packet,
     is_inline: bool,
+    runtime: &Handle,
 ) -> Option<Packet> {
     let Some(inspector) = inspector else { return Some(packet) };
     let needs_inspection = match &packet {
@@ -219,7 +233,7 @@ async fn inspected(
     if is_inline {
         return inspect();
     }
-    tokio::task::spawn_blocking(inspect).await.ok()?
+    runtime.spawn_blocking(inspect).await.ok()?
 }
 
 #[async_trait]
@@ -239,7 +253,9 @@ impl Inbound for Receiver {
             .expect("clamped to fit in u32");
         let Ok(permit) = Arc::clone(capacity).acquire_many_owned(share).await else { return };
         let is_inline = message.len() <= INLINE_INSPECTION_BYTES_MAX || self.inbox.is_lockstep();
-        let Some(packet) = inspected(inspector.as_ref(), from, packet, is_inline).await else {
+        let Some(packet) =
+            inspected(inspector.as_ref(), from, packet, is_inline, &self.runtime).await
+        else {
             return;
         };
         self.inbox.report(Command::Packet(from, group.number() as usize, packet, permit));

@@ -23,8 +23,14 @@ use crate::{ErrorKind, Member, NodeId, into_error};
 ///   channel.
 /// - **Identity.** `from` in [`Inbound::message`] is the sender's authenticated identity, and is
 ///   never taken from the message.
+/// - **One cluster.** Other clusters use the same node ids. The transport refuses their nodes, even
+///   if a wrong address leads them here: the node accepts a change of members from any peer.
 /// - **Bounded.** Queues have limits. [`send`](Self::send) fails instead of waiting for capacity.
 /// - **Reconnect.** The transport reconnects automatically, with backoff and jitter.
+///
+/// The node calls `send` and `members` in the context of its tokio runtime, so they can spawn
+/// tasks. It may call `peers` and `revoked` on any thread. The transport may call
+/// [`Inbound::message`] on any thread, too.
 ///
 /// A transport that wraps another must forward every method, also those with a default.
 ///

@@ -33,4 +33,6 @@ mod slow_machine;
 #[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
 mod stored_cursors;
 mod tidy;
+#[cfg(all(feature = "local", feature = "quorum", feature = "testing"))]
+mod transport_threads;
 mod upgrade;

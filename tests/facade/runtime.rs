@@ -11,7 +11,7 @@ use quorate::{Config, Consistency, Node, NodeError, OpenError, ShardKey};
 use tokio::runtime::Builder;
 
 /// Runs a future without tokio.
-fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     struct Unpark(Thread);
     impl Wake for Unpark {
         fn wake(self: Arc<Self>) {

@@ -5,7 +5,7 @@
 //! duplicates by sender and ticket. An approval speaks for one operator at one node, so it is never
 //! forwarded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_driver_api::{Admin, Now};
@@ -34,6 +34,8 @@ pub(super) struct AdminRequests {
     local: BTreeMap<u64, LocalRequest>,
     /// Requests forwarded by other nodes, keyed by the ticket given to the local engine.
     forwarded: BTreeMap<u64, ForwardedRequest>,
+    /// The senders and tickets of the last forwarded requests that have succeeded.
+    succeeded: VecDeque<(NodeId, u64)>,
 }
 
 #[derive(Debug)]
@@ -72,7 +74,12 @@ impl AdminRequests {
     /// which a leader may still remember.
     pub(super) const fn new(seed: u64) -> Self {
         // Skip `INTERNAL_TICKET`, and leave room to count up.
-        Self { next_ticket: seed / 2 + 1, local: BTreeMap::new(), forwarded: BTreeMap::new() }
+        Self {
+            next_ticket: seed / 2 + 1,
+            local: BTreeMap::new(),
+            forwarded: BTreeMap::new(),
+            succeeded: VecDeque::new(),
+        }
     }
 
     #[inline]
@@ -111,6 +118,11 @@ impl AdminRequests {
         };
         self.local.insert(ticket, local);
         Ok(())
+    }
+
+    /// Returns whether a forwarded request has recently succeeded.
+    pub(super) fn has_succeeded(&self, from: NodeId, ticket: u64) -> bool {
+        self.succeeded.contains(&(from, ticket))
     }
 
     /// Adds a forwarded request. Returns its local ticket, or `None` if it is a duplicate.
@@ -183,6 +195,10 @@ impl AdminRequests {
         completed: &mut Vec<Completion>,
     ) -> Option<(NodeId, u64, Result<(), AdminError>)> {
         if let Some(ForwardedRequest { from, ticket, .. }) = self.forwarded.remove(&ticket) {
+            if answer.is_ok() {
+                self.succeeded.truncate(PENDING_MAX - 1);
+                self.succeeded.push_front((from, ticket));
+            }
             return Some((from, ticket, answer));
         }
         self.answered(now, ticket, None, answer, completed);

@@ -1,12 +1,16 @@
 //! Sending snapshots.
 
+use std::future::poll_fn;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quorate_engine::{SnapshotError, SnapshotOffer, SnapshotPlan, SnapshotSource, holds_export};
+use quorate_engine::{
+    SnapshotError, SnapshotOffer, SnapshotPlan, SnapshotSource, catch_panic, holds_export,
+};
 use quorate_replicator::{BulkId, BulkOffer, BulkSource, GroupId, NodeId};
 use quorate_storage::{CheckpointError, Index, Pin};
 use tokio::sync::{Semaphore, oneshot};
@@ -43,10 +47,16 @@ pub(super) fn send(shared: &Arc<Shared>, group: GroupId, to: NodeId, index: Inde
     drop(shared.state().sending.insert((group, to), outgoing));
     let owner = Arc::clone(shared);
     shared.spawn(async move {
+        // After a panic of the transport, the engine would wait for the outcome forever.
+        let mut running = Box::pin(sending.run(&owner));
+        let running = poll_fn(move |context| {
+            catch_panic(|| running.as_mut().poll(context))
+                .unwrap_or_else(|panic| Poll::Ready(Err(format!("the transfer panicked: {panic}"))))
+        });
         let outcome = tokio::select! {
             biased;
             _ = cancelled => return,
-            outcome = sending.run(&owner) => outcome,
+            outcome = running => outcome,
         };
         {
             let mut state = owner.state();

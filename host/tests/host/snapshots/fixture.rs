@@ -21,6 +21,8 @@ use quorate_transport_memory::{HubConfig, MemoryHub};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+/// The transport panics when it sends a snapshot to this node.
+pub(crate) const UNLUCKY: NodeId = NodeId::new(13);
 pub(crate) const GROUP: GroupId = GroupId::new(0);
 
 /// Longer than any step takes.
@@ -276,6 +278,7 @@ impl Transport for Counted {
         offer: BulkOffer,
         source: Arc<dyn BulkSource>,
     ) -> Result<(), BulkError> {
+        assert_ne!(to, UNLUCKY);
         self.offers.lock().unwrap().push(offer.clone());
         let source = CountedSource { inner: source, read: Arc::clone(&self.read) };
         self.inner.send_bulk(to, offer, Arc::new(source)).await

@@ -59,6 +59,8 @@ async fn only_the_newest_checkpoint_is_sent() {
     assert!(from.sent().await.unwrap_err().contains("g5 is not a group"));
     from.snapshots.send(GROUP, NodeId::new(99), 8, Bytes::new());
     assert!(from.sent().await.unwrap_err().contains("n99 is not a peer"));
+    from.snapshots.send(GROUP, super::fixture::UNLUCKY, 8, Bytes::new());
+    assert!(from.sent().await.unwrap_err().contains("panicked"));
     from.snapshots.send(GROUP, to.id, 8, vec![0; BULK_HEAD_BYTES_MAX].into());
     assert!(from.sent().await.unwrap_err().contains("at most"));
     from.close().await;
