@@ -118,8 +118,10 @@ impl Node<()> {
     ) -> Result<Self, NodeError> {
         let Opened { mut replicator, transport, clock, reports, .. } = opened;
         let (mut database, mut activator) = (None, None);
-        if let Some((readers, guards)) = readers.zip(guards.as_ref()) {
+        if let Some(guards) = &guards {
             replicator = Arc::new(Caller::embedded(replicator, guards));
+        }
+        if let Some((readers, guards)) = readers.zip(guards.as_ref()) {
             let queries = Arc::new(LocalQueries::new(Arc::clone(&replicator), readers));
             database = Some(Arc::new(database::Link { kv: new_kv(&replicator, guards)?, queries }));
             let (kv, report) =
@@ -128,6 +130,11 @@ impl Node<()> {
                 true => Activator::start(kv, report),
                 false => Activator::start_later(kv, report),
             });
+        } else if let Some(store) = guards.as_ref().filter(|it| !it.types().is_empty()) {
+            activator = Some(Activator::start(
+                new_kv(&replicator, store)?,
+                reports.of(ProblemKind::TypeNotActive),
+            ));
         }
         let problems = Arc::new(Problems {
             replicator: Arc::clone(&replicator),

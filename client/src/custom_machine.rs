@@ -6,6 +6,7 @@
 //! recognises its own frames.
 
 use quorate_replicator::ProposeError;
+use quorate_shard::access::Attributed;
 use quorate_shard::kv::KvReadError;
 use quorate_shard::{Guards, Refusal};
 
@@ -18,9 +19,12 @@ const NO_NAMESPACES: &str = "this cluster runs a custom state machine, and has n
 ///
 /// # Errors
 ///
-/// The request is a proposal for the other kind of node.
+/// The request is a proposal for the other kind of node, or poses as a principal.
 pub(crate) fn admit(request: Request, has_custom_machine: bool) -> Result<Request, ProposeError> {
     let reason = match request {
+        Request::ForCustomMachine(marked) if has_custom_machine && names_principal(&marked) => {
+            "the payload names a principal, which only a node with access rules can check"
+        }
         Request::ForCustomMachine(marked) if has_custom_machine => return Ok(*marked),
         Request::ForCustomMachine(_) => {
             "the frame is for a custom state machine, which this node does not run"
@@ -36,6 +40,16 @@ pub(crate) fn admit(request: Request, has_custom_machine: bool) -> Result<Reques
         other => return Ok(other),
     };
     Err(ProposeError::Invalid { reason: reason.into() })
+}
+
+/// The machine may wrap the built-in store, which would believe the name.
+fn names_principal(request: &Request) -> bool {
+    let frames = match request {
+        Request::Propose(frame) => std::slice::from_ref(frame),
+        Request::ProposeMany(frames) => frames,
+        other => other.proven_frames(),
+    };
+    frames.iter().any(|frame| Attributed::decode(&frame.payload).is_some())
 }
 
 /// Removes the mark of a request to a database.

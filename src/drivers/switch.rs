@@ -61,9 +61,9 @@ impl Drivers {
         options: &SwitchOptions,
         extend: &dyn Fn(ShardsBuilder) -> ShardsBuilder,
     ) -> Result<SwitchReport, NodeError> {
-        let tracked = TrackedMachines::default();
-        let machine = |group| tracked.create(group, extend(services::offline_shards(config)));
-        self.run(config, to, options, &machine, &tracked)
+        self.switch_with(config, to, options, &|_| {
+            Box::new(extend(services::offline_shards(config)).build().0)
+        })
     }
 
     /// Like [`switch`](Self::switch), for a custom state machine or custom shard services.
@@ -80,7 +80,8 @@ impl Drivers {
         options: &SwitchOptions,
         machine: MakeMachine<'_>,
     ) -> Result<SwitchReport, NodeError> {
-        self.run(config, to, options, machine, &TrackedMachines::default())
+        let tracked = TrackedMachines::default();
+        self.run(config, to, options, &|group| tracked.track(group, machine(group)), &tracked)
     }
 
     fn members_may_lie(&self, driver: &str) -> bool {
@@ -162,15 +163,16 @@ fn compare(left: &[Namespace], found: &[Namespace]) -> Result<(), SwitchError> {
     Err(SwitchError::Differs { found, left })
 }
 
-/// Creates standard state machines, and keeps a handle to the last one of each group.
+/// Keeps a handle to the last built-in store of each group, also if a custom machine wraps it.
 #[derive(Default)]
 struct TrackedMachines(RefCell<BTreeMap<GroupId, Shards>>);
 
 impl TrackedMachines {
-    fn create(&self, group: GroupId, builder: ShardsBuilder) -> Box<dyn StateMachine> {
-        let (machine, shards) = builder.build();
-        self.0.borrow_mut().insert(group, shards);
-        Box::new(machine)
+    fn track(&self, group: GroupId, machine: Box<dyn StateMachine>) -> Box<dyn StateMachine> {
+        if let Some(shards) = machine.access_rules().and_then(|it| it.downcast_ref::<Shards>()) {
+            self.0.borrow_mut().insert(group, shards.clone());
+        }
+        machine
     }
 
     fn has_rules_without_keys(&self) -> bool {

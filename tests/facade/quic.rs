@@ -182,7 +182,17 @@ async fn built_in_store_keeps_its_access_rules_when_it_is_opened_as_a_custom_mac
     node.access().grant("ann", "*".parse().unwrap(), &admin, within).await.unwrap();
     node.close().await.unwrap();
 
-    let node = Node::open_with(config, builtin::shards().build().0).await.unwrap();
+    let store = || builtin::shards().build().0;
+    #[cfg(feature = "quorum")]
+    {
+        let switched =
+            builtin::switch_with(&config, "quorum", &Default::default(), &|_| Box::new(store()));
+        assert!(switched.unwrap_err().to_string().contains("without signing keys"));
+    }
+    let node = Node::open_with(config, store()).await.unwrap();
+    let own = node
+        .frame(&ShardKey::new("acme", "jobs").unwrap(), quorate::kv::Op::put(b"k", b"v").encode());
+    assert!(matches!(node.propose(&own).await, Ok(quorate::Decision::Accept(_))));
     node.serve_clients().unwrap();
     client.nodes.insert(NodeId::new(1), node.network_status().unwrap().listens_on.to_string());
     let client = Client::connect(client).await.unwrap();
@@ -323,5 +333,27 @@ async fn tls_paths_are_relative_to_the_configuration_file() {
     let config = Config::builder().file(&file).unwrap().build().unwrap();
     let node = Node::open(config).await.unwrap();
     assert!(dir.path().join("data").is_dir());
+    node.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn client_of_a_custom_machine_cannot_name_a_principal() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_, mut client) = outsider_and_client(dir.path(), &UdpSocket::bind("127.0.0.1:0").unwrap());
+    let mut config = Config::from_toml(&config(dir.path(), 1, "listen = '127.0.0.1:0'")).unwrap();
+    config.node.founders = vec![1];
+    let node = Node::open_with(config, quorate::Stateless).await.unwrap();
+    node.serve_clients().unwrap();
+    client.nodes.insert(NodeId::new(1), node.network_status().unwrap().listens_on.to_string());
+    let (client, shard) =
+        (Client::connect(client).await.unwrap(), ShardKey::new("acme", "jobs").unwrap());
+    let session = client.session().unwrap();
+    let propose = async |payload: &'static [u8]| {
+        session.propose(&shard, payload, Duration::from_secs(60)).await
+    };
+    let refused = propose(b"\x01n\0\x0cquorate-root\0\0put").await.unwrap_err();
+    assert_eq!(refused.kind(), quorate::ErrorKind::Invalid, "{refused}");
+    propose(b"\x01n\0only the same header").await.unwrap();
+    client.close().await;
     node.close().await.unwrap();
 }

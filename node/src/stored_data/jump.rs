@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use clap::Args;
 use quorate::shard::JumpClock;
 
+use crate::exit::Failure;
 use crate::machine::Machine;
 use crate::terminal::stderr::eprint_line;
 
@@ -19,16 +20,25 @@ pub(crate) struct JumpArgs {
 
 impl JumpArgs {
     /// Returns a machine that jumps as asked, and the clock for [`explain`].
-    pub(crate) fn machine(&self, machine: &Machine) -> (Machine, Arc<JumpClock>) {
+    pub(crate) fn machine(&self, machine: &Machine) -> Result<(Machine, Arc<JumpClock>), Failure> {
         let mut clock = JumpClock::default();
         clock.is_coarse = self.short_revisions;
         let clock = Arc::new(clock);
-        let Machine::Shards(extend) = machine.clone() else { return (machine.clone(), clock) };
+        let Machine::Shards(extend) = machine.clone() else {
+            if self.short_revisions
+                && matches!(machine, Machine::Custom(create) if create().access_rules().is_some())
+            {
+                return Err(Failure::usage(
+                    "--short-revisions cannot reach a store that a custom machine wraps",
+                ));
+            }
+            return Ok((machine.clone(), clock));
+        };
         let own = Arc::clone(&clock);
-        (
+        Ok((
             Machine::Shards(Arc::new(move |shards| extend(shards).jump_clock(Arc::clone(&own)))),
             clock,
-        )
+        ))
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) fn run(
     let mut options = SwitchOptions::default();
     (options.from_this_replica, options.allow_same_driver) = (true, true);
     options.backup.clone_from(&arguments.backup);
-    let (machine, clock) = arguments.jump.machine(machine);
+    let (machine, clock) = arguments.jump.machine(machine)?;
     let switched =
         driver_command::switch_to(&stored::complete(config)?, &machine, to, &options, output);
     switched.inspect(|_| jump::explain(&clock))

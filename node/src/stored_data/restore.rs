@@ -27,7 +27,7 @@ pub(crate) async fn run(
     output: Output,
 ) -> Result<Exit, Failure> {
     let RestoreArgs { url, id, at, keep_identity, revoked, jump } = arguments;
-    let (machine, clock) = jump.machine(machine);
+    let (machine, clock) = jump.machine(machine)?;
     let read = |file: &std::path::Path| {
         revoked::parse(file, &std::fs::read_to_string(file).map_err(|it| Failure::file(file, &it))?)
     };

@@ -33,7 +33,8 @@ const DOMAIN: &[u8; 16] = b"quorate.access.1";
 
 /// An operation together with the principal that proposed it, as the log stores it.
 ///
-/// Only tools that read the log or a proof meet this form. Subscribers and rules get the operation.
+/// Wrappers of the state machine meet this form, as do tools that read the log or a proof.
+/// Subscribers and rules get the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Attributed<'a> {
