@@ -10,7 +10,8 @@ use std::sync::Arc;
 use quorate_replicator::{GroupId, OpenError, StateMachine};
 use quorate_storage::{
     CheckpointError, CheckpointMode, CheckpointStore, DataDir, DataDirError, DataMode, Disk, Group,
-    Identity, Log, LogConfig, LogError, Recovered, Summary, shell_word,
+    Identity, Log, LogConfig, LogError, LogMode, MemoryDisk, Opening, Recovered, Summary,
+    shell_word,
 };
 
 use crate::checkpoints::recovered::RecoveredCheckpoint;
@@ -87,6 +88,34 @@ impl Stores {
         config: StoresConfig,
         machines: &mut [Box<dyn StateMachine>],
     ) -> Result<(Self, Vec<OpenDatabase>), OpenError> {
+        Self::open_all(disk, path, identity, config, machines, false)
+    }
+
+    /// Opens the stores and the databases even if the log ends before a checkpoint or a database.
+    /// The node may then have forgotten votes, so it must continue in a new timeline.
+    /// If each group has a database, a damaged log counts as empty.
+    ///
+    /// # Errors
+    ///
+    /// As [`open`](Self::open), or a database is unreadable or belongs elsewhere.
+    pub fn open_for_recovery(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        identity: &Identity,
+        config: StoresConfig,
+        machines: &mut [Box<dyn StateMachine>],
+    ) -> Result<(Self, Vec<OpenDatabase>), OpenError> {
+        Self::open_all(disk, path, identity, config, machines, true)
+    }
+
+    fn open_all(
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        identity: &Identity,
+        config: StoresConfig,
+        machines: &mut [Box<dyn StateMachine>],
+        accepts_short_log: bool,
+    ) -> Result<(Self, Vec<OpenDatabase>), OpenError> {
         let directory = &path.display().to_string();
         let refused = |error| data_dir_error(directory, error);
         let opened = DataDir::open(disk, identity, config.mode, config.store).map_err(refused)?;
@@ -97,7 +126,7 @@ impl Stores {
             let (group, machine) = (GroupId::new(number), &mut **machine);
             databases.push(OpenDatabase::new(group, machine, found, &opened, directory)?);
         }
-        Ok((Self::recover(opened, directory, config, &databases)?, databases))
+        Ok((Self::recover(opened, directory, config, &databases, accepts_short_log)?, databases))
     }
 
     /// Like [`open`](Self::open), for a directory that is already open.
@@ -110,7 +139,7 @@ impl Stores {
         directory: &str,
         config: StoresConfig,
     ) -> Result<Self, OpenError> {
-        Self::recover(opened, directory, config, &[])
+        Self::recover(opened, directory, config, &[], false)
     }
 
     fn recover(
@@ -118,6 +147,7 @@ impl Stores {
         directory: &str,
         config: StoresConfig,
         databases: &[OpenDatabase],
+        accepts_short_log: bool,
     ) -> Result<Self, OpenError> {
         let StoresConfig { store: _, mode, log, checkpoint_cache_bytes } = config;
         let refused = |error| data_dir_error(directory, error);
@@ -143,6 +173,7 @@ impl Stores {
         let furthest = databases.iter().max_by_key(|database| database.log_watermark());
         let furthest = furthest.filter(|database| database.log_watermark() > watermark);
         let watermark = furthest.map_or(watermark, OpenDatabase::log_watermark);
+        let watermark = if accepts_short_log { 0 } else { watermark };
         // Skip the entries that a checkpoint covers. Read-only mode loads all entries.
         let floor = |(group, store): (&Group, &CheckpointStore)| {
             let (index, database) = (store.latest()?.index, databases.get(group.number() as usize));
@@ -152,13 +183,30 @@ impl Stores {
             DataMode::ReadOnly => BTreeMap::new(),
             DataMode::Create | DataMode::Existing => checkpoints.iter().filter_map(floor).collect(),
         };
-        let (log, mut recovered) =
-            opened.open_log(log, watermark, floors).map_err(|error| match (furthest, error) {
-                (Some(database), DataDirError::Log(error @ LogError::Corrupt { .. })) => {
-                    database.is_ahead_of_log(&error)
-                }
-                (_, error) => refused(error),
-            })?;
+        let can_do_without_log = accepts_short_log
+            && !databases.is_empty()
+            && databases.iter().all(|it| it.log_watermark() > 0);
+        let found = match opened.open_log(log.clone(), watermark, floors) {
+            Err(error) if can_do_without_log && error.damage().is_some() => {
+                tracing::warn!(
+                    "continuing from the last commit of each database, without the damaged log"
+                );
+                let opening = Opening {
+                    store: opened.store(),
+                    durable_lsn: 0,
+                    floors: BTreeMap::new(),
+                    mode: LogMode::Create,
+                };
+                Log::open(Arc::new(MemoryDisk::new()), log, &opening).map_err(DataDirError::from)
+            }
+            found => found,
+        };
+        let (log, mut recovered) = found.map_err(|error| match (furthest, error) {
+            (Some(database), DataDirError::Log(error @ LogError::Corrupt { .. })) => {
+                database.is_ahead_of_log(&error)
+            }
+            (_, error) => refused(error),
+        })?;
         let mut groups = Vec::with_capacity(checkpoints.len());
         for (group, mut checkpoints) in checkpoints {
             let recovered = recovered.remove(&group).unwrap_or_default();
@@ -174,6 +222,13 @@ impl Stores {
                         recovered.first
                     ),
                 });
+            }
+            let last = held.max(log.reader().last(group));
+            if let Some(database) = databases.get(group.number() as usize)
+                && database.is_beyond(last)
+                && !accepts_short_log
+            {
+                return Err(database.is_ahead_of_log(&format_args!("the log ends at index {last}")));
             }
             groups.push(GroupStores { checkpoints, recovered });
         }

@@ -24,7 +24,7 @@ pub(crate) fn open_stopped(
     config: &HostConfig,
     env: &Env,
     make: MakeMachine<'_>,
-    mode: DataMode,
+    purpose: Purpose,
 ) -> Result<Stores, OpenError> {
     files::check(config)?;
     let (mut first, mut machines) = (make(GroupId::new(0)), Vec::new());
@@ -33,15 +33,14 @@ pub(crate) fn open_stopped(
         machines.push(first);
         machines.extend((1..config.all_groups()).map(GroupId::new).map(make));
     }
-    let (mut stores, databases) =
-        files::open(driver, config, env, name, &mut machines, Purpose::Offline(mode))?;
+    let (mut stores, databases) = files::open(driver, config, env, name, &mut machines, purpose)?;
     let groups = (0..).map(Group::new).zip(&mut stores.groups);
     for (((group, stored), database), mut machine) in groups.zip(databases).zip(machines) {
         let own = &stored.checkpoints;
         if database.awaits_install(own)? {
             continue;
         }
-        if mode != DataMode::ReadOnly {
+        if purpose.mode() != DataMode::ReadOnly {
             // A copy of the directory then has the state, even without the databases.
             database.export(&mut *machine, own, own)?;
             continue;

@@ -77,6 +77,18 @@ pub(crate) enum Purpose {
     Start(StateSource),
     /// A command works on the stopped node.
     Offline(DataMode),
+    /// The stopped node continues in a new timeline, so its log may have lost its end.
+    Recovery,
+}
+
+impl Purpose {
+    pub(crate) const fn mode(self) -> DataMode {
+        match self {
+            Self::Start(_) => DataMode::Create,
+            Self::Offline(mode) => mode,
+            Self::Recovery => DataMode::Existing,
+        }
+    }
 }
 
 /// Opens the stores of the node that `env` describes, for the state machine with the name
@@ -89,7 +101,7 @@ pub(crate) fn open(
     owners: &mut [Box<dyn StateMachine>],
     purpose: Purpose,
 ) -> Result<(Stores, Vec<OpenDatabase>), OpenError> {
-    let mode = if let Purpose::Offline(mode) = purpose { mode } else { DataMode::Create };
+    let mode = purpose.mode();
     let disk: Arc<dyn Disk> = match (env.durability, &config.disk) {
         (Durability::Memory, _) => Arc::new(MemoryDisk::new()),
         (Durability::Disk, Some(disk)) => Arc::clone(disk),
@@ -144,11 +156,20 @@ pub(crate) fn open(
             let (disk, can_get_state) = (Arc::clone(&disk), source != StateSource::Nowhere);
             Mender { disk, identity, log: &config.log, can_get_state }.open(open)?
         }
+        Purpose::Recovery => {
+            Stores::open_for_recovery(disk, &env.data_dir, identity, stores, owners)?
+        }
         _ => open()?,
     };
     if is_new {
         // An unmounted disk looks like a first start, and only the operator knows which it is.
         tracing::warn!("created a new, empty data directory at {directory}");
+        if config.cluster.is_none() && env.transport.is_some() && env.members != [env.node] {
+            tracing::warn!(
+                "node.cluster is not set, so each node generates its own cluster id, and cannot \
+                 continue the backups of another; give all nodes the same id at their first start"
+            );
+        }
     }
     Ok(stores)
 }

@@ -1,12 +1,17 @@
 //! The inputs of work on the data directory of a stopped node.
 
-use quorate_engine::Stores;
-use quorate_replicator::{Env, OpenError};
-use quorate_storage::DataMode;
+use std::time::Duration;
+
+use quorate_engine::{Effects, GroupStores, HostCore, RecoveredCheckpoint, Start, Stores};
+use quorate_replicator::{Env, GroupId, NodeId, OpenError, StateMachine};
+use quorate_storage::{DataDir, DataMode};
 
 use crate::HostConfig;
-use crate::databases::{MakeMachine, open_stopped};
+use crate::databases::{MakeMachine, open_copy, open_stopped};
 use crate::driver::ConfiguredDriver;
+use crate::files::Purpose;
+use crate::siblings::machines;
+use crate::waiters::NoResponders;
 
 /// How many bytes of the log are read at a time.
 pub(crate) const READ_BYTES: usize = 4 << 20;
@@ -22,7 +27,67 @@ pub(crate) struct Offline<'a> {
 impl Offline<'_> {
     /// See [`open_stopped`].
     pub(crate) fn open(&self, mode: DataMode) -> Result<Stores, OpenError> {
-        open_stopped(self.driver.name(), self.config, self.env, self.machine, mode)
+        open_stopped(
+            self.driver.name(),
+            self.config,
+            self.env,
+            self.machine,
+            Purpose::Offline(mode),
+        )
+    }
+
+    /// Returns an empty machine for each group. If they `must_see_moves`, they are siblings, at the
+    /// price of keeping all groups in memory.
+    pub(crate) fn machines(
+        &self,
+        must_see_moves: bool,
+    ) -> Result<impl Iterator<Item = Box<dyn StateMachine>>, OpenError> {
+        let (first, groups) = ((self.machine)(GroupId::new(0)), self.config.all_groups());
+        let router = first.router().filter(|_| must_see_moves);
+        router.iter().for_each(|router| router.set_home_groups(self.config.groups));
+        let siblings = if router.is_some() { groups } else { 1 };
+        let others = (siblings..groups).map(GroupId::new).map(self.machine);
+        Ok(machines(first, siblings)?.into_iter().chain(others))
+    }
+
+    /// Opens a core on the stored data, without contacting other members. Without `members`,
+    /// a node that has not joined does not become one.
+    pub(crate) fn begin(
+        &self,
+        group: GroupId,
+        mut machine: Box<dyn StateMachine>,
+        stored: &GroupStores,
+        directory: &DataDir,
+        members: Vec<NodeId>,
+    ) -> Result<HostCore<NoResponders>, OpenError> {
+        let mut checkpoint = open_copy(group, &mut *machine, stored.checkpoint()?)?;
+        let start = Start {
+            members,
+            incarnation: directory.store(),
+            seed: self.env.seed,
+            machine,
+            checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
+            log: stored.recovered.clone(),
+        };
+        // Treat writes as durable immediately: the result is either stored as a whole or discarded.
+        let mut core = self.config.core(group, self.env.node, true);
+        (core.checkpoint.log_bytes, core.checkpoint.interval) = (u64::MAX, Duration::MAX);
+        self.driver.replay(core, start)
+    }
+}
+
+/// Runs turns until all decided batches are applied.
+pub(crate) fn turn(core: &mut HostCore<NoResponders>) -> Result<(), OpenError> {
+    loop {
+        let before = core.position();
+        // Ignore the effects: applying decided batches needs none of them.
+        let again = core.turn(Duration::ZERO, &mut Effects::default());
+        if let Some(cause) = core.faulted() {
+            return Err(unreplayable(cause));
+        }
+        if !again && core.position() == before {
+            return Ok(());
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use quorate_storage::{Body, DataMode, Entry, Group, LogReader};
 
 use crate::HostConfig;
 use crate::databases::{MakeMachine, open_copy, open_stopped};
+use crate::files::Purpose;
 use crate::offline::{READ_BYTES, corrupt};
 use crate::switch::data_dir_info;
 
@@ -102,7 +103,13 @@ impl<'a> Rehearsal<'a> {
         let (groups, added_groups) = (info.groups, info.added_groups);
         let config = HostConfig { groups, added_groups, ..HostConfig::default() };
         let env = Env::new(info.node, directory, Arc::new(MonotonicClock::new()), 0);
-        open_stopped(&info.driver, &config, &env, self.machine, DataMode::ReadOnly)
+        open_stopped(
+            &info.driver,
+            &config,
+            &env,
+            self.machine,
+            Purpose::Offline(DataMode::ReadOnly),
+        )
     }
 
     fn open_copy(&self, directory: &Path, own: &Stores) -> Result<Stores, OpenError> {

@@ -26,7 +26,6 @@ use quorate_storage::{
 
 use crate::databases::open_copy;
 use crate::offline::{Offline, corrupt, unreplayable};
-use crate::start::machines;
 use crate::switch::SwitchError;
 
 /// The data from which a directory is restored.
@@ -135,24 +134,23 @@ impl Offline<'_> {
     ) -> Result<(DataDir, Vec<GroupRestored>), OpenError> {
         let mut chunks = chunks.peekable();
         let (mut left, mut restored) = (Vec::<HandOver>::new(), Vec::new());
-        // Each group stops at the moment by its own clock, which can tear a move. Only siblings
-        // can notice that, at the price of keeping all groups in memory.
-        let first = (self.machine)(GroupId::new(0));
-        let router = first.router().filter(|_| until.is_some());
-        let related = if router.is_some() { self.config.all_groups() } else { 1 };
-        router.iter().for_each(|router| router.set_home_groups(self.config.groups));
-        let mut machines = machines(first, related)?.into_iter();
-        let (fork, mut timeline) = (self.timeline_fork()?, None);
-        for (group, backup) in (0..).map(GroupId::new).zip(&head.groups) {
-            let machine = machines.next().unwrap_or_else(|| (self.machine)(group));
+        // Each group stops at the moment by its own clock, which can tear a move.
+        let mut machines = self.machines(until.is_some())?.peekable();
+        let router = machines.peek().and_then(|first| first.router()).filter(|_| until.is_some());
+        let (fork, mut timeline, mut replayed) = (self.timeline_fork()?, None, Vec::new());
+        let mut hand_over = |replica: ReplayReplica| {
+            let timeline = *timeline.get_or_insert_with(|| fork(replica.timeline()));
+            replica.fork(self.env.node, timeline).map(|it| left.push(it)).map_err(unreplayable)
+        };
+        for ((group, backup), machine) in (0..).map(GroupId::new).zip(&head.groups).zip(machines) {
             let mut replica =
                 self.load_checkpoint(&directory, group, machine, backup, &mut chunks)?;
             let until = until.and_then(|times| times.get(group.number() as usize).copied());
             replay(&mut replica, group, backup, until, &mut chunks)?;
             restored
                 .push(GroupRestored { position: replica.position(), history: replica.history() });
-            let timeline = *timeline.get_or_insert_with(|| fork(replica.timeline()));
-            left.push(replica.fork(self.env.node, timeline).map_err(unreplayable)?);
+            // A sibling that forks would take the groups that are still empty for torn ones.
+            if router.is_some() { replayed.push(replica) } else { hand_over(replica)? }
         }
         if let Some(chunk) = chunks.next().transpose()? {
             return Err(corrupt(format!("the backup has {chunk:?} out of order")));
@@ -161,10 +159,11 @@ impl Offline<'_> {
             let problem = format!("{shard} was moving at that moment; choose another one");
             return Err(OpenError::Config { problem });
         }
+        replayed.into_iter().try_for_each(hand_over)?;
         let failed = |what: &'static str, problem: &dyn Display| {
             SwitchError::Open(self.unusable(&format!("cannot {what}: {problem}")))
         };
-        match self.found_groups(directory, left, &failed) {
+        match self.found_groups(directory, left, false, &failed) {
             Ok((directory, _)) => Ok((directory, restored)),
             Err(SwitchError::Open(error)) => Err(error),
             Err(error) => Err(corrupt(error)),

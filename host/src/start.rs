@@ -38,6 +38,7 @@ use crate::routing::Routing;
 use crate::runtime_time::RuntimeTime;
 use crate::schedule::Schedule;
 use crate::shared::Shared;
+use crate::siblings::machines;
 use crate::snapshots::{OnSnapshot, Snapshots, SnapshotsConfig};
 use crate::spreads::Spreads;
 use crate::watchdog::Watchdog;
@@ -162,6 +163,7 @@ pub(crate) fn start(
         let (directory, shared) = (&opened.directory, Arc::clone(&shared));
         let scrubber = Scrubber::new(directory, reader.clone(), stores.clone());
         Scrubbing::start(
+            runtime.clone(),
             Scrub::new(
                 scrubber,
                 directory.root(),
@@ -315,24 +317,6 @@ fn forget_former_peers(transport: &dyn Transport, groups: &[GroupStatus]) {
     if groups.iter().all(|group| group.timeline != Timeline::FIRST && is_alone(group)) {
         transport.members(&[]);
     }
-}
-
-/// Returns a state machine for each group: `first` and its siblings.
-pub(crate) fn machines(
-    first: Box<dyn StateMachine>,
-    groups: u32,
-) -> Result<Vec<Box<dyn StateMachine>>, OpenError> {
-    let mut machines = vec![first];
-    for number in 1..groups {
-        let sibling = machines[0].sibling(GroupId::new(number));
-        machines.push(sibling.ok_or_else(|| OpenError::Config {
-            problem: format!(
-                "the state machine serves one group, but groups = {groups} is configured; set \
-                 groups = 1 or implement `StateMachine::sibling`"
-            ),
-        })?);
-    }
-    Ok(machines)
 }
 
 /// Creates the snapshot service, which reports to the engine thread.

@@ -17,15 +17,15 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use std::{fmt, io};
 
 use quorate_engine::{
-    Effects, GroupStores, HandOver, HandOverError, HostCore, Inheritance, RecoveredCheckpoint,
-    Skip, Start, Stores, StoresConfig, catch_panic, store_export,
+    GroupStores, HandOver, HandOverError, Inheritance, Note, Stores, StoresConfig, catch_panic,
+    store_export,
 };
 use quorate_replicator::{
-    ClusterId, Durability, ErrorKind, GroupId, NodeId, OpenError, Position, SessionId, into_error,
+    ClusterId, Durability, ErrorKind, GroupId, NodeId, OpenError, Position, SessionId,
+    StateMachine, into_error,
 };
 use quorate_storage::{
     CheckpointMode, CheckpointStore, DataDir, DataMode, Disk as _, Group, Identity, RealDisk,
@@ -34,11 +34,12 @@ use thiserror::Error;
 
 use crate::damage::marker;
 use crate::damage::opening::open_error;
-use crate::databases::open_copy;
+use crate::databases::open_stopped;
+use crate::files::Purpose;
 use crate::generated_key;
 use crate::notes::Notes;
-use crate::offline::{Offline, unreplayable};
-use crate::waiters::NoResponders;
+use crate::offline::{Offline, turn, unreplayable};
+use crate::recovery::check_all_used;
 
 /// The identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -271,62 +272,50 @@ impl Offline<'_> {
         if self.env.durability == Durability::Memory {
             return Err(SwitchError::InMemory);
         }
-        let Stores { directory, log, groups: stored } = self.open(DataMode::Existing)?;
+        let purpose = if options.from_this_replica {
+            Purpose::Recovery
+        } else {
+            Purpose::Offline(DataMode::Existing)
+        };
+        let Stores { directory, log, groups: mut stored } =
+            open_stopped(self.driver.name(), self.config, self.env, self.machine, purpose)?;
         match directory.check(&log).map_err(|error| (error.damage(), error)) {
             Err((Some(damage), _)) if options.from_this_replica => tracing::warn!("{damage}"),
             checked => drop(checked.map_err(|(_, error)| open_error(error))?),
         }
-        let mut groups = Vec::with_capacity(stored.len());
-        let mut notes = Notes::of(&directory).all(self.config.all_groups())?;
-        let mut unused = options.skip.clone();
-        let (fork, mut timeline) = (self.timeline_fork()?, None);
-        for (group, mut stored) in (0..).map(GroupId::new).zip(stored) {
-            stored.verify()?;
-            if options.from_this_replica {
-                let taken = self.driver.take_for_decided(self.env.node, &mut stored.recovered);
-                taken.map_err(|problem| OpenError::Driver {
-                    driver: self.driver.name().into(),
-                    problem,
-                })?;
+        stored.iter_mut().try_for_each(|stored| stored.verify().map(drop))?;
+        let notes = Notes::of(&directory).all(self.config.all_groups())?;
+        let groups = match options.from_this_replica {
+            true => self.fork(&directory, &log.reader(), stored, notes, &options.skip)?,
+            false => {
+                check_all_used(&options.skip)?;
+                self.hand_over(&directory, stored, notes)?
             }
-            let (mut skipped, mut forked_at) =
-                (notes.remove(&group).unwrap_or_default().skipped, None);
-            let core = loop {
-                // Pass no founders, so that a node that has not joined does not become a member.
-                let mut core = self.begin(group, &stored, &directory, Vec::new())?;
-                core.leave_out(skipped.clone(), forked_at);
-                let Err(error) = turn(&mut core) else { break core };
-                let is_named = |it: &&Skip| {
-                    options.from_this_replica
-                        && options.skip.contains(&it.position)
-                        && !skipped.contains(it)
-                };
-                let culprit = core.culprit().filter(is_named).ok_or(error)?;
-                unused.retain(|position| *position != culprit.position);
-                forked_at.get_or_insert(culprit.position.index);
-                skipped.push(culprit.clone());
-            };
-            // Even the only voter may be an old copy of a node that has decided more.
-            let left = if options.from_this_replica {
-                let timeline = *timeline.get_or_insert_with(|| fork(core.status().timeline));
-                core.fork(timeline)
-            } else {
-                core.hand_over(false)
-            };
-            groups.push(left.map_err(|error| match error {
-                HandOverError::Unsure { missing } => SwitchError::Unsure { group, missing },
-                error => unreplayable(error).into(),
-            })?);
-        }
-        if let Some(position) = unused.first() {
-            return Err(
-                OpenError::Config { problem: format!("nothing panics at {position}") }.into()
-            );
-        }
+        };
         drop(log);
         let name = self.env.data_dir.display().to_string();
         let options = options.clone();
         Ok(PendingSwitch { directory, from: self.driver.name(), name, groups, options })
+    }
+
+    /// Replays each group, and hands it over if this node has all its decisions.
+    fn hand_over(
+        &self,
+        directory: &DataDir,
+        stored: Vec<GroupStores>,
+        mut notes: BTreeMap<GroupId, Note>,
+    ) -> Result<Vec<HandOver>, SwitchError> {
+        let hand_over = |(group, stored)| {
+            let mut core =
+                self.begin(group, (self.machine)(group), &stored, directory, Vec::new())?;
+            core.leave_out(notes.remove(&group).unwrap_or_default().skipped, None);
+            turn(&mut core)?;
+            core.hand_over(false).map_err(|error| match error {
+                HandOverError::Unsure { missing } => SwitchError::Unsure { group, missing },
+                error => unreplayable(error).into(),
+            })
+        };
+        (0..).map(GroupId::new).zip(stored).map(hand_over).collect()
     }
 
     /// See [`Hosted::take_over`](crate::Hosted::take_over).
@@ -353,7 +342,7 @@ impl Offline<'_> {
                 directory.copy_to(&RealDisk::new(&backup.path)).map_err(io::Error::other)
             })
             .map_err(|error| space.failed("copy the data directory", &error))
-            .and_then(|_| self.build(&directory, groups, &space))
+            .and_then(|_| self.build(&directory, groups, options.from_this_replica, &space))
             .and_then(|built| agrees().map(|()| built));
         let (begun, groups) = match built {
             Ok(built) => built,
@@ -380,13 +369,14 @@ impl Offline<'_> {
         &self,
         directory: &DataDir,
         left: Vec<HandOver>,
+        must_see_moves: bool,
         space: &SpaceNeeded,
     ) -> Result<(DataDir, Vec<GroupSwitched>), SwitchError> {
         let store = SessionId::random().map(SessionId::bytes);
         let store = store.map_err(|error| space.failed("generate a random number", &error))?;
         let begun = directory.begin_switch(self.driver.name(), store);
         let begun = begun.map_err(|error| space.failed("prepare the new data", &error))?;
-        self.found_groups(begun, left, &|what, problem| space.failed(what, problem))
+        self.found_groups(begun, left, must_see_moves, &|what, problem| space.failed(what, problem))
     }
 
     /// Starts each group in `begun`, which has the old checkpoints and no log, and verifies it.
@@ -396,6 +386,7 @@ impl Offline<'_> {
         &self,
         mut begun: DataDir,
         left: Vec<HandOver>,
+        must_see_moves: bool,
         failed: &dyn Fn(&'static str, &dyn fmt::Display) -> SwitchError,
     ) -> Result<(DataDir, Vec<GroupSwitched>), SwitchError> {
         let store = begun.store();
@@ -429,7 +420,7 @@ impl Offline<'_> {
                 None => store.write(write).map_err(|error| failed(&error))?,
             }
         }
-        self.check_new_data(begun, expected, store)
+        self.check_new_data(begun, expected, self.machines(must_see_moves)?, store)
     }
 
     /// Opens the new data as a normal start would, and compares it with the old state.
@@ -437,6 +428,7 @@ impl Offline<'_> {
         &self,
         begun: DataDir,
         expected: Vec<(Inheritance, Option<String>, Vec<NodeId>)>,
+        machines: impl Iterator<Item = Box<dyn StateMachine>>,
         store: [u8; 16],
     ) -> Result<(DataDir, Vec<GroupSwitched>), SwitchError> {
         let stores = StoresConfig {
@@ -449,9 +441,10 @@ impl Offline<'_> {
         let Stores { directory, log, groups } = Stores::open_in(begun, &name, stores)?;
         let mut switched = Vec::with_capacity(groups.len());
         let groups = (0..).map(GroupId::new).zip(groups).zip(expected);
-        for ((group, mut stored), (state, missing, left_behind)) in groups {
+        for (((group, mut stored), (state, missing, left_behind)), machine) in groups.zip(machines)
+        {
             let summary = stored.verify()?;
-            let mut core = self.begin(group, &stored, &directory, vec![self.env.node])?;
+            let mut core = self.begin(group, machine, &stored, &directory, vec![self.env.node])?;
             let found = core.inheritance();
             if found != state {
                 let found = format!("{group} with {found:?}");
@@ -480,45 +473,6 @@ impl Offline<'_> {
         }
         drop(log);
         Ok((directory, switched))
-    }
-
-    /// Opens a core on the stored data, without contacting other members.
-    fn begin(
-        &self,
-        group: GroupId,
-        stored: &GroupStores,
-        directory: &DataDir,
-        members: Vec<NodeId>,
-    ) -> Result<HostCore<NoResponders>, OpenError> {
-        let mut machine = (self.machine)(group);
-        let mut checkpoint = open_copy(group, &mut *machine, stored.checkpoint()?)?;
-        let start = Start {
-            members,
-            incarnation: directory.store(),
-            seed: self.env.seed,
-            machine,
-            checkpoint: checkpoint.as_mut().map(RecoveredCheckpoint::stored),
-            log: stored.recovered.clone(),
-        };
-        // Treat writes as durable immediately: the result is either stored as a whole or discarded.
-        let mut core = self.config.core(group, self.env.node, true);
-        (core.checkpoint.log_bytes, core.checkpoint.interval) = (u64::MAX, Duration::MAX);
-        self.driver.replay(core, start)
-    }
-}
-
-/// Runs turns until all decided batches are applied.
-fn turn(core: &mut HostCore<NoResponders>) -> Result<(), OpenError> {
-    loop {
-        let before = core.position();
-        // Ignore the effects: applying decided batches needs none of them.
-        let again = core.turn(Duration::ZERO, &mut Effects::default());
-        if let Some(cause) = core.faulted() {
-            return Err(unreplayable(cause));
-        }
-        if !again && core.position() == before {
-            return Ok(());
-        }
     }
 }
 

@@ -204,7 +204,7 @@ pub(crate) enum Command {
     /// Let a halted group go on without the command or deadline that panics
     #[command(after_help = SKIP_HELP)]
     Skip(SkipArgs),
-    /// Give a node whose state differs that of the others; stop the node first
+    /// Replace a stopped node's differing state with a snapshot from its peers
     #[command(after_help = REPAIR_HELP)]
     Repair(RepairArgs),
     /// Compare the replicated values or the database of all members

@@ -26,11 +26,21 @@ impl Machine {
         config: &Config,
     ) -> impl Fn(GroupId) -> Box<dyn StateMachine> + Send + Sync + use<> {
         let (machine, config) = (self.clone(), config.clone());
-        move |_| match &machine {
+        move |group| match &machine {
             Self::Shards(extend) => Box::new(extend(builtin::offline_shards(&config)).build().0),
-            Self::Custom(create) => create(),
+            Self::Custom(create) => of_group(create(), group),
         }
     }
+}
+
+/// Returns the machine of `group` as a running node gets it, because a machine may remember its
+/// group. A database never learns its group.
+fn of_group(mut first: Box<dyn StateMachine>, group: GroupId) -> Box<dyn StateMachine> {
+    if first.own_disk().is_some() {
+        return first;
+    }
+    let siblings = (1..=group.number()).map_while(|number| first.sibling(GroupId::new(number)));
+    siblings.last().unwrap_or(first)
 }
 
 impl Default for Machine {
@@ -45,5 +55,42 @@ impl fmt::Debug for Machine {
             Self::Shards(_) => "Shards",
             Self::Custom(_) => "Custom",
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::{Batch, CheckpointPairs, CheckpointReader, Outcomes, RestoreError};
+
+    use super::*;
+
+    #[derive(Debug)]
+    struct Named(GroupId);
+
+    impl StateMachine for Named {
+        fn apply(&mut self, _: &Batch<'_>, _: &mut Outcomes) {}
+
+        fn begin_checkpoint(&mut self) -> CheckpointPairs {
+            Box::new(std::iter::empty())
+        }
+
+        fn restore(&mut self, _: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
+            Ok(())
+        }
+
+        fn name(&self) -> String {
+            self.0.to_string()
+        }
+
+        fn sibling(&mut self, group: GroupId) -> Option<Box<dyn StateMachine>> {
+            Some(Box::new(Self(group)))
+        }
+    }
+
+    #[test]
+    fn offline_machine_knows_its_group() {
+        let machine = Machine::Custom(Arc::new(|| Box::new(Named(GroupId::new(0)))));
+        let create = machine.offline(&Config::in_memory());
+        assert_eq!([2, 0].map(|number| create(GroupId::new(number)).name()), ["g2", "g0"]);
     }
 }

@@ -4,8 +4,8 @@ pub(crate) mod guards;
 mod slow_work;
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
 use quorate_replicator::application::{Application, Culprit, ReadGate, Review};
@@ -33,6 +33,7 @@ use crate::limits::{BATCH_REMOVALS_MAX, BATCH_REPLY_BYTES_MAX, DUE_MAX, Limits};
 use crate::moves::apply::{MoveBatch, MoveContext, not_serving};
 use crate::moves::router::ShardRouter;
 use crate::moves::step::is_step;
+use crate::moves::torn::{Settlement, settlements};
 use crate::revisions::fork;
 use crate::revisions::removal::{Removal, is_removal};
 use crate::routing::placement::Phase;
@@ -64,6 +65,8 @@ pub struct ShardMachine {
     woken: Vec<Waker>,
     moves: MoveBatch,
     router: Arc<ShardRouter>,
+    /// The first sibling that begins a timeline decides these for all, before any has changed.
+    settlements: Arc<OnceLock<Vec<Settlement>>>,
 }
 
 impl ShardMachine {
@@ -87,6 +90,7 @@ impl ShardMachine {
             woken,
             moves,
             router,
+            settlements: Arc::default(),
         }
     }
 
@@ -94,7 +98,8 @@ impl ShardMachine {
         let mut core = Core::new(self.core.limits);
         core.retention = Retention::new(self.core.retention.budget().sibling());
         core.access = AccessState::new(self.core.access.verifier());
-        let sibling = Self::new(self.shards.clone(), core, Arc::clone(&self.extensions));
+        let mut sibling = Self::new(self.shards.clone(), core, Arc::clone(&self.extensions));
+        sibling.settlements = Arc::clone(&self.settlements);
         assert_eq!(
             sibling.world_index,
             group.number() as usize,
@@ -249,6 +254,21 @@ impl ShardMachine {
     ) -> MoveContext<'a> {
         let Self { core, world, extensions, moves: batch, woken, .. } = self;
         MoveContext { core, world, extensions, batch, woken, outcomes, shard, state, now }
+    }
+
+    fn settle_torn_moves(&mut self) {
+        let (shared, own) = (Arc::clone(&self.settlements), self.world_index);
+        let all = shared.get_or_init(|| settlements(&self.shards));
+        for settlement in all.iter().filter(|it| it.group.number() as usize == own) {
+            let (shard, is_new) = self.shard(&settlement.shard);
+            let (mut state, mut unhashed) = (self.world.write(&shard), Outcomes::default());
+            self.move_context(&shard, &mut state, LogTime::ZERO, &mut unhashed)
+                .settle(settlement.role);
+            if is_new {
+                self.world.insert(Arc::clone(&shard));
+            }
+        }
+        self.world.set_bytes(self.core.bytes, self.core.limits.state_bytes_max);
     }
 
     /// Applies the fences of the batch, whose frames were all validated before them.
@@ -542,6 +562,7 @@ impl StateMachine for ShardMachine {
     }
 
     fn begin_timeline(&mut self, timeline: &Timeline) {
+        self.settle_torn_moves();
         let clock = &self.extensions.jump_clock;
         // Only the key spaces of the etcd API have slow work.
         clock.has_key_space.fetch_or(self.extensions.may_be_slow(), Relaxed);

@@ -466,7 +466,7 @@ impl Shards {
         self.worlds.write().unwrap_or_else(PoisonError::into_inner)[index] = world;
     }
 
-    fn worlds(&self) -> Vec<Arc<World>> {
+    pub(crate) fn worlds(&self) -> Vec<Arc<World>> {
         self.worlds.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -474,7 +474,12 @@ impl Shards {
         self.home_groups.get_or_init(|| groups);
     }
 
-    fn home(&self, shard: &ShardKey) -> GroupId {
+    /// Returns whether a host routes through these shards, as it does only if they have all groups.
+    pub(crate) fn has_all_groups(&self) -> bool {
+        self.home_groups.get().is_some()
+    }
+
+    pub(crate) fn home(&self, shard: &ShardKey) -> GroupId {
         self.home_among(&self.worlds.read().unwrap_or_else(PoisonError::into_inner), shard)
     }
 

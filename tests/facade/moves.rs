@@ -4,13 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate::access::{Caller, Right};
+use quorate::builtin::{SwitchOptions, switch};
 use quorate::events::{Append, Appended, Place};
 use quorate::kv::{Op, OrgReadOptions, PutOptions, ReadOptions, Scan};
 use quorate::limits::FRAME_BYTES_MAX;
 use quorate::lock::LockOptions;
 use quorate::moves::{MoveError, Moves};
-use quorate::shard::envelope::encode_op;
+use quorate::shard::envelope::{encode_op, open_answer};
 use quorate::{
     Config, Cursor, Decision, Frame, FrameId, GroupId, Kv, Moved, Node, ProposeError,
     ReplicatorExt as _, Scope, Session, SessionError, SessionId, ShardKey, SubscriptionEnd,
@@ -52,18 +54,92 @@ fn read() -> ReadOptions {
     ReadOptions::default().within(WITHIN)
 }
 
+#[derive(Serialize)]
+enum Step {
+    Prepare {
+        source: GroupId,
+    },
+    Fence {
+        epoch: u64,
+        target: GroupId,
+    },
+    Read {
+        epoch: u64,
+        at: (Bytes, u64),
+        bytes_max: u32,
+    },
+    /// The encoded page replaces the last byte.
+    Copy(()),
+    Release {
+        epoch: u64,
+    },
+}
+
+impl Step {
+    fn encode(&self) -> Bytes {
+        encode_op(130, self)
+    }
+}
+
+/// Proposes a step of a move, and returns the body of its reply.
+async fn step(node: &Node, group: GroupId, step: Bytes) -> Vec<u8> {
+    let commit = node.kv().session().propose(&shard().in_group(group), step, WITHIN).await;
+    let quorate::Reply::Known(reply) = commit.unwrap().reply else { panic!("no reply") };
+    open_answer(&reply).unwrap().unwrap().to_vec()
+}
+
 /// Leaves a move to the added group as a mover does that crashes after the fence.
 async fn fence(node: &Node) {
-    #[derive(Serialize)]
-    enum Step {
-        Prepare { source: GroupId },
-        Fence { epoch: u64, target: GroupId },
-    }
-    let (prepare, fence) =
-        (Step::Prepare { source: HOME }, Step::Fence { epoch: 1, target: ADDED });
-    for (group, step) in [(ADDED, prepare), (HOME, fence)] {
-        let (shard, step) = (shard().in_group(group), encode_op(130, &step));
-        node.kv().session().propose(&shard, step, WITHIN).await.unwrap();
+    step(node, ADDED, Step::Prepare { source: HOME }.encode()).await;
+    step(node, HOME, Step::Fence { epoch: 1, target: ADDED }.encode()).await;
+}
+
+#[tokio::test]
+async fn recovery_gives_a_namespace_with_a_torn_move_one_owner() {
+    let ahead = in_memory().await;
+    fence(&ahead).await;
+    let page = step(
+        &ahead,
+        HOME,
+        Step::Read { epoch: 1, at: Default::default(), bytes_max: 4096 }.encode(),
+    )
+    .await;
+    let copy = Bytes::from([Step::Copy(()).encode().split_last().unwrap().1, &page].concat());
+    for (lags, value) in [
+        ("neither", Some("old")),
+        ("target", None),
+        ("source", Some("first")),
+        ("source, far", Some("first")),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let config = config(directory.path(), 1);
+        let node = Node::open(config.clone()).await.unwrap();
+        if lags != "source, far" {
+            put(node.kv(), &shard(), b"old").await;
+        }
+        if lags.starts_with("source") {
+            step(&node, ADDED, Step::Prepare { source: HOME }.encode()).await;
+            step(&node, ADDED, copy.clone()).await;
+        } else {
+            fence(&node).await;
+        }
+        if lags == "target" {
+            step(&node, HOME, Step::Release { epoch: 1 }.encode()).await;
+        }
+        node.close().await.unwrap();
+
+        let mut options = SwitchOptions::default();
+        (options.from_this_replica, options.allow_same_driver) = (true, true);
+        switch(&config, "local", &options).unwrap();
+        let node = Node::open(config).await.unwrap();
+        let moves = Moves::new(node.kv().clone());
+        for group in [ADDED, HOME, ADDED] {
+            let got = node.kv().get(&shard(), b"key", read()).await.unwrap();
+            assert_eq!(got.entry.map(|it| it.value), value.map(Bytes::from), "{lags}");
+            moves.move_to(&shard(), group, WITHIN).await.unwrap();
+        }
+        assert_eq!(put(node.kv(), &shard(), b"new").await.0, ADDED);
+        node.close().await.unwrap();
     }
 }
 
@@ -101,8 +177,8 @@ async fn namespace_keeps_its_state_in_an_added_group_and_over_a_restart() {
     assert!(error.to_string().contains("configure added_groups = 1"), "{error}");
     let mut config = config(directory.path(), 1);
     if cfg!(feature = "raft") {
-        let options = quorate::builtin::SwitchOptions::default();
-        let report = quorate::builtin::switch(&config, "raft", &options).unwrap();
+        let options = SwitchOptions::default();
+        let report = switch(&config, "raft", &options).unwrap();
         assert_eq!(report.namespaces.len(), 1);
         config.driver.kind = "raft".into();
     }

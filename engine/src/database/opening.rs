@@ -64,6 +64,11 @@ impl OpenDatabase {
         self.records.as_ref().map_or(0, |records| records.head.index)
     }
 
+    /// Returns whether the database follows this node's log, and claims a batch after `last`.
+    pub(crate) fn is_beyond(&self, last: Index) -> bool {
+        !self.is_foreign && self.index() > last
+    }
+
     /// Returns the block that the log must reach.
     pub(crate) fn log_watermark(&self) -> u64 {
         let records = self.records.as_ref().filter(|_| !self.is_foreign);

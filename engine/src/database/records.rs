@@ -1,6 +1,7 @@
 //! The pairs that the host commits in a database. Their keys and formats are stored.
 //!
 //! ```text
+//!   c           the checksum of all others, which the state machine adds and removes
 //!   g <key>     a pair of the state machine: its access policy, versions and idempotency keys
 //!   h           the head: where the database stands, and which log it follows
 //!   k <index>   the slots of that batch whose frames were not accepted

@@ -1,7 +1,7 @@
 //! Asks peers whether their checkpoints are intact, before a node gives up the state in its memory.
 //!
 //! ```text
-//!   query:   "intact?" | nonce, 16 bytes
+//!   query:   "intact?" | the damaged groups, each as u32 LE | nonce, 16 bytes
 //!   answer:  "intact!" | nonce
 //! ```
 //!
@@ -11,7 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_replicator::limits::GROUPS_MAX;
 use quorate_replicator::{NodeId, SessionId};
+use quorate_storage::Group;
 
 const QUERY: &[u8] = b"intact?";
 const ANSWER: &[u8] = b"intact!";
@@ -23,12 +25,15 @@ const ANSWER_LIFETIME: u8 = 3;
 #[derive(Debug, Default)]
 pub(crate) struct CheckpointQuery {
     nonce: Option<[u8; 16]>,
+    /// The groups that the nonce asks about.
+    damaged: BTreeSet<Group>,
     /// The peers that have answered, each with the rest of that answer's lifetime.
     confirmed: BTreeMap<NodeId, u8>,
     /// For each asking peer: its nonce, and the value that `scrubs` must reach before this node
     /// answers.
     asked: BTreeMap<NodeId, ([u8; 16], u64)>,
-    unanswered: BTreeSet<NodeId>,
+    /// The groups of each open query.
+    unanswered: BTreeMap<NodeId, BTreeSet<Group>>,
     /// The number of completed scrubs.
     scrubs: u64,
 }
@@ -37,13 +42,15 @@ impl CheckpointQuery {
     /// Ignores any message but a query or an answer.
     pub(crate) fn receive(&mut self, from: NodeId, message: &[u8]) {
         match message.split_last_chunk() {
-            Some((QUERY, nonce)) => {
+            Some((head, nonce)) if let Some(groups) = head.strip_prefix(QUERY) => {
                 if self.asked.get(&from).is_none_or(|(known, _)| known != nonce) {
                     // Wait for two scrubs to end, because the running one may have read the
                     // checkpoints before this query.
                     self.asked.insert(from, (*nonce, self.scrubs + 2));
                 }
-                self.unanswered.insert(from);
+                let groups = groups.as_chunks().0.iter().take(GROUPS_MAX as usize);
+                self.unanswered
+                    .insert(from, groups.map(|it| Group::new(u32::from_le_bytes(*it))).collect());
             }
             Some((ANSWER, nonce)) if self.nonce == Some(*nonce) => {
                 self.confirmed.insert(from, ANSWER_LIFETIME);
@@ -53,11 +60,16 @@ impl CheckpointQuery {
     }
 
     /// Returns the next query for all peers.
-    pub(super) fn ask(&mut self) -> Option<Bytes> {
+    pub(super) fn ask(&mut self, damaged: &BTreeSet<Group>) -> Option<Bytes> {
+        if self.damaged != *damaged {
+            self.stop_asking();
+            self.damaged.clone_from(damaged);
+        }
         self.confirmed.values_mut().for_each(|lifetime| *lifetime -= 1);
         self.confirmed.retain(|_, lifetime| *lifetime > 0);
         self.nonce = self.nonce.or_else(|| Some(SessionId::random().ok()?.bytes()));
-        Some([QUERY, &self.nonce?].concat().into())
+        let groups = Vec::from_iter(damaged.iter().flat_map(|it| it.number().to_le_bytes()));
+        Some([QUERY, &groups, &self.nonce?].concat().into())
     }
 
     pub(super) fn stop_asking(&mut self) {
@@ -77,11 +89,12 @@ impl CheckpointQuery {
         self.asked.values().any(|(_, scrubs)| *scrubs > self.scrubs)
     }
 
-    /// Returns the answers that a node with intact checkpoints owes.
-    pub(super) fn answers(&mut self) -> Vec<(NodeId, Bytes)> {
-        let answer = |peer| {
+    /// Returns the answers to the queries that name none of this node's `damaged` groups.
+    pub(super) fn answers(&mut self, damaged: &BTreeSet<Group>) -> Vec<(NodeId, Bytes)> {
+        let answer = |(peer, groups)| {
             let (nonce, scrubs) = self.asked.get(&peer)?;
-            (*scrubs <= self.scrubs).then(|| (peer, [ANSWER, nonce].concat().into()))
+            (*scrubs <= self.scrubs && damaged.is_disjoint(&groups))
+                .then(|| (peer, [ANSWER, nonce].concat().into()))
         };
         std::mem::take(&mut self.unanswered).into_iter().filter_map(answer).collect()
     }
@@ -93,11 +106,12 @@ mod tests {
 
     #[test]
     fn answer_needs_a_whole_later_scrub_and_expires() {
+        let [own, other] = [0, 1].map(|number| BTreeSet::from([Group::new(number)]));
         let voters = [1, 2, 3].map(NodeId::new);
         let (mut asker, mut peer) = <(CheckpointQuery, CheckpointQuery)>::default();
         for is_confirmed in [false, false, true] {
-            peer.receive(voters[0], &asker.ask().unwrap());
-            peer.answers().iter().for_each(|(_, answer)| asker.receive(voters[1], answer));
+            peer.receive(voters[0], &asker.ask(&own).unwrap());
+            peer.answers(&other).iter().for_each(|(_, answer)| asker.receive(voters[1], answer));
             assert_eq!(
                 (asker.is_confirmed_by(&voters), peer.wants_scrub()),
                 (is_confirmed, !is_confirmed)
@@ -105,7 +119,9 @@ mod tests {
             peer.scrub_ended();
         }
         assert!(!asker.is_confirmed_by(&[1, 2, 3, 4].map(NodeId::new)));
-        (0..ANSWER_LIFETIME).for_each(|_| drop(asker.ask()));
+        peer.receive(voters[0], &asker.ask(&own).unwrap());
+        assert_eq!(peer.answers(&own), [], "the peer has the same damage");
+        (0..ANSWER_LIFETIME).for_each(|_| drop(asker.ask(&own)));
         assert!(!asker.is_confirmed_by(&voters));
     }
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use quorate_replicator::{Channel, DamageMetrics, Transport, TransportExt as _};
 use quorate_storage::{Disk, Group, Scrubber};
+use tokio::runtime::Handle;
 
 use super::marker;
 use crate::command::Command;
@@ -124,10 +125,11 @@ impl Scrub {
             marker::write(&*self.root, &found.new);
         }
         self.report(now, found.new);
-        let has_state = found.checkpoints.is_empty() && !self.shared.status_cache().lacks_state();
+        let lacks_state = self.shared.status_cache().lacks_state();
+        let has_state = found.checkpoints.is_empty() && !lacks_state;
         self.metrics.is_unmended =
             self.metrics.last.is_some() && (found.log.is_some() || !has_state);
-        self.exchange(now, !found.checkpoints.is_empty(), has_state);
+        self.exchange(now, &found.checkpoints, lacks_state);
         self.flush_if_idle();
         // Do not ask for a restart while the log is damaged: only the running process knows that no
         // needed entry is lost.
@@ -143,19 +145,19 @@ impl Scrub {
         }
     }
 
-    fn exchange(&mut self, now: Duration, is_damaged: bool, has_state: bool) {
+    fn exchange(&mut self, now: Duration, damaged: &BTreeSet<Group>, lacks_state: bool) {
         let Some(transport) = &self.transport else { return };
         let mut query = self.shared.checkpoint_query();
         if query.wants_scrub() {
             self.step_at = self.step_at.min(now);
         }
-        if is_damaged {
-            query.ask().inspect(|it| drop(transport.broadcast(Channel::Requests, it)));
-            return;
+        if damaged.is_empty() {
+            query.stop_asking();
+        } else {
+            query.ask(damaged).inspect(|it| drop(transport.broadcast(Channel::Requests, it)));
         }
-        query.stop_asking();
-        if has_state && self.failures[0].is_none() {
-            for (peer, answer) in query.answers() {
+        if !lacks_state && self.failures[0].is_none() {
+            for (peer, answer) in query.answers(damaged) {
                 // The peer asks again.
                 let _ = transport.send(peer, Channel::Requests, answer);
             }
@@ -218,12 +220,14 @@ pub(crate) enum Scrubbing {
 }
 
 impl Scrubbing {
-    pub(crate) fn start(mut scrub: Scrub, now: Duration) -> io::Result<Self> {
+    pub(crate) fn start(runtime: Handle, mut scrub: Scrub, now: Duration) -> io::Result<Self> {
         if scrub.shared.inbox.is_lockstep() {
             return Ok(Self::Stepped(Box::new(scrub), now));
         }
         let ((running, ended), began) = (mpsc::channel(), Instant::now());
         let thread = std::thread::Builder::new().name("quorate-scrub".into()).spawn(move || {
+            // The scrub sends messages, for which a transport may need its runtime.
+            let _context = runtime.enter();
             loop {
                 let pause = scrub.run(|| began.elapsed()).saturating_sub(began.elapsed());
                 if ended.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {

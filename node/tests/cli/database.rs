@@ -75,7 +75,14 @@ impl<const IS_CANONICAL: bool> Database for Store<IS_CANONICAL> {
     }
 
     fn records(&mut self) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        self.0.records()
+        let mut records = self.0.records()?;
+        for (key, value) in &mut records {
+            // A failure that names the first byte of a key flips a bit of that record.
+            if self.1.check(&key[..1].escape_ascii().to_string()).is_err() {
+                *value.last_mut().unwrap() ^= 1;
+            }
+        }
+        Ok(records)
     }
 
     fn snapshot(&mut self) -> Result<Snapshot> {
@@ -171,6 +178,15 @@ async fn fill_until_trimmed(node: &Node<()>) -> u64 {
 async fn fault_of(node: &Node<()>) -> String {
     let has_stopped = |health: &Health| matches!(health, Health::Faulted { .. });
     until("the node stops", PATIENCE, || node.status().health, has_stopped).await.to_string()
+}
+
+fn recover(data: &Path) {
+    let mut options = quorate::builtin::SwitchOptions::default();
+    (options.from_this_replica, options.allow_same_driver) = (true, true);
+    quorate::builtin::switch_with(&config_in(data), "local", &options, &|_| {
+        Box::new(machine(&Failing::default()))
+    })
+    .unwrap();
 }
 
 fn database_file(data: &Path) -> PathBuf {
@@ -309,6 +325,11 @@ async fn database_of_another_log_or_cluster_stops_the_start_and_is_kept() {
     }
     fs::rename(database, database_file(&ours)).unwrap();
     assert_eq!(add_one(&ours).await, 3);
+
+    // A recovery continues from the database.
+    fs::rename(database_file(&ours), database_file(&older)).unwrap();
+    recover(&older);
+    assert_eq!(add_one(&older).await, 4);
 }
 
 #[tokio::test]
@@ -395,4 +416,33 @@ async fn backup_of_a_running_node_restores_the_database() {
         restored.close().await.unwrap();
     }
     node.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn flipped_bit_in_a_record_stops_the_start() {
+    let (place, failing) = (TestDir::new(), Failing::default());
+    let node = open(config_in(&place.data())).await;
+    store(&node).propose(append()).await.unwrap();
+    node.close().await.unwrap();
+    for key in ["c", "h", "s"] {
+        failing.set(key);
+        let refused =
+            Node::open_with(config_in(&place.data()), machine(&failing)).await.unwrap_err();
+        assert!(refused.to_string().contains("checksum"), "{key}: {refused}");
+    }
+    assert_eq!(count(store(&open(config_in(&place.data())).await)).await, 1);
+}
+
+#[tokio::test]
+async fn recovery_continues_from_the_database_if_the_log_is_damaged() {
+    let place = TestDir::new();
+    let node = open(config_in(&place.data())).await;
+    store(&node).propose(append()).await.unwrap();
+    node.close().await.unwrap();
+    for file in fs::read_dir(place.data().join("log")).unwrap() {
+        fs::write(file.unwrap().path(), [7; 8192]).unwrap();
+    }
+    try_open(config_in(&place.data())).await.unwrap_err();
+    recover(&place.data());
+    assert_eq!(count(store(&open(config_in(&place.data())).await)).await, 1);
 }

@@ -4,6 +4,7 @@
 //! a node or a client. The state is stored once, need not fit in memory, and is not read when the
 //! node starts. `docs/database.md` is the manual.
 
+mod checksum;
 mod contract;
 mod handle;
 mod machine;

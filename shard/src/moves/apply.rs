@@ -119,7 +119,10 @@ impl MoveContext<'_> {
                 let departure = Some((self.batch.index, role.peer));
                 self.go_away(epoch, role.peer, Placement { departure, ..self.placement() });
             }
-            Step::Clear if role.phase == Phase::Clearing => self.clear(),
+            Step::Clear if role.phase == Phase::Clearing => {
+                self.core.removals -=
+                    self.clear(self.core.removals.min(DELETE_PREFIX_MAX as usize));
+            }
             Step::Unfence { .. } | Step::Release { .. } | Step::Clear => {}
         }
         Ok(encode_answer(&self.report()))
@@ -134,13 +137,28 @@ impl MoveContext<'_> {
         if !is_next || !can_move || target == self.batch.group {
             return;
         }
-        for deadline in deadlines(self.shard, self.state) {
-            self.core.deadlines.remove(&deadline);
-        }
-        self.core.histories.changed(self.shard, self.state.changes.bytes(), 0);
+        self.leave_indexes();
         let role = Role { epoch, phase: Phase::Leaving, peer: target };
         let fenced_at = self.state.time(self.now);
         self.place(Placement { role, fenced_at, ..self.placement() });
+    }
+
+    /// Takes the role that ends a [torn](super::torn) move.
+    pub(crate) fn settle(mut self, role: Role) {
+        let before = self.role().phase;
+        if !self.state.exists() {
+            self.core.bytes += NAMESPACE_BYTES;
+        } else if before == Phase::Serving {
+            self.leave_indexes();
+        }
+        if !before.is_readable() || role.phase != Phase::Serving {
+            self.core.retention.forget(self.shard, self.state);
+            self.clear(usize::MAX);
+        }
+        self.place(Placement { role, ..self.placement() });
+        if role.phase == Phase::Serving {
+            self.enter_indexes();
+        }
     }
 
     fn prepare(&mut self, source: GroupId) -> Result<(), Refusal> {
@@ -244,6 +262,17 @@ impl MoveContext<'_> {
         placement.role.phase = Phase::Serving;
         placement.next_key = Bytes::new();
         self.place(placement);
+        self.enter_indexes();
+    }
+
+    fn leave_indexes(&mut self) {
+        for deadline in deadlines(self.shard, self.state) {
+            self.core.deadlines.remove(&deadline);
+        }
+        self.core.histories.changed(self.shard, self.state.changes.bytes(), 0);
+    }
+
+    fn enter_indexes(&mut self) {
         self.core.deadlines.extend(deadlines(self.shard, self.state));
         self.core.histories.changed(self.shard, 0, self.state.changes.bytes());
     }
@@ -256,8 +285,8 @@ impl MoveContext<'_> {
         self.place(Placement { role, departure, ..Placement::default() });
     }
 
-    fn clear(&mut self) {
-        let max = self.core.removals.min(DELETE_PREFIX_MAX as usize);
+    /// Removes up to `max` rows and changes, and returns their number.
+    fn clear(&mut self, max: usize) -> usize {
         let rows = self.state.all_rows().take(max);
         let keys: Vec<(u8, Key)> = rows.map(|(table, row)| (table, row.key().into())).collect();
         let (mut removed, mut freed) = (keys.len(), 0);
@@ -274,10 +303,10 @@ impl MoveContext<'_> {
             (removed, freed) = (removed + 1, freed + change.cost());
         }
         self.state.changes.shrink_to_fit();
-        self.core.removals -= removed;
         self.account(freed, 0);
         let Role { epoch, peer, .. } = self.role();
         self.go_away(epoch, peer, self.placement());
+        removed
     }
 
     /// Replaces the placement in the shard, the journal and the group's index.

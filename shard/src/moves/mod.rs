@@ -32,6 +32,7 @@ mod pages;
 mod rebalance;
 pub(crate) mod router;
 pub(crate) mod step;
+pub(crate) mod torn;
 
 pub use client::Moves;
 pub use error::MoveError;

@@ -1,6 +1,5 @@
 //! The state machine around a database.
 
-use std::borrow::Cow;
 use std::fmt;
 use std::io::Read;
 use std::path::Path;
@@ -16,6 +15,7 @@ use quorate_shard::Guards;
 use quorate_shard::state::Context;
 use quorate_shard::state::wire::Encoding;
 
+use super::checksum::Checksum;
 use super::contract::{self, Database, failed};
 use super::outline::Outline;
 use super::readers::{GroupReaders, Slot};
@@ -40,6 +40,7 @@ pub struct Machine<D: Database> {
     opened: Option<(D, Directory)>,
     /// Why a command has failed. No further command or commit reaches the database.
     failure: Option<String>,
+    checksum: Checksum,
     /// The slot and the namespace of the running command. They stay after a panic.
     running: Option<(u32, ShardKey)>,
 }
@@ -66,6 +67,7 @@ impl<D: Database> Machine<D> {
             applied: None,
             opened: None,
             failure: None,
+            checksum: Checksum::default(),
             running: None,
         }
     }
@@ -106,6 +108,7 @@ fn run<D: Database>(
 
 impl<D: Database> StateMachine for Machine<D> {
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+        self.checksum.follow(outcomes.protocol());
         let Self { guards, opened, failure, running, .. } = self;
         let protocol = outcomes.protocol();
         let mut run = |item: &BatchFrame, command: &[u8], context: &Context| {
@@ -184,7 +187,9 @@ impl<D: Database> OwnDisk for Machine<D> {
         let database = (self.open)((*directory).as_ref()).map_err(failed("open"))?;
         self.opened = Some((database, directory));
         let records = self.database().records().map_err(failed("records"))?;
-        let records = Vec::from_iter(records.into_iter().map(|(key, it)| (key.into(), it.into())));
+        let mut records =
+            Vec::from_iter(records.into_iter().map(|(key, it)| (key.into(), it.into())));
+        self.checksum = Checksum::verify(&mut records)?;
         self.guards.restore(records.iter().map(|(key, value)| (key, value)))?;
         self.without_reader(|_| Ok(()))?;
         if records.is_empty() {
@@ -203,8 +208,7 @@ impl<D: Database> OwnDisk for Machine<D> {
     fn commit(&mut self, records: &[Pair]) -> Result<(), String> {
         self.failure.clone().map_or(Ok(()), Err)?;
         let (own, slot) = (self.guards.take_changes(), Arc::clone(&self.slot));
-        let records =
-            if own.is_empty() { Cow::from(records) } else { [records, &own].concat().into() };
+        let records = self.checksum.seal([records, &own].concat());
         let mut committed = slot.committed.write().unwrap_or_else(PoisonError::into_inner);
         self.database().commit(&records).map_err(failed("commit"))?;
         *committed = self.applied.take().or(*committed);
@@ -227,8 +231,10 @@ impl<D: Database> OwnDisk for Machine<D> {
     fn install(&mut self, snapshot: &mut dyn Read, records: &[Pair]) -> Result<(), String> {
         // Queries must never see new content under the old rules.
         self.guards.restore(records.iter().filter_map(|it| Some((&it.key, it.value.as_ref()?))))?;
+        self.checksum.clear();
+        let records = self.checksum.seal(records.to_vec());
         self.without_reader(|database| {
-            database.install(snapshot, records).map_err(failed("install"))
+            database.install(snapshot, &records).map_err(failed("install"))
         })
     }
 

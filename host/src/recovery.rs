@@ -1,0 +1,87 @@
+//! Continues from what one stopped node has, in a new timeline.
+//!
+//! Even the only voter needs a new timeline: it may be an old copy of a node that has decided more.
+
+use std::collections::BTreeMap;
+
+use quorate_engine::{GroupStores, HandOver, HostCore, Note, RecoveredCheckpoint, ReplayReplica};
+use quorate_replicator::{GroupId, OpenError, Position};
+use quorate_storage::{DataDir, Group, LogReader};
+
+use crate::databases::open_copy;
+use crate::offline::{Offline, turn, unreplayable};
+use crate::waiters::NoResponders;
+
+/// The newest state of a group.
+enum Newest {
+    Replayed(Box<HostCore<NoResponders>>),
+    /// The log ends before the checkpoint or the database.
+    Stored(Box<ReplayReplica>),
+}
+
+impl Offline<'_> {
+    /// Replays the whole log, without the panicking steps at `skip`, and hands all groups over.
+    pub(crate) fn fork(
+        &self,
+        directory: &DataDir,
+        log: &LogReader,
+        mut groups: Vec<GroupStores>,
+        mut notes: BTreeMap<GroupId, Note>,
+        skip: &[Position],
+    ) -> Result<Vec<HandOver>, OpenError> {
+        for stored in &mut groups {
+            let taken = self.driver.take_for_decided(self.env.node, &mut stored.recovered);
+            taken.map_err(|problem| OpenError::Driver {
+                driver: self.driver.name().into(),
+                problem,
+            })?;
+        }
+        let (mut unused, mut forked_at) = (skip.to_vec(), BTreeMap::new());
+        // No group forks before all are replayed, because they settle torn moves together.
+        let states = 'replay: loop {
+            let mut states = Vec::new();
+            for ((number, stored), mut machine) in (0..).zip(&groups).zip(self.machines(true)?) {
+                let (group, last) = (GroupId::new(number), log.last(Group::new(number)));
+                if stored.checkpoints.latest().is_some_and(|it| it.index > last) {
+                    let mut checkpoint = open_copy(group, &mut *machine, stored.checkpoint()?)?;
+                    let checkpoint = checkpoint.as_mut().map(RecoveredCheckpoint::stored);
+                    states.push(Newest::Stored(
+                        ReplayReplica::new(group, machine, checkpoint)?.into(),
+                    ));
+                    continue;
+                }
+                let skipped = &mut notes.entry(group).or_default().skipped;
+                let mut core = self.begin(group, machine, stored, directory, Vec::new())?;
+                core.leave_out(skipped.clone(), forked_at.get(&group).copied());
+                if let Err(error) = turn(&mut core) {
+                    let culprit = core
+                        .culprit()
+                        .filter(|it| skip.contains(&it.position) && !skipped.contains(it))
+                        .ok_or(error)?;
+                    unused.retain(|position| *position != culprit.position);
+                    forked_at.entry(group).or_insert(culprit.position.index);
+                    skipped.push(culprit.clone());
+                    continue 'replay;
+                }
+                states.push(Newest::Replayed(core.into()));
+            }
+            break states;
+        };
+        check_all_used(&unused)?;
+        let timeline = self.timeline_fork()?(match &states[0] {
+            Newest::Replayed(core) => core.status().timeline,
+            Newest::Stored(replica) => replica.timeline(),
+        });
+        let forked = states.into_iter().map(|state| match state {
+            Newest::Replayed(core) => core.fork(timeline),
+            Newest::Stored(replica) => replica.fork(self.env.node, timeline),
+        });
+        forked.collect::<Result<_, _>>().map_err(unreplayable)
+    }
+}
+
+/// Fails if the operator has named a step that the replay has not skipped.
+pub(crate) fn check_all_used(unused: &[Position]) -> Result<(), OpenError> {
+    let Some(position) = unused.first() else { return Ok(()) };
+    Err(OpenError::Config { problem: format!("nothing panics at {position}") })
+}
