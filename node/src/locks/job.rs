@@ -99,6 +99,9 @@ impl<'a> Job<'a> {
         // command leaves behind are meant to stay.
         let reaches_children = !matches!(self.processes, Processes::Single(_));
         if reaches_children && (is_signalled || kill_at.is_some()) {
+            if kill_at.is_none() {
+                self.processes.signal_outsiders(Signal::TERM);
+            }
             self.processes.kill_at(kill_at.unwrap_or_else(|| Instant::now() + self.grace)).await;
         }
         if let Some(watchdog) = self.watchdog {
@@ -113,7 +116,7 @@ impl<'a> Job<'a> {
             && !matches!(self.processes, Processes::Group(..))
             && tcgetpgrp(io::stdin()) == Ok(getpgrp());
         if !is_delivered {
-            self.processes.signal(signal);
+            self.processes.forward(signal);
         }
     }
 

@@ -5,7 +5,7 @@ use std::fs;
 
 use rustix::process::{Pid, WaitOptions, getpid, waitpid};
 
-/// A process and its descendants, except daemons: those have started a session of their own.
+/// A process and its descendants, except daemons: those are orphans in a session of their own.
 #[derive(Debug)]
 pub(crate) struct ProcessTree {
     root: Process,
@@ -32,9 +32,7 @@ impl ProcessTree {
         members.sort_by_key(|member| member.identity.started);
         let mut next = 0;
         while let Some(&parent) = members.get(next) {
-            members.extend(others.extract_if(.., |other| {
-                other.parent == Some(parent.identity.id) && other.session == parent.session
-            }));
+            members.extend(others.extract_if(.., |other| other.parent == Some(parent.identity.id)));
             next += 1;
         }
         self.members = members.iter().map(|member| member.identity).collect();

@@ -38,22 +38,33 @@ impl Processes {
     /// Sends a signal to all. Errors are ignored: a process has exited, or we may not signal it.
     pub(crate) fn signal(&mut self, signal: Signal) {
         match self {
-            Self::Group(group, tree) => {
-                // Scan first: once a parent has exited, the scan may not find its children.
-                let members = tree.as_mut().map(ProcessTree::scan).unwrap_or_default();
-                let _ = kill_process_group(*group, signal);
-                match tree {
-                    Some(tree) if signal == Signal::KILL => kill_tree(tree),
-                    _ => members
-                        .into_iter()
-                        .filter(|id| getpgid(Some(*id)) != Ok(*group))
-                        .for_each(|id| _ = kill_process(id, signal)),
-                }
+            Self::Group(..) => {
+                self.forward(signal);
+                self.signal_outsiders(signal);
             }
             Self::Tree(tree) if signal == Signal::KILL => kill_tree(tree),
             Self::Tree(tree) => tree.scan().into_iter().for_each(|id| _ = kill_process(id, signal)),
             Self::Single(id) => _ = kill_process(*id, signal),
         }
+    }
+
+    /// Like [`signal`](Self::signal), but leaves out the processes that have left the command's
+    /// group. Their parents may forward the signal, and many programs abort at a second one.
+    pub(crate) fn forward(&mut self, signal: Signal) {
+        let Self::Group(group, tree) = self else { return self.signal(signal) };
+        // Scan first: once a parent has exited, a scan may not find its children.
+        tree.iter_mut().for_each(|tree| drop(tree.scan()));
+        let _ = kill_process_group(*group, signal);
+    }
+
+    /// Signals the processes that [`forward`](Self::forward) leaves out.
+    pub(crate) fn signal_outsiders(&mut self, signal: Signal) {
+        let Self::Group(group, Some(tree)) = self else { return };
+        if signal == Signal::KILL {
+            return kill_tree(tree);
+        }
+        let outsiders = tree.scan().into_iter().filter(|id| getpgid(Some(*id)) != Ok(*group));
+        outsiders.for_each(|id| _ = kill_process(id, signal));
     }
 
     /// Waits until all have exited, and kills those that remain at `deadline`.

@@ -152,7 +152,7 @@ fn processes_that_leave_the_process_group_end_with_the_lock() {
         let cluster = Cluster::new(1, "local").with_patient_client();
         let _nodes = cluster.serve_all();
         let script = "trap 'echo started >&2' USR1; \
-                      (trap '' USR1; exec bash -c 'set -m; sh stubborn.sh & wait') & wait; wait";
+                      (trap '' USR1; exec setsid sh stubborn.sh) & wait; wait";
         let mut holder = Process::spawn(lock_run(&cluster, "10s", script));
         let id = process_id(&cluster, "pid");
         holder.signal(Signal::USR1);
