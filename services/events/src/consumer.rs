@@ -169,10 +169,11 @@ impl EventStore {
     ) -> Result<(Assignment, bool), KvError> {
         match self.call(&shard, protocol::SYNC_GROUP, &(&request, number.unwrap_or(0))).await {
             // Below protocol version 6, the group refuses a numbered sync.
-            Err(KvError::Refused(Refusal::Malformed { .. })) if number.is_none() => {
+            Err(KvError::Refused(Refusal::Malformed { .. })) => {
                 Ok((self.call(&shard, protocol::SYNC_GROUP, &request).await?, false))
             }
-            synced => Ok((synced?, true)),
+            // A stored reply may be that of a sync without a number.
+            synced => Ok((synced?, !self.kv().idempotency_key().is_some_and(|it| it.is_repeat()))),
         }
     }
 
@@ -339,14 +340,10 @@ impl Consumer {
             advance(partitions, *mask, *committed.insert(upto.min(*next)));
         }
         // The member keeps its streams while it may handle the rest of the batch.
-        let is_partial = self.delivered.is_some_and(|it| it.committed < Some(it.last));
-        let was_member =
-            self.sync(if is_partial { SyncStep::Renew } else { SyncStep::Rebalance }).await?;
-        if is_partial {
-            // If the caller abandons the rest, the next poll must share the streams.
-            self.sync_at = Instant::now();
-        }
-        Ok(was_member && !has_moved)
+        let is_partial = self.unfinished() != 0;
+        let is_held =
+            if is_partial { self.renew().await? } else { self.sync(SyncStep::Rebalance).await? };
+        Ok(is_held && !has_moved)
     }
 
     /// Renews the lease while a batch takes long. Returns `false` if it had ended; abandon the
@@ -360,7 +357,16 @@ impl Consumer {
     ///
     /// Cancel safe: the next call continues where this one stopped.
     pub async fn renew(&mut self) -> Result<bool, KvError> {
-        self.sync(SyncStep::Renew).await
+        let was_member = self.sync(SyncStep::Renew).await?;
+        // A renewal shares no streams, so the next poll must do that.
+        self.sync_at = Instant::now();
+        // A cancelled sync may have hidden the end of the lease.
+        Ok(was_member && self.unfinished() & !mask_of(&self.assignment.partitions) == 0)
+    }
+
+    /// Returns the partitions of the last batch as bits, until it is committed to its end.
+    fn unfinished(&self) -> u32 {
+        self.delivered.filter(|it| it.committed < Some(it.last)).map_or(0, |it| it.mask)
     }
 
     /// Leaves the group, so that the others take over without waiting for the lease.

@@ -63,7 +63,12 @@ impl GroupRow {
     fn write(&self, context: &mut ShardContext<'_>, key: &[u8]) -> Result<(), Refusal> {
         let mut row = Vec::new();
         envelope::write_body(&mut row, self);
-        context.put(GROUPS, key, self.members.values().min().copied(), &[&row])
+        let deadline = self.members.values().min().copied();
+        // Trims wait for the group, so it must advance in a full namespace. Its row is bounded.
+        match context.protocol() >= 6 && context.get(GROUPS, key).is_some() {
+            true => context.put_beyond_limits(GROUPS, key, deadline, &[&row]),
+            false => context.put(GROUPS, key, deadline, &[&row]),
+        }
     }
 
     /// Removes the members for which `stays` is false, and frees their partitions.

@@ -6,7 +6,8 @@ use quorate_events::protocol::{
     Assignment, GroupSync, NO_GROUP, OTHER_FILTER, SyncStep, partition,
 };
 use quorate_events::{ArchiveJob, Filter, Group, Place, Removed, Saved};
-use quorate_shard::{Limits, Refusal};
+use quorate_shard::kv::Op;
+use quorate_shard::{Limits, Refusal, envelope};
 
 use crate::support::*;
 
@@ -127,4 +128,19 @@ fn numbered_sync_needs_protocol_6_and_its_number_is_stored() {
     sync(harness, join(2)).unwrap();
     harness.reopen();
     assert_eq!([0, 1, 2].map(|number| owned(harness, number)), [Ok(32), Ok(32), Ok(16)]);
+}
+
+#[test]
+fn only_an_existing_group_works_in_a_full_state() {
+    let mut limits = Limits::default();
+    (limits.state_bytes_max, limits.changes_max) = (4096, 0);
+    let harness = &mut Harness::new(limits);
+    sync(harness, join(1)).unwrap();
+    let fits = |bytes: &usize| {
+        let answer = harness.apply(Op::put(b"filler", &vec![0; *bytes]).encode());
+        envelope::open_answer(&answer).unwrap().is_ok()
+    };
+    (0..4096).rev().find(fits).unwrap();
+    sync(harness, join(2)).unwrap();
+    sync(harness, GroupSync { group: "new".into(), ..join(1) }).unwrap_err();
 }

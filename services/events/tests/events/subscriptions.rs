@@ -321,3 +321,16 @@ async fn new_group_reports_a_loss_only_after_a_given_position() {
     assert!(matches!(resumed.next().await, Err(SubscriptionError::Lost)));
     assert_eq!(names(&resumed.next().await.unwrap()), ["c1"]);
 }
+
+#[tokio::test]
+async fn member_that_only_renews_and_polls_shares_its_streams() {
+    let (store, shard) = open().await;
+    append(&store, &shard, "a").await;
+    let join = async || store.join(&shard, "g", GroupOptions::default().lease(LONG)).await.unwrap();
+    let (mut first, mut second) = (join().await, join().await);
+    first.next().await.unwrap();
+    assert!(first.renew().await.unwrap());
+    first.poll(Duration::ZERO).await.unwrap();
+    second.commit(Place::default()).await.unwrap();
+    assert!(second.is_settled());
+}
