@@ -241,12 +241,13 @@ async fn revoke(
             ))
         })?;
     }
-    let has_key = |name: &&str| policies[0].keys().any(|(principal, _)| principal == *name);
+    let signer = policies[0].keys().find(|(name, _)| Some(*name) == arguments.client.as_deref());
     // Rules need the key of the root, so the administrator can only replace that one.
-    let signer = arguments.client.as_deref().filter(has_key).filter(|name| *name != ROOT);
+    if let Some((name, key)) = signer.filter(|(name, _)| *name != ROOT) {
+        entries.push((sha256_hex(key.as_bytes()), format!("signing key of {name}")));
+    }
     let edit = |policy: &mut Policy| {
-        // Only the node that a client dials checks its TLS key, and a validator may skip that.
-        signer.iter().for_each(|name| policy.remove_key(name));
+        remove_signing_keys(policy, &entries);
         entries.iter().try_for_each(|(id, name)| policy.revoke_key(id, name))
     };
     let policy = client
@@ -266,8 +267,8 @@ async fn revoke(
     // write lease ends, so wait that long. By then, the next certificate of a revoked client is
     // valid, too.
     tokio::time::sleep(WRITE_LEASE + CLOCK_RATE_MARGIN).await;
-    if let Some(name) = arguments.client.as_deref().filter(has_key) {
-        let state = if signer.is_some() { "is removed, too" } else { "stays valid" };
+    if let Some((name, _)) = signer {
+        let state = if name == ROOT { "stays valid" } else { "is removed, too" };
         eprint_line(&format!(
             "the signing key of {name} {state}; `quorate access key` sets a new one"
         ));
@@ -275,6 +276,17 @@ async fn revoke(
     remaining(arguments, &keys).iter().for_each(|advice| eprint_line(advice));
     check_in_effect(client, &keys).await?;
     Ok(entries)
+}
+
+/// Removes the signing keys whose hashes are `revoked`. Only the node that a client dials checks
+/// its TLS key, and a validator may skip that.
+fn remove_signing_keys(policy: &mut Policy, revoked: &[(String, String)]) {
+    let is_revoked = |key: &str| {
+        let hash = sha256_hex(key.as_bytes());
+        revoked.iter().any(|(id, _)| *id == hash)
+    };
+    let names = policy.keys().filter(|(_, key)| is_revoked(key)).map(|(name, _)| name.to_owned());
+    Vec::from_iter(names).iter().for_each(|name| policy.remove_key(name));
 }
 
 /// Fails if the revocation of a node's or an issuer's key still needs the approval of operators.

@@ -158,6 +158,8 @@ fn card_with_the_keys_of_another_is_refused() {
     copied["client_requests"] = first["client_requests"].clone();
     place.write("copied.card", copied.to_string());
     place.ok("init-cluster --cards n1/n1.card --out cluster");
+    let administrator = fs::read_to_string(place.path("cluster/client/client.toml")).unwrap();
+    assert!(administrator.contains("confirm_answers  = true"), "{administrator}");
     for line in [
         "init-cluster --cards n1/n1.card,copied.card --out other",
         "init-node --card copied.card --authority cluster",
@@ -188,7 +190,15 @@ fn revocation_of_a_client_removes_its_signing_key() {
         admin(&format!("access key {name} {}", key.trim()));
     }
     admin("access grant client * admin");
-    admin("certs revoke --client ann --authority c");
-    let listed = admin("access list -o json");
-    assert_eq!(keys.map(|(_, key)| listed.contains(key.trim())), [true, true, false], "{listed}");
+    for revocation in ["--client ann", "--again"] {
+        admin(&format!("certs revoke {revocation} --authority c"));
+        let listed = admin("access list -o json");
+        assert_eq!(
+            keys.each_ref().map(|(_, key)| listed.contains(key.trim())),
+            [true, true, false],
+            "{listed}"
+        );
+        // A recovery can bring the key back.
+        admin(&format!("access key ann {}", keys[2].1.trim()));
+    }
 }

@@ -236,7 +236,9 @@ impl<'a> Issuer<'a> {
         let subject = Subject::client(self.cluster.id, name).map_err(Failure::usage)?;
         let issued = self.issue(&subject, days)?;
         let founding = self.cluster.founding.as_ref();
-        let config = client_toml(self.cluster, name, false);
+        // In a consortium, one validator could otherwise show the administrator an invented policy.
+        let config =
+            client_toml(self.cluster, name, founding.is_some_and(|it| !it.cards.is_empty()));
         self.directory(directory, "client", &issued, &config, |directory| {
             founding.map_or(Ok(()), |founding| founding.write_genesis(directory))
         })
