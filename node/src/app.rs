@@ -107,7 +107,7 @@ impl App {
     }
 
     /// Lets the `serve` processes run `handler` for the effects of `T`, as [`Node::run_effects`].
-    /// The handler has threads of its own, so a call that blocks delays only other effects.
+    /// Each call has a thread of its own, so one that blocks holds up only its namespace.
     pub fn effects<T: Emits>(self, handler: impl EffectHandler<T::Effect>) -> Self {
         self.task(|node| async move { node.run_effects::<T>(OnOwnThreads::new(handler)).await })
     }

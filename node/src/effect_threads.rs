@@ -9,10 +9,17 @@ use std::sync::{Arc, LazyLock};
 use quorate::shard::state::wire::Request;
 use quorate::state::{Effect, EffectHandler};
 use tokio::runtime::{Builder, Runtime};
-use tokio::task::JoinSet;
+use tokio::sync::oneshot;
+
+/// Each running call has a thread. A runner has at most 1,024, and they may need further ones.
+const THREADS_MAX: usize = 2048;
 
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
-    Builder::new_multi_thread().thread_name("quorate-effects").enable_all().build()
+    Builder::new_multi_thread()
+        .max_blocking_threads(THREADS_MAX)
+        .thread_name("quorate-effects")
+        .enable_all()
+        .build()
 });
 
 pub(crate) struct OnOwnThreads<H>(Arc<H>);
@@ -32,12 +39,17 @@ impl<V: Send + 'static, H: EffectHandler<V>> EffectHandler<V> for OnOwnThreads<H
         Box::pin(async move {
             let runtime =
                 RUNTIME.as_ref().map_err(|error| format!("cannot start threads: {error}"))?;
-            // Dropping the set cancels the call.
-            let mut task = JoinSet::new();
-            task.spawn_on(async move { handler.call(effect).await }, runtime.handle());
-            task.join_next()
+            // Dropping the sender cancels the call.
+            let (_wanted, cancelled) = oneshot::channel::<()>();
+            let call = async move {
+                tokio::select! {
+                    ended = handler.call(effect) => ended,
+                    _ = cancelled => Err("the call was cancelled".into()),
+                }
+            };
+            runtime
+                .spawn_blocking(|| runtime.handle().block_on(call))
                 .await
-                .expect("the set has a task")
                 .map_err(|error| error.to_string())?
         })
     }

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use quorate_lock::Locks;
 use quorate_replicator::{Error, ErrorKind};
-use quorate_shard::Kv;
-use quorate_shard::state::{Emits, wire};
+use quorate_shard::state::{Emits, TypeStatus, wire};
+use quorate_shard::{Kv, envelope};
 
 use self::election::Election;
 use self::handler::{Effect, EffectHandler, Running};
@@ -40,14 +40,12 @@ pub async fn run_effects<T: Emits>(
         let outbox = Untyped::new(reader.clone(), &namespace, T::NAME);
         Box::pin(async move {
             let (value, is_whole) = decoded?;
-            // A newer program may leave out what it no longer needs.
             if !is_whole
-                && let Some(active) = outbox.active_version().await.map_err(|it| it.to_string())?
-                && active > T::VERSION
+                && is_outdated::<T>(&outbox.type_status().await.map_err(|it| it.to_string())?)
             {
-                return Err(format!(
-                    "this program would ignore a part of it; upgrade it to version {active}"
-                ));
+                return Err(
+                    "this program may ignore a part of it; run the program of the nodes".into()
+                );
             }
             handler.call(Effect { id, namespace, value }).await
         })
@@ -81,4 +79,11 @@ fn decode<T: Emits>(encoded: &[u8]) -> Result<(T::Effect, bool), String> {
         wire::decode(encoded).map_err(|it| format!("this program cannot decode it: {it}"))?;
     let is_whole = wire::Encoding::of(encoded).encode(&value).is_ok_and(|again| again == encoded);
     Ok((value, is_whole))
+}
+
+/// Returns whether the nodes may emit fields that this program has never known. Their own program,
+/// or a newer one, may leave out what it no longer needs.
+fn is_outdated<T: Emits>(status: &TypeStatus) -> bool {
+    let of_node = envelope::encode_op(wire::DEFINE, &wire::definition_of(status));
+    status.active_version >= Some(T::VERSION) && of_node != wire::definition::<T>()
 }

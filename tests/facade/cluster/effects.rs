@@ -436,6 +436,7 @@ async fn only_a_newer_runner_may_ignore_a_field_of_an_effect() {
     let handler =
         move |effect: Effect<Amount>| std::future::ready(sender.send(effect.value.amount));
     timeout(MINUTE, node.run_effects::<Till<1, Amount>>(handler.clone())).await.unwrap_err();
+    timeout(MINUTE, node.run_effects::<Till<2, Amount>>(handler.clone())).await.unwrap_err();
     assert_eq!((amounts.try_recv(), amounts.len()), (Ok(1), 0));
     timeout(MINUTE, node.run_effects::<Till<3, Amount>>(handler)).await.unwrap_err();
     assert_eq!(amounts.try_recv(), Ok(2));

@@ -3,6 +3,7 @@
 use quorate_replicator::{Bytes, Error, ErrorKind};
 use quorate_shard::envelope;
 use quorate_shard::limits::{EMITTED_EFFECTS_MAX, OUTBOX_EFFECTS_MAX};
+use quorate_shard::state::TypeStatus;
 use quorate_shard::state::wire::{self, EffectId, Request};
 use serde_bytes::Bytes as ByteString;
 
@@ -20,13 +21,12 @@ impl Untyped {
 
     /// Fails if the node has no such type, whose outbox would look empty.
     pub async fn check_type(&self) -> Result<(), Error> {
-        let types = self.read(|options| self.kv.types(&self.namespace, options)).await?;
-        named(&types, &self.name).map(drop)
+        self.type_status().await.map(drop)
     }
 
-    pub(super) async fn active_version(&self) -> Result<Option<u32>, Error> {
+    pub(super) async fn type_status(&self) -> Result<TypeStatus, Error> {
         let types = self.read(|options| self.kv.types(&self.namespace, options)).await?;
-        Ok(named(&types, &self.name)?.active_version)
+        named(&types, &self.name).cloned()
     }
 
     /// Removes the waiting effects up to `last`, which is in the first page. Returns their number.
