@@ -8,7 +8,7 @@
 use quorate_replicator::ProposeError;
 use quorate_shard::access::Attributed;
 use quorate_shard::kv::KvReadError;
-use quorate_shard::{Guards, Refusal};
+use quorate_shard::{Guards, Refusal, envelope};
 
 use crate::protocol::Request;
 
@@ -49,7 +49,8 @@ fn names_principal(request: &Request) -> bool {
         Request::ProposeMany(frames) => frames,
         other => other.proven_frames(),
     };
-    frames.iter().any(|frame| Attributed::decode(&frame.payload).is_some())
+    let mut named = frames.iter().filter_map(|frame| Attributed::decode(&frame.payload));
+    named.any(|it| envelope::open_op(it.operation).is_ok())
 }
 
 /// Removes the mark of a request to a database.

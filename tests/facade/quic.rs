@@ -351,9 +351,9 @@ async fn client_of_a_custom_machine_cannot_name_a_principal() {
     let propose = async |payload: &'static [u8]| {
         session.propose(&shard, payload, Duration::from_secs(60)).await
     };
-    let refused = propose(b"\x01n\0\x0cquorate-root\0\0put").await.unwrap_err();
+    let refused = propose(b"\x01n\0\x0cquorate-root\0\0\x01\x01\0put").await.unwrap_err();
     assert_eq!(refused.kind(), quorate::ErrorKind::Invalid, "{refused}");
-    propose(b"\x01n\0only the same header").await.unwrap();
+    propose(b"\x01n\0\x03ann\0\0no operation").await.unwrap();
     client.close().await;
     node.close().await.unwrap();
 }
