@@ -243,7 +243,7 @@ impl Inbound for Receiver {
             // The message is either a query or an answer about damage, or it comes from another
             // version or a faulty node.
             self.answerer.shared.checkpoint_query().receive(from, &message);
-            Box::pin(self.answerer.answer(from, &message)).await;
+            Box::pin(self.answerer.answer(from, &message, &self.runtime)).await;
             return;
         };
         let Some(inspector) = self.inspectors.get(group.number() as usize) else { return };

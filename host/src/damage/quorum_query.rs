@@ -19,6 +19,7 @@ use quorate_replicator::{
     BulkOffer, BulkSink, Channel, Clock, Consistency, Inbound, NodeId, PeerState, SessionId,
     Tolerance, Transport, TransportExt as _, planted,
 };
+use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
@@ -87,7 +88,12 @@ pub(crate) struct Answerer {
 
 impl Answerer {
     /// Returns `None` unless `message` is the query of a member, and each group has a quorum.
-    pub(crate) async fn answer(&self, from: NodeId, message: &[u8]) -> Option<()> {
+    pub(crate) async fn answer(
+        &self,
+        from: NodeId,
+        message: &[u8],
+        runtime: &Handle,
+    ) -> Option<()> {
         let (nonce, founding) = message.strip_prefix(QUERY)?.split_first_chunk::<16>()?;
         let (began, groups) = (self.clock.now(), self.shared.status_cache().groups().len());
         let read = |group| {
@@ -107,6 +113,7 @@ impl Answerer {
         let is_same = founding.is_empty() || first.membership.founding?.to_le_bytes() == founding;
         (is_same && first.members.iter().chain(&first.learners).any(|it| *it == from))
             .then_some(())?;
+        let _context = runtime.enter();
         self.transport
             .upgrade()?
             .send(from, Channel::Requests, [ANSWER, nonce].concat().into())
