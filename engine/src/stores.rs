@@ -10,8 +10,7 @@ use std::sync::Arc;
 use quorate_replicator::{GroupId, OpenError, StateMachine};
 use quorate_storage::{
     CheckpointError, CheckpointMode, CheckpointStore, DataDir, DataDirError, DataMode, Disk, Group,
-    Identity, Log, LogConfig, LogError, LogMode, MemoryDisk, Opening, Recovered, Summary,
-    shell_word,
+    Identity, Log, LogConfig, LogError, Recovered, Summary, shell_word,
 };
 
 use crate::checkpoints::recovered::RecoveredCheckpoint;
@@ -93,7 +92,6 @@ impl Stores {
 
     /// Opens the stores and the databases even if the log ends before a checkpoint or a database.
     /// The node may then have forgotten votes, so it must continue in a new timeline.
-    /// If each group has a database, a damaged log counts as empty.
     ///
     /// # Errors
     ///
@@ -183,30 +181,13 @@ impl Stores {
             DataMode::ReadOnly => BTreeMap::new(),
             DataMode::Create | DataMode::Existing => checkpoints.iter().filter_map(floor).collect(),
         };
-        let can_do_without_log = accepts_short_log
-            && !databases.is_empty()
-            && databases.iter().all(|it| it.log_watermark() > 0);
-        let found = match opened.open_log(log.clone(), watermark, floors) {
-            Err(error) if can_do_without_log && error.damage().is_some() => {
-                tracing::warn!(
-                    "continuing from the last commit of each database, without the damaged log"
-                );
-                let opening = Opening {
-                    store: opened.store(),
-                    durable_lsn: 0,
-                    floors: BTreeMap::new(),
-                    mode: LogMode::Create,
-                };
-                Log::open(Arc::new(MemoryDisk::new()), log, &opening).map_err(DataDirError::from)
-            }
-            found => found,
-        };
-        let (log, mut recovered) = found.map_err(|error| match (furthest, error) {
-            (Some(database), DataDirError::Log(error @ LogError::Corrupt { .. })) => {
-                database.is_ahead_of_log(&error)
-            }
-            (_, error) => refused(error),
-        })?;
+        let (log, mut recovered) =
+            opened.open_log(log, watermark, floors).map_err(|error| match (furthest, error) {
+                (Some(database), DataDirError::Log(error @ LogError::Corrupt { .. })) => {
+                    database.is_ahead_of_log(&error)
+                }
+                (_, error) => refused(error),
+            })?;
         let mut groups = Vec::with_capacity(checkpoints.len());
         for (group, mut checkpoints) in checkpoints {
             let recovered = recovered.remove(&group).unwrap_or_default();

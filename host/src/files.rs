@@ -157,7 +157,26 @@ pub(crate) fn open(
             Mender { disk, identity, log: &config.log, can_get_state }.open(open)?
         }
         Purpose::Recovery => {
-            Stores::open_for_recovery(disk, &env.data_dir, identity, stores, owners)?
+            let mut open = || {
+                Stores::open_for_recovery(
+                    Arc::clone(&disk),
+                    &env.data_dir,
+                    identity,
+                    stores.clone(),
+                    owners,
+                )
+            };
+            // No peer is left from which the node could get a state.
+            let mender = Mender {
+                disk: Arc::clone(&disk),
+                identity,
+                log: &config.log,
+                can_get_state: false,
+            };
+            match open() {
+                Err(OpenError::Corrupt { .. }) if matches!(mender.mend(), Ok(true)) => open()?,
+                opened => opened?,
+            }
         }
         _ => open()?,
     };

@@ -134,9 +134,8 @@ impl Offline<'_> {
     ) -> Result<(DataDir, Vec<GroupRestored>), OpenError> {
         let mut chunks = chunks.peekable();
         let (mut left, mut restored) = (Vec::<HandOver>::new(), Vec::new());
-        // Each group stops at the moment by its own clock, which can tear a move.
-        let mut machines = self.machines(until.is_some())?.peekable();
-        let router = machines.peek().and_then(|first| first.router()).filter(|_| until.is_some());
+        let mut machines = self.machines(true)?.peekable();
+        let router = machines.peek().and_then(|first| first.router());
         let (fork, mut timeline, mut replayed) = (self.timeline_fork()?, None, Vec::new());
         let mut hand_over = |replica: ReplayReplica| {
             let timeline = *timeline.get_or_insert_with(|| fork(replica.timeline()));
@@ -155,7 +154,11 @@ impl Offline<'_> {
         if let Some(chunk) = chunks.next().transpose()? {
             return Err(corrupt(format!("the backup has {chunk:?} out of order")));
         }
-        if let Some(shard) = router.and_then(|router| router.torn_move()) {
+        // Each group stops at a moment by its own clock, which can tear a move. Another moment
+        // avoids that, whereas the fork must settle the torn moves of a local backup.
+        if let Some(shard) =
+            router.filter(|_| until.is_some()).and_then(|router| router.torn_move())
+        {
             let problem = format!("{shard} was moving at that moment; choose another one");
             return Err(OpenError::Config { problem });
         }
