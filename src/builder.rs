@@ -193,6 +193,11 @@ impl NodeBuilder {
         mut machine: Box<dyn StateMachine>,
     ) -> Result<Node<()>, NodeError> {
         let readers = machine.own_disk().and_then(|database| database.readers());
+        if readers.is_some() && machine.begin_checkpoint().next().is_some() {
+            let problem = "the wrapper of a database has state of its own, which each restart \
+                           would lose; keep that state in the database";
+            return Err(OpenError::Config { problem: problem.into() }.into());
+        }
         let guards = readers
             .as_ref()
             .map_or_else(|| machine.access_rules(), |it| it.guards())

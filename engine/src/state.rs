@@ -147,6 +147,11 @@ pub fn checkpoint_position(
     Ok(Position { group, epoch: metadata.epoch, index, slot: u32::MAX })
 }
 
+/// Returns the protocol version of a checkpoint with this metadata.
+pub(crate) fn checkpoint_protocol(metadata: &[u8]) -> Result<ProtocolVersion, RestoreError> {
+    Ok(decode_metadata(metadata)?.0)
+}
+
 fn decode_metadata(metadata: &[u8]) -> Result<(ProtocolVersion, StateMetadata), RestoreError> {
     // The version comes first, so that it is readable in any future format.
     let version = match metadata {

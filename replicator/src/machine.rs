@@ -56,6 +56,7 @@ use crate::{Frame, GroupId, LogTime, Pair, Position, RestoreError, Router, Timel
 ///         Box::new([Pair::put("count", self.count.to_le_bytes().to_vec())].into_iter())
 ///     }
 ///     fn restore(&mut self, reader: &mut dyn CheckpointReader) -> Result<(), RestoreError> {
+///         self.count = 0;
 ///         while let Some((_, value)) = reader.next()? {
 ///             let bytes = value.as_ref().try_into();
 ///             let bytes = bytes.map_err(|_| RestoreError::new("count is not 8 bytes"))?;
@@ -88,6 +89,8 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// Without a checkpoint, the node applies its whole log to the machine as it was passed in.
     /// That machine must therefore be empty. State that outlives the process belongs in a
     /// `quorate::database::Database`.
+    ///
+    /// Discard all earlier state: the skip of a panic also calls this, possibly with no pairs.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! The pairs that the host commits in a database. Their keys and formats are stored.
 //!
 //! ```text
-//!   c           the checksum of all others, which the state machine adds and removes
+//!   c           the checksum of all others, which the state machine computes and checks
 //!   g <key>     a pair of the state machine: its access policy, versions and idempotency keys
 //!   h           the head: where the database stands, and which log it follows
 //!   k <index>   the slots of that batch whose frames were not accepted
@@ -16,6 +16,7 @@ use quorate_replicator::Pair;
 use quorate_storage::{DataDir, Index};
 use serde::{Deserialize, Serialize};
 
+pub(super) const CHECKSUM_KEY: u8 = b'c';
 const HEAD_KEY: u8 = b'h';
 const OMISSION_KEY: u8 = b'k';
 
@@ -87,6 +88,7 @@ impl Records {
                     let index = index.try_into().map_err(|_| "a key has the wrong length")?;
                     omissions.insert(Index::from_be_bytes(index), msgpack::decode_all(slots)?);
                 }
+                ([CHECKSUM_KEY], _) => {}
                 // The session table checks these keys.
                 _ => sessions.push((key, value)),
             }

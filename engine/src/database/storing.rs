@@ -2,14 +2,16 @@
 
 use std::io;
 
+use quorate_driver_api::ProtocolVersion;
 use quorate_replicator::own_disk::{Export, OwnDisk};
 use quorate_replicator::{GroupId, Pair, planted};
 use quorate_storage::{Changes, CheckpointError, CheckpointStore, CheckpointWrite, Summary};
 
 use super::chunks::{ChunkReader, ChunkWriter};
-use super::records::{Head, Stamp, omission_record};
+use super::records::{CHECKSUM_KEY, Head, Stamp, omission_record};
 use crate::checkpoints::local_metadata::{LocalMetadata, decode_omissions};
 use crate::checkpoints::recovered::RecoveredCheckpoint;
+use crate::state::checkpoint_protocol;
 
 /// Returns whether the checkpoint of a database is an export, and not only a position.
 pub const fn holds_export(summary: &Summary) -> bool {
@@ -83,6 +85,10 @@ pub fn install_export(
     let omissions = omissions.iter().map(|(index, slots)| omission_record(*index, Some(slots)));
     let mut records: Vec<_> = [head.record()].into_iter().chain(omissions).collect();
     records.extend(sessions.iter().map(|(key, value)| Pair::put(key.clone(), value.clone())));
+    if checkpoint_protocol(&head.metadata).map_err(|error| error.problem)? >= ProtocolVersion::V6 {
+        // The machine has seen no batch yet, so this asks it for the checksum.
+        records.push(Pair::put(vec![CHECKSUM_KEY], Vec::new()));
+    }
     planted!(SessionsNotInstalled, records.truncate(1));
     database.install(&mut ChunkReader::new(stored.machine), &records)?;
     Ok(RecoveredCheckpoint::of_database(meta, sessions))

@@ -425,6 +425,12 @@ async fn flipped_bit_in_a_record_stops_the_start() {
     store(&node).propose(append()).await.unwrap();
     node.close().await.unwrap();
     for key in ["c", "h", "s"] {
+        if key == "s" {
+            // The database installs a snapshot, and applies nothing after it.
+            recover(&place.data());
+            fs::remove_file(database_file(&place.data())).unwrap();
+            open(config_in(&place.data())).await.close().await.unwrap();
+        }
         failing.set(key);
         let refused =
             Node::open_with(config_in(&place.data()), machine(&failing)).await.unwrap_err();
@@ -434,15 +440,39 @@ async fn flipped_bit_in_a_record_stops_the_start() {
 }
 
 #[tokio::test]
-async fn recovery_continues_from_the_database_if_the_log_is_damaged() {
-    let place = TestDir::new();
-    let node = open(config_in(&place.data())).await;
-    store(&node).propose(append()).await.unwrap();
-    node.close().await.unwrap();
-    for file in fs::read_dir(place.data().join("log")).unwrap() {
-        fs::write(file.unwrap().path(), [7; 8192]).unwrap();
+async fn wrapper_of_a_database_is_refused_if_it_has_state() {
+    use quorate::{
+        Batch, CheckpointPairs, CheckpointReader, DatabaseHooks, Outcomes, RestoreError,
+        StateMachine,
+    };
+
+    #[derive(Debug)]
+    struct Wrapper(Machine<Store>, Option<Pair>);
+
+    impl StateMachine for Wrapper {
+        fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+            self.0.apply(batch, outcomes);
+        }
+
+        fn begin_checkpoint(&mut self) -> CheckpointPairs {
+            Box::new(self.1.clone().into_iter())
+        }
+
+        fn restore(
+            &mut self,
+            reader: &mut dyn CheckpointReader,
+        ) -> std::result::Result<(), RestoreError> {
+            self.0.restore(reader)
+        }
+
+        fn own_disk(&mut self) -> Option<DatabaseHooks<'_>> {
+            self.0.own_disk()
+        }
     }
-    try_open(config_in(&place.data())).await.unwrap_err();
-    recover(&place.data());
-    assert_eq!(count(store(&open(config_in(&place.data())).await)).await, 1);
+
+    let open =
+        |state| Node::open_with(Config::in_memory(), Wrapper(machine(&Failing::default()), state));
+    let refused = open(Some(Pair::put("count", "0"))).await.unwrap_err();
+    assert!(refused.to_string().contains("state of its own"), "{refused}");
+    open(None).await.unwrap().close().await.unwrap();
 }

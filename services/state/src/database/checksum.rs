@@ -46,6 +46,8 @@ impl Checksum {
 
     /// Returns the changes of a commit, followed by the new checksum.
     pub(super) fn seal(&mut self, mut changes: Vec<Pair>) -> Vec<Pair> {
+        // The records of a snapshot have an empty checksum if its protocol version allows one.
+        self.is_stored |= changes.extract_if(.., |pair| pair.key == KEY).count() > 0;
         changes.iter().for_each(|pair| self.set(&pair.key, pair.value.as_ref()));
         if self.is_stored && !changes.is_empty() {
             changes.push(Pair::put(KEY, self.sum.to_le_bytes().to_vec()));
