@@ -173,7 +173,15 @@ impl EventStore {
                 Ok((self.call(&shard, protocol::SYNC_GROUP, &request).await?, false))
             }
             // A stored reply may be that of a sync without a number.
-            synced => Ok((synced?, !self.kv().idempotency_key().is_some_and(|it| it.is_repeat()))),
+            Ok(assignment)
+                if number.is_none()
+                    && self.kv().idempotency_key().is_some_and(|it| it.is_repeat()) =>
+            {
+                let kv = self.kv().without_idempotency_key();
+                let is_numbered = kv.supports_protocol(&shard, 6, self.within).await;
+                Ok((assignment, matches!(is_numbered, Ok(true))))
+            }
+            synced => Ok((synced?, true)),
         }
     }
 
