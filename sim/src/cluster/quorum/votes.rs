@@ -373,8 +373,7 @@ impl Votes {
             (Ok(local), Ok(all)) => (local, all),
             (Err(why), _) | (_, Err(why)) => return wrong(why.to_string()),
         };
-        let is_there = |height: u64| (first..=local.height).contains(&height);
-        let expected: Vec<_> = all.changes.iter().filter(|it| is_there(it.height)).collect();
+        let expected: Vec<_> = all.changes.iter().filter(|it| it.height <= local.height).collect();
         if local.changes.iter().collect::<Vec<_>>() != expected {
             return wrong(format!("found changes {:?}, expected {expected:?}", local.changes));
         }
