@@ -303,7 +303,7 @@ impl Compaction {
     /// else makes a checkpoint due.
     pub(crate) fn abandon(&mut self) {
         (self.running, self.is_at_step, self.requested) = (None, false, 0);
-        // If the engine wants a checkpoint, it is told that none is available.
+        // Until the next batch, the engine's request for a seal starts no new checkpoint.
         self.is_wanted_in_vain = true;
     }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 /// The reason for which a skipped command is rejected. It is hashed, and must not change.
 pub(crate) const SKIPPED: &str = "an operator has skipped this command, because it panics";
 
-/// What one node persists about the panics and state differences of one group.
+/// A node's durable record of one group's panics and state mismatches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Note {
