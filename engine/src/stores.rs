@@ -32,6 +32,13 @@ pub struct StoresConfig {
     pub checkpoint_cache_bytes: usize,
 }
 
+/// How much of the log must be left.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LogNeeded {
+    Whole,
+    IntactPart,
+}
+
 /// An open data directory and its recovered contents.
 #[derive(Debug)]
 pub struct Stores {
@@ -87,10 +94,11 @@ impl Stores {
         config: StoresConfig,
         machines: &mut [Box<dyn StateMachine>],
     ) -> Result<(Self, Vec<OpenDatabase>), OpenError> {
-        Self::open_all(disk, path, identity, config, machines, false)
+        let opened = DataDir::open(disk, identity, config.mode, config.store);
+        Self::open_all(opened, path, config, machines, LogNeeded::Whole)
     }
 
-    /// Opens the stores and the databases even if the log ends before a checkpoint or a database.
+    /// Opens the stores and the databases even if the log is short, damaged or missing.
     /// The node may then have forgotten votes, so it must continue in a new timeline.
     ///
     /// # Errors
@@ -103,20 +111,20 @@ impl Stores {
         config: StoresConfig,
         machines: &mut [Box<dyn StateMachine>],
     ) -> Result<(Self, Vec<OpenDatabase>), OpenError> {
-        Self::open_all(disk, path, identity, config, machines, true)
+        let opened = DataDir::open_for_recovery(disk, identity);
+        Self::open_all(opened, path, config, machines, LogNeeded::IntactPart)
     }
 
     fn open_all(
-        disk: Arc<dyn Disk>,
+        opened: Result<DataDir, DataDirError>,
         path: &Path,
-        identity: &Identity,
         config: StoresConfig,
         machines: &mut [Box<dyn StateMachine>],
-        accepts_short_log: bool,
+        needed: LogNeeded,
     ) -> Result<(Self, Vec<OpenDatabase>), OpenError> {
         let directory = &path.display().to_string();
         let refused = |error| data_dir_error(directory, error);
-        let opened = DataDir::open(disk, identity, config.mode, config.store).map_err(refused)?;
+        let opened = opened.map_err(refused)?;
         let mut databases = Vec::with_capacity(machines.len());
         for (number, machine) in (0..).zip(machines) {
             let found = opened.database_dir(Group::new(number)).map_err(refused)?;
@@ -124,7 +132,7 @@ impl Stores {
             let (group, machine) = (GroupId::new(number), &mut **machine);
             databases.push(OpenDatabase::new(group, machine, found, &opened, directory)?);
         }
-        Ok((Self::recover(opened, directory, config, &databases, accepts_short_log)?, databases))
+        Ok((Self::recover(opened, directory, config, &databases, needed)?, databases))
     }
 
     /// Like [`open`](Self::open), for a directory that is already open.
@@ -137,7 +145,7 @@ impl Stores {
         directory: &str,
         config: StoresConfig,
     ) -> Result<Self, OpenError> {
-        Self::recover(opened, directory, config, &[], false)
+        Self::recover(opened, directory, config, &[], LogNeeded::Whole)
     }
 
     fn recover(
@@ -145,7 +153,7 @@ impl Stores {
         directory: &str,
         config: StoresConfig,
         databases: &[OpenDatabase],
-        accepts_short_log: bool,
+        needed: LogNeeded,
     ) -> Result<Self, OpenError> {
         let StoresConfig { store: _, mode, log, checkpoint_cache_bytes } = config;
         let refused = |error| data_dir_error(directory, error);
@@ -171,7 +179,6 @@ impl Stores {
         let furthest = databases.iter().max_by_key(|database| database.log_watermark());
         let furthest = furthest.filter(|database| database.log_watermark() > watermark);
         let watermark = furthest.map_or(watermark, OpenDatabase::log_watermark);
-        let watermark = if accepts_short_log { 0 } else { watermark };
         // Skip the entries that a checkpoint covers. Read-only mode loads all entries.
         let floor = |(group, store): (&Group, &CheckpointStore)| {
             let (index, database) = (store.latest()?.index, databases.get(group.number() as usize));
@@ -181,13 +188,16 @@ impl Stores {
             DataMode::ReadOnly => BTreeMap::new(),
             DataMode::Create | DataMode::Existing => checkpoints.iter().filter_map(floor).collect(),
         };
-        let (log, mut recovered) =
-            opened.open_log(log, watermark, floors).map_err(|error| match (furthest, error) {
-                (Some(database), DataDirError::Log(error @ LogError::Corrupt { .. })) => {
-                    database.is_ahead_of_log(&error)
-                }
-                (_, error) => refused(error),
-            })?;
+        let found = match needed {
+            LogNeeded::Whole => opened.open_log(log, watermark, floors),
+            LogNeeded::IntactPart => opened.open_log_for_recovery(log, floors),
+        };
+        let (log, mut recovered) = found.map_err(|error| match (furthest, error) {
+            (Some(database), DataDirError::Log(error @ LogError::Corrupt { .. })) => {
+                database.is_ahead_of_log(&error)
+            }
+            (_, error) => refused(error),
+        })?;
         let mut groups = Vec::with_capacity(checkpoints.len());
         for (group, mut checkpoints) in checkpoints {
             let recovered = recovered.remove(&group).unwrap_or_default();
@@ -207,7 +217,7 @@ impl Stores {
             let last = held.max(log.reader().last(group));
             if let Some(database) = databases.get(group.number() as usize)
                 && database.is_beyond(last)
-                && !accepts_short_log
+                && needed == LogNeeded::Whole
             {
                 return Err(database.is_ahead_of_log(&format_args!("the log ends at index {last}")));
             }

@@ -77,7 +77,7 @@ pub(crate) enum Purpose {
     Start(StateSource),
     /// A command works on the stopped node.
     Offline(DataMode),
-    /// The stopped node continues in a new timeline, so its log may have lost its end.
+    /// The stopped node continues in a new timeline, so its log may be incomplete.
     Recovery,
 }
 
@@ -157,6 +157,8 @@ pub(crate) fn open(
             Mender { disk, identity, log: &config.log, can_get_state }.open(open)?
         }
         Purpose::Recovery => {
+            // No peer is left that could send a state, but a database has it.
+            let can_get_state = !owners.is_empty();
             let mut open = || {
                 Stores::open_for_recovery(
                     Arc::clone(&disk),
@@ -166,13 +168,8 @@ pub(crate) fn open(
                     owners,
                 )
             };
-            // No peer is left from which the node could get a state.
-            let mender = Mender {
-                disk: Arc::clone(&disk),
-                identity,
-                log: &config.log,
-                can_get_state: false,
-            };
+            let disk = Arc::clone(&disk);
+            let mender = Mender { disk, identity, log: &config.log, can_get_state };
             match open() {
                 Err(OpenError::Corrupt { .. }) if matches!(mender.mend(), Ok(true)) => open()?,
                 opened => opened?,

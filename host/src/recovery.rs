@@ -9,7 +9,7 @@ use quorate_replicator::{GroupId, OpenError, Position};
 use quorate_storage::{DataDir, Group, LogReader};
 
 use crate::databases::open_copy;
-use crate::offline::{Offline, turn, unreplayable};
+use crate::offline::{Offline, corrupt, turn, unreplayable};
 use crate::waiters::NoResponders;
 
 /// The newest state of a group.
@@ -21,14 +21,25 @@ enum Newest {
 
 impl Offline<'_> {
     /// Replays the whole log, without the panicking steps at `skip`, and hands all groups over.
+    /// `damage` says why the log may be incomplete.
     pub(crate) fn fork(
         &self,
         directory: &DataDir,
         log: &LogReader,
+        damage: Option<String>,
         mut groups: Vec<GroupStores>,
         mut notes: BTreeMap<GroupId, Note>,
         skip: &[Position],
     ) -> Result<Vec<HandOver>, OpenError> {
+        let is_empty = |(number, stored): (u32, &GroupStores)| {
+            stored.checkpoints.latest().is_none() && log.last(Group::new(number)) == 0
+        };
+        if let Some(damage) = damage.as_ref().filter(|_| (0..).zip(&groups).all(is_empty)) {
+            return Err(corrupt(format!(
+                "{damage}, and no checkpoint or intact entry is left to continue from; restore a \
+                 backup"
+            )));
+        }
         for stored in &mut groups {
             let taken = self.driver.take_for_decided(self.env.node, &mut stored.recovered);
             taken.map_err(|problem| OpenError::Driver {
@@ -42,7 +53,8 @@ impl Offline<'_> {
             let mut states = Vec::new();
             for ((number, stored), mut machine) in (0..).zip(&groups).zip(self.machines(true)?) {
                 let (group, last) = (GroupId::new(number), log.last(Group::new(number)));
-                if stored.checkpoints.latest().is_some_and(|it| it.index > last) {
+                let is_behind = stored.checkpoints.latest().is_some_and(|it| it.index > last);
+                if is_behind || (damage.is_some() && last == 0) {
                     let mut checkpoint = open_copy(group, &mut *machine, stored.checkpoint()?)?;
                     let checkpoint = checkpoint.as_mut().map(RecoveredCheckpoint::stored);
                     states.push(Newest::Stored(
@@ -76,7 +88,15 @@ impl Offline<'_> {
             Newest::Replayed(core) => core.fork(timeline),
             Newest::Stored(replica) => replica.fork(self.env.node, timeline),
         });
-        forked.collect::<Result<_, _>>().map_err(unreplayable)
+        let mut forked: Vec<_> = forked.collect::<Result<_, _>>().map_err(unreplayable)?;
+        if let Some(damage) = damage {
+            for left in &mut forked {
+                // The new epoch has used one index.
+                let kept = left.state.position.index - 1;
+                left.missing = Some(format!("the batches after index {kept}, because {damage}"));
+            }
+        }
+        Ok(forked)
     }
 }
 

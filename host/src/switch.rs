@@ -279,14 +279,14 @@ impl Offline<'_> {
         };
         let Stores { directory, log, groups: mut stored } =
             open_stopped(self.driver.name(), self.config, self.env, self.machine, purpose)?;
-        match directory.check(&log).map_err(|error| (error.damage(), error)) {
-            Err((Some(damage), _)) if options.from_this_replica => tracing::warn!("{damage}"),
-            checked => drop(checked.map_err(|(_, error)| open_error(error))?),
-        }
+        let damage = match directory.check(&log).map_err(|error| (error.damage(), error)) {
+            Err((Some(damage), _)) if options.from_this_replica => Some(damage),
+            checked => checked.map(|_| None).map_err(|(_, error)| open_error(error))?,
+        };
         stored.iter_mut().try_for_each(|stored| stored.verify().map(drop))?;
         let notes = Notes::of(&directory).all(self.config.all_groups())?;
         let groups = match options.from_this_replica {
-            true => self.fork(&directory, &log.reader(), stored, notes, &options.skip)?,
+            true => self.fork(&directory, &log.reader(), damage, stored, notes, &options.skip)?,
             false => {
                 check_all_used(&options.skip)?;
                 self.hand_over(&directory, stored, notes)?

@@ -21,6 +21,7 @@ mod error;
 mod files;
 mod manifest;
 mod mending;
+mod remains;
 mod restore;
 mod scrubber;
 mod switch;
@@ -76,6 +77,8 @@ pub struct DataDir {
     /// The inventory's watermark: the last log block known to be durable. It is read before the
     /// log, because a running node may raise it meanwhile.
     watermark: Option<u64>,
+    /// The damage because of which only a part of the log was opened.
+    log_damage: Option<String>,
     // Dropped before the lock, so that no file is still writable when another node locks.
     _fence: Option<Fence>,
     _lock: Option<Box<dyn Debug + Send + Sync>>,
@@ -90,6 +93,26 @@ impl DataDir {
     ///
     /// See [`DataDirError`].
     pub fn open(
+        disk: Arc<dyn Disk>,
+        identity: &Identity,
+        mode: DataMode,
+        store: [u8; 16],
+    ) -> Result<Self, DataDirError> {
+        let opened = Self::lock_and_identify(disk, identity, mode, store)?;
+        if opened.has_lost_log()? {
+            return Err(DataDirError::NoLog);
+        }
+        if mode != DataMode::ReadOnly {
+            opened.remove_others()?;
+        }
+        Ok(opened)
+    }
+
+    fn has_lost_log(&self) -> Result<bool, DataDirError> {
+        Ok(self.manifest.has_log && !has_log(&*self.data)?)
+    }
+
+    fn lock_and_identify(
         disk: Arc<dyn Disk>,
         identity: &Identity,
         mode: DataMode,
@@ -143,24 +166,18 @@ impl DataDir {
             0 => Arc::clone(&disk),
             number => Arc::new(SubdirDisk::new(Arc::clone(&disk), data_path(number))),
         };
-        if manifest.has_log && !has_log(&*data)? {
-            return Err(DataDirError::NoLog);
-        }
         let watermark = Inventory::new(Arc::clone(&disk), manifest.store).watermark().ok();
-        let opened = Self {
+        Ok(Self {
             disk,
             data,
             manifest,
             mode,
             watermark,
+            log_damage: None,
             is_pending: false,
             _fence: fence,
             _lock: lock,
-        };
-        if mode != DataMode::ReadOnly {
-            opened.remove_others()?;
-        }
-        Ok(opened)
+        })
     }
 
     /// Opens the log, and creates it on first use.
@@ -277,7 +294,8 @@ impl DataDir {
 
     /// Copies the active data to an empty disk, and returns the number of bytes read.
     ///
-    /// The copy can be opened in place of this directory.
+    /// The copy can be opened in place of this directory. It has the inventory, so it keeps the
+    /// evidence of a loss. Unreadable sectors of the log become zeros.
     ///
     /// # Errors
     ///
@@ -285,6 +303,7 @@ impl DataDir {
     pub fn copy_to(&self, to: &dyn Disk) -> Result<u64, DataDirError> {
         let copy = || {
             let mut copied = files::copy_data(&*self.data, to, &data_path(self.manifest.switched))?;
+            copied += files::copy_inventory(&*self.disk, to)?;
             // The MANIFEST comes last, because it marks the copy as complete.
             copied += files::copy_file(&*self.disk, MANIFEST, to, MANIFEST)?;
             to.sync_dir("")?;

@@ -21,6 +21,7 @@ mod real_disk;
 mod sim_disk;
 mod subdir_disk;
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
 
@@ -211,6 +212,28 @@ pub(crate) fn open_if_exists(
 pub(crate) fn is_lost(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::UnexpectedEof
         || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
+}
+
+/// Reads at `offset`, with zeros in place of lost sectors. Returns the offsets of those sectors.
+pub(crate) fn read_sectors(
+    file: &dyn DiskFile,
+    offset: u64,
+    bytes: &mut [u8],
+) -> io::Result<BTreeSet<u64>> {
+    let mut lost = BTreeSet::new();
+    if file.read_at(offset, bytes).is_err() {
+        for (offset, sector) in (offset..).step_by(SECTOR_BYTES).zip(bytes.chunks_mut(SECTOR_BYTES))
+        {
+            match file.read_at(offset, sector) {
+                Err(error) if is_lost(&error) => {
+                    sector.fill(0);
+                    lost.insert(offset);
+                }
+                read => read?,
+            }
+        }
+    }
+    Ok(lost)
 }
 
 /// Whether an error reports a shortage that may pass: of disk space, quota or file descriptors.

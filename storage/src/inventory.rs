@@ -23,7 +23,7 @@ use crate::{Disk, DiskFile, OpenMode, replace_file};
 // These names are stored and must not change.
 pub(crate) const INVENTORY_DIR: &str = "inventory";
 pub(crate) const GUARD_DIR: &str = "switched-4294967295";
-const GUARD_SUBDIR: &str = "switched-4294967295/log";
+pub(crate) const GUARD_SUBDIR: &str = "switched-4294967295/log";
 pub(crate) const WATERMARK: &str = "watermark";
 pub(crate) const COVERAGE: &str = "coverage";
 

@@ -27,6 +27,7 @@ mod format;
 #[doc(hidden)]
 pub mod fuzzing;
 mod group_log;
+mod intact_part;
 mod opening;
 mod paths;
 mod queue;

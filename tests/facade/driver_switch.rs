@@ -111,27 +111,3 @@ async fn recovery_of_an_old_copy_continues_above_the_lost_writes() {
     }
     node.close().await.unwrap();
 }
-
-#[tokio::test]
-async fn recovery_mends_damage_that_a_checkpoint_covers() {
-    let (directory, within) = (tempfile::tempdir().unwrap(), std::time::Duration::from_secs(60));
-    let (config, shard) = (config(directory.path()), quorate::ShardKey::new("a", "b").unwrap());
-    let node = Node::open(config.clone()).await.unwrap();
-    let options = quorate::kv::PutOptions::default().within(within);
-    node.kv().put(&shard, b"old", b"covered value", options.clone()).await.unwrap();
-    node.checkpoint(within).await.unwrap();
-    node.kv().put(&shard, b"new", b"only in the log", options).await.unwrap();
-    node.close().await.unwrap();
-    let files = std::fs::read_dir(config.node.data_dir.join("log")).unwrap();
-    let damaged = files.map(|file| file.unwrap().path()).find_map(|path| {
-        let mut bytes = std::fs::read(&path).unwrap();
-        let at = bytes.windows(13).take(1 << 20).position(|it| it == b"covered value")?;
-        bytes[at] ^= 1;
-        Some(std::fs::write(path, bytes))
-    });
-    damaged.expect("the log has the value").unwrap();
-
-    let mut options = SwitchOptions::default();
-    (options.from_this_replica, options.allow_same_driver) = (true, true);
-    assert_eq!(switch(&config, "local", &options).unwrap().namespaces[0].keys, Some(2));
-}

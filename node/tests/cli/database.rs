@@ -330,6 +330,9 @@ async fn database_of_another_log_or_cluster_stops_the_start_and_is_kept() {
     fs::rename(database_file(&ours), database_file(&older)).unwrap();
     recover(&older);
     assert_eq!(add_one(&older).await, 4);
+    fs::remove_dir_all(older.join("switched-1/log")).unwrap();
+    recover(&older);
+    assert_eq!(add_one(&older).await, 5);
 }
 
 #[tokio::test]

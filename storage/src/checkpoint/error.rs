@@ -123,7 +123,8 @@ impl CheckpointError {
         }
     }
 
-    /// Describes the damage without advice for the operator, because the node mends it by itself.
+    /// Describes the damage without advice for the operator, because the node may recover by
+    /// itself.
     pub(crate) fn finding(&self) -> String {
         match self {
             Self::Damaged { path, what } => format!("{path} is damaged: {what}"),

@@ -37,8 +37,9 @@ pub enum DataDirError {
     /// The manifest records a log, but the log is missing.
     #[error(
         "the data directory has a MANIFEST but no log: this node's votes and acknowledged writes \
-         are missing; restore the directory from a backup or, in a cluster, remove it and let this \
-         node join as a new member"
+         are missing; check that its disk is mounted; in a cluster, let this node join with an \
+         empty directory; otherwise restore a backup, or go on from the last checkpoint with \
+         `quorate recover`"
     )]
     NoLog,
     /// The manifest is corrupt.

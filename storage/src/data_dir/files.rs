@@ -1,10 +1,11 @@
 //! The files of the log and the checkpoints: finding, copying and removing them.
 
+use std::collections::BTreeSet;
 use std::io;
 
-use crate::disk::list_if_exists;
-use crate::inventory::GUARD_DIR;
-use crate::{Disk, LOG_DIR, OpenMode};
+use crate::disk::{list_if_exists, read_sectors};
+use crate::inventory::{GUARD_DIR, GUARD_SUBDIR, INVENTORY_DIR, is_small_file};
+use crate::{Disk, LOG_DIR, OpenMode, set_aside};
 
 /// The directory that holds the checkpoints.
 pub const CHECKPOINT_DIR: &str = "checkpoint";
@@ -67,19 +68,40 @@ pub(super) fn measure_data(data: &dyn Disk) -> io::Result<u64> {
     list_data(data)?.into_iter().map(len).sum()
 }
 
-/// Removes all data from `disk`, except that after `active` driver switches.
-pub(super) fn remove_inactive(disk: &dyn Disk, active: u32) -> io::Result<()> {
-    for name in disk.list("")? {
-        let number = name.strip_prefix(SWITCHED).and_then(|number| number.parse().ok());
-        let of_first = [LOG_DIR, CHECKPOINT_DIR].contains(&&*name).then_some(0);
-        if let Some(number) = number.or(of_first)
-            && number != active
-            && name != GUARD_DIR
-        {
-            remove_data(disk, number)?;
+/// Durably copies the small files of a directory and its inventory. Returns the bytes read.
+pub(super) fn copy_inventory(disk: &dyn Disk, to: &dyn Disk) -> io::Result<u64> {
+    let mut copied = 0;
+    for dir in ["", INVENTORY_DIR, GUARD_SUBDIR] {
+        let mut names = list_if_exists(disk, dir)?;
+        names.retain(|name| !dir.is_empty() || is_small_file(name));
+        for name in &names {
+            let path = in_data(dir, name);
+            to.create_dir_all(dir)?;
+            copied += copy_file(disk, &path, to, &path)?;
+        }
+        if !names.is_empty() {
+            to.sync_dir(dir)?;
+            to.sync_dir(set_aside::parent(dir))?;
         }
     }
-    Ok(())
+    to.sync_dir("")?;
+    Ok(copied)
+}
+
+/// Returns the number of driver switches before each set of data on `disk`.
+pub(super) fn data_numbers(disk: &dyn Disk) -> io::Result<BTreeSet<u32>> {
+    let number = |name: String| match &*name {
+        GUARD_DIR => None,
+        LOG_DIR | CHECKPOINT_DIR => Some(0),
+        name => name.strip_prefix(SWITCHED)?.parse().ok(),
+    };
+    Ok(disk.list("")?.into_iter().filter_map(number).collect())
+}
+
+/// Removes all data from `disk`, except that after `active` driver switches.
+pub(super) fn remove_inactive(disk: &dyn Disk, active: u32) -> io::Result<()> {
+    let mut inactive = data_numbers(disk)?.into_iter().filter(|number| *number != active);
+    inactive.try_for_each(|number| remove_data(disk, number))
 }
 
 /// Lists the files in `data` as directory and name, except spare segments.
@@ -133,7 +155,11 @@ pub(super) fn copy_file(from: &dyn Disk, path: &str, to: &dyn Disk, copy: &str) 
     while at < len {
         let now = usize::try_from(len - at).map_or(COPY_BYTES, |left| left.min(COPY_BYTES));
         let bytes = &mut bytes[..now];
-        file.read_at(at, bytes)?;
+        // A recovery must be able to copy a damaged directory. Checksums show the zeros as damage.
+        match path.starts_with(LOG_DIR) || path.starts_with(INVENTORY_DIR) {
+            true => drop(read_sectors(&*file, at, bytes)?),
+            false => file.read_at(at, bytes)?,
+        }
         // The log relies on preallocated space, so its copy must have no holes.
         if path.starts_with(LOG_DIR) || bytes.iter().any(|byte| *byte != 0) {
             copy.write_at(at, bytes)?;

@@ -32,6 +32,9 @@ impl DataDir {
     ///
     /// [Damage](DataDirError::damage) that needs [`mend`](Self::mend), or a disk error.
     pub fn check(&self, log: &Log) -> Result<Vec<String>, DataDirError> {
+        if let Some(what) = self.log_damage.clone() {
+            return Err(DataDirError::Lost { what });
+        }
         self.check_log_end(log.durable_lsn())?;
         for number in self.coverage()?.checkpoints.into_keys() {
             let path = checkpoint_path(Group::new(number));
@@ -114,7 +117,7 @@ impl DataDir {
         self.watermark.map_or_else(|| self.inventory().watermark().map_err(inventory_error), Ok)
     }
 
-    fn coverage(&self) -> Result<Coverage, DataDirError> {
+    pub(super) fn coverage(&self) -> Result<Coverage, DataDirError> {
         Coverage::read(&self.inventory()).map_err(inventory_error)
     }
 

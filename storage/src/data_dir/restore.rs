@@ -59,6 +59,7 @@ impl EmptyDir {
             mode: DataMode::Create,
             is_pending: true,
             watermark: None,
+            log_damage: None,
             _fence: None,
             _lock: None,
         }

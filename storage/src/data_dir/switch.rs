@@ -54,6 +54,7 @@ impl DataDir {
             mode: DataMode::Create,
             is_pending: true,
             watermark: None,
+            log_damage: None,
             _fence: None,
             _lock: None,
         })

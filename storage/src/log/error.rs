@@ -22,9 +22,9 @@ pub enum LogError {
     },
     /// Durable data is corrupt. Unlike a torn tail, it is never truncated silently.
     #[error(
-        "the log is damaged at byte {offset} of segment {segment}{}: {what}; restore the data \
-         directory from a backup or, in a cluster, remove it and let this node join as a new \
-         member",
+        "the log is damaged at byte {offset} of segment {segment}{}: {what}; in a cluster, let \
+         this node join with an empty directory; otherwise restore a backup, or go on with the \
+         intact part with `quorate recover`",
         .group.map(|group| format!(" (group {})", group.number())).unwrap_or_default()
     )]
     Corrupt {
@@ -140,7 +140,8 @@ impl LogError {
         }
     }
 
-    /// Describes the damage without advice for the operator, because the node mends it by itself.
+    /// Describes the damage without advice for the operator, because the node may recover by
+    /// itself.
     pub(crate) fn finding(&self) -> String {
         match self {
             Self::Corrupt { segment, offset, what, .. } => {

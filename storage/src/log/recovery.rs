@@ -301,6 +301,11 @@ impl<'a> Fold<'a> {
         &mut self.builders[at].log
     }
 
+    /// Drops the records that wait for a trim, because the replay ends before it.
+    pub(super) fn drop_deferred(&mut self) {
+        self.builders.iter_mut().for_each(|builder| builder.ahead.clear());
+    }
+
     /// Returns an upper bound on the number of indexes that the segments can hold.
     fn reach(&self) -> u64 {
         self.log_bytes / RUN_HEADER as u64 + GAP_MAX

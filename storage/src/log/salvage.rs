@@ -26,7 +26,7 @@ use super::recovery::{
 };
 use super::shared::Damage;
 use super::{Log, LogConfig, LogError, LogMode, Opening};
-use crate::disk::is_lost;
+use crate::disk::read_sectors;
 use crate::set_aside::SetAside;
 use crate::{Disk, DiskFile, Group, Index, OpenMode, Record};
 
@@ -116,67 +116,109 @@ fn salvage(
     opening: &Opening,
     coverage: &LogCoverage,
 ) -> Result<Option<(Recovery, BTreeSet<u32>)>, LogError> {
-    let (names, mut files) = (Names::list(disk)?, BTreeMap::new());
-    let mut replay = Replay {
-        fold: Fold::new(&opening.floors, 0),
-        coverage,
-        is_proved: false,
-        end: None,
-        must_reach: opening.durable_lsn.max(coverage.lsn),
-        last_gap: Loc::NONE,
-        // Older segments may be missing.
-        damaged: names.segments.iter().take(1).map(|first| first - 1).collect(),
-    };
-    replay.fold.log_bytes = names.segments.len() as u64 * config.segment_bytes;
-    let mut ends_whole = false;
-    for &segment in &names.segments {
-        let (file, header) = replay.open(disk, segment, opening)?;
-        let (bytes, unreadable) = read_sectors(&*file, header.segment_bytes)
-            .map_err(LogError::io(format!("read segment {segment}")))?;
-        let scan = Scan { segment, header: &header, seed: seed(&opening.store, segment.into()) };
-        if !replay.segment(&scan, &bytes)? {
-            return Ok(None);
-        }
-        // A truncated file or an unreadable sector could hide a further block.
-        let is_long_enough = header.first_lsn > 0 || header.segment_bytes == config.segment_bytes;
-        let next_block = replay.end.as_ref().and_then(|end| match end.segment == segment {
-            true => Some(end.offset),
-            false => (end.segment + 1 == segment && end.next_lsn == header.first_lsn)
-                .then_some(SECTOR as u64),
-        });
-        ends_whole = is_long_enough && next_block.is_some_and(|at| !unreadable.contains(&at));
-        replay.damaged.extend(unreadable.first().map(|_| segment));
-        files.insert(segment, file);
-    }
-    let reaches = replay.end.as_ref().is_some_and(|end| end.next_lsn > replay.must_reach);
-    if !(ends_whole && reaches && replay.prove()) {
+    let mut replay = Replay::new(opening, Skip::Covered(coverage));
+    if !(replay.run(disk, config)? && replay.prove().is_empty()) {
         return Ok(None);
     }
-    let Replay { fold, end, damaged, .. } = replay;
-    Ok(Some((fold.finish(names, files, end)?, damaged)))
+    let damaged = std::mem::take(&mut replay.damaged);
+    Ok(Some((replay.finish()?, damaged)))
 }
 
-struct Replay<'a> {
-    fold: Fold<'a>,
-    coverage: &'a LogCoverage,
-    is_proved: bool,
+/// The gaps that a replay skips. A gap is a run of lost blocks.
+#[derive(Clone, Copy)]
+pub(super) enum Skip<'a> {
+    /// Those up to the block of the coverage.
+    Covered(&'a LogCoverage),
+    /// This many, from the start of the log on.
+    First(usize),
+}
+
+/// A replay of the valid blocks of a damaged log.
+pub(super) struct Replay<'a> {
+    pub(super) fold: Fold<'a>,
+    opening: &'a Opening,
+    coverage: Option<&'a LogCoverage>,
+    /// How many further gaps a replay without a coverage skips.
+    pub(super) skips_left: usize,
+    /// After the proof: the groups that lack records above their checkpoints.
+    unproved: Option<BTreeSet<Group>>,
     /// The end of the last valid block.
     end: Option<End>,
     /// The last block that is known to have been durable.
     must_reach: u64,
     /// The first valid block after the last lost one.
-    last_gap: Loc,
+    pub(super) last_gap: Loc,
     damaged: BTreeSet<u32>,
+    names: Names,
+    files: BTreeMap<u32, Arc<dyn DiskFile>>,
 }
 
-impl Replay<'_> {
+impl<'a> Replay<'a> {
+    pub(super) fn new(opening: &'a Opening, skip: Skip<'a>) -> Self {
+        let (coverage, skips_left) = match skip {
+            Skip::Covered(coverage) => (Some(coverage), 0),
+            Skip::First(gaps) => (None, gaps),
+        };
+        Self {
+            fold: Fold::new(&opening.floors, 0),
+            opening,
+            coverage,
+            skips_left,
+            unproved: None,
+            end: None,
+            must_reach: opening.durable_lsn.max(coverage.map_or(0, |it| it.lsn)),
+            last_gap: Loc::NONE,
+            damaged: BTreeSet::new(),
+            names: Names::default(),
+            files: BTreeMap::new(),
+        }
+    }
+
+    /// Replays the log up to the first gap that it may not skip. Returns
+    /// whether there is none, and the log ends as an intact one would.
+    pub(super) fn run(&mut self, disk: &dyn Disk, config: &LogConfig) -> Result<bool, LogError> {
+        self.names = Names::list(disk)?;
+        let (segments, opening) = (self.names.segments.clone(), self.opening);
+        // Older segments may be missing.
+        self.damaged.extend(segments.first().map(|first| first - 1));
+        self.fold.log_bytes = segments.len() as u64 * config.segment_bytes;
+        let mut ends_whole = false;
+        for segment in segments {
+            let (file, header) = self.open(disk, segment)?;
+            let mut bytes = vec![0; header.segment_bytes as usize];
+            let unreadable = read_sectors(&*file, 0, &mut bytes)
+                .map_err(LogError::io(format!("read segment {segment}")))?;
+            self.files.insert(segment, file);
+            let scan =
+                Scan { segment, header: &header, seed: seed(&opening.store, segment.into()) };
+            if !self.segment(&scan, &bytes.into())? {
+                return Ok(false);
+            }
+            // A truncated file or an unreadable sector could hide a further block.
+            let is_long_enough =
+                header.first_lsn > 0 || header.segment_bytes == config.segment_bytes;
+            let next_block = self.end.as_ref().and_then(|end| match end.segment == segment {
+                true => Some(end.offset),
+                false => (end.segment + 1 == segment && end.next_lsn == header.first_lsn)
+                    .then_some(SECTOR as u64),
+            });
+            ends_whole = is_long_enough && next_block.is_some_and(|at| !unreadable.contains(&at));
+            self.damaged.extend(unreadable.first().map(|_| segment));
+        }
+        Ok(ends_whole && self.end.as_ref().is_some_and(|end| end.next_lsn > self.must_reach))
+    }
+
+    pub(super) fn finish(self) -> Result<Recovery, LogError> {
+        self.fold.finish(self.names, self.files, self.end)
+    }
+
     /// Opens a segment. If its header or its length is wrong, `first_lsn` is 0.
     fn open(
         &mut self,
         disk: &dyn Disk,
         segment: u32,
-        opening: &Opening,
     ) -> Result<(Arc<dyn DiskFile>, SegmentHeader), LogError> {
+        let opening = self.opening;
         match open_segment(disk, segment, opening) {
             Err(error) if error.is_damage() => self.damaged.insert(segment),
             opened => return opened,
@@ -191,7 +233,7 @@ impl Replay<'_> {
         ))
     }
 
-    /// Replays each valid block of a segment. Returns `false` if the proof has failed.
+    /// Replays each valid block of a segment. Returns `false` at a gap that it may not skip.
     fn segment(&mut self, scan: &Scan<'_>, bytes: &Bytes) -> Result<bool, LogError> {
         let mut offset = SECTOR;
         while offset < bytes.len() {
@@ -225,7 +267,10 @@ impl Replay<'_> {
             .is_some_and(|end| (end.next_lsn, end.chain) == (header.lsn, header.chain));
         if !follows {
             let expected = self.end.as_ref().map_or(0, |end| end.next_lsn);
-            let is_covered = header.lsn <= self.coverage.lsn + 1;
+            let is_start = self.end.is_none() && is_head;
+            let may_skip = is_start || self.skips_left > 0;
+            self.skips_left = self.skips_left.saturating_sub((!is_start).into());
+            let is_covered = self.coverage.map_or(may_skip, |it| header.lsn <= it.lsn + 1);
             planted!(UncoveredBlocksSkipped, is_covered = true);
             if header.lsn <= expected || !is_covered {
                 return Ok(false);
@@ -233,10 +278,11 @@ impl Replay<'_> {
             self.last_gap = Loc { segment, run: header.offset, at: 0 };
             self.damaged.insert(segment - u32::from(is_head));
         }
-        if header.lsn > self.coverage.lsn && !self.prove() {
-            return Ok(false);
+        if self.coverage.is_some_and(|it| header.lsn > it.lsn) {
+            self.prove();
         }
-        scan.records(header, payload, self.end.is_none() && !self.is_proved, &mut self.fold)?;
+        let is_first = self.end.is_none() && self.unproved.is_none();
+        scan.records(header, payload, is_first, &mut self.fold)?;
         self.end = Some(End {
             segment,
             segment_bytes: scan.header.segment_bytes,
@@ -250,37 +296,19 @@ impl Replay<'_> {
         Ok(true)
     }
 
-    /// Brings each group to its state at the block of the coverage, once. Returns whether all have
-    /// every record above their checkpoints.
-    fn prove(&mut self) -> bool {
-        if self.is_proved {
-            return true;
-        }
-        self.is_proved = self.coverage.groups.iter().all(|(number, covered)| {
+    /// Brings each group to its state at the block of the coverage, once. Returns the groups that
+    /// lack a record above their checkpoints.
+    pub(super) fn prove(&mut self) -> &BTreeSet<Group> {
+        let Self { fold, coverage, unproved, last_gap, .. } = self;
+        let lacks_records = |(number, covered): (&u32, &GroupCoverage)| {
             let (group, GroupCoverage { floor, digest, first, reset, state }) =
                 (Group::new(*number), covered.clone());
-            let unsure = self.fold.trim(group, first).last_before(self.last_gap, floor);
-            let log = self.fold.trim(group, unsure.map_or(first, |index| index + 1));
+            let unsure = fold.trim(group, first).last_before(*last_gap, floor);
+            let log = fold.trim(group, unsure.map_or(first, |index| index + 1));
             log.apply_item(&Item::Head { first: log.first(), reset, state }, Loc::NONE);
-            log.digest_above(floor) == digest
-        });
-        self.is_proved
+            (log.digest_above(floor) != digest).then_some(group)
+        };
+        let covered = coverage.iter().flat_map(|it| &it.groups);
+        unproved.get_or_insert_with(|| covered.filter_map(lacks_records).collect())
     }
-}
-
-/// Reads a file, with zeros in place of unreadable sectors. Also returns the offsets of those.
-fn read_sectors(file: &dyn DiskFile, len: u64) -> std::io::Result<(Bytes, BTreeSet<u64>)> {
-    let (mut bytes, mut unreadable) = (vec![0; len as usize], BTreeSet::new());
-    if file.read_at(0, &mut bytes).is_err() {
-        for (offset, sector) in (0..).step_by(SECTOR).zip(bytes.chunks_mut(SECTOR)) {
-            match file.read_at(offset, sector) {
-                Err(error) if is_lost(&error) => {
-                    sector.fill(0);
-                    unreadable.insert(offset);
-                }
-                read => read?,
-            }
-        }
-    }
-    Ok((bytes.into(), unreadable))
 }

@@ -213,7 +213,7 @@ fn must_02_error_names_location_and_remedy() {
     disk.flip_bits(path, 1034, 1);
     let message = open_with(&disk, 0).map(drop).unwrap_err().to_string();
     assert!(message.contains("of segment 2"), "{message}");
-    assert!(message.contains("restore the data directory from a backup"), "{message}");
+    assert!(message.contains("restore a backup"), "{message}");
 }
 
 #[test]

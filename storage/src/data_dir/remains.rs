@@ -1,0 +1,64 @@
+//! Opens what is left of a directory whose log is damaged or missing, for a recovery.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::error::{DataDirError, disk_error};
+use super::files::{data_numbers, data_path};
+use super::{DataDir, DataMode, Identity, has_log};
+use crate::disk::SubdirDisk;
+use crate::{Disk, Group, Index, Log, LogConfig, LogMode, Opening, Recovered};
+
+impl DataDir {
+    /// Opens an existing directory for writing, even if its log is missing.
+    ///
+    /// # Errors
+    ///
+    /// As [`open`](Self::open). It fails with [`DataDirError::NoLog`] only if the directory has a
+    /// log that its MANIFEST does not name. The MANIFEST may then be older than the data.
+    pub fn open_for_recovery(
+        disk: Arc<dyn Disk>,
+        identity: &Identity,
+    ) -> Result<Self, DataDirError> {
+        let opened = Self::lock_and_identify(disk, identity, DataMode::Existing, [0; 16])?;
+        if opened.has_lost_log()? {
+            for number in data_numbers(&*opened.disk).map_err(disk_error("list it"))? {
+                let other_has_log = match number {
+                    0 => has_log(&*opened.disk)?,
+                    _ => has_log(&SubdirDisk::new(opened.root(), data_path(number)))?,
+                };
+                if other_has_log {
+                    return Err(DataDirError::NoLog);
+                }
+            }
+        }
+        opened.remove_others()?;
+        Ok(opened)
+    }
+
+    /// Opens the log, however short it is. Of a damaged log, it opens the intact part for reading,
+    /// and [`check`](Self::check) then reports the damage.
+    ///
+    /// The node may have forgotten votes, so it must continue in a new timeline.
+    ///
+    /// # Errors
+    ///
+    /// As [`open_log`](Self::open_log), except for damage.
+    pub fn open_log_for_recovery(
+        &mut self,
+        config: LogConfig,
+        floors: BTreeMap<Group, Index>,
+    ) -> Result<(Log, BTreeMap<Group, Recovered>), DataDirError> {
+        let error = match self.has_lost_log()? {
+            true => DataDirError::NoLog,
+            false => match self.open_log(config.clone(), 0, floors.clone()) {
+                Ok(opened) => return Ok(opened),
+                Err(error) => error,
+            },
+        };
+        self.log_damage = Some(error.damage().ok_or(error)?);
+        let opening =
+            Opening { store: self.store(), durable_lsn: 0, floors, mode: LogMode::ReadOnly };
+        Ok(Log::open_intact_part(self.disk(), config, opening, &self.coverage()?.log)?)
+    }
+}
