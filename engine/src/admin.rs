@@ -10,6 +10,7 @@ use quorate_replicator::{AdminError, MemberChange, NodeId, planted};
 use crate::calls::completion::{Completion, ResponderId};
 use crate::effects::Sent;
 use crate::peers::peer_set::MemberList;
+use crate::peers::request_tag::RequestTag;
 use crate::peers::wire::Packet;
 use joining::with_joining;
 use requests::{AdminRequests, INTERNAL_TICKET, Route};
@@ -67,12 +68,18 @@ impl Administration {
     }
 
     /// Sends the local requests that are due to the local engine or to the leader.
-    pub(crate) fn route(&mut self, now: Now, leader: Option<NodeId>) -> Vec<Command> {
+    pub(crate) fn route(
+        &mut self,
+        now: Now,
+        leader: Option<NodeId>,
+        tag: RequestTag,
+    ) -> Vec<Command> {
         let mut commands = Vec::new();
         for route in self.requests.route(now, self.node, leader) {
             match route {
                 Route::Local(ticket, admin) => commands.extend(self.execute(ticket, admin)),
                 Route::Remote(to, ticket, within, admin, is_repeated) => {
+                    let ticket = tag.mark(ticket);
                     let packet = Packet::Admin { ticket, within, admin };
                     commands.push(Command::Send(Sent::to_one(to, packet)));
                     if is_repeated {
@@ -86,7 +93,8 @@ impl Administration {
         commands
     }
 
-    /// Handles a request that node `from` forwarded under `ticket`.
+    /// Handles a request that node `from` forwarded under `ticket`. If the ticket's tag is not
+    /// admitted, the sender retries.
     pub(crate) fn receive(
         &mut self,
         (from, may_lie): (NodeId, bool),
@@ -94,6 +102,7 @@ impl Administration {
         admin: Admin,
         deadline: Now,
         leader: Option<NodeId>,
+        is_admitted: bool,
     ) -> Vec<Command> {
         planted!(LiarAdministers, may_lie = false);
         let added = if matches!(admin, Admin::Change(MemberChange::Approve { .. })) {
@@ -109,14 +118,15 @@ impl Administration {
             // A late copy must not undo a later request.
             let packet = Packet::AdminAnswer { ticket, answer: Ok(()) };
             return vec![Command::Send(Sent::to_one(from, packet))];
-        } else if leader == Some(self.node) {
+        } else if self.requests.is_pending(from, ticket) {
+            return Vec::new();
+        } else if leader == Some(self.node) && is_admitted {
             self.requests.add_forwarded(from, ticket, deadline)
         } else {
             Err(AdminError::NotLeader { leader })
         };
         match added {
-            Ok(Some(local_ticket)) => self.execute(local_ticket, admin).collect(),
-            Ok(None) => Vec::new(),
+            Ok(local_ticket) => self.execute(local_ticket, admin).collect(),
             Err(error) => {
                 let packet = Packet::AdminAnswer { ticket, answer: Err(error) };
                 vec![Command::Send(Sent::to_one(from, packet))]
@@ -152,7 +162,7 @@ impl Administration {
         answer: Result<(), AdminError>,
         completed: &mut Vec<Completion>,
     ) {
-        self.requests.answered(now, ticket, Some(from), answer, completed);
+        self.requests.answered(now, RequestTag::strip(ticket), Some(from), answer, completed);
     }
 
     /// Records why the local engine is delaying a request.
@@ -214,7 +224,8 @@ mod tests {
     #[test]
     fn leader_reaches_a_joining_node_first_and_executes_a_repeated_request_once() {
         let mut admin = Administration::new(node(1), 0);
-        let mut receive = || admin.receive((node(2), false), 7, add_node(), LATER, Some(node(1)));
+        let mut receive =
+            || admin.receive((node(2), false), 7, add_node(), LATER, Some(node(1)), true);
         let [Command::Reach(list), Command::Input(Input::Admin { ticket, .. })] = &receive()[..]
         else {
             panic!("the request is not executed");
@@ -224,7 +235,7 @@ mod tests {
         let reply = admin.engine_answered(Now::ZERO, *ticket, Ok(()), &mut Vec::new());
         let packet = Packet::AdminAnswer { ticket: 7, answer: Ok(()) };
         assert_eq!(reply, Some(Sent::to_one(node(2), packet)));
-        let late = admin.receive((node(2), false), 7, add_node(), LATER, Some(node(1)));
+        let late = admin.receive((node(2), false), 7, add_node(), LATER, Some(node(1)), true);
         assert!(matches!(&late[..], [Command::Send(again)] if Some(again) == reply.as_ref()));
     }
 
@@ -232,7 +243,8 @@ mod tests {
     fn follower_wakes_its_engine_when_it_resends_a_request() {
         let mut admin = Administration::new(node(1), 0);
         admin.add(add_node(), LATER, ResponderId(0), &mut Vec::new());
-        let mut route = |ms| admin.route(Duration::from_millis(ms), Some(node(2)));
+        let mut route =
+            |ms| admin.route(Duration::from_millis(ms), Some(node(2)), RequestTag::default());
         assert!(matches!(route(0)[..], [Command::Send(_)]));
         assert!(route(999).is_empty());
         assert!(matches!(route(1000)[..], [Command::Send(_), Command::Input(Input::Waiting)]));

@@ -35,7 +35,7 @@ mod requests;
 use bytes::Bytes;
 use quorate_driver_api::{BatchDecoder, Deliver, Demand, Input, Now, Placed};
 use quorate_replicator::application::Review;
-use quorate_replicator::{CalendarTime, Event as Published, LogTime};
+use quorate_replicator::{CalendarTime, Event as Published, LogTime, Role};
 use quorate_storage::{Entry, Seq};
 use tracing::trace_span;
 
@@ -57,6 +57,7 @@ use crate::log::progress::LogProgress;
 use crate::meter::Meter;
 use crate::panics::{catch_panic, panic_at};
 use crate::peers::peer_set::MemberList;
+use crate::peers::request_tag::RequestTag;
 use crate::state::apply::{Applied, ApplyError, apply};
 use crate::state::{GroupState, StateCheckpoint};
 use crate::status::Status;
@@ -213,7 +214,11 @@ impl<C: Responders> HostCore<C> {
     fn route_admin_requests(&mut self, now: Now, effects: &mut Effects<C>) {
         // A proposer that may lie could report success, so the local engine answers instead.
         let own = self.engine.may_members_lie.then_some(self.status.node);
-        for command in self.admin.route(now, own.or_else(|| self.status.proposer())) {
+        let leader = own.or_else(|| self.status.proposer());
+        let (tag, status) = (RequestTag::of(&self.state), self.engine.get().status());
+        // Where proposers take turns, the term changes with each batch.
+        let tag = if status.role == Role::Follower { tag.in_term(status.term) } else { tag };
+        for command in self.admin.route(now, leader, tag) {
             match command {
                 Command::Reach(members) => effects.members = Some(members),
                 Command::Input(input) => self.engine.step(now, input),
@@ -331,7 +336,8 @@ impl<C: Responders> HostCore<C> {
             return;
         }
         let (demand, completed) = (self.engine.get().demand(), &mut self.responders.completed);
-        if self.forwarder.send(now, demand, &mut self.pool, &mut effects.sends, completed) {
+        let tag = RequestTag::of(&self.state);
+        if self.forwarder.send(now, demand, tag, &mut self.pool, &mut effects.sends, completed) {
             // The proposer's replica may have stopped while its process keeps running. A sleeping
             // engine would not notice.
             self.engine.step(now, Input::Waiting);

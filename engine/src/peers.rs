@@ -4,5 +4,6 @@ pub(crate) mod announcement;
 pub(crate) mod liveness;
 pub(crate) mod oversized;
 pub(crate) mod peer_set;
+pub(crate) mod request_tag;
 pub(crate) mod upgrade;
 pub(crate) mod wire;

@@ -10,6 +10,7 @@ mod encodings;
 mod idempotency;
 mod joining;
 mod leadership;
+mod misdelivery;
 mod mistakes;
 #[cfg(feature = "watch")]
 mod moves;

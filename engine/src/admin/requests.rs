@@ -12,6 +12,7 @@ use quorate_driver_api::{Admin, Now};
 use quorate_replicator::{AdminError, MemberChange, NodeId};
 
 use crate::calls::completion::{Completion, ResponderId};
+use crate::peers::request_tag::RequestTag;
 use crate::time::deadline::sooner;
 
 /// The ticket of requests that the core issues itself. Their replies are ignored.
@@ -34,7 +35,7 @@ pub(super) struct AdminRequests {
     local: BTreeMap<u64, LocalRequest>,
     /// Requests forwarded by other nodes, keyed by the ticket given to the local engine.
     forwarded: BTreeMap<u64, ForwardedRequest>,
-    /// The senders and tickets of the last forwarded requests that have succeeded.
+    /// The senders and untagged tickets of the last forwarded requests that have succeeded.
     succeeded: VecDeque<(NodeId, u64)>,
 }
 
@@ -75,7 +76,7 @@ impl AdminRequests {
     pub(super) const fn new(seed: u64) -> Self {
         // Skip `INTERNAL_TICKET`, and leave room to count up.
         Self {
-            next_ticket: seed / 2 + 1,
+            next_ticket: RequestTag::strip(seed ^ seed >> 32) / 2 + 1,
             local: BTreeMap::new(),
             forwarded: BTreeMap::new(),
             succeeded: VecDeque::new(),
@@ -122,19 +123,22 @@ impl AdminRequests {
 
     /// Returns whether a forwarded request has recently succeeded.
     pub(super) fn has_succeeded(&self, from: NodeId, ticket: u64) -> bool {
-        self.succeeded.contains(&(from, ticket))
+        self.succeeded.contains(&(from, RequestTag::strip(ticket)))
     }
 
-    /// Adds a forwarded request. Returns its local ticket, or `None` if it is a duplicate.
+    /// Returns whether the local engine has a copy of a forwarded request.
+    pub(super) fn is_pending(&self, from: NodeId, ticket: u64) -> bool {
+        let id = (from, RequestTag::strip(ticket));
+        self.forwarded.values().any(|it| (it.from, RequestTag::strip(it.ticket)) == id)
+    }
+
+    /// Adds a forwarded request, and returns its local ticket.
     pub(super) fn add_forwarded(
         &mut self,
         from: NodeId,
         ticket: u64,
         deadline: Now,
-    ) -> Result<Option<u64>, AdminError> {
-        if self.forwarded.values().any(|it| (it.from, it.ticket) == (from, ticket)) {
-            return Ok(None);
-        }
+    ) -> Result<u64, AdminError> {
         if self.forwarded.len() >= PENDING_MAX {
             let reason =
                 format!("the leader has {PENDING_MAX} pending admin requests; try again later");
@@ -142,7 +146,7 @@ impl AdminRequests {
         }
         let local_ticket = self.ticket();
         self.forwarded.insert(local_ticket, ForwardedRequest { from, ticket, deadline });
-        Ok(Some(local_ticket))
+        Ok(local_ticket)
     }
 
     /// Returns the requests that are due to be sent or resent.
@@ -197,7 +201,7 @@ impl AdminRequests {
         if let Some(ForwardedRequest { from, ticket, .. }) = self.forwarded.remove(&ticket) {
             if answer.is_ok() {
                 self.succeeded.truncate(PENDING_MAX - 1);
-                self.succeeded.push_front((from, ticket));
+                self.succeeded.push_front((from, RequestTag::strip(ticket)));
             }
             return Some((from, ticket, answer));
         }

@@ -11,6 +11,7 @@ use crate::effects::{Effects, FetchFor, Fetched};
 use crate::integrity::{Event, FaultKind, PeerMessage};
 use crate::panics::catch_panic;
 use crate::peers::announcement::Announcement;
+use crate::peers::request_tag::RequestTag;
 use crate::peers::wire::Packet;
 use crate::start::StoredCheckpoint;
 use crate::subscriptions::Retained;
@@ -32,6 +33,7 @@ impl<C: Responders> HostCore<C> {
             Packet::Engine(message) => self.engine.queue_message(from, message),
             Packet::Forward(forward) => {
                 let intake = self.forwarder.intake(&self.engine.get().demand(), proposer);
+                let intake = (intake, RequestTag::of(&self.state));
                 let admit =
                     |frames, load| self.admission.admit_forwarded(frames, load, &self.state);
                 let refusal =
@@ -47,7 +49,12 @@ impl<C: Responders> HostCore<C> {
             },
             Packet::Admin { ticket, within, admin } => {
                 let sender = (from, self.engine.may_members_lie);
-                for command in self.admin.receive(sender, ticket, admin, now + within, proposer) {
+                let (deadline, tag) = (now + within, RequestTag::of(&self.state));
+                let is_admitted = tag.admits(ticket)
+                    || tag.in_term(self.engine.get().status().term).admits(ticket);
+                for command in
+                    self.admin.receive(sender, ticket, admin, deadline, proposer, is_admitted)
+                {
                     match command {
                         Command::Reach(members) => effects.members = Some(members),
                         Command::Input(input) => self.engine.queue(input),

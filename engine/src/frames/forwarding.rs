@@ -19,6 +19,7 @@
 //!    receiver. If the first part expired earlier, the second part would be proposed first.
 //! 4. A Byzantine node can fill only its own share of another node's memory, and only for a limited
 //!    time.
+//! 5. The id of a stream has a [tag](RequestTag), so that no node of another cluster accepts it.
 
 mod incoming;
 mod outgoing;
@@ -33,6 +34,7 @@ use crate::config::CoreConfig;
 use crate::effects::Sent;
 use crate::frames::hashed_frame::HashedFrame;
 use crate::frames::pool::{Load, Pending, Pool};
+use crate::peers::request_tag::RequestTag;
 use crate::peers::wire::{Forward, Packet, Refusal, Refused};
 use incoming::{Incoming, Last};
 use outgoing::Outgoing;
@@ -91,6 +93,7 @@ impl Forwarder {
         &mut self,
         now: Now,
         demand: Demand,
+        tag: RequestTag,
         pool: &mut Pool,
         sends: &mut Vec<Sent>,
         completed: &mut Vec<Completion>,
@@ -122,6 +125,7 @@ impl Forwarder {
             let copies_after = (to.len() > 1).then_some(self.copies_after);
             self.outgoing.restart(to[..1].to_vec(), copies_after, now);
         }
+        self.outgoing.tag = tag;
         self.fill_window(now, pool, sends);
         // Start the timeout of the forwards that were just sent.
         self.outgoing.is_stuck(pool.oldest_forward(), false, now);
@@ -212,12 +216,12 @@ impl Forwarder {
         now: Now,
         from: NodeId,
         forward: &Forward,
-        intake: Intake,
+        (intake, tag): (Intake, RequestTag),
         pool: &mut Pool,
         admit: impl FnOnce(Vec<Frame>, Load) -> Result<Vec<HashedFrame>, Refusal>,
     ) -> Option<Sent> {
         let Forward { stream, number, within, .. } = *forward;
-        let frames = self.unpack(from, forward, intake);
+        let frames = self.unpack(from, forward, intake, tag);
         let frames = match frames.and_then(|frames| admit(frames, pool.load(Some(from)))) {
             Ok(frames) => frames,
             Err(why) => {
@@ -244,11 +248,14 @@ impl Forwarder {
         from: NodeId,
         forward: &Forward,
         intake: Intake,
+        tag: RequestTag,
     ) -> Result<Vec<Frame>, Refusal> {
         if let Intake::Refuse { proposer } = intake {
             return Err(Refusal::NotLeader(proposer));
         }
-        if !self.incoming.is_next(from, forward.stream, forward.number) {
+        // An open stream keeps its tag.
+        let is_foreign = forward.number == 0 && !tag.admits(forward.stream);
+        if is_foreign || !self.incoming.is_next(from, forward.stream, forward.number) {
             return Err(Refusal::Gap);
         }
         // Only a faulty node sends a malformed batch. Refuse it and the rest of its stream.
@@ -301,7 +308,8 @@ mod tests {
     ) -> (Vec<(NodeId, Forward)>, bool) {
         let (now, mut sends) = (Duration::from_millis(ms), Vec::new());
         let demand = Demand::At(proposers.iter().copied().map(node).collect());
-        let is_stalled = forwarder.send(now, demand, pool, &mut sends, &mut Vec::new());
+        let is_stalled =
+            forwarder.send(now, demand, RequestTag::default(), pool, &mut sends, &mut Vec::new());
         let forwards = sends.into_iter().map(|sent| match sent.packet {
             Packet::Forward(forward) => (sent.to[0], forward),
             other => panic!("{other:?}"),
@@ -346,7 +354,8 @@ mod tests {
         let is_accepted = |number| {
             let forward = Forward { number, ..forward.clone() };
             let admit = |frames: Vec<Frame>, _| Ok(frames.into_iter().map(Into::into).collect());
-            receiver.receive(Now::ZERO, node(3), &forward, Intake::Hold, &mut pool, admit).is_none()
+            let intake = (Intake::Hold, RequestTag::default());
+            receiver.receive(Now::ZERO, node(3), &forward, intake, &mut pool, admit).is_none()
         };
         assert_eq!([0, 1, 3, 2, 0].map(is_accepted), [true, true, false, false, true]);
         assert!(pool.oldest_copy_at().is_some() && !pool.has_idle());

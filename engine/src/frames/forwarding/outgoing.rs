@@ -7,6 +7,7 @@ use quorate_driver_api::Now;
 use quorate_replicator::NodeId;
 use quorate_replicator::planted;
 
+use crate::peers::request_tag::RequestTag;
 use crate::time::deadline::sooner;
 
 /// How long the stream may stall before all outstanding frames are retransmitted.
@@ -25,6 +26,8 @@ pub(super) struct Outgoing {
     /// The recipients. The first is the expected proposer.
     to: Vec<NodeId>,
     stream: u64,
+    /// The tag for the id of the next stream.
+    pub(super) tag: RequestTag,
     /// Stream position of the first element of `sent`.
     first: u64,
     /// Outstanding forwards: the pool's number for each, and whether a refusal may be reported to
@@ -56,6 +59,7 @@ impl Outgoing {
         Self {
             to,
             stream,
+            tag: RequestTag::default(),
             first: 0,
             sent,
             stuck_since: None,
@@ -92,7 +96,11 @@ impl Outgoing {
     /// proposers. Those receive copies, and the refusing node may have proposed the frames anyway.
     pub(super) fn next(&mut self, number: u64, fresh: bool) -> (u64, u64) {
         self.sent.push_back((number, fresh && self.witness_after.is_none()));
-        (self.stream, self.first + self.sent.len() as u64 - 1)
+        let position = self.first + self.sent.len() as u64 - 1;
+        if position == 0 {
+            self.stream = self.tag.mark(self.stream);
+        }
+        (self.stream, position)
     }
 
     /// Returns whether `stream` is the open stream.
@@ -173,6 +181,6 @@ impl Outgoing {
         }
         self.copies_sent_at = Some(now);
         // Regular stream ids count up from a seed, so they never collide with this one.
-        Some(self.stream ^ 1 << 63)
+        Some(self.tag.mark(self.stream ^ 1 << 31))
     }
 }
