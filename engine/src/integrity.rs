@@ -73,8 +73,7 @@ pub(crate) struct Setup {
     pub(crate) group: GroupId,
     /// See [`Tolerance::Crashes`](quorate_replicator::Tolerance::Crashes).
     pub(crate) trusts_peers: bool,
-    /// Whether the shell persists the `Note`. If not, a panic stops the group instead of halting
-    /// it.
+    /// Why the state has no digests to compare with other members, or `None` if it has them.
     pub(crate) not_comparable: Option<&'static str>,
     pub(crate) is_state_lost: bool,
     pub(crate) attempts: Attempts,

@@ -8,6 +8,7 @@ pub(crate) mod history;
 mod in_timeline;
 mod loan;
 pub(crate) mod omissions;
+mod origin;
 pub(crate) mod sessions;
 mod skipping;
 
@@ -65,6 +66,7 @@ pub(crate) struct GroupState {
     /// Taken from the history hash after the timeline's first frames under protocol version 6.
     history_id: Option<HistoryId>,
     machine: Box<dyn StateMachine>,
+    origin: origin::Origin,
     sessions: Sessions,
     log_time: LogTime,
     /// Total size of all batches since the group was founded.
@@ -215,6 +217,7 @@ impl GroupState {
             timeline: Timeline::FIRST,
             history_id: None,
             machine,
+            origin: origin::Origin::default(),
             sessions: Sessions::new(limits),
             log_time: LogTime::ZERO,
             bytes: 0,
@@ -238,7 +241,9 @@ impl GroupState {
         let (protocol, metadata) = decode_metadata(&words)?;
         let omissions = decode_omissions(&own.state)?;
         let timeline = metadata.timeline.unwrap_or(Timeline::FIRST);
+        self.application().into_iter().for_each(|it| it.restores_in(timeline.id));
         self.machine.restore(&mut InTimeline { pairs: machine, timeline: timeline.id })?;
+        self.origin.is_unstored = false;
         let mut sessions = Sessions::new(self.sessions.limits());
         while let Some((key, value)) = host.next()? {
             match key.split_first() {
@@ -508,7 +513,7 @@ impl GroupState {
         planted!(SessionsNotStored, sessions = self.sessions.begin_checkpoint());
         StateCheckpoint {
             words: self.metadata(),
-            machine: self.machine.begin_checkpoint(),
+            machine: self.origin.complete(self.machine.begin_checkpoint()),
             host: Box::new(sessions.pairs(SESSION_KEY)),
         }
     }

@@ -16,8 +16,12 @@ pub(crate) enum Machine {
 }
 
 impl Machine {
-    pub(crate) fn has_database(&self) -> bool {
-        matches!(self, Self::Custom(create) if create().own_disk().is_some())
+    /// Returns whether this is a custom machine with access rules and types: a database, or a
+    /// wrapper of the built-in store.
+    pub(crate) fn has_guards(&self) -> bool {
+        let Self::Custom(create) = self else { return false };
+        let mut machine = create();
+        machine.own_disk().is_some() || machine.access_rules().is_some()
     }
 
     /// Returns a factory of machines that inspect the stopped data directory of `config`.

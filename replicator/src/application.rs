@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 pub use read_gate::{Applying, Read, ReadGate, Reading, RunningRead};
 use serde::{Deserialize, Serialize};
 
-use crate::Position;
+use crate::{Position, TimelineId};
 
 /// A state machine that runs code of the application.
 pub trait Application {
@@ -27,6 +27,12 @@ pub trait Application {
     /// next one.
     fn review(&mut self) -> Option<Review> {
         None
+    }
+
+    /// Passes the timeline of the checkpoint that the machine restores next. A wrapper's own reader
+    /// may not forward [`CheckpointReader::timeline`](crate::CheckpointReader::timeline).
+    fn restores_in(&mut self, timeline: TimelineId) {
+        let _ = timeline;
     }
 
     /// Passes the log position of the checkpoint that the machine has just restored.

@@ -90,7 +90,7 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// That machine must therefore be empty. State that outlives the process belongs in a
     /// `quorate::database::Database`.
     ///
-    /// Discard all earlier state: the skip of a panic also calls this, possibly with no pairs.
+    /// Discard all earlier state: a snapshot, and the skip of a panic, replace a machine in use.
     ///
     /// # Errors
     ///

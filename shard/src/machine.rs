@@ -12,7 +12,7 @@ use quorate_replicator::application::{Application, Culprit, ReadGate, Review};
 use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, LogTime, Moved, Outcomes,
-    Position, RestoreError, Router, ShardKey, StateMachine, Timeline,
+    Position, RestoreError, Router, ShardKey, StateMachine, Timeline, TimelineId,
 };
 
 use crate::access::{self, AccessState, Admission, Permission, Totals, footprint};
@@ -67,6 +67,8 @@ pub struct ShardMachine {
     router: Arc<ShardRouter>,
     /// The first sibling that begins a timeline decides these for all, before any has changed.
     settlements: Arc<OnceLock<Vec<Settlement>>>,
+    /// The timeline of the checkpoint that is restored next, if the host has passed it.
+    restored_timeline: Option<TimelineId>,
 }
 
 impl ShardMachine {
@@ -88,6 +90,7 @@ impl ShardMachine {
             totals,
             answer,
             woken,
+            restored_timeline: None,
             moves,
             router,
             settlements: Arc::default(),
@@ -541,6 +544,8 @@ impl StateMachine for ShardMachine {
         // Readers keep seeing the old state until the new one is complete.
         let cooling = self.shards.group_cooling();
         let (mut core, mut world) = restore(reader, self.core.limits, &self.extensions, cooling)?;
+        *core.types.group.timeline() =
+            self.restored_timeline.take().unwrap_or_else(|| reader.timeline());
         core.retention = Retention::new(self.core.retention.budget().successor());
         core.access.set_verifier(self.core.access.verifier())?;
         self.shards.policies.set(self.world_index, core.access.policy());
@@ -592,7 +597,7 @@ impl StateMachine for ShardMachine {
     }
 
     fn has_slow_batches(&self) -> bool {
-        self.extensions.may_be_slow()
+        self.extensions.may_be_slow() || self.may_expire_cold_rows()
     }
 
     fn reserve(&self, frames: &[Frame], log_time: LogTime) -> Option<Box<dyn fmt::Debug + Send>> {
@@ -618,6 +623,10 @@ impl Application for ShardMachine {
 
     fn review(&mut self) -> Option<Review> {
         self.core.types.review()
+    }
+
+    fn restores_in(&mut self, timeline: TimelineId) {
+        self.restored_timeline = Some(timeline);
     }
 
     fn restored_at(&mut self, position: Position) {

@@ -20,6 +20,8 @@ mod open;
 mod problems;
 #[cfg(all(feature = "raft", feature = "quic"))]
 mod quic;
+#[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
+mod recovery;
 mod rehearse;
 mod replicated_text;
 mod runtime;
@@ -36,3 +38,5 @@ mod tidy;
 #[cfg(all(feature = "local", feature = "quorum", feature = "testing"))]
 mod transport_threads;
 mod upgrade;
+#[cfg(feature = "local")]
+mod wrapper;

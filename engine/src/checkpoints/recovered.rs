@@ -51,8 +51,17 @@ impl RecoveredCheckpoint {
 
     /// Describes the state that is in a database. Only the host's pairs need to be restored.
     pub(crate) fn of_database(meta: CheckpointMeta, host: Vec<(Bytes, Bytes)>) -> Self {
+        Self::listed(meta, Vec::new(), host)
+    }
+
+    /// Describes a checkpoint whose pairs are in memory, in the order of their keys.
+    pub(crate) fn listed(
+        meta: CheckpointMeta,
+        machine: Vec<(Bytes, Bytes)>,
+        host: Vec<(Bytes, Bytes)>,
+    ) -> Self {
         let listed = |pairs: Vec<_>| Box::new(ListedPairs(pairs.into_iter()));
-        Self { meta, machine: listed(Vec::new()), host: listed(host) }
+        Self { meta, machine: listed(machine), host: listed(host) }
     }
 
     pub(crate) const fn meta(&self) -> &CheckpointMeta {

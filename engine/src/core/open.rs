@@ -20,6 +20,7 @@ use crate::integrity::{Attempts, FaultKind, Integrity, Setup};
 use crate::job::Jobs;
 use crate::log::progress::LogProgress;
 use crate::meter::Meter;
+use crate::panics::catch_panic;
 use crate::start::Start;
 use crate::state::{FIRST_EPOCH, GroupState};
 use crate::status::Status;
@@ -55,6 +56,10 @@ impl<C: Responders> HostCore<C> {
             if !is_state_lost {
                 pieces = state.restore(stored)?;
             }
+        } else {
+            catch_panic(|| state.keep_origin()).map_err(|panic| OpenError::Replay {
+                problem: format!("the empty state machine panicked in a checkpoint: {panic}"),
+            })?;
         }
         let log_first = log.first.max(1);
         if pieces.is_empty() {

@@ -32,8 +32,11 @@ impl Rewind {
             planted!(RewindKeepsWrites, state.database().commit(&[])?);
             checkpoint = last_commit(state.database().reopen()?)?;
         }
-        let mut checkpoint = checkpoint.unwrap_or_else(|| state.origin());
-        state.restore(checkpoint.stored()).map_err(|error| error.to_string())?;
+        let restored = match &mut checkpoint {
+            Some(checkpoint) => state.restore(checkpoint.stored()).map(drop),
+            None => state.restore_origin(),
+        };
+        restored.map_err(|error| error.to_string())?;
         let (from, mut decoder) = (state.applied(), BatchDecoder::default());
         let end_of_log = recent.first().map_or(target.index + 1, |entry| entry.index);
         let mut apply = |state: &mut GroupState, entries: Vec<Entry>| {

@@ -1,8 +1,10 @@
 //! Leaves out the steps that the members have agreed to [skip](crate::integrity).
 
+use quorate_replicator::RestoreError;
 use quorate_replicator::application::{Application, Step};
 use quorate_storage::{CheckpointMeta, Index};
 
+use super::origin::Origin;
 use super::{FIRST_EPOCH, GroupState};
 use crate::checkpoints::recovered::RecoveredCheckpoint;
 use crate::integrity::Skip;
@@ -37,11 +39,20 @@ impl GroupState {
         slots
     }
 
-    /// Returns a checkpoint of the state before the first batch.
-    pub(crate) fn origin(&self) -> RecoveredCheckpoint {
+    /// Keeps the pairs of the empty machine, if a skip could need them.
+    pub(crate) fn keep_origin(&mut self) {
+        if self.application().is_some() && !self.has_database() {
+            self.origin = Origin::new(self.machine.begin_checkpoint());
+        }
+    }
+
+    /// Restores the state before the first batch.
+    pub(crate) fn restore_origin(&mut self) -> Result<(), RestoreError> {
         let first = Self::new(self.group, FIRST_EPOCH, self.stand_in(), self.sessions.limits());
         let meta =
             CheckpointMeta { position: first.metadata().into(), ..RecoveredCheckpoint::NOTHING };
-        RecoveredCheckpoint::of_database(meta, Vec::new())
+        self.restore(RecoveredCheckpoint::listed(meta, self.origin.sorted(), Vec::new()).stored())?;
+        self.origin.is_unstored = true;
+        Ok(())
     }
 }

@@ -35,7 +35,7 @@ const NEED_GUARDS: [&str; 2] = ["access", "type"];
 /// Panics if an own argument has the name of an option of every command. clap would mix them up.
 pub(crate) fn complete(own: Command, machine: &Machine) -> Command {
     let has_shards = matches!(machine, Machine::Shards(_));
-    let has_guards = has_shards || machine.has_database();
+    let has_guards = has_shards || machine.has_guards();
     let (stock, name) = (Cli::command(), own.get_name().to_owned());
     own.get_subcommands().for_each(|command| assert_distinct_arguments(command, &stock));
     let inherited: Vec<_> = stock
@@ -118,8 +118,12 @@ mod tests {
 
     #[test]
     fn low_level_machine_hides_the_commands_of_the_store() {
-        let create = || Box::new(quorate::Shards::builder().build().0) as _;
-        let machine = Machine::Custom(std::sync::Arc::new(create));
+        let store = || Box::new(quorate::Shards::builder().build().0) as _;
+        let wrapper =
+            complete(Command::new("ledger"), &Machine::Custom(std::sync::Arc::new(store)));
+        assert!(!wrapper.find_subcommand("access").unwrap().is_hide_set());
+
+        let machine = Machine::Custom(std::sync::Arc::new(|| Box::new(quorate::Stateless) as _));
         let definition = complete(Command::new("ledger").version("1"), &machine);
         let is_hidden = |name| definition.find_subcommand(name).unwrap().is_hide_set();
         assert!(NEED_SHARDS.into_iter().chain(NEED_GUARDS).all(is_hidden) && !is_hidden("backup"));

@@ -77,10 +77,10 @@ impl TargetSpec {
         self.with_shards()?.open_any_existing().await
     }
 
-    /// Like `open_existing`, for a command that also works on a node with a database.
+    /// Like `open_existing`, for a command that also works with a database or a wrapped store.
     pub(crate) async fn open_guarded(self) -> Result<Target, Failure> {
         match &self {
-            Self::Local(_, machine) if machine.has_database() => self.open_any_existing().await,
+            Self::Local(_, machine) if machine.has_guards() => self.open_any_existing().await,
             _ => self.open_existing().await,
         }
     }
@@ -184,7 +184,7 @@ impl Target {
 
     pub(crate) fn kv(&self) -> &Kv {
         match self {
-            Self::Node(Opened::Custom(node)) => node.guards().expect("the node has a database"),
+            Self::Node(Opened::Custom(node)) => node.guards().expect("the machine has guards"),
             Self::Node(node) => node.standard().kv(),
             Self::Client(client) => client.kv(),
         }

@@ -40,7 +40,6 @@ pub(crate) fn restore(
     restoring.finish_shard()?;
     let RestoringMachine { mut core, deadlines, shards, cooling, floor, values, .. } = restoring;
     core.types = values.finish(&shards)?;
-    *core.types.group.timeline() = reader.timeline();
     core.deadlines = BTreeSet::from_iter(deadlines);
     core.histories = Histories::restored(&shards);
     let world = World::restored(&shards, cooling, &core.types.group);

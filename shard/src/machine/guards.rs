@@ -28,7 +28,7 @@ use crate::state::{Context, Replicated, admission};
 use crate::{Refusal, Shards, envelope};
 
 /// Runs a command of the database, and returns the reply. An empty result means that the reply was
-/// too large or could not be encoded.
+/// too large or could not be encoded, or that the database has failed.
 type Run<'a> = &'a mut dyn FnMut(&BatchFrame, &[u8], &Context) -> Vec<u8>;
 
 /// The access rules, idempotency keys and active version of one group's database.

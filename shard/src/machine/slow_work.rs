@@ -26,7 +26,14 @@ const REPLY_BYTE_TIME: Duration = Duration::from_nanos(2);
 #[derive(Clone, Copy)]
 pub(super) struct Start(Instant, usize);
 
+/// This many due deadlines make a batch slow if each may have to load a cold namespace.
+const SLOW_COLD_DEADLINES: usize = 64;
+
 impl ShardMachine {
+    pub(super) fn may_expire_cold_rows(&self) -> bool {
+        self.world.cooling.is_some() && self.core.deadlines.len() >= SLOW_COLD_DEADLINES
+    }
+
     /// If a batch is slow, or would wait for a slow query, occupies the namespaces concerned.
     pub(super) fn occupy(&self, frames: &[Frame], now: LogTime) -> Option<Vec<Occupied>> {
         let (occupancy, mut rows) = (self.shards.occupancy(), 0);
@@ -42,7 +49,8 @@ impl ShardMachine {
                 names.insert(shard.clone());
             }
         };
-        for due in self.core.deadlines.iter().take_while(|it| it.at <= now).take(DUE_MAX) {
+        let due = || self.core.deadlines.iter().take_while(|it| it.at <= now).take(DUE_MAX);
+        for due in due() {
             let (table, key) = (due.table, due.key.as_slice());
             match self.extensions.of_table(table).and_then(|extension| extension.effort()) {
                 Some(effort) => add(&due.shard, Some(&|view| effort.of_deadline(table, key, view))),
@@ -59,7 +67,9 @@ impl ShardMachine {
                 None => add(shard, None),
             }
         }
-        (rows >= SLOW_ROWS).then(|| names.iter().map(|name| occupancy.occupy(name)).collect())
+        let loads_many = self.may_expire_cold_rows() && due().count() >= SLOW_COLD_DEADLINES;
+        (rows >= SLOW_ROWS || loads_many)
+            .then(|| names.iter().map(|name| occupancy.occupy(name)).collect())
     }
 
     /// Starts to measure an operation, if the node has an accountant and enforces access rules.

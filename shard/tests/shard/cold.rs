@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::{fmt, io};
 
 use proptest::prelude::*;
-use quorate_replicator::{Frame, FrameId, ReadError, SessionId, ShardKey, StateMachine};
+use quorate_replicator::{Frame, FrameId, LogTime, ReadError, SessionId, ShardKey, StateMachine};
 use quorate_shard::kv::{Op, Scan, Transaction, TransactionOp};
 use quorate_shard::limits::PAGE_LOADED_BYTES_MAX;
 use quorate_shard::{ColdFile, ColdLimits, Rules, ShardView, Shards, ShardsBuilder};
@@ -228,6 +228,21 @@ fn organisation_scan_keeps_nothing_and_loads_a_bounded_amount_per_page() {
         assert_eq!(harness.shards.cold_status().loads, 16);
         assert_eq!(kv.scan_org("acme", &scan.after(next)).unwrap().next, None);
         assert_eq!(harness.shards.cold_status().namespaces, count as u64);
+    }
+}
+
+#[test]
+fn mass_expiry_gets_a_thread_of_its_own_only_if_namespaces_may_be_cold() {
+    for (builder, may_be_cold) in [(builder(&File::default()), true), (Shards::builder(), false)] {
+        let mut harness = Harness::new(builder);
+        for number in 0..100 {
+            let put = Op::Put { key: b"key", value: b"", ttl_ms: Some(60_000), condition: None };
+            harness.op(&name(number), put.encode());
+        }
+        let machine = &harness.machine;
+        let is_slow = |at| machine.has_slow_batches() && machine.reserve(&[], at).is_some();
+        assert!(!is_slow(LogTime::ZERO));
+        assert_eq!(is_slow(machine.next_deadline().unwrap()), may_be_cold);
     }
 }
 
