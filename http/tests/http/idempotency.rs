@@ -171,7 +171,7 @@ async fn repeat_of_a_request_with_several_writes_continues_as_the_same_client() 
         async || send(&served, "g", "POST", "groups/g/next?lease_ms=600000", "").await.json();
     let first = next().await;
     assert_eq!(first["events"][0]["text"], "e");
-    assert_eq!(next().await, first);
+    assert_eq!(next().await["events"], first["events"]);
     assert_eq!(served.get(&format!("{APP}/groups")).await.json()["groups"][0]["members"], 1);
 }
 

@@ -9,6 +9,7 @@ use quorate_shard::{Refusal, envelope};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::groups::POLL_SYNCS;
 use crate::protocol::{self, Assignment, Follow, GroupSync, SyncStep};
 use crate::reader::{RETRY_PAUSE, Reader, WAIT_MAX};
 use crate::{Batch, EventStore, Feed, Filter, Group, Place, Start, SubscriptionError, backoff};
@@ -93,6 +94,7 @@ impl EventStore {
     ) -> Result<Consumer, KvError> {
         let GroupOptions { filter, start, lease, receipt } = options;
         filter.check().map_err(KvError::Refused)?;
+        let is_resumed = receipt.is_some();
         let Receipt { member, created, since, handled, sync_number } = match receipt {
             Some(bytes) => envelope::decode_body(&bytes)
                 .map_err(|_| KvError::Refused(Refusal::malformed("the receipt is invalid")))?,
@@ -108,7 +110,7 @@ impl EventStore {
             member,
             lease,
             sync_number,
-            resumed: mask_of(&handled),
+            is_resumed,
             assignment: Assignment { created, partitions: handled, ..Assignment::default() },
             delivered: None,
             sync_at: Instant::now(),
@@ -120,7 +122,16 @@ impl EventStore {
             Start::Now => None,
             Start::After(place) => Some(place),
         };
-        consumer.sync(SyncStep::Join { filter, after }).await?;
+        consumer.skip_poll_numbers();
+        let (step, number) = (SyncStep::Join { filter, after }, consumer.sync_number);
+        consumer.sync(step.clone()).await?;
+        // A stored reply may assign streams that other members have taken since. The key therefore
+        // covers only the join.
+        consumer.reader.store = Self::new(self.kv().without_idempotency_key()).within(self.within);
+        if self.kv().idempotency_key().is_some_and(|it| it.is_repeat()) {
+            consumer.sync_number = number;
+            consumer.sync(step).await?;
+        }
         // A group cannot have missed the events that were removed before it existed, unless it
         // continues from a position that the caller has stored.
         let has_position = after.is_some_and(|place| place != Place::default());
@@ -172,15 +183,6 @@ impl EventStore {
             Err(KvError::Refused(Refusal::Malformed { .. })) => {
                 Ok((self.call(&shard, protocol::SYNC_GROUP, &request).await?, false))
             }
-            // A stored reply may be that of a sync without a number.
-            Ok(assignment)
-                if number.is_none()
-                    && self.kv().idempotency_key().is_some_and(|it| it.is_repeat()) =>
-            {
-                let kv = self.kv().without_idempotency_key();
-                let is_numbered = kv.supports_protocol(&shard, 6, self.within).await;
-                Ok((assignment, matches!(is_numbered, Ok(true))))
-            }
             synced => Ok((synced?, true)),
         }
     }
@@ -195,9 +197,7 @@ impl EventStore {
         revision: u64,
     ) -> bool {
         let body = (group, created, request.partitions, revision);
-        // A repeated request expects an assignment as its stored reply.
-        let store = Self::new(self.kv().without_idempotency_key()).within(self.within);
-        let since = match store.call(&shard, protocol::SYNC_GROUP, &body).await {
+        let since = match self.call(&shard, protocol::SYNC_GROUP, &body).await {
             Ok(since) if since > request.since => since,
             // Below protocol version 4, the group refuses this request.
             _ => return true,
@@ -224,8 +224,8 @@ pub struct Consumer {
     lease: Duration,
     /// The number of the last sync, once the group has accepted a numbered one.
     sync_number: Option<u64>,
-    /// The partitions of the receipt that this consumer continues from, as bits.
-    resumed: u32,
+    /// Whether this consumer continues from a receipt.
+    is_resumed: bool,
     /// The last reply of the group. Its positions advance as the caller handles events.
     assignment: Assignment,
     delivered: Option<Delivered>,
@@ -263,6 +263,7 @@ impl Consumer {
     ///
     /// Cancel safe: no event is lost, and the next call continues where this one stopped.
     pub async fn next(&mut self) -> Result<Batch, SubscriptionError> {
+        self.skip_poll_numbers();
         loop {
             match self.poll(WAIT_MAX).await {
                 Ok(batch) if batch.events.is_empty() => {}
@@ -308,7 +309,7 @@ impl Consumer {
             let group = (self.group.clone(), self.assignment.created);
             let is_new = store.clone().record_loss(shard.clone(), group, request, *since);
             // The holder of a receipt may be repeating a call whose report it has never received.
-            let is_resumed = mask & self.resumed != 0;
+            let is_resumed = self.is_resumed;
             self.loss.start((), async move { is_new.await || is_resumed });
             self.report_loss().await?;
         }
@@ -339,6 +340,7 @@ impl Consumer {
     ///
     /// As after an error.
     pub async fn commit(&mut self, upto: Place) -> Result<bool, KvError> {
+        self.skip_poll_numbers();
         let mut has_moved = false;
         if let Some(Delivered { mask, next, committed, .. }) = &mut self.delivered
             && *committed < Some(upto.min(*next))
@@ -408,6 +410,11 @@ impl Consumer {
         let mut bytes = Vec::new();
         envelope::write_body(&mut bytes, &Receipt { member, created, since, handled, sync_number });
         bytes.into()
+    }
+
+    /// Makes the next sync outrank the polls of any other consumer that continues as this member.
+    fn skip_poll_numbers(&mut self) {
+        self.sync_number = self.sync_number.map(|last| last.saturating_add(POLL_SYNCS));
     }
 
     /// Fails if the last read has found a loss of which the group did not know.

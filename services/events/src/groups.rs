@@ -15,6 +15,10 @@ use crate::limits::{GROUPS_MAX, PARTITIONS};
 use crate::protocol::{self, Assignment, GroupSync, SyncStep};
 use crate::{Filter, Place};
 
+/// How many sync numbers after that of a join are left to polls, which count up by one. Other calls
+/// of a member skip them. This exceeds the syncs of the longest HTTP request, and must not change.
+pub(crate) const POLL_SYNCS: u64 = 1024;
+
 /// A consumer group in a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -81,13 +85,16 @@ impl GroupRow {
     }
 
     /// Records the number of a sync. Returns `false` if that sync, or a later one, was applied.
-    fn note_sync(&mut self, member: u64, number: u64) -> bool {
+    ///
+    /// After a repeated join, two calls poll as the member, and either may have given it a batch.
+    /// The numbers of their polls then count as applied.
+    fn note_sync(&mut self, member: u64, number: u64, is_join: bool) -> bool {
         // Fields are stored by position, so the one before must be present.
         self.reported.get_or_insert_default();
         let is_new = self.sync_numbers.get(&member).is_none_or(|last| *last < number);
-        if is_new {
-            self.sync_numbers.insert(member, number);
-        }
+        let polls = if is_join && !is_new { POLL_SYNCS } else { 0 };
+        let last = self.sync_numbers.entry(member).or_default();
+        *last = number.saturating_add(polls).max(*last);
         is_new
     }
 
@@ -137,7 +144,8 @@ pub(crate) fn sync(body: &[u8], context: &mut ShardContext<'_>) -> Result<Assign
         // This text is hashed into the history and must not change.
         Refusal::at_most("number of members", group.members.len() as u64, PARTITIONS as u64)?;
         // A late sync may arrive while the member handles its next batch.
-        let is_new = number.is_none_or(|number| group.note_sync(member, number));
+        let is_join = matches!(step, SyncStep::Join { .. });
+        let is_new = number.is_none_or(|number| group.note_sync(member, number, is_join));
         if step != SyncStep::Renew {
             group.rebalance(member, is_new);
         }

@@ -127,7 +127,9 @@ fn numbered_sync_needs_protocol_6_and_its_number_is_stored() {
     assert_eq!(owned(harness, 1), Ok(32));
     sync(harness, join(2)).unwrap();
     harness.reopen();
-    assert_eq!([0, 1, 2].map(|number| owned(harness, number)), [Ok(32), Ok(32), Ok(16)]);
+    // A repeated join also uses up the numbers of its polls.
+    let owned = [0, 1, 2, 2000].map(|number| owned(harness, number));
+    assert_eq!(owned, [Ok(32), Ok(32), Ok(32), Ok(16)]);
 }
 
 #[test]

@@ -292,6 +292,55 @@ async fn repeated_call_with_a_receipt_reports_the_loss_again() {
 }
 
 #[tokio::test]
+async fn repeated_call_reports_the_loss_of_a_stream_that_it_has_just_taken_over() {
+    let (store, shard) = open().await;
+    let first = store.join(&shard, "g", GroupOptions::default().lease(LONG)).await.unwrap();
+    let options = with_receipt(&store, &shard).await;
+    append(&store, &shard, "a").await;
+    let _ = store.delete(&shard, "a", None).await.unwrap();
+    first.leave().await.unwrap();
+    for _ in 0..2 {
+        let mut consumer = store.join(&shard, "g", options.clone()).await.unwrap();
+        assert!(matches!(consumer.poll(Duration::ZERO).await, Err(SubscriptionError::Lost)));
+    }
+}
+
+#[tokio::test]
+async fn stalled_poll_takes_no_stream_from_its_repeat() {
+    let (store, shard) = open().await;
+    let options = with_receipt(&store, &shard).await;
+    let mut stalled = store.join(&shard, "g", options.clone()).await.unwrap();
+    // This makes its next poll begin with a sync.
+    stalled.renew().await.unwrap();
+    append(&store, &shard, "a").await;
+    let mut repeat = store.join(&shard, "g", options.clone()).await.unwrap();
+    assert_eq!(names(&repeat.poll(Duration::ZERO).await.unwrap()), ["a1"]);
+    let mut other = store.join(&shard, "g", GroupOptions::default().lease(LONG)).await.unwrap();
+    stalled.poll(Duration::ZERO).await.unwrap();
+    other.commit(Place::default()).await.unwrap();
+    assert!(!other.is_settled());
+
+    let mut next = options;
+    next.receipt = Some(repeat.receipt());
+    store.join(&shard, "g", next).await.unwrap();
+    other.commit(Place::default()).await.unwrap();
+    assert!(other.is_settled());
+}
+
+#[tokio::test]
+async fn repeat_with_a_key_gets_no_stream_of_another_member() {
+    let (store, shard) = open().await;
+    let options = GroupOptions::default().lease(LONG);
+    let keyed = || EventStore::new(store.kv().once("key", b"next", LONG).unwrap()).within(LONG);
+    keyed().join(&shard, "g", options.clone()).await.unwrap().leave().await.unwrap();
+    let mut owner = store.join(&shard, "g", options.clone()).await.unwrap();
+    append(&store, &shard, "a").await;
+    assert_eq!(names(&owner.next().await.unwrap()), ["a1"]);
+    let mut repeat = keyed().join(&shard, "g", options).await.unwrap();
+    assert_eq!(repeat.poll(Duration::ZERO).await.unwrap().events, []);
+}
+
+#[tokio::test]
 async fn late_call_takes_no_stream_from_a_member_with_a_batch() {
     let (store, shard) = open().await;
     append(&store, &shard, "a").await;
