@@ -22,7 +22,7 @@ use quorate_shard::moves::Moves;
 use quorate_shard::state::{Emits, Replicated, TypeStatus};
 use quorate_shard::{Kv, Shards};
 use quorate_state::database::{self, Database, LocalQueries};
-use quorate_state::{Activator, EffectHandler, State, Types, run_effects};
+use quorate_state::{Activator, EffectHandler, State, Types, run_effects_until};
 #[cfg(feature = "watch")]
 use quorate_watch::{Watch, WatchError, WatchOptions};
 
@@ -70,6 +70,8 @@ pub struct Node<S: ?Sized = Namespaces> {
     activator: Option<Activator>,
     /// `None` unless the state machine has a database.
     database: Option<Arc<database::Link>>,
+    /// The client of the store that a custom machine wraps, or that guards its database.
+    guards: Option<Kv>,
     problems: Arc<Problems>,
     revocations: Arc<Revocations>,
     tasks: Tasks,
@@ -121,9 +123,10 @@ impl Node<()> {
         if let Some(guards) = &guards {
             replicator = Arc::new(Caller::embedded(replicator, guards));
         }
-        if let Some((readers, guards)) = readers.zip(guards.as_ref()) {
+        let kv = guards.as_ref().map(|guards| new_kv(&replicator, guards)).transpose()?;
+        if let Some(((readers, guards), kv)) = readers.zip(guards.as_ref()).zip(kv.clone()) {
             let queries = Arc::new(LocalQueries::new(Arc::clone(&replicator), readers));
-            database = Some(Arc::new(database::Link { kv: new_kv(&replicator, guards)?, queries }));
+            database = Some(Arc::new(database::Link { kv, queries }));
             let (kv, report) =
                 (new_kv(&replicator, guards)?, reports.of(ProblemKind::TypeNotActive));
             activator = Some(match guards.types().iter().any(|it| it.program_version > 1) {
@@ -148,6 +151,7 @@ impl Node<()> {
             transport,
             clock,
             database,
+            guards: kv,
             locks: None,
             cooler: None,
             activator,
@@ -208,6 +212,7 @@ impl Node<Namespaces> {
             cooler,
             activator,
             database: None,
+            guards: None,
             problems,
             revocations: opened.revocations,
             tasks: opened.tasks,
@@ -266,8 +271,27 @@ impl Node<Namespaces> {
         &self,
         handler: impl EffectHandler<T::Effect>,
     ) -> Result<(), crate::Error> {
+        self.run_effects_until::<T>(handler, std::future::pending()).await
+    }
+
+    /// Like [`run_effects`](Self::run_effects), until `stop` completes. The running calls then get
+    /// five seconds to finish, so that the next runner does not repeat them.
+    ///
+    /// # Errors
+    ///
+    /// As `run_effects`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As `run_effects`.
+    pub async fn run_effects_until<T: Emits>(
+        &self,
+        handler: impl EffectHandler<T::Effect>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), crate::Error> {
         let report = self.problems.reports.of(ProblemKind::EffectFailing);
-        run_effects::<T>((self.kv().clone(), self.locks().clone()), handler, report).await
+        run_effects_until::<T>((self.kv().clone(), self.locks().clone()), handler, report, stop)
+            .await
     }
 
     /// Returns the versions of the cluster's replicated types.
@@ -325,11 +349,11 @@ impl<S: ?Sized> Node<S> {
         }
     }
 
-    /// Returns the client for the access policy and the version of the node's database, if it has
-    /// one.
+    /// Returns the client for the access policy and the types of a custom machine, if it has a
+    /// database or wraps the built-in store.
     #[doc(hidden)]
     pub fn guards(&self) -> Option<&Kv> {
-        self.database.as_ref().map(|link| &link.kv)
+        self.guards.as_ref()
     }
 
     /// Like [`authorizer`](Node::authorizer), or `None` with a low-level state machine.

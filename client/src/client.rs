@@ -15,7 +15,7 @@ use quorate_shard::moves::Moves;
 use quorate_shard::state::Emits;
 use quorate_shard::state::Replicated;
 use quorate_state::database::{self, Database};
-use quorate_state::{EffectHandler, State, Types, run_effects};
+use quorate_state::{EffectHandler, State, Types, run_effects_until};
 use quorate_transport_network::Subject;
 use quorate_transport_network::{Identity, Renewals};
 use quorate_watch::{Watch, WatchError, WatchOptions};
@@ -241,6 +241,7 @@ impl Client {
     /// # Errors
     ///
     /// The nodes lack the type or the lock service, or the client lacks `admin` on all namespaces.
+    /// In its first ten minutes, the call waits for an upgrade of a cluster that lacks the type.
     ///
     /// # Cancel safety
     ///
@@ -249,7 +250,25 @@ impl Client {
         &self,
         handler: impl EffectHandler<T::Effect>,
     ) -> Result<(), quorate_replicator::Error> {
-        run_effects::<T>((self.kv.clone(), self.locks.clone()), handler, drop).await
+        self.run_effects_until::<T>(handler, std::future::pending()).await
+    }
+
+    /// Like [`run_effects`](Self::run_effects), until `stop` completes. The running calls then get
+    /// five seconds to finish, so that the next runner does not repeat them.
+    ///
+    /// # Errors
+    ///
+    /// As `run_effects`.
+    ///
+    /// # Cancel safety
+    ///
+    /// As `run_effects`.
+    pub async fn run_effects_until<T: Emits>(
+        &self,
+        handler: impl EffectHandler<T::Effect>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), quorate_replicator::Error> {
+        run_effects_until::<T>((self.kv.clone(), self.locks.clone()), handler, drop, stop).await
     }
 
     /// Returns the versions of the cluster's replicated types.

@@ -22,7 +22,7 @@ use crate::nodes::target::{Target, TargetSpec};
 use crate::nodes::within::Within;
 use crate::plug_ins::PlugIns;
 use crate::process::runtime::in_runtime;
-use crate::tasks::Task;
+use crate::tasks::{Stop, Task};
 use crate::terminal::stderr::without_keys;
 use crate::{dispatch, program};
 
@@ -107,9 +107,12 @@ impl App {
     }
 
     /// Lets the `serve` processes run `handler` for the effects of `T`, as [`Node::run_effects`].
-    /// Each call has a thread of its own, so one that blocks holds up only its namespace.
+    /// Each call has a thread of its own, so one that blocks holds up only its namespace. At
+    /// shutdown, the running calls get five seconds to finish.
     pub fn effects<T: Emits>(self, handler: impl EffectHandler<T::Effect>) -> Self {
-        self.task(|node| async move { node.run_effects::<T>(OnOwnThreads::new(handler)).await })
+        self.stoppable_task(|node, stop| async move {
+            node.run_effects_until::<T>(OnOwnThreads::new(handler), stop).await
+        })
     }
 
     /// Adds extensions or rules. `extend` runs for each state machine that a command creates.
@@ -208,14 +211,31 @@ impl<S: 'static> App<S> {
     ///
     /// The task shares the node's runtime, so it must not block. At shutdown it is dropped before
     /// the node closes. If it fails or panics, the node shuts down, and the exit code is 4.
-    pub fn task<F, E>(mut self, task: impl FnOnce(Arc<Node<S>>) -> F + 'static) -> Self
+    pub fn task<F, E>(self, task: impl FnOnce(Arc<Node<S>>) -> F + 'static) -> Self
+    where
+        F: Future<Output = Result<(), E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        self.stoppable_task(|node, stop| {
+            let task = task(node);
+            async {
+                tokio::select! {
+                    biased;
+                    () = stop => Ok(()),
+                    ended = task => ended,
+                }
+            }
+        })
+    }
+
+    fn stoppable_task<F, E>(mut self, task: impl FnOnce(Arc<Node<S>>, Stop) -> F + 'static) -> Self
     where
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
         let typed = self.typed;
-        self.tasks.push(Box::new(move |node| {
-            let task = task(Arc::clone(typed(node)));
+        self.tasks.push(Box::new(move |node, stop| {
+            let task = task(Arc::clone(typed(node)), stop);
             Box::pin(async { task.await.map_err(|error| error.to_string()) })
         }));
         self

@@ -2,29 +2,36 @@
 
 use std::pin::Pin;
 
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::nodes::open::Opened;
 
-/// Starts a task on a node. The task fails with a message.
+/// Starts a task on a node. The task must end soon after its [`Stop`], and fails with a message.
 pub(crate) type Task =
-    Box<dyn FnOnce(&Opened) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>>;
+    Box<dyn FnOnce(&Opened, Stop) -> Pin<Box<dyn Future<Output = Result<(), String>> + Send>>>;
+
+/// Completes when the node begins to shut down.
+pub(crate) type Stop = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The tasks of one node.
 pub(crate) struct Tasks {
     waiting: Vec<Task>,
     running: JoinSet<Result<(), String>>,
+    /// Dropped to stop the tasks.
+    wanted: watch::Sender<()>,
 }
 
 impl Tasks {
     pub(crate) fn new(waiting: Vec<Task>) -> Self {
-        Self { waiting, running: JoinSet::new() }
+        Self { waiting, running: JoinSet::new(), wanted: watch::Sender::new(()) }
     }
 
     /// Starts the tasks. Later calls have no effect.
     pub(crate) fn start(&mut self, node: &Opened) {
         for task in self.waiting.drain(..) {
-            self.running.spawn(task(node));
+            let mut wanted = self.wanted.subscribe();
+            self.running.spawn(task(node, Box::pin(async move { _ = wanted.changed().await })));
         }
     }
 
@@ -38,8 +45,9 @@ impl Tasks {
         std::future::pending().await
     }
 
-    /// Cancels the tasks, and waits until they are dropped.
+    /// Stops the tasks, and waits until they have ended.
     pub(crate) async fn stop(mut self) {
-        self.running.shutdown().await;
+        drop(self.wanted);
+        while self.running.join_next().await.is_some() {}
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::pin::Pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -9,14 +10,26 @@ use quorate_replicator::{
     Accepted, Bytes, Cursor, Error, ErrorKind, Handler, HandlerError, Position, Replicator, Scope,
     ShardKey, SubscribeError, Subscription, SubscriptionEnd,
 };
-use quorate_shard::state::wire;
+use quorate_shard::Kv;
+use quorate_shard::state::{Codec, Replicated, wire};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, watch};
 
 use crate::place::Place;
+use crate::untyped::Untyped;
 
 /// Returns the encoded command in a payload, if it has one of the wanted kind.
 pub(crate) type Select = fn(&[u8]) -> Option<&[u8]>;
+
+/// Finds the commands of which an outdated reader would ignore a field.
+struct Check {
+    codec: Codec,
+    /// Asks a node whether its program of the type is newer than the reader's.
+    is_outdated: Box<dyn Fn(&ShardKey) -> Asking + Send + Sync>,
+}
+
+type Asking = Pin<Box<dyn Future<Output = Result<bool, Error>> + Send>>;
 
 /// A command that the application's `apply` has received.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +56,8 @@ pub struct Commands<C> {
     decode: fn(&[u8]) -> Result<C, String>,
     /// Set if the namespace could move.
     place: Option<Place>,
+    /// Set for the commands of a type.
+    check: Option<Check>,
 }
 
 impl<C: DeserializeOwned> Commands<C> {
@@ -57,11 +72,24 @@ impl<C: DeserializeOwned> Commands<C> {
         let subscription = replicator.subscribe(scope, from, forwarder).await?;
         let (cursor, batch) = (subscription.cursor(), VecDeque::new());
         started.send_replace(true);
-        Ok(Self { subscription, batches, batch, cursor, decode: wire::decode_request, place: None })
+        let decode = wire::decode_request;
+        Ok(Self { subscription, batches, batch, cursor, decode, place: None, check: None })
     }
 
     pub(crate) fn at(self, place: Place) -> Self {
         Self { place: Some(place), ..self }
+    }
+
+    /// Refuses the commands that have a field of a newer program than that of `T`.
+    pub(crate) fn of_type<T: Replicated<Command = C>>(self, kv: Kv) -> Self
+    where
+        C: Serialize + 'static,
+    {
+        let is_outdated = Box::new(move |namespace: &ShardKey| -> Asking {
+            let value = Untyped::new(kv.clone(), namespace, T::NAME);
+            Box::pin(async move { value.is_newer_than::<T>().await })
+        });
+        Self { check: Some(Check { codec: Codec::of::<C>(), is_outdated }), ..self }
     }
 }
 
@@ -72,18 +100,15 @@ impl<C> Commands<C> {
     ///
     /// - [`ErrorKind::Conflict`]: the reader has fallen behind the log, or the namespace has moved.
     ///   Read the state again with `query_with_cursor`, and start a stream at that cursor.
-    /// - [`ErrorKind::Invalid`]: this program cannot decode the command. The next call goes on
-    ///   after it.
+    /// - [`ErrorKind::Invalid`]: this program cannot decode the command, or is older than the
+    ///   nodes' program of the type and would ignore a field. The next call goes on after it.
     /// - Any other kind: the stream has ended. Another can start at its [cursor](Self::cursor).
     ///
     /// # Cancel safety
     ///
     /// Cancel safe: no command is lost.
     pub async fn next(&mut self) -> Result<AppliedCommand<C>, Error> {
-        let AppliedCommand { position, namespace, command } = loop {
-            if let Some(next) = self.batch.pop_front() {
-                break next;
-            }
+        while self.batch.is_empty() {
             self.cursor = self.cursor();
             tokio::select! {
                 biased;
@@ -96,9 +121,19 @@ impl<C> Commands<C> {
                     return Err(departure.unwrap_or_else(|| ended(end)));
                 }
             }
-        };
+        }
+        // The command stays in the batch during the check, in case the caller cancels.
+        let mut checked = Ok(());
+        if let (Some(check), Some(next)) = (&self.check, self.batch.front())
+            && let Ok(Some(field)) = wire::ignored_field(check.codec, &next.command)
+            && (check.is_outdated)(&next.namespace).await?
+        {
+            checked = Err(format!("this program lacks its field `{field}`"));
+        }
+        let AppliedCommand { position, namespace, command } =
+            self.batch.pop_front().expect("the batch is not empty");
         self.cursor.advance(position);
-        let command = (self.decode)(&command).map_err(|problem| {
+        let command = checked.and_then(|()| (self.decode)(&command)).map_err(|problem| {
             let advice = "is it from another version of the program?";
             let problem =
                 format!("the command at {position} cannot be decoded: {problem}; {advice}");

@@ -10,16 +10,19 @@ mod requests;
 mod scheduler;
 mod turn;
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use quorate_lock::Locks;
 use quorate_replicator::{Error, ErrorKind};
-use quorate_shard::state::{Emits, TypeStatus, wire};
-use quorate_shard::{Kv, envelope};
+use quorate_shard::Kv;
+use quorate_shard::state::{Emits, wire};
+use tokio::sync::Notify;
 
 use self::election::Election;
 use self::handler::{Effect, EffectHandler, Running};
 use self::scheduler::Scheduler;
+use self::turn::Handle;
 use crate::untyped::Untyped;
 
 /// Calls `handler` with the effects of `T` whenever this process is elected. Passes a persistent
@@ -30,41 +33,56 @@ use crate::untyped::Untyped;
 ///
 /// Cancel safe: the running effects are dropped, and run again later.
 pub async fn run_effects<T: Emits>(
-    (kv, locks): (Kv, Locks),
+    handles: (Kv, Locks),
     handler: impl EffectHandler<T::Effect>,
     report: impl Fn(Option<String>) + Send + Sync,
 ) -> Result<(), Error> {
-    let (handler, reader) = (Arc::new(handler), kv.clone());
-    let handle = move |id, namespace, encoded: &[u8]| -> Running {
-        let (handler, decoded) = (Arc::clone(&handler), decode::<T>(encoded));
-        let outbox = Untyped::new(reader.clone(), &namespace, T::NAME);
-        Box::pin(async move {
-            let (value, is_whole) = decoded?;
-            if !is_whole
-                && is_outdated::<T>(&outbox.type_status().await.map_err(|it| it.to_string())?)
-            {
-                return Err(
-                    "this program may ignore a part of it; run the program of the nodes".into()
-                );
-            }
-            handler.call(Effect { id, namespace, value }).await
-        })
-    };
+    run_effects_until::<T>(handles, handler, report, std::future::pending()).await
+}
+
+/// Like `run_effects`. Once `stop` completes, it lets the running calls finish, and returns.
+///
+/// # Cancel safety
+///
+/// Cancel safe: the running effects are dropped, and run again later.
+pub async fn run_effects_until<T: Emits>(
+    (kv, locks): (Kv, Locks),
+    handler: impl EffectHandler<T::Effect>,
+    report: impl Fn(Option<String>) + Send + Sync,
+    stop: impl Future<Output = ()>,
+) -> Result<(), Error> {
+    let unreadable = Arc::new(Notify::new());
+    let handle = handle::<T>(kv.clone(), handler, Arc::clone(&unreadable));
     let election = Election::new(kv.clone(), locks, T::NAME);
-    let mut scheduler = Scheduler::new(kv, T::NAME, Arc::new(handle), &report);
+    let mut scheduler = Scheduler::new(kv, T::NAME, handle, &report);
+    let (mut stop, mut is_stopped) = (pin!(stop), false);
     let error = loop {
-        let term = match election.win().await {
-            Ok(term) => Arc::new(term),
-            Err(error) => break error,
-        };
-        let failed = tokio::select! {
+        let term = tokio::select! {
             biased;
-            () = term.ended() => None,
-            error = scheduler.run(&term) => Some(error),
+            () = &mut stop => return Ok(()),
+            won = election.win() => match won {
+                Ok(term) => Arc::new(term),
+                Err(error) => break error,
+            },
+        };
+        let resign = async {
+            tokio::select! {
+                biased;
+                () = &mut stop => is_stopped = true,
+                () = term.has_successor_for(&unreadable) => {}
+            }
+        };
+        let ran = tokio::select! {
+            biased;
+            () = term.ended() => Ok(()),
+            ran = scheduler.run(&term, resign) => ran,
         };
         report(None);
         drop(term);
-        if let Some(error) = failed
+        if is_stopped {
+            return Ok(());
+        }
+        if let Err(error) = ran
             && let Err(error) = election.outlast(error).await
         {
             break error;
@@ -73,17 +91,35 @@ pub async fn run_effects<T: Emits>(
     if error.kind() == ErrorKind::Closed { Ok(()) } else { Err(error) }
 }
 
+/// Wraps `handler` with the decoding. An effect that this program cannot read fails, and notifies
+/// `unreadable`.
+fn handle<T: Emits>(
+    kv: Kv,
+    handler: impl EffectHandler<T::Effect>,
+    unreadable: Arc<Notify>,
+) -> Handle {
+    let handler = Arc::new(handler);
+    Arc::new(move |id, namespace, encoded: &[u8]| -> Running {
+        let (handler, decoded) = (Arc::clone(&handler), decode::<T>(encoded));
+        let (outbox, unreadable) =
+            (Untyped::new(kv.clone(), &namespace, T::NAME), Arc::clone(&unreadable));
+        Box::pin(async move {
+            let (value, is_whole) = decoded.inspect_err(|_| unreadable.notify_one())?;
+            if !is_whole && outbox.is_newer_than::<T>().await.map_err(|it| it.to_string())? {
+                unreadable.notify_one();
+                return Err(
+                    "this program may ignore a part of it; run the program of the nodes".into()
+                );
+            }
+            handler.call(Effect { id, namespace, value }).await
+        })
+    })
+}
+
 /// Decodes an effect, and returns whether the value has all of it. serde skips unknown fields.
 fn decode<T: Emits>(encoded: &[u8]) -> Result<(T::Effect, bool), String> {
     let value =
         wire::decode(encoded).map_err(|it| format!("this program cannot decode it: {it}"))?;
     let is_whole = wire::Encoding::of(encoded).encode(&value).is_ok_and(|again| again == encoded);
     Ok((value, is_whole))
-}
-
-/// Returns whether the nodes may emit fields that this program has never known. Their own program,
-/// or a newer one, may leave out what it no longer needs.
-fn is_outdated<T: Emits>(status: &TypeStatus) -> bool {
-    let of_node = envelope::encode_op(wire::DEFINE, &wire::definition_of(status));
-    status.active_version >= Some(T::VERSION) && of_node != wire::definition::<T>()
 }

@@ -21,7 +21,7 @@ pub use activator::Activator;
 pub use commands::{AppliedCommand, Commands};
 pub use effects::handler::{Effect, EffectHandler, WithCommand};
 #[doc(hidden)]
-pub use effects::run_effects;
+pub use effects::{run_effects, run_effects_until};
 pub use state::State;
 pub use types::Types;
 #[doc(hidden)]

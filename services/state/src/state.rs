@@ -12,7 +12,7 @@ use quorate_shard::{IdempotencyKey, Kv, Shards};
 use serde::de::DeserializeOwned;
 use serde_bytes::{ByteBuf, Bytes as ByteString};
 
-use crate::commands::{Commands, cursor_after};
+use crate::commands::{Commands, Select, cursor_after};
 use crate::place::Place;
 use crate::retries::in_time;
 use crate::untyped::Untyped;
@@ -232,8 +232,9 @@ impl<T: Replicated> State<T> {
 
     async fn stream(&self, scope: Scope, from: Cursor) -> Result<Commands<T::Command>, Error> {
         let replicator = &**self.untyped.kv.session().replicator();
-        Commands::start(replicator, scope, from, |it| wire::command_in(operation_of(it), T::NAME))
-            .await
+        let select: Select = |it| wire::command_in(operation_of(it), T::NAME);
+        let commands = Commands::start(replicator, scope, from, select).await?;
+        Ok(commands.of_type::<T>(self.untyped.kv.clone()))
     }
 
     /// Waits until the revision of the value differs from `seen`, and returns it.

@@ -146,12 +146,18 @@ pub fn check_received(codec: Codec, command: &[u8], protocol: u8) -> Result<(), 
         return Ok(());
     }
     check_protocol(protocol)?;
+    ignored_field(codec, command)?.map_or(Ok(()), |name| Err(format!("{LACKS_FIELD}{name}`")))
+}
+
+/// Returns the name of a field of a command that this program would ignore, if there is one.
+///
+/// # Errors
+///
+/// The command cannot be decoded.
+pub fn ignored_field(codec: Codec, command: &[u8]) -> Result<Option<String>, String> {
     let again = codec.draft(command)?.bytes;
     if again == command {
-        return Ok(());
+        return Ok(None);
     }
-    match Fields::of(codec, command)?.ignored(&again) {
-        Some(name) => Err(format!("{LACKS_FIELD}{name:.128}`")),
-        None => Ok(()),
-    }
+    Ok(Fields::of(codec, command)?.ignored(&again).map(|name| format!("{name:.128}")))
 }

@@ -17,7 +17,7 @@ pub use super::encoding::{Encoding, decode, decode_request};
 pub use super::inspector::Inspector;
 use super::registry::Type;
 use super::replicated::Replicated;
-pub use super::request::{Request, check_received};
+pub use super::request::{Request, check_received, ignored_field};
 pub use super::runner::{COMPLETE_EFFECT, DROP_EFFECT, EFFECTS_DONE, LOCK_NAMESPACE};
 use super::status::TypeStatus;
 use crate::envelope::{self, Bounded};

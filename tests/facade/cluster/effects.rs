@@ -441,3 +441,58 @@ async fn only_a_newer_runner_may_ignore_a_field_of_an_effect() {
     timeout(MINUTE, node.run_effects::<Till<3, Amount>>(handler)).await.unwrap_err();
     assert_eq!(amounts.try_recv(), Ok(2));
 }
+
+/// Returns a node of the second version of the till, which has charged an amount in yen.
+async fn charged() -> Cluster {
+    let cluster = start(Cluster::builder("raft", 1).register::<Till<2, Charge>>()).await;
+    let till = nodes::<1>(&cluster)[0].state::<Till<2, Charge>>(&shard()).within(MINUTE);
+    till.propose(Charge { amount: 2, currency: Some("JPY".into()) }).await.unwrap();
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn outdated_runner_leaves_the_lock_to_a_waiting_one() {
+    let cluster = charged().await;
+    let [node] = nodes(&cluster);
+    let (sender, mut charges) = mpsc::unbounded_channel();
+    let current = async {
+        sleep(MINUTE).await;
+        let handler = move |it: Effect<Charge>| std::future::ready(sender.send(it.value.currency));
+        node.run_effects::<Till<2, Charge>>(handler).await
+    };
+    let outdated = |_: Effect<Amount>| std::future::ready(Err("it must not run"));
+    tokio::select! {
+        ended = node.run_effects::<Till<1, Amount>>(outdated) => panic!("{ended:?}"),
+        ended = current => panic!("{ended:?}"),
+        charge = timeout(2 * MINUTE, charges.recv()) => assert_eq!(charge, Ok(Some(Some("JPY".into())))),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_newer_reader_may_ignore_a_field_of_a_command() {
+    let cluster = charged().await;
+    let [node] = nodes(&cluster);
+    let older = node.state::<Till<1, Amount>>(&shard());
+    let refused = older.commands(Cursor::beginning()).await.unwrap().next().await.err().unwrap();
+    assert!(
+        refused.kind() == ErrorKind::Invalid && refused.to_string().contains("currency"),
+        "{refused}"
+    );
+    let newer = node.state::<Till<3, Amount>>(&shard());
+    let applied = newer.commands(Cursor::beginning()).await.unwrap().next().await.unwrap();
+    assert_eq!(applied.command.amount, 2);
+}
+
+#[cfg(feature = "quic")]
+#[tokio::test(start_paused = true)]
+async fn client_with_a_new_type_waits_for_the_upgrade_of_a_cluster() {
+    for (size, waits) in [(1, false), (3, true)] {
+        let cluster = start(Cluster::builder("raft", size).register::<Till<2, Charge>>()).await;
+        let kv = nodes::<1>(&cluster)[0].authorizer("ann").kv().unwrap();
+        let handles = (kv.clone(), quorate::lock::Locks::new(kv).unwrap());
+        let (handler, began) = (|_| std::future::ready(Err("")), tokio::time::Instant::now());
+        let ended = quorate_state::run_effects::<Desk>(handles, handler, drop).await;
+        assert_eq!(ended.unwrap_err().kind(), ErrorKind::Invalid);
+        assert_eq!(began.elapsed() > 9 * MINUTE, waits);
+    }
+}

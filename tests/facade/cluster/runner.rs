@@ -269,3 +269,23 @@ async fn moved_namespace_has_a_stream_and_ids_of_its_own() {
         assert_eq!(commands.next().await.unwrap_err().kind(), ErrorKind::Conflict);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn runner_that_is_stopped_finishes_its_call_and_its_successor_repeats_none() {
+    let cluster = cluster(1, 0).await;
+    let ([node], tenant) = (nodes(&cluster), tenant(true));
+    jobs(node, &tenant).propose(Command::Start(2)).await.unwrap();
+    let (sender, mut started) = mpsc::unbounded_channel();
+    let slow = move |effect: Effect<u32>| {
+        let sent = sender.send(effect.value);
+        async move {
+            sleep(SECOND).await;
+            sent
+        }
+    };
+    let stop = async { assert_eq!(started.recv().await, Some(1)) };
+    node.run_effects_until::<Jobs>(slow, stop).await.unwrap();
+    let (handler, mut calls) = reporting();
+    run(node.kv(), handler);
+    assert_eq!(timeout(5 * SECOND, calls.recv()).await.unwrap().unwrap().value, 2);
+}

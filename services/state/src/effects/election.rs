@@ -12,7 +12,9 @@ use std::time::Duration;
 use quorate_lock::{Guard, LockOptions, Locks};
 use quorate_replicator::{Backoff, Consistency, Error, ErrorKind, GroupId, Position, ShardKey};
 use quorate_shard::Kv;
+use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::wire;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use crate::untyped::Untyped;
@@ -30,6 +32,9 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// release 0.1.2 may then take the main lock and start.
 const HALTED_PAUSE: Duration = Duration::from_millis(50);
 
+/// How long after its start a client waits for a rolling upgrade to bring its type to all nodes.
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+
 /// The part of one process in the election.
 #[derive(Clone)]
 pub(super) struct Election {
@@ -38,6 +43,7 @@ pub(super) struct Election {
     name: &'static str,
     /// The namespace of the main lock.
     home: ShardKey,
+    began: Instant,
     /// The next pause after a failure, and the kind of failure that was logged last.
     failures: Arc<Mutex<(Backoff, Option<ErrorKind>)>>,
 }
@@ -45,7 +51,8 @@ pub(super) struct Election {
 impl Election {
     pub(super) fn new(kv: Kv, locks: Locks, name: &'static str) -> Self {
         let home = ShardKey::parse(wire::LOCK_NAMESPACE).expect("the name is valid");
-        Self { kv, locks, name, home, failures: Arc::new(Mutex::new((FAILED, None))) }
+        let failures = Arc::new(Mutex::new((FAILED, None)));
+        Self { kv, locks, name, home, began: Instant::now(), failures }
     }
 
     /// Waits until this process has the main lock, or until the lock's group has been halted for so
@@ -99,7 +106,13 @@ impl Election {
     async fn may_become_valid(&self) -> bool {
         let supported =
             self.kv.supports_protocol(&self.home, wire::MARKED_FROM_PROTOCOL, TTL).await;
-        !matches!(supported, Ok(true))
+        if !matches!(supported, Ok(true)) {
+            return true;
+        }
+        let status = self.kv.session().replicator().status();
+        let may_meet_other_nodes = self.kv.reads().applied().is_none()
+            && status.groups.first().is_some_and(|group| group.members.len() > 1);
+        may_meet_other_nodes && self.began.elapsed() < UPGRADE_TIMEOUT
     }
 
     /// Returns the namespace of a group lock. All programs must choose the same.
@@ -173,6 +186,21 @@ impl Term {
         }
         while self.election.is_halted().await {
             sleep(HALTED_PAUSE).await;
+        }
+    }
+
+    /// Waits until this program has met an effect that it cannot read, while another process waits
+    /// for the lock. That process may run a newer program.
+    pub(super) async fn has_successor_for(&self, unreadable: &Notify) {
+        let Election { locks, home, name, .. } = &self.election;
+        // Two outdated runners would otherwise only pass the lock back and forth.
+        sleep(TTL).await;
+        loop {
+            unreadable.notified().await;
+            let lock = locks.inspect(home, name, ReadOptions::default()).await;
+            if lock.is_ok_and(|lock| lock.is_some_and(|it| !it.waiters.is_empty())) {
+                return;
+            }
         }
     }
 

@@ -3,8 +3,8 @@
 use quorate_replicator::{Bytes, Error, ErrorKind};
 use quorate_shard::envelope;
 use quorate_shard::limits::{EMITTED_EFFECTS_MAX, OUTBOX_EFFECTS_MAX};
-use quorate_shard::state::TypeStatus;
 use quorate_shard::state::wire::{self, EffectId, Request};
+use quorate_shard::state::{Replicated, TypeStatus};
 use serde_bytes::Bytes as ByteString;
 
 use crate::types::named;
@@ -24,7 +24,15 @@ impl Untyped {
         self.type_status().await.map(drop)
     }
 
-    pub(super) async fn type_status(&self) -> Result<TypeStatus, Error> {
+    /// Returns whether the nodes may use fields that `T` has never known. Their own program, or a
+    /// newer one, may leave out what it no longer needs.
+    pub(crate) async fn is_newer_than<T: Replicated>(&self) -> Result<bool, Error> {
+        let status = self.type_status().await?;
+        let of_node = envelope::encode_op(wire::DEFINE, &wire::definition_of(&status));
+        Ok(status.active_version >= Some(T::VERSION) && of_node != wire::definition::<T>())
+    }
+
+    async fn type_status(&self) -> Result<TypeStatus, Error> {
         let types = self.read(|options| self.kv.types(&self.namespace, options)).await?;
         named(&types, &self.name).cloned()
     }
@@ -66,8 +74,8 @@ impl Untyped {
     pub async fn discard_effects(&self) -> Result<usize, Error> {
         self.check_type().await?;
         let mut discarded = 0;
-        // Bound the loop, because commands may keep emitting. No outbox holds more effects than
-        // this.
+        // Bound the loop, because commands may keep emitting. An outbox holds more effects than
+        // this only if a migration has added to a full one.
         while discarded < OUTBOX_EFFECTS_MAX + EMITTED_EFFECTS_MAX
             && let Some((last, _)) = self.effects(None).await?.pop()
         {

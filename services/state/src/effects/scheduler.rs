@@ -9,7 +9,7 @@ use quorate_shard::Kv;
 use quorate_shard::kv::ReadOptions;
 use quorate_shard::state::wire;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::election::{RETRY_PAUSE, Term};
 use super::turn::{Failure, Handle, Handled, Turn};
@@ -25,7 +25,7 @@ const FAILED: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_
 const TURNS_AT_ONCE: usize = 64;
 
 /// A turn that lasts longer than this no longer counts towards `TURNS_AT_ONCE`, so that hanging
-/// calls do not hold up other namespaces.
+/// calls do not hold up other namespaces. A runner that resigns waits this long for its turns.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 
 /// Maximum number of turns, including stalled ones. Each holds up to 1 MiB of effects.
@@ -57,10 +57,29 @@ impl<'a> Scheduler<'a> {
         Self { kv, name, handle, report, resting: BTreeMap::new() }
     }
 
-    /// Runs effects until a right is missing, or the outboxes cannot be listed for good.
-    pub(super) async fn run(&mut self, term: &Arc<Term>) -> Error {
+    /// Runs effects until `resign` completes, and then lets the running turns finish. Fails if a
+    /// right is missing, or the outboxes cannot be listed for good.
+    pub(super) async fn run(
+        &mut self,
+        term: &Arc<Term>,
+        resign: impl Future<Output = ()>,
+    ) -> Result<(), Error> {
+        let mut turns = JoinSet::new();
+        tokio::select! {
+            biased;
+            () = resign => {}
+            error = self.schedule(term, &mut turns) => return Err(error),
+        }
+        let deadline = Instant::now() + STALLED_AFTER;
+        while let Ok(Some(ended)) = timeout_at(deadline, turns.join_next()).await {
+            ended.into_iter().for_each(|ended| self.note(ended));
+        }
+        Ok(())
+    }
+
+    async fn schedule(&mut self, term: &Arc<Term>, turns: &mut JoinSet<Ended>) -> Error {
         // Each running turn, with the time at which it began.
-        let (mut turns, mut running) = (JoinSet::new(), BTreeMap::<ShardKey, Instant>::new());
+        let mut running = BTreeMap::<ShardKey, Instant>::new();
         // The listing continues after this namespace, so that each gets its turn.
         let (mut after, mut idle, mut asked) = (None, IDLE, vec![term.home().clone()]);
         loop {
