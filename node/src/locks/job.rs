@@ -16,6 +16,10 @@ use crate::locks::watchdog::Watchdog;
 use crate::process::signals::{Signals, is_ignored};
 use crate::terminal::stderr::eprint_line;
 
+/// How long the processes of a command may outlive it after a forwarded SIGTERM. A shell exits at
+/// once, while the service that it has started shuts down in order.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// A running command.
 #[derive(Debug)]
 pub(crate) struct Job<'a> {
@@ -72,7 +76,7 @@ impl<'a> Job<'a> {
     ///
     /// Returns its status, and whether it was ended because of the lock.
     pub(crate) async fn supervise(mut self, hold: &Hold) -> io::Result<(ExitStatus, bool)> {
-        let mut is_signalled = false;
+        let mut forwarded = None;
         let mut kill_at: Option<Instant> = None;
         let status = loop {
             tokio::select! {
@@ -88,7 +92,7 @@ impl<'a> Job<'a> {
                 }
                 caught = self.signals.next() => {
                     self.forward(caught.forwarded());
-                    is_signalled = true;
+                    forwarded = Some(caught.forwarded());
                 }
                 _ = self.suspensions.next() => self.suspend(hold)?,
                 status = self.child.wait() => break status?,
@@ -98,9 +102,16 @@ impl<'a> Job<'a> {
         // Signalled children must not overlap with the next holder. Processes that an undisturbed
         // command leaves behind are meant to stay.
         let reaches_children = !matches!(self.processes, Processes::Single(_));
-        if reaches_children && (is_signalled || kill_at.is_some()) {
+        if reaches_children && (forwarded.is_some() || kill_at.is_some()) {
             if kill_at.is_none() {
                 self.processes.signal_outsiders(Signal::TERM);
+            }
+            if kill_at.is_none() && forwarded == Some(Signal::TERM) {
+                tokio::select! {
+                    () = self.processes.kill_at(Instant::now() + SHUTDOWN_TIMEOUT) => {}
+                    () = hold.lost() => {}
+                    _ = self.signals.next() => {}
+                }
             }
             self.processes.kill_at(kill_at.unwrap_or_else(|| Instant::now() + self.grace)).await;
         }

@@ -31,10 +31,10 @@ fn tokens_increase_and_exit_status_is_reported() {
 #[test]
 fn signals_reach_all_children_and_none_outlives_the_lock() {
     let loops = "while :; do sleep 0.1; done";
-    let ignores_term = format!("sh -c 'trap \"\" TERM; echo runs >&2; {loops}' & wait");
+    let ignores_hup = format!("sh -c 'trap \"\" HUP; echo runs >&2; {loops}' & wait");
     let traps_int = format!("trap 'exit 3' INT; echo runs >&2; {loops}");
     for (script, signal, status) in
-        [(ignores_term, Signal::TERM, "signal: 15"), (traps_int, Signal::INT, "status: 3")]
+        [(ignores_hup, Signal::HUP, "signal: 1"), (traps_int, Signal::INT, "status: 3")]
     {
         let place = TestDir::new();
         let mut holder = Process::spawn(place.command(under_lock(&["--ttl", "10s"], &script)));
@@ -45,6 +45,21 @@ fn signals_reach_all_children_and_none_outlives_the_lock() {
         assert_eq!(code, 1, "{log}");
         assert!(log.contains(status), "{log}");
     }
+}
+
+#[test]
+fn service_in_a_shell_keeps_the_lock_for_its_shutdown_until_a_second_signal() {
+    // The shutdown takes longer than a fifth of the TTL, and then hangs.
+    let service = "trap \"sleep 3; echo has flushed >&2\" TERM; echo runs >&2";
+    let script = format!("sh -c '{service}; while :; do sleep 0.1; done' & wait");
+    let place = TestDir::new();
+    let mut holder = Process::spawn(place.command(under_lock(&["--ttl", "10s"], &script)));
+    for line in ["runs", "has flushed"] {
+        holder.wait_for(line);
+        holder.signal(Signal::TERM);
+    }
+    let (code, log) = holder.end();
+    assert!(code == 1 && log.contains("signal: 15"), "{log}");
 }
 
 #[test]
