@@ -433,11 +433,15 @@ impl LinkManager {
     }
 
     /// Connects to the preferred node, after any delay that applies.
-    fn open(&self, preferred: PreferredNode, than: NodeId) -> Opening {
+    fn open(&mut self, preferred: PreferredNode, than: NodeId) -> Opening {
         let dialler = self.dialler.clone();
         let not_before = match preferred {
             PreferredNode::Leader(leader) => {
                 self.shunned.get(&leader).copied().unwrap_or_else(Instant::now)
+            }
+            // A leader steps down when it is cut off, and its peers have a new one by then.
+            PreferredNode::Serving if self.leader.take_if(|it| *it == than).is_some() => {
+                Instant::now()
             }
             // The connected node may serve again soon, for example after an election.
             PreferredNode::Serving => Instant::now() + NOT_SERVING_TIMEOUT,
