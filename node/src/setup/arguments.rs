@@ -97,7 +97,7 @@ pub(crate) struct InitNodeArgs {
     /// Driver quorum: answer the card of a validator that has made its own keys, with a bundle
     #[arg(long, value_name = "FILE", conflicts_with = "node")]
     pub(crate) card: Option<PathBuf>,
-    /// With --card: the id is known, because its owner renews its TLS certificates or returns
+    /// With --card: the id or host is known, because its owner renews its certificates or returns
     #[arg(long, conflicts_with = "node")]
     pub(crate) again: bool,
     /// Driver quorum: the present signature scheme [default: that of the genesis]

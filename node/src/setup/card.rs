@@ -6,7 +6,7 @@
 //!
 //! The names of their fields are stored, and must not change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
@@ -91,29 +91,8 @@ impl Bundle {
         format!("{node}.bundle")
     }
 
-    /// Stores the bundle, unless it shares a TLS key with that of one of `nodes`. Cards are public,
-    /// and the revocation of a copied key would also shut out its owner.
-    pub(crate) fn write(
-        &self,
-        directory: &Path,
-        nodes: impl Iterator<Item = NodeId>,
-    ) -> Result<(), Failure> {
-        let (own, keys) = (self.node.node, self.key_ids()?);
-        for node in nodes.filter(|node| *node != own) {
-            if let Some(other) = Self::last(directory, node)?
-                && !other.key_ids()?.is_disjoint(&keys)
-            {
-                return Err(Failure::usage(format!(
-                    "the cards of {own} and {node} share a TLS key; ask for cards with own keys"
-                )));
-            }
-        }
-        write(&directory.join(Self::file_name(own)), self)
-    }
-
-    fn key_ids(&self) -> Result<BTreeSet<String>, Failure> {
-        let all = self.client_certificates.values().chain([&self.node_certificate]);
-        all.map(|text| Ok(certificate(text)?.key_id)).collect()
+    pub(crate) fn write(&self, directory: &Path) -> Result<(), Failure> {
+        write(&directory.join(Self::file_name(self.node.node)), self)
     }
 }
 

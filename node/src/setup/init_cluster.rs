@@ -78,6 +78,9 @@ pub(crate) fn cluster(
             "warning: each of --clients has its rights in the data again, even a revoked one\n",
         );
     }
+    for card in cluster.founding.iter().flat_map(|founding| &founding.cards) {
+        shared_host(&cluster, card).inspect(|it| eprint_line(&format!("warning: {it}\n")));
+    }
     match driver {
         QUORUM => tolerance::warn_if_none(nodes.len(), choice.fault_model),
         DRIVER => tolerance::warn_if_none(nodes.len(), FaultModel::Crash),
@@ -233,12 +236,15 @@ fn answer_card(
         )));
     }
     cluster.add(&card.node)?;
+    if let Some(problem) = shared_host(&cluster, &card).filter(|_| !again) {
+        return Err(Failure::usage(format!("{problem}; if both have one owner, pass --again")));
+    }
     let genesis = founding::read_genesis(&authority.join(GENESIS_FILE))?;
     let bundle = Issuer::load(&cluster, authority)?.bundle(&card, &genesis, *validity_days)?;
     if is_known {
         check_earlier_keys(authority, &bundle)?;
     }
-    bundle.write(authority, cluster.nodes.keys().copied())?;
+    bundle.write(authority)?;
     cluster.write(authority)?;
     let file = authority.join(Bundle::file_name(node)).display().to_string();
     print_done(
@@ -247,6 +253,16 @@ fn answer_card(
         || bundles_to_send(&[card], authority),
     );
     Ok(Exit::Done)
+}
+
+/// Describes the danger if a card names the host of another node.
+fn shared_host(cluster: &Cluster, card: &Card) -> Option<String> {
+    let NodeAt { node, address } = &card.node;
+    // Every node's TLS certificate has these two names.
+    let host = Some(address.host()).filter(|it| !["localhost", "127.0.0.1"].contains(it))?;
+    let mut others = cluster.nodes.iter().filter(|(other, _)| *other != node);
+    let (other, _) = others.find(|(_, at)| at.host().eq_ignore_ascii_case(host))?;
+    Some(format!("{node} names the host of {other}, {host}, and could pose as it to HTTPS clients"))
 }
 
 /// Checks that the validator's earlier TLS keys are revoked before it gets a new one. Peers accept

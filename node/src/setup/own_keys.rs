@@ -45,7 +45,7 @@ pub(crate) fn init(arguments: &InitValidatorArgs, output: Output) -> Result<Exit
         let mut card = Card {
             node: node.clone(),
             validator_key: key.public().clone(),
-            node_request: new_tls_key(&directory.join("node.key"))?,
+            node_request: new_tls_key(&directory.join("node.key"), &node.node.to_string())?,
             client_requests: BTreeMap::new(),
         };
         for name in [OPERATOR].into_iter().chain(clients.iter().map(String::as_str)) {
@@ -95,13 +95,14 @@ fn add_client(card: &mut Card, name: &str, directory: &Path) -> Result<(), Failu
     check_client(card, name)?;
     let own = directory.join(name);
     fs::create_dir(&own).map_err(|error| Failure::file(&own, &error))?;
-    card.client_requests.insert(name.into(), new_tls_key(&own.join("client.key"))?);
+    let request = new_tls_key(&own.join("client.key"), &card.principal(name))?;
+    card.client_requests.insert(name.into(), request);
     Ok(())
 }
 
 /// Writes a private key, and returns the request for its TLS certificate.
-fn new_tls_key(path: &Path) -> Result<String, Failure> {
-    let (key, request) = Authority::new_request().map_err(Failure::service)?;
+fn new_tls_key(path: &Path, name: &str) -> Result<String, Failure> {
+    let (key, request) = Authority::new_request(name).map_err(Failure::service)?;
     replace_secret(path, key.expose()).map(|()| request)
 }
 

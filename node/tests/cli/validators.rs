@@ -160,13 +160,29 @@ fn card_with_the_keys_of_another_is_refused() {
     place.ok("init-cluster --cards n1/n1.card --out cluster");
     let administrator = fs::read_to_string(place.path("cluster/client/client.toml")).unwrap();
     assert!(administrator.contains("confirm_answers  = true"), "{administrator}");
+    fs::remove_file(place.path("cluster/n1.bundle")).unwrap();
     for line in [
         "init-cluster --cards n1/n1.card,copied.card --out other",
         "init-node --card copied.card --authority cluster",
     ] {
-        refused(&run(&place, line), 2, &["share a TLS key"]);
+        refused(&run(&place, line), 2, &["was not made for client@n2"]);
     }
     place.ok("init-node --card n2/n2.card --authority cluster");
+}
+
+#[test]
+fn card_with_the_host_of_another_needs_a_confirmation() {
+    let place = TestDir::new();
+    for (n, address) in [(1, "one.test:1"), (2, "two.test:1"), (3, "One.test:2")] {
+        place.ok(&format!("validator init n{n}={address} --out n{n}"));
+    }
+    let founded = run(&place, "init-cluster --cards n1/n1.card,n3/n3.card --out both");
+    assert!(founded.err.contains("n3 names the host of n1"), "{}", founded.err);
+    place.ok("init-cluster --cards n1/n1.card --out cluster");
+    place.ok("init-node --card n2/n2.card --authority cluster");
+    let add = "init-node --card n3/n3.card --authority cluster";
+    refused(&run(&place, add), 2, &["n3 names the host of n1", "--again"]);
+    place.ok(&format!("{add} --again"));
 }
 
 #[test]

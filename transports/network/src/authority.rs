@@ -170,22 +170,28 @@ impl Authority {
 
     /// Generates a private key and a PKCS #10 request for it, both in PEM format. The holder keeps
     /// the key, and sends the request to the authority, which [certifies](Self::certify) it.
+    /// `name` is that of a client, or the id of a node, such as `n2`.
     ///
     /// # Errors
     ///
     /// The key cannot be generated.
-    pub fn new_request() -> Result<(Secret, String), CredentialError> {
+    pub fn new_request(name: &str) -> Result<(Secret, String), CredentialError> {
         let key = KeyPair::generate()?;
-        let request = parameters("quorate", Validity::days(0)).serialize_request(&key)?.pem()?;
+        let request = parameters(name, Validity::days(0)).serialize_request(&key)?.pem()?;
         Ok((Secret(key.serialize_pem()), request))
     }
 
-    /// Like [`issue_for_hosts`](Self::issue_for_hosts), for the key of a PKCS #10 request. All
-    /// other fields of the request are ignored. Returns the certificate in PEM format.
+    /// Like [`issue_for_hosts`](Self::issue_for_hosts), for the key of a PKCS #10 request. Returns
+    /// the certificate in PEM format.
+    ///
+    /// The request's common name must be the name of `subject`, and its other fields are ignored.
+    /// Requests are public, so another party could otherwise get a certificate for this key. The
+    /// revocation of that certificate's key would then shut out its owner, too.
     ///
     /// # Errors
     ///
-    /// The request is malformed or not signed with its key, or a name is not ASCII.
+    /// The request is malformed, has another name or is not signed with its key, or a name is not
+    /// ASCII.
     pub fn certify(
         &self,
         request_pem: &str,
@@ -194,6 +200,11 @@ impl Authority {
         validity: Validity,
     ) -> Result<String, CredentialError> {
         let request = CertificateSigningRequestParams::from_pem(request_pem)?;
+        let name = subject.short_name();
+        if request.params.distinguished_name != parameters(&name, validity).distinguished_name {
+            let problem = format!("the request was not made for {name}");
+            return Err(CredentialError::Making { problem });
+        }
         self.sign(&request.public_key, subject, hosts, validity)
     }
 

@@ -160,9 +160,7 @@ pub(crate) fn create(
         if let Some(founding) = &cluster.founding {
             founding.write_genesis(directory)?;
             for card in &founding.cards {
-                issuer
-                    .bundle(card, &founding.genesis, days)?
-                    .write(directory, cluster.nodes.keys().copied())?;
+                issuer.bundle(card, &founding.genesis, days)?.write(directory)?;
             }
         }
         if let Some((services, found_until)) = shared {
