@@ -59,7 +59,8 @@ impl Stage {
         matches!((self, is_write), (Self::Serving { .. }, _) | (Self::Resuming, false))
     }
 
-    /// Returns whether the stage is final, so that the node will never admit a call again.
+    /// Returns whether the node has stopped serving, so that calls should fail instead of waiting.
+    /// A removed validator serves again if it is added back.
     pub const fn has_ended(&self) -> bool {
         matches!(self, Self::Removed | Self::Damaged)
     }

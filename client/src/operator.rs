@@ -15,8 +15,8 @@ use quorate_transport_network::Lane;
 pub(crate) enum Operator {
     /// The node lists no operators, so the access rules decide.
     NotRequired,
-    /// The client is an operator. It bypasses the access rules, and so gets the node's own
-    /// replicator.
+    /// The client is an operator. Its membership changes and its view of the status bypass the
+    /// access rules, and use the node's own replicator.
     Yes(Arc<dyn Replicator>),
     No,
 }

@@ -263,8 +263,8 @@ async fn speak(
     let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
     tokio::select! {
         biased;
-        // A removed node closes the connection, because clients keep sending calls to every address
-        // that accepts one.
+        // A removed or damaged node closes the connection, because clients keep sending calls to
+        // every address that accepts one.
         () = removed => return Ok(()),
         () = holder.evicted() => return Err(io::Error::other("the client has stalled")),
         () = closing => connection.as_mut().graceful_shutdown(),

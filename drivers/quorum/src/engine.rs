@@ -334,8 +334,8 @@ impl QuorumEngine {
             PeerMessage::Attestation { index, signature } => {
                 self.catch_up.on_attestation(from, (index, signature), view, log, keys, out);
             }
-            // A node without a state can answer reads, but cannot vote on a new height, so it
-            // ignores the roll call.
+            // A node without a state still sends its claim for the reads of its peers. It cannot
+            // vote on a new height, so it ignores the roll call.
             PeerMessage::Read { nonce: reads::ROLL_CALL } if view.is_state_lost => {}
             PeerMessage::Read { nonce } => reads::reply(from, nonce, self.claim(), view, out),
             PeerMessage::Claim { nonce: reads::ROLL_CALL, height } => {

@@ -164,8 +164,8 @@ async fn approve(
         return Ok(Exit::Done);
     }
     let mut problems = answers.values().filter_map(|answer| answer.as_ref().err());
-    // A denial is no failure while the change is pending: the client's own node has approved, and
-    // the nodes of other operators are expected to deny it.
+    // Do not report a denial as the cause while the change is pending: the client's own node has
+    // approved, and the nodes of other operators are expected to deny it.
     let is_pending = problems.clone().any(|(kind, _)| *kind == ErrorKind::OutcomeUnknown);
     if let Some((_, denial)) = problems.find(|(kind, _)| *kind == ErrorKind::Denied && !is_pending)
     {

@@ -60,8 +60,8 @@ pub(crate) fn begin_timeline(
     world.raise_floor(floor);
     for shard in &world.all() {
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
-        // Skip a namespace that a move is still copying into this group. It receives the jump of
-        // the source group with the last page.
+        // Skip a namespace that has moved away, or that a move is still copying into this group.
+        // The copy receives the jump of the source group with the last page.
         if state.phase().is_readable() {
             (state.jumps, state.revision) = (state.jumps.with(state.revision, floor), floor);
             let head = state.head();
