@@ -469,6 +469,16 @@ impl Request {
         }
     }
 
+    /// Returns the namespace of a proposal that needs no proof.
+    pub(crate) fn proposed_to(&self) -> Option<&ShardKey> {
+        match self {
+            Self::Propose(frame) => Some(&frame.shard),
+            Self::ProposeMany(frames) => Some(&frames.first()?.shard),
+            Self::ForCustomMachine(marked) => marked.proposed_to(),
+            _ => None,
+        }
+    }
+
     /// Whether the answer may be long.
     pub(crate) const fn is_long(&self) -> bool {
         matches!(

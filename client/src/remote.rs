@@ -37,6 +37,9 @@ use crate::trust::{Decisions, Trust, VerifyError};
 /// Delay before a retry after a transient error.
 const PAUSE: Duration = Duration::from_millis(20);
 
+/// A forwarded proposal that has waited this long in vain makes the client try another node.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// How long the client waits for a leader with a full disk to hand over leadership.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -90,6 +93,7 @@ impl CallError {
 
 /// The state of a call across its attempts.
 struct Call {
+    within: Duration,
     deadline: Instant,
     /// A node may have read an attempt whose answer was lost.
     may_have_been_read: bool,
@@ -106,6 +110,7 @@ impl Call {
         let day = Duration::from_secs(24 * 60 * 60);
         let deadline = now.checked_add(within).unwrap_or(now + day);
         Self {
+            within,
             deadline,
             may_have_been_read: false,
             unproven: BTreeSet::new(),
@@ -221,7 +226,12 @@ impl Remote {
             match link.lane_for(request).ask(request, call.deadline).await {
                 Ok(body) => return Ok((body, link)),
                 Err(Unanswered::TooLarge(size)) => return Err(CallError::TooLarge(size)),
-                Err(Unanswered::Deadline) => return Err(CallError::Deadline),
+                Err(Unanswered::Deadline) => {
+                    if call.within >= FORWARD_TIMEOUT && self.is_forwarded(request, &link) {
+                        Box::pin(self.links.leave(&link)).await;
+                    }
+                    return Err(CallError::Deadline);
+                }
                 Err(Unanswered::Lost) => call.may_have_been_read = true,
                 Err(Unanswered::NotSent) => {}
             }
@@ -231,6 +241,16 @@ impl Remote {
             // Wait until the link is marked as lost, so that the retry does not use it.
             Box::pin(link.lost()).await;
         }
+    }
+
+    /// Returns whether a node forwards `request` to a leader, and the client knows other nodes. A
+    /// node that hears its leader, but cannot reach it, reports that it is ready.
+    fn is_forwarded(&self, request: &Request, link: &Link) -> bool {
+        let Some(shard) = request.proposed_to() else { return false };
+        let (status, group) = (link.status(), self.group(shard));
+        let leader = status.groups.iter().find(|it| it.group == group).and_then(|it| it.leader);
+        leader.is_some_and(|leader| leader != link.node)
+            && self.links.others(link.node).next().is_some()
     }
 
     async fn wait_for_link(&self, call: &Call) -> Result<Arc<Link>, CallError> {

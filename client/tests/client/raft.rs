@@ -482,3 +482,25 @@ async fn lane_that_reads_no_answers_gives_its_capacity_back() {
     let is_ended = async { while sender.send(vec![get(ReadOptions::local())]).await.is_ok() {} };
     tokio::time::timeout(WITHIN, is_ended).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_leaves_a_follower_that_hears_its_leader_but_cannot_reach_it() {
+    let served = Served::open_kv(RaftCluster::new, 3).await;
+    let (follower, leader) = (NodeId::new(1), NodeId::new(3));
+    while served.cluster.leader().await != leader {
+        // An election may interrupt the transfer.
+        let _ = served.cluster.node(follower).transfer(GroupId::new(0), leader, WITHIN).await;
+    }
+    // The client does not know the leader, and reaches only one follower at first.
+    served.close_endpoint(1).await;
+    let client = served.client(&[0, 1]).await;
+    client.kv().put(&shard(), b"key", b"", put()).await.unwrap();
+    served.serve(1);
+
+    served.cluster.hub.cut_one_way(follower, leader);
+    let soon = PutOptions::default().within(Duration::from_secs(1));
+    client.kv().put(&shard(), b"key", b"", soon).await.unwrap_err();
+    client.kv().put(&shard(), b"key", b"", put()).await.unwrap();
+    client.close().await;
+    served.close().await;
+}
