@@ -73,6 +73,14 @@ struct Receipt {
     /// Absent below protocol version 6, when an older node may have to read the receipt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sync_number: Option<u64>,
+    /// The [`group_id`], if the field before is present.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    group_id: Option<u32>,
+}
+
+/// Tells the receipts of two groups apart. Groups of two namespaces can have the same revision.
+fn group_id(shard: &ShardKey, group: &str) -> u32 {
+    protocol::fnv(&format!("{shard} {group}"))
 }
 
 impl EventStore {
@@ -95,7 +103,7 @@ impl EventStore {
         let GroupOptions { filter, start, lease, receipt } = options;
         filter.check().map_err(KvError::Refused)?;
         let is_resumed = receipt.is_some();
-        let Receipt { member, created, since, handled, sync_number } = match receipt {
+        let Receipt { member, created, since, handled, sync_number, group_id: id } = match receipt {
             Some(bytes) => envelope::decode_body(&bytes)
                 .map_err(|_| KvError::Refused(Refusal::malformed("the receipt is invalid")))?,
             None => {
@@ -104,23 +112,30 @@ impl EventStore {
                 Receipt { member, ..Receipt::default() }
             }
         };
+        if id.is_some_and(|id| id != group_id(shard, group)) {
+            let refusal = Refusal::malformed("the receipt belongs to another group or namespace");
+            return Err(KvError::Refused(refusal));
+        }
+        let after = match start {
+            Start::Oldest => Some(Place::default()),
+            Start::Now => None,
+            Start::After(place) => Some(place),
+        };
+        let mut reader = Reader::new(self.clone(), shard.clone(), filter.clone());
+        reader.since = since;
         let mut consumer = Consumer {
-            reader: Reader::new(self.clone(), shard.clone(), filter.clone()),
+            reader,
             group: group.into(),
             member,
             lease,
             sync_number,
             is_resumed,
+            has_position: after.is_some_and(|place| place != Place::default()),
             assignment: Assignment { created, partitions: handled, ..Assignment::default() },
             delivered: None,
             sync_at: Instant::now(),
             syncing: InFlight::default(),
             loss: InFlight::default(),
-        };
-        let after = match start {
-            Start::Oldest => Some(Place::default()),
-            Start::Now => None,
-            Start::After(place) => Some(place),
         };
         consumer.skip_poll_numbers();
         let (step, number) = (SyncStep::Join { filter, after }, consumer.sync_number);
@@ -132,11 +147,6 @@ impl EventStore {
             consumer.sync_number = number;
             consumer.sync(step).await?;
         }
-        // A group cannot have missed the events that were removed before it existed, unless it
-        // continues from a position that the caller has stored.
-        let has_position = after.is_some_and(|place| place != Place::default());
-        consumer.reader.since =
-            if has_position { since } else { since.max(consumer.assignment.created) };
         Ok(consumer)
     }
 
@@ -226,6 +236,8 @@ pub struct Consumer {
     sync_number: Option<u64>,
     /// Whether this consumer continues from a receipt.
     is_resumed: bool,
+    /// Whether a new group would have begun at a position that the caller has stored.
+    has_position: bool,
     /// The last reply of the group. Its positions advance as the caller handles events.
     assignment: Assignment,
     delivered: Option<Delivered>,
@@ -304,7 +316,9 @@ impl Consumer {
         let known = self.reader.since;
         let Feed { mut events, next, more, lost } = self.reader.read(after, mask, until).await?;
         if lost {
-            let request = Follow { since: known, ..self.reader.request(after, mask) };
+            // The reader now skips the removals in all its partitions, so the report covers them.
+            let owned = mask_of(&self.assignment.partitions);
+            let request = Follow { since: known, ..self.reader.request(after, owned) };
             let Reader { store, shard, since, .. } = &self.reader;
             let group = (self.group.clone(), self.assignment.created);
             let is_new = store.clone().record_loss(shard.clone(), group, request, *since);
@@ -407,8 +421,12 @@ impl Consumer {
         }
         let Self { member, sync_number, .. } = *self;
         let (created, since) = (self.assignment.created, self.reader.since);
+        let group_id = sync_number.map(|_| group_id(&self.reader.shard, &self.group));
         let mut bytes = Vec::new();
-        envelope::write_body(&mut bytes, &Receipt { member, created, since, handled, sync_number });
+        envelope::write_body(
+            &mut bytes,
+            &Receipt { member, created, since, handled, sync_number, group_id },
+        );
         bytes.into()
     }
 
@@ -449,6 +467,12 @@ impl Consumer {
         }
         let ((began, _), synced) = self.syncing.finish().await;
         let (assignment, is_numbered) = synced?;
+        // The member knows of no removals in the partitions that it takes over.
+        if mask_of(&assignment.partitions) & !mask_of(&self.assignment.partitions) != 0 {
+            // A group cannot have missed the events that were removed before it existed, unless it
+            // continues from a stored position.
+            self.reader.since = if self.has_position { 0 } else { assignment.created };
+        }
         self.assignment = assignment;
         if is_numbered {
             self.sync_number.get_or_insert(0);

@@ -122,10 +122,15 @@ pub const OTHER_FILTER: u16 = 223;
 /// Returns the partition of a stream in every consumer group. Stored positions depend on this
 /// function, so it must not change.
 pub fn partition(stream: &str) -> u8 {
-    // FNV-1a. Its low bits depend only on the low bits of each byte, so fold the others in.
-    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    let hash = stream.bytes().fold(0x811c_9dc5, step);
+    // The low bits of the hash depend only on the low bits of each byte, so fold the others in.
+    let hash = fnv(stream);
     ((hash ^ (hash >> 16)) % PARTITIONS as u32) as u8
+}
+
+/// Returns the FNV-1a hash of a text.
+pub(crate) fn fnv(text: &str) -> u32 {
+    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    text.bytes().fold(0x811c_9dc5, step)
 }
 
 /// The body of [`FOLLOW`].

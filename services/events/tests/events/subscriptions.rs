@@ -305,6 +305,70 @@ async fn repeated_call_reports_the_loss_of_a_stream_that_it_has_just_taken_over(
     }
 }
 
+/// Returns two members of a group with half of the partitions each, and a stream of each.
+async fn two_members(store: &EventStore, shard: &ShardKey) -> ([Consumer; 2], [String; 2]) {
+    let join = async || store.join(shard, "g", GroupOptions::default().lease(LONG)).await.unwrap();
+    let (mut members, mut streams) = ([join().await, join().await], <[String; 2]>::default());
+    for number in 0..8 {
+        append(store, shard, &format!("s{number}")).await;
+    }
+    for (member, stream) in members.iter_mut().zip(&mut streams) {
+        member.commit(Place::default()).await.unwrap();
+        let batch = member.next().await.unwrap();
+        *stream = batch.events[0].0.clone();
+        member.commit(batch.next).await.unwrap();
+    }
+    (members, streams)
+}
+
+async fn lose(store: &EventStore, shard: &ShardKey, stream: &str) {
+    append(store, shard, stream).await;
+    let _ = store.delete(shard, stream, None).await.unwrap();
+}
+
+/// Polls until the member has caught up, and returns whether it has reported a loss.
+async fn reports_loss(member: &mut Consumer) -> bool {
+    loop {
+        match member.poll(Duration::ZERO).await {
+            Ok(batch) if batch.more => {}
+            polled => return matches!(polled, Err(SubscriptionError::Lost)),
+        }
+    }
+}
+
+#[tokio::test]
+async fn own_loss_hides_none_in_the_streams_that_a_member_takes_over() {
+    let (store, shard) = open().await;
+    let ([mut first, second], streams) = two_members(&store, &shard).await;
+    lose(&store, &shard, &streams[1]).await;
+    lose(&store, &shard, &streams[0]).await;
+    assert!(reports_loss(&mut first).await && !reports_loss(&mut first).await);
+    second.leave().await.unwrap();
+    first.commit(Place::default()).await.unwrap();
+    assert!(reports_loss(&mut first).await && !reports_loss(&mut first).await);
+}
+
+#[tokio::test]
+async fn reported_loss_hides_no_later_one_from_a_new_member() {
+    let (store, shard) = open().await;
+    let ([mut first, mut second], streams) = two_members(&store, &shard).await;
+    lose(&store, &shard, &streams[0]).await;
+    assert!(reports_loss(&mut first).await && !reports_loss(&mut second).await);
+    first.leave().await.unwrap();
+    second.leave().await.unwrap();
+    lose(&store, &shard, &streams[1]).await;
+    let mut third = store.join(&shard, "g", GroupOptions::default()).await.unwrap();
+    assert!(reports_loss(&mut third).await && !reports_loss(&mut third).await);
+}
+
+#[tokio::test]
+async fn receipt_of_another_namespace_is_refused() {
+    let ((store, shard), other) = (open().await, ShardKey::new("acme", "other").unwrap());
+    let (options, _) = (with_receipt(&store, &shard).await, with_receipt(&store, &other).await);
+    let refused = store.join(&other, "g", options).await.unwrap_err();
+    assert!(refused.to_string().contains("another group or namespace"), "{refused}");
+}
+
 #[tokio::test]
 async fn stalled_poll_takes_no_stream_from_its_repeat() {
     let (store, shard) = open().await;
