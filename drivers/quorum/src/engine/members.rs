@@ -191,15 +191,14 @@ impl ChangeHandler<'_> {
     /// Completes, retries or refuses each admin request after a change is decided or takes effect.
     pub(super) fn on_members_changed(&mut self) {
         let view = self.view;
-        let lags = self.lag.is_none_or(|lag| lag > 0);
-        for mut request in std::mem::take(&mut self.state.requests) {
+        for request in std::mem::take(&mut self.state.requests) {
             if request.change_proposal.is_done(view.validators()) {
                 self.out.admin.push((request.ticket, Ok(())));
             } else if request.change_proposal.is_done(&view.mark.next_validators) {
                 self.state.requests.push(request);
-            } else if lags || request.waits_until.is_some() {
-                // The other change may predate this request, so evaluate the request again.
-                request.waits_until.get_or_insert(view.now + APPROVE_TIMEOUT);
+            } else if request.waits_until.is_some() {
+                // The other change may predate this request, so evaluate the request again. A node
+                // never signs a request twice, because the other change may have withdrawn it.
                 self.out.timers.push((APPROVE, Some(REBROADCASTS.after(0))));
                 self.state.requests.push(request);
             } else {

@@ -25,10 +25,13 @@ pub(crate) struct Votes {
     pub(crate) votes: Vec<Ballot>,
     /// A node that receives no approvals, and therefore proposes no validator change.
     pub(crate) drops_approvals: Option<u64>,
+    /// A node that receives no message.
+    pub(crate) cut_off: Option<u64>,
 }
 
 impl Observer for Votes {
     fn sent(&mut self, send: &mut Outgoing) {
+        send.to.retain(|to| Some(to.number()) != self.cut_off);
         match hear(&self.chain, &send.message) {
             Some(Heard::Vote(vote)) => self.votes.push(vote),
             Some(Heard::Approvals) => {
@@ -103,7 +106,8 @@ impl Validators for Harness {
         };
         let driver = QuorumDriver::with_setups((1..=nodes).map(setup));
         let (founders, chain) = (genesis.validators().validators().len() as u64, genesis.chain(0));
-        let votes = Votes { genesis, chain, votes: Vec::new(), drops_approvals: None };
+        let votes =
+            Votes { genesis, chain, votes: Vec::new(), drops_approvals: None, cut_off: None };
         let mut harness = Self::stopped(("validators", 0), driver, votes, founders, nodes);
         harness.start_all();
         harness

@@ -356,6 +356,25 @@ fn nothing_changes_without_a_quorum_of_approvals() {
     assert_eq!(harness.audit(2).epoch, 1);
 }
 
+#[test]
+fn node_that_misses_another_change_does_not_approve_again() {
+    let mut harness = Harness::new(Scheme::Ed25519);
+    harness.offer();
+    harness.settle(&[1, 2, 3, 4]);
+    let ticket = harness.approve(1, &remove(4));
+    harness.run(Duration::from_secs(2), |_| false);
+    harness.observer.cut_off = Some(1);
+    harness.change(&change_proposal(ValidatorChange::Power { node: 3, power: 2 }), &[2, 3, 4]);
+    for _ in 0..5 {
+        harness.offer();
+        harness.settle(&[2, 3, 4]);
+    }
+    harness.observer.cut_off = None;
+    harness.offer();
+    harness.settle(&[1]);
+    refused(&harness, 1, ticket, "another change was decided first");
+}
+
 /// Peers remember abandoned approvals, which would fill the node's limit until the next epoch.
 #[test]
 fn abandoned_approvals_do_not_block_new_approval() {
