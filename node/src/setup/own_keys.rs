@@ -94,6 +94,9 @@ pub(crate) fn new_client(name: &str, file: &Path, output: Output) -> Result<Exit
 fn add_client(card: &mut Card, name: &str, directory: &Path) -> Result<(), Failure> {
     check_client(card, name)?;
     let own = directory.join(name);
+    if own.exists() {
+        return Err(Failure::file(&own, &"move it away to replace the key of this client"));
+    }
     fs::create_dir(&own).map_err(|error| Failure::file(&own, &error))?;
     let request = new_tls_key(&own.join("client.key"), &card.principal(name))?;
     card.client_requests.insert(name.into(), request);

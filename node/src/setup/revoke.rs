@@ -18,7 +18,6 @@ use crate::nodes::within::Within;
 use crate::operating::access;
 use crate::setup::arguments::RevokeArgs;
 use crate::setup::card::{self, Bundle};
-use crate::setup::cluster::issuer::Issuer;
 use crate::setup::cluster::{Cluster, RETIRED_FILE, SECRET_FILE, revoked};
 use crate::setup::rotate;
 use crate::terminal::output::print_done;
@@ -129,8 +128,8 @@ async fn of_client(
     let mut groups = statuses.iter().flat_map(|(_, status)| status).flat_map(|it| &it.groups);
     if !groups.any(|group| group.protocol >= Some(5)) {
         return Err(Failure::service(
-            "older nodes would ignore this, so it needs protocol version 5; upgrade all nodes, \
-             or revoke each certificate by its file",
+            "older nodes would ignore this, so it needs protocol version 5; start and upgrade all \
+             nodes, or revoke each certificate by its file",
         ));
     }
     if !directory.join(name).exists() && card::certificate_of(directory, name)?.is_none() {
@@ -261,7 +260,7 @@ async fn revoke(
         None => eprint_line("without --authority, this is not recorded for `certs rotate`\n"),
     }
     if ends_rotation {
-        Issuer::forget_retired(directory)?;
+        rotate::finish(directory)?;
     }
     // A node that has missed the revocation still proposes writes for the revoked key until its
     // write lease ends, so wait that long. By then, the next certificate of a revoked client is

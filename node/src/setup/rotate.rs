@@ -16,6 +16,7 @@ use crate::setup::card::Bundle;
 use crate::setup::cluster::issuer::Issuer;
 use crate::setup::cluster::{Cluster, SECRET_FILE, lock};
 use crate::terminal::output::print_done;
+use crate::terminal::stderr::eprint_line;
 
 /// Writes a new secret. Returns whether it is the first one.
 pub(super) fn write_secret(directory: &Path) -> Result<bool, Failure> {
@@ -87,6 +88,24 @@ pub(crate) fn authority(arguments: &RotateArgs, output: Output) -> Result<Exit, 
     };
     print_done(output, || json!({ "renewed": renewed }), text);
     Ok(Exit::Done)
+}
+
+/// Forgets the old authority once it is revoked, and takes it out of the bundles. Clients learn of
+/// no revocation, so they trust it until their organisation installs its bundle again.
+pub(super) fn finish(directory: &Path) -> Result<(), Failure> {
+    Issuer::forget_retired(directory)?;
+    let cluster = Cluster::load(directory)?;
+    for node in cluster.nodes.keys() {
+        let Some(mut bundle) = Bundle::last(directory, *node)? else { continue };
+        bundle.authority = Issuer::load(&cluster, directory)?.trusted_by("node");
+        bundle.write(directory)?;
+        eprint_line(&format!(
+            "warning: the clients of {node} trust the old authority until its owner installs {} \
+             again\n",
+            directory.join(Bundle::file_name(*node)).display()
+        ));
+    }
+    Ok(())
 }
 
 /// Describes the last step of a rotation.

@@ -148,6 +148,30 @@ fn renewal_lets_neither_a_revoked_client_nor_a_second_key_of_the_node_in() {
 }
 
 #[test]
+fn last_bundle_of_a_rotation_lacks_the_old_authority() {
+    let (place, address) = (TestDir::new(), free_addresses(1).remove(0));
+    place.ok(&format!("validator init n1={address} --out own"));
+    place.ok("init-cluster --cards own/n1.card --out cluster");
+    place.ok("certs rotate --authority cluster");
+    place.ok("init-node --card own/n1.card --again --authority cluster");
+    let install = || {
+        place.ok("validator install cluster/n1.bundle --into own");
+        let trusted = fs::read_to_string(place.path("own/client/authority.pem")).unwrap();
+        trusted.matches("BEGIN").count()
+    };
+    assert_eq!(install(), 2);
+    let mut serve = place.bare();
+    serve.args(["serve", "--config", "own/node.toml"]);
+    let mut node = Process::spawn(serve);
+    node.wait_for("is ready");
+    let revoke = "certs revoke --retired --authority cluster --within 2m";
+    let revoked = run(&place, &format!("--connect cluster/client/client.toml {revoke}"));
+    assert!(revoked.err.contains("installs cluster/n1.bundle again"), "{}", revoked.err);
+    assert_eq!(install(), 1);
+    place.ok("--connect own/client/client.toml kv put a/b k v --within 2m");
+}
+
+#[test]
 fn card_with_the_keys_of_another_is_refused() {
     let place = TestDir::new();
     let [first, mut copied] = [1, 2].map(|n| {

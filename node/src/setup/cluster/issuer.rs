@@ -149,7 +149,7 @@ impl<'a> Issuer<'a> {
 
     /// Returns the authorities that a holder should trust. Nodes also serve the clients of the
     /// previous one.
-    fn trusted_by(&self, kind: &str) -> String {
+    pub(crate) fn trusted_by(&self, kind: &str) -> String {
         let previous = self.previous.iter().filter(|_| kind == "node");
         [&self.authority].into_iter().chain(previous).map(Authority::certificate_pem).collect()
     }
