@@ -22,6 +22,9 @@ static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
         .build()
 });
 
+/// The command that a handler has returned, or why it cannot be encoded.
+type Command = Result<Request, String>;
+
 pub(crate) struct OnOwnThreads<H>(Arc<H>);
 
 impl<H> OnOwnThreads<H> {
@@ -34,7 +37,7 @@ impl<V: Send + 'static, H: EffectHandler<V>> EffectHandler<V> for OnOwnThreads<H
     fn call(
         &self,
         effect: Effect<V>,
-    ) -> Pin<Box<dyn Future<Output = Result<Option<Request>, String>> + Send>> {
+    ) -> Pin<Box<dyn Future<Output = Result<Option<Command>, String>> + Send>> {
         let handler = Arc::clone(&self.0);
         Box::pin(async move {
             let runtime =

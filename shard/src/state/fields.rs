@@ -79,13 +79,14 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns the name of a field that this program ignores. `again` is the command after decoding
-    /// and encoding it.
-    pub(super) fn ignored(&self, again: &[u8]) -> Option<&str> {
+    /// and encoding it. Only fields whose encoded value `matters` count.
+    pub(super) fn ignored(&self, again: &[u8], matters: fn(&[u8]) -> bool) -> Option<&str> {
         let mut dropped = Vec::new();
         find_dropped(&self.outline, &Outline::of(again, REQUEST_DEPTH_MAX).ok()?, &mut dropped);
+        let dropped = dropped.into_iter().filter(|[_, it]| matters(it.bytes)).map(|[key, _]| key);
         // A field that was sent under an alias is also missing from `again`, but is not ignored. So
         // check that leaving the field out changes nothing.
-        let mut names = by_name(dropped).into_iter().take(TRIALS_MAX);
+        let mut names = by_name(dropped.collect()).into_iter().take(TRIALS_MAX);
         names.find(|(_, keys)| self.without(keys) == Without::Same).map(|(name, _)| name)
     }
 }
@@ -97,8 +98,12 @@ pub(super) fn by_name(keys: Vec<Key<'_>>) -> BTreeMap<&str, Vec<Key<'_>>> {
     named
 }
 
-/// Collects the keys of `sent` that `kept` lacks.
-fn find_dropped<'a>(sent: &'a Outline<'a>, kept: &Outline<'_>, dropped: &mut Vec<Key<'a>>) {
+/// Collects the entries of `sent` that `kept` lacks.
+fn find_dropped<'a>(
+    sent: &'a Outline<'a>,
+    kept: &Outline<'_>,
+    dropped: &mut Vec<&'a [Outline<'a>; 2]>,
+) {
     match (&sent.form, &kept.form) {
         _ if sent.bytes == kept.bytes => {}
         (Form::List(sent), Form::List(kept)) => {
@@ -106,10 +111,10 @@ fn find_dropped<'a>(sent: &'a Outline<'a>, kept: &Outline<'_>, dropped: &mut Vec
         }
         (Form::Map(sent), Form::Map(kept)) => {
             let kept: BTreeMap<_, _> = kept.iter().map(|[key, value]| (key.bytes, value)).collect();
-            for [key, value] in sent {
+            for entry @ [key, value] in sent {
                 match kept.get(key.bytes) {
                     Some(kept) => find_dropped(value, kept, dropped),
-                    None => dropped.push(key),
+                    None => dropped.push(entry),
                 }
             }
         }

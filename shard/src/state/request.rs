@@ -146,18 +146,33 @@ pub fn check_received(codec: Codec, command: &[u8], protocol: u8) -> Result<(), 
         return Ok(());
     }
     check_protocol(protocol)?;
-    ignored_field(codec, command)?.map_or(Ok(()), |name| Err(format!("{LACKS_FIELD}{name}`")))
+    ignored(codec, command, |_| true)?.map_or(Ok(()), |name| Err(format!("{LACKS_FIELD}{name}`")))
 }
 
-/// Returns the name of a field of a command that this program would ignore, if there is one.
+/// Returns the name of a field of a command that this program would ignore, if there is one. A
+/// field that is zero, false, absent or empty probably has its default, and does not count.
 ///
 /// # Errors
 ///
 /// The command cannot be decoded.
 pub fn ignored_field(codec: Codec, command: &[u8]) -> Result<Option<String>, String> {
+    use rmp::Marker::{F32, F64, False, FixArray, FixMap, FixPos, FixStr, Null};
+
+    ignored(codec, command, |value| match value.first().copied().map(rmp::Marker::from_u8) {
+        Some(Null | False | FixPos(0) | FixStr(0) | FixArray(0) | FixMap(0)) => false,
+        Some(F32 | F64) => value[1..].iter().any(|byte| *byte != 0),
+        _ => true,
+    })
+}
+
+fn ignored(
+    codec: Codec,
+    command: &[u8],
+    matters: fn(&[u8]) -> bool,
+) -> Result<Option<String>, String> {
     let again = codec.draft(command)?.bytes;
     if again == command {
         return Ok(None);
     }
-    Ok(Fields::of(codec, command)?.ignored(&again).map(|name| format!("{name:.128}")))
+    Ok(Fields::of(codec, command)?.ignored(&again, matters).map(|name| format!("{name:.128}")))
 }

@@ -478,6 +478,10 @@ async fn only_a_newer_reader_may_ignore_a_field_of_a_command() {
         refused.kind() == ErrorKind::Invalid && refused.to_string().contains("currency"),
         "{refused}"
     );
+    let mut later = older.commands(Cursor::now()).await.unwrap();
+    let empty = Charge { amount: 3, currency: Some(String::new()) };
+    node.state::<Till<2, Charge>>(&shard()).within(MINUTE).propose(empty).await.unwrap();
+    assert_eq!(later.next().await.unwrap().command.amount, 3);
     let newer = node.state::<Till<3, Amount>>(&shard());
     let applied = newer.commands(Cursor::beginning()).await.unwrap().next().await.unwrap();
     assert_eq!(applied.command.amount, 2);

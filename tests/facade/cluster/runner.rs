@@ -289,3 +289,33 @@ async fn runner_that_is_stopped_finishes_its_call_and_its_successor_repeats_none
     run(node.kv(), handler);
     assert_eq!(timeout(5 * SECOND, calls.recv()).await.unwrap().unwrap().value, 2);
 }
+
+/// A command that no node can read back.
+#[derive(Default, Serialize, Deserialize)]
+struct Lossy(#[serde(skip_deserializing)] u32, u32);
+
+impl Replicated for Lossy {
+    const NAME: &str = "lossy";
+    type Command = Option<Self>;
+    type Reply = ();
+
+    fn apply(&mut self, _: Option<Self>, context: &Context) {
+        context.emit::<Self>(&()).unwrap();
+    }
+}
+
+impl Emits for Lossy {
+    type Effect = ();
+}
+
+#[tokio::test(start_paused = true)]
+async fn command_that_cannot_be_encoded_repeats_no_call() {
+    let cluster = start(Cluster::builder("raft", 1).register::<Lossy>()).await;
+    let ([node], (sender, calls)) = (nodes(&cluster), mpsc::unbounded_channel());
+    node.state::<Lossy>(&tenant(true)).within(MINUTE).propose(None).await.unwrap();
+    let handler = move |_| ready(sender.send(()).map(|()| Some(Some(Lossy(1, 2)))));
+    let running = node.run_effects::<Lossy>(WithCommand::<Lossy>::new(handler));
+    timeout(MINUTE, running).await.unwrap_err();
+    assert_eq!(calls.len(), 1);
+    assert!(node.status().problems.iter().any(|it| it.message.contains("cannot be read back")));
+}

@@ -8,7 +8,10 @@ use quorate_shard::state::Emits;
 use quorate_shard::state::wire::Request;
 
 /// A call of a handler, which ends with its command, or with the text of its error.
-pub(super) type Running = Pin<Box<dyn Future<Output = Result<Option<Request>, String>> + Send>>;
+pub(super) type Running = Pin<Box<dyn Future<Output = Result<Option<Command>, String>> + Send>>;
+
+/// The command that a handler has returned, or why it cannot be encoded.
+pub(super) type Command = Result<Request, String>;
 
 /// An effect, as its handler gets it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +65,7 @@ impl<T: Emits> WithCommand<T> {
             let running = handler(effect);
             Box::pin(async {
                 let command = running.await.map_err(|error| error.to_string())?;
-                command.as_ref().map(Request::of).transpose().map_err(|error| error.to_string())
+                Ok(command.map(|command| Request::of(&command).map_err(|error| error.to_string())))
             })
         }))
     }

@@ -33,7 +33,7 @@ const TURNS_MAX: usize = 1024;
 
 type Report<'a> = &'a (dyn Fn(Option<String>) + Send + Sync);
 
-/// A finished turn and its result, which is `None` if another process had the lock.
+/// A finished turn and its result, which is `None` if the turn was not allowed to run.
 type Ended = (Turn, Option<Result<(), Failure>>);
 
 pub(super) struct Scheduler<'a> {
@@ -64,6 +64,8 @@ impl<'a> Scheduler<'a> {
         term: &Arc<Term>,
         resign: impl Future<Output = ()>,
     ) -> Result<(), Error> {
+        // The cluster may have another history by now, in which the same ids name other effects.
+        self.resting.clear();
         let mut turns = JoinSet::new();
         tokio::select! {
             biased;
@@ -90,8 +92,8 @@ impl<'a> Scheduler<'a> {
             let (is_end, now) = (listed.is_empty(), Instant::now());
             let counted = running.values().filter(|began| now - **began < STALLED_AFTER).count();
             let mut room = (TURNS_AT_ONCE - counted).min(TURNS_MAX - running.len());
-            // Retry failed namespaces even if they are no longer listed. An operator may have
-            // discarded the failing effect, and only a retry clears the failure.
+            // A failed namespace that is no longer listed may be held, so it runs no effect. If an
+            // operator has discarded its effects, a look at the outbox clears the failure.
             let due = self.resting.iter().filter(|(_, rest)| is_end && rest.until <= now);
             let due = Vec::from_iter(due.map(|(namespace, _)| namespace.clone()));
             for namespace in listed.into_iter().chain(due) {
@@ -100,7 +102,11 @@ impl<'a> Scheduler<'a> {
                 }
                 let rests = self.resting.get(&namespace).is_some_and(|rest| rest.until > now);
                 if !rests && !running.contains_key(&namespace) {
-                    turns.spawn(take(self.turn_of(&namespace), Arc::clone(term)));
+                    let turn = self.turn_of(&namespace);
+                    match is_end {
+                        true => turns.spawn(look(turn)),
+                        false => turns.spawn(take(turn, Arc::clone(term))),
+                    };
                     running.insert(namespace.clone(), now);
                     room -= 1;
                 }
@@ -178,7 +184,7 @@ impl<'a> Scheduler<'a> {
         let rest = match result {
             Some(Ok(())) if before.is_none() => return,
             Some(Ok(())) => None,
-            None => Some((RETRY_PAUSE, None)),
+            None => Some((RETRY_PAUSE, before.and_then(|rest| rest.problem))),
             Some(Err(failure)) => {
                 let problem = format!("an effect of `{name}` in {namespace} fails: {failure}");
                 tracing::warn!("{problem}");
@@ -191,6 +197,12 @@ impl<'a> Scheduler<'a> {
         }
         (self.report)(self.resting.values().find_map(|rest| rest.problem.clone()));
     }
+}
+
+/// Ends the turn of an empty outbox with success, and runs no other.
+async fn look(turn: Turn) -> Ended {
+    let result = turn.is_empty().await.then_some(Ok(()));
+    (turn, result)
 }
 
 /// Runs a turn under the lock of its group.

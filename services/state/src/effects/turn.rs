@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replicator::{Bytes, Error, ShardKey};
-use quorate_shard::state::wire::{EffectId, Request};
+use quorate_replicator::{Bytes, Error, ErrorKind, ShardKey};
+use quorate_shard::state::wire::EffectId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::handler::Running;
+use super::handler::{Command, Running};
 use crate::untyped::Untyped;
 
 /// The length of a turn. No call starts later than this after the outbox was read, because an
@@ -25,7 +25,7 @@ pub(super) type Handle = Arc<dyn Fn(String, ShardKey, &[u8]) -> Running + Send +
 pub(super) struct Handled {
     id: EffectId,
     /// What the handler has returned.
-    command: Option<Request>,
+    command: Option<Command>,
 }
 
 /// Why a turn has ended early.
@@ -50,10 +50,17 @@ pub(super) struct Turn {
 }
 
 impl Turn {
+    /// Returns whether the outbox is empty, and runs nothing.
+    pub(super) async fn is_empty(&self) -> bool {
+        self.outbox.effects(None).await.is_ok_and(|page| page.is_empty())
+    }
+
     pub(super) async fn run(&mut self) -> Result<(), Failure> {
         let page = self.outbox.effects(None).await?;
-        if let Some(Handled { id, command }) = &mut self.handled {
-            command.take_if(|_| page.iter().all(|(waiting, _)| waiting != id));
+        // The removal covers all lower ids, which may be new if the cluster has lost its data.
+        self.has_advanced |=
+            self.handled.take_if(|it| page.iter().all(|(id, _)| *id != it.id)).is_some();
+        if self.handled.is_some() {
             return self.remove().await;
         }
         let end = Instant::now() + LENGTH;
@@ -79,7 +86,7 @@ impl Turn {
         &self,
         id: EffectId,
         encoded: Bytes,
-    ) -> impl Future<Output = Result<Option<Request>, Failure>> + use<> {
+    ) -> impl Future<Output = Result<Option<Command>, Failure>> + use<> {
         let (handle, namespace) = (Arc::clone(&self.handle), self.outbox.namespace.clone());
         let (id, passed, mut task) = (self.text(id), self.text(id), JoinSet::new());
         task.spawn(async move { handle(passed, namespace, &encoded).await });
@@ -114,7 +121,10 @@ impl Turn {
             None => {}
             Some(Handled { id, command: None }) => drop(self.outbox.remove_effects(*id).await?),
             Some(Handled { id, command: Some(command) }) => {
-                let completed = self.outbox.complete_effect(*id, command.clone()).await;
+                let completed = match command.clone() {
+                    Ok(command) => self.outbox.complete_effect(*id, command).await,
+                    Err(problem) => Err(Error::new(ErrorKind::Invalid, problem)),
+                };
                 completed.map_err(|error| Failure::Command { id: self.text(*id), error })?;
             }
         }
