@@ -203,7 +203,11 @@ impl Stores {
             let recovered = recovered.remove(&group).unwrap_or_default();
             checkpoints.recover(recovered.reset).map_err(checkpoint_error)?;
             let held = checkpoints.latest().map_or(0, |meta| meta.index);
-            if recovered.first > held + 1 {
+            let database = databases.get(group.number() as usize);
+            // A database does not depend on the checkpoint, which may have been replaced.
+            let is_continued =
+                database.is_some_and(|it| it.is_beyond(recovered.first.saturating_sub(2)));
+            if recovered.first > held + 1 && !is_continued {
                 return Err(OpenError::Corrupt {
                     problem: format!(
                         "the log of g{} begins at {} and its checkpoint ends at {held}: the file \
@@ -215,7 +219,7 @@ impl Stores {
                 });
             }
             let last = held.max(log.reader().last(group));
-            if let Some(database) = databases.get(group.number() as usize)
+            if let Some(database) = database
                 && database.is_beyond(last)
                 && needed == LogNeeded::Whole
             {

@@ -7,13 +7,13 @@ use quorate_engine::{OpenDatabase, Stores, StoresConfig};
 use quorate_replicator::{Durability, Env, OpenError, SessionId, StateMachine, limits};
 use quorate_storage::{
     DataDir, DataMode, Disk, Group, Health, Identity, Log, LogError, LogThread, MemoryDisk,
-    OnDurable, OnFlush, RealDisk, Record, Seq, StallDetector,
+    OnDurable, OnFlush, RealDisk, Record, Seq, StallDetector, StateSource,
 };
 
 use crate::HostConfig;
 use crate::command::{Command, ForGroup};
 use crate::damage::opening::Mender;
-use crate::damage::scrub::{Scrubbing, StateSource};
+use crate::damage::scrub::Scrubbing;
 use crate::lockstep::SteppedLog;
 use crate::shared::Shared;
 
@@ -153,12 +153,12 @@ pub(crate) fn open(
     };
     let stores = match purpose {
         Purpose::Start(source) if !is_new => {
-            let (disk, can_get_state) = (Arc::clone(&disk), source != StateSource::Nowhere);
-            Mender { disk, identity, log: &config.log, can_get_state }.open(open)?
+            Mender { disk: Arc::clone(&disk), identity, log: &config.log, source }.open(open)?
         }
         Purpose::Recovery => {
             // No peer is left that could send a state, but a database has it.
-            let can_get_state = !owners.is_empty();
+            let source =
+                if owners.is_empty() { StateSource::Nowhere } else { StateSource::Database };
             let mut open = || {
                 Stores::open_for_recovery(
                     Arc::clone(&disk),
@@ -169,7 +169,7 @@ pub(crate) fn open(
                 )
             };
             let disk = Arc::clone(&disk);
-            let mender = Mender { disk, identity, log: &config.log, can_get_state };
+            let mender = Mender { disk, identity, log: &config.log, source };
             match open() {
                 Err(OpenError::Corrupt { .. }) if matches!(mender.mend(), Ok(true)) => open()?,
                 opened => opened?,

@@ -10,7 +10,7 @@ use quorate_replicator::{
     Capabilities, Capability, Durability, Env, GroupId, GroupStatus, OpenError, Replicator,
     StateMachine, Timeline, Transport,
 };
-use quorate_storage::Scrubber;
+use quorate_storage::{Scrubber, StateSource};
 use tokio::runtime::Handle;
 
 use crate::appliers::Appliers;
@@ -18,7 +18,7 @@ use crate::backup::Backups;
 use crate::command::{Command, ForGroup};
 use crate::damage::marker;
 use crate::damage::quorum_query::Answerer;
-use crate::damage::scrub::{Scrub, Scrubbing, StateSource};
+use crate::damage::scrub::{Scrub, Scrubbing};
 use crate::databases::open_copy;
 use crate::driver::ConfiguredDriver;
 use crate::evidence::EvidenceLog;

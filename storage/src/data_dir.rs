@@ -34,6 +34,7 @@ use std::sync::Arc;
 pub use error::{DataDirError, Hex};
 pub use files::CHECKPOINT_DIR;
 pub use manifest::Identity;
+pub use mending::StateSource;
 pub use restore::EmptyDir;
 pub use scrubber::{Findings, Scrubber};
 

@@ -35,6 +35,7 @@ pub use checkpoint::{
 };
 pub use data_dir::{
     CHECKPOINT_DIR, DataDir, DataDirError, DataMode, EmptyDir, Findings, Hex, Identity, Scrubber,
+    StateSource,
 };
 pub use disk::{Disk, DiskFile, MemoryDisk, OpenMode, RealDisk, SECTOR_BYTES};
 #[cfg(feature = "sim-disk")]

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use quorate_replicator::{OpenError, Tolerance, Transport};
-use quorate_storage::{DataDir, Disk};
+use quorate_storage::{DataDir, Disk, StateSource};
 
 use super::opening::{Mender, open_error};
 use super::{marker, quorum_query};
@@ -41,8 +41,12 @@ impl DamagedNode {
         }
         DataDir::set_all_aside(&*disk, None).map_err(open_error)?;
         let Some(identity) = &DataDir::peek(&*disk).map_err(open_error)? else { return Ok(None) };
-        let mender =
-            Mender { disk: Arc::clone(&disk), identity, log: &config.log, can_get_state: true };
+        let mender = Mender {
+            disk: Arc::clone(&disk),
+            identity,
+            log: &config.log,
+            source: StateSource::Peers,
+        };
         let Err(error) = mender.mend() else { return Ok(None) };
         let damage = error.damage().ok_or_else(|| open_error(error))?;
         let store = DataDir::peek_store(&*disk).map_err(open_error)?;

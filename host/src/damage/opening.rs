@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_engine::{OpenDatabase, Stores};
 use quorate_replicator::OpenError;
-use quorate_storage::{DataDir, DataDirError, DataMode, Disk, Identity, LogConfig};
+use quorate_storage::{DataDir, DataDirError, DataMode, Disk, Identity, LogConfig, StateSource};
 
 use super::marker;
 use crate::notes::Notes;
@@ -16,8 +16,7 @@ pub(crate) struct Mender<'a> {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) identity: &'a Identity,
     pub(crate) log: &'a LogConfig,
-    /// Whether the state of a damaged checkpoint can be recovered from peers or from a database.
-    pub(crate) can_get_state: bool,
+    pub(crate) source: StateSource,
 }
 
 impl Mender<'_> {
@@ -54,7 +53,7 @@ impl Mender<'_> {
     pub(crate) fn mend(&self) -> Result<bool, DataDirError> {
         let disk = Arc::clone(&self.disk);
         let directory = DataDir::open(disk, self.identity, DataMode::Existing, [0; 16])?;
-        let findings = directory.mend(self.log, self.can_get_state).inspect_err(|error| {
+        let findings = directory.mend(self.log, self.source).inspect_err(|error| {
             if matches!(error, DataDirError::ShortLog { .. })
                 && let Err(error) = Notes::of(&directory).bar_older_programs(error.to_string())
             {

@@ -9,7 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_replicator::{Channel, DamageMetrics, Transport, TransportExt as _};
-use quorate_storage::{Disk, Group, Scrubber};
+use quorate_storage::{Disk, Group, Scrubber, StateSource};
 use tokio::runtime::Handle;
 
 use super::marker;
@@ -27,14 +27,6 @@ const PAUSE_PER_WORK: u32 = 20;
 
 /// How long the status still reports damage after it is mended.
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
-
-/// Where a group gets its state if its checkpoint is damaged, and its log is trimmed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum StateSource {
-    Nowhere,
-    Peers,
-    Database,
-}
 
 #[derive(Debug)]
 pub(crate) struct Scrub {
@@ -192,11 +184,11 @@ impl Scrub {
         // Find the groups that can rebuild their state only from the local log. A group of fewer
         // than three cannot rely on peers, because it needs this node for its quorum.
         let alone = Vec::from_iter(statuses.filter(|it| match self.source {
-            StateSource::Nowhere => true,
             StateSource::Peers => {
                 it.members.len() < 3 || !self.shared.checkpoint_query().is_confirmed_by(&it.members)
             }
             StateSource::Database => false,
+            _ => true,
         }));
         let has_log = alone.iter().all(|it| it.log_first <= 1);
         let holds_log = has_log && !alone.is_empty();

@@ -336,6 +336,32 @@ async fn database_of_another_log_or_cluster_stops_the_start_and_is_kept() {
 }
 
 #[tokio::test]
+async fn database_outlives_a_damaged_checkpoint_that_the_inventory_has_not_recorded() {
+    let place = TestDir::new();
+    let copy = |from: &Path, to: &Path| {
+        let copied = std::process::Command::new("cp").arg("-rT").args([from, to]).status();
+        assert!(copied.unwrap().success());
+    };
+    let (inventory, earlier) = (place.data().join("inventory"), place.path("earlier"));
+    open(config_in(&place.data())).await.close().await.unwrap();
+    copy(&inventory, &earlier);
+    let node = open(config_in(&place.data())).await;
+    fill_until_trimmed(&node).await;
+    let expected = count(store(&node)).await;
+    node.close().await.unwrap();
+    copy(&earlier, &inventory);
+    fs::write(place.data().join("checkpoint/g0.redb"), [7; 4096]).unwrap();
+
+    copy(&place.data(), &place.path("recovered"));
+    recover(&place.path("recovered"));
+    for data in [place.data(), place.path("recovered")] {
+        let node = open(config_in(&data)).await;
+        assert_eq!(count(store(&node)).await, expected);
+        node.close().await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn only_node_refuses_to_start_without_its_database_once_the_log_is_trimmed() {
     let place = TestDir::new();
     let node = open(config_in(&place.data())).await;

@@ -14,12 +14,25 @@ use crate::{
     OpenMode, Opening,
 };
 
+/// Where a group gets its state if its checkpoint is damaged, and its log is trimmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StateSource {
+    /// The checkpoint had the only copy.
+    Nowhere,
+    /// A snapshot from a peer. Meanwhile the node votes, for which it needs the inventory's record
+    /// of a checkpoint that its log continues.
+    Peers,
+    /// The application's database, which records its own position.
+    Database,
+}
+
 /// A damaged checkpoint that must be dropped or replaced.
 struct Replacement {
     group: Group,
     cause: CheckpointError,
     /// The metadata for the empty checkpoint that replaces it, or `None` if the log has all
-    /// entries.
+    /// entries, or the inventory has no record.
     outline: Option<Outline>,
 }
 
@@ -49,8 +62,8 @@ impl DataDir {
     /// Reads all files, mends their damage, and describes it. The log and the checkpoints must not
     /// be open. Files that the directory no longer uses go to `damaged-N`.
     ///
-    /// A damaged checkpoint is dropped if the log has all its entries. Otherwise, if the node
-    /// `can_get_state` elsewhere, it is replaced by one without pairs and without a position.
+    /// A damaged checkpoint is dropped if the log has all its entries. Otherwise, if the state has
+    /// another `source`, it is replaced by one without pairs and without a position.
     ///
     /// # Errors
     ///
@@ -60,7 +73,7 @@ impl DataDir {
     pub fn mend(
         &self,
         config: &LogConfig,
-        can_get_state: bool,
+        source: StateSource,
     ) -> Result<Vec<String>, DataDirError> {
         if self.mode == DataMode::ReadOnly {
             return Err(DataDirError::ReadOnly);
@@ -83,7 +96,7 @@ impl DataDir {
         let mut replacements = Vec::new();
         for (group, store) in groups().zip(stores) {
             let outline = coverage.checkpoints.get(&group.number()).cloned();
-            replacements.extend(replacement(group, store, outline, &log, can_get_state)?);
+            replacements.extend(replacement(group, store, outline, &log, source)?);
         }
         findings.extend(log.mend(self.disk(), config.clone(), self.set_aside())?);
         if replacements.is_empty() {
@@ -141,7 +154,7 @@ fn replacement(
     store: Result<CheckpointStore, CheckpointError>,
     outline: Option<Outline>,
     log: &ExaminedLog,
-    can_get_state: bool,
+    source: StateSource,
 ) -> Result<Option<Replacement>, DataDirError> {
     let ((first, last, reset), path) = (log.extent(group), checkpoint_path(group));
     let held = store.and_then(|mut store| store.recover(reset).map(|_| store.latest()));
@@ -157,7 +170,8 @@ fn replacement(
     let index = outline.as_ref().map_or(0, |it| it.index);
     if first == 1 && last >= index {
         Ok(Some(Replacement { group, cause, outline: None }))
-    } else if can_get_state && first <= index + 1 {
+    } else if source == StateSource::Database || source == StateSource::Peers && first <= index + 1
+    {
         Ok(Some(Replacement { group, cause, outline }))
     } else {
         let what = format!("{}, and the log begins at index {first}", cause.finding());

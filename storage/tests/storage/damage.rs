@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_storage::{
     Body, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, DataDir, DataDirError,
     DataMode, Disk as _, Entry, Findings, Group, Identity, Index, Inventory, Keep, Log, LogConfig,
-    PairReader, Record, Recovered, Scrubber, SimDisk, Tag, replace_file,
+    PairReader, Record, Recovered, Scrubber, SimDisk, StateSource, Tag, replace_file,
 };
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
@@ -34,7 +34,8 @@ fn inventory(disk: &SimDisk) -> Inventory {
 }
 
 fn mend(disk: &SimDisk, can_get_state: bool) -> Result<Vec<String>, DataDirError> {
-    directory(disk)?.mend(&LogConfig::small(), can_get_state)
+    let source = if can_get_state { StateSource::Peers } else { StateSource::Nowhere };
+    directory(disk)?.mend(&LogConfig::small(), source)
 }
 
 struct Node {

@@ -3,6 +3,7 @@
 use quorate_driver_api::{Now, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::Index;
+use raft::eraftpb::Message;
 
 use super::{Core, CoreInit, Turn};
 use crate::config::RaftConfig;
@@ -100,6 +101,11 @@ impl Cluster {
 
     /// Flushes writes, applies entries and delivers messages until nothing is left to do.
     pub(crate) fn stabilize(&mut self) {
+        self.stabilize_without(|_| false);
+    }
+
+    /// Like `stabilize`, and loses some messages.
+    pub(crate) fn stabilize_without(&mut self, is_lost: impl Fn(&Message) -> bool) {
         loop {
             let mut turn = Turn::default();
             for (core, out) in &mut self.0 {
@@ -113,7 +119,7 @@ impl Cluster {
             if turn.messages.is_empty() && self.0.iter().all(|(core, _)| !core.raw.has_ready()) {
                 return;
             }
-            for (message, _) in turn.messages {
+            for (message, _) in turn.messages.into_iter().filter(|(it, _)| !is_lost(it)) {
                 if let Some((core, _)) = self.0.get_mut(message.to as usize - 1) {
                     core.receive(message).unwrap();
                 }

@@ -21,6 +21,9 @@ impl Core {
     /// Fails if this node has lost entries that it acknowledged, or the leader has.
     pub(crate) fn receive(&mut self, mut message: Message) -> Result<(), String> {
         self.check_for_fork(&message)?;
+        if message.get_msg_type() == MessageType::MsgAppend {
+            self.keep_known_entries(&mut message);
+        }
         if self.should_drop(&message) {
             return Ok(());
         }

@@ -57,6 +57,16 @@ impl Core {
             && append.entries.last().is_some_and(|entry| entry.index > self.last_index())
     }
 
+    /// Shortens such an append to the entries that the log has, unless those are committed. The
+    /// leader may need this node's acknowledgement of them before it can make the snapshot.
+    pub(super) fn keep_known_entries(&self, append: &mut Message) {
+        let last = self.last_index();
+        if append.commit < last && self.would_outgrow_snapshot(append) {
+            let known = append.entries.iter().take_while(|entry| entry.index <= last).count();
+            append.entries.truncate(known);
+        }
+    }
+
     /// Asks the leader for the snapshot. Call this at each tick, because the request can be lost.
     pub(super) fn request_snapshot(&mut self) {
         self.postponed_ticks = self.postponed_ticks.saturating_sub(1);
@@ -119,5 +129,30 @@ impl Core {
         }
         let _ = self.raw.step(snapshot);
         self.raw.raft.pending_request_snapshot = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_storage::Body;
+
+    use crate::core::fixture::Cluster;
+
+    #[test]
+    fn follower_without_a_state_acknowledges_the_entry_that_its_snapshot_needs() {
+        let mut cluster = Cluster::elected(3);
+        cluster.stop_last();
+        cluster.core(1).propose(Body::Empty);
+        cluster.stabilize_without(|message| message.from == 2);
+        let unacknowledged = cluster.core(2).last_index();
+        assert_eq!(cluster.core(1).committed(), unacknowledged - 1);
+
+        cluster.core(2).lose_state().unwrap();
+        cluster.core(1).raw.report_unreachable(2);
+        cluster.core(1).propose(Body::Empty);
+        cluster.stabilize();
+        cluster.heartbeat();
+        assert_eq!(cluster.core(1).committed(), unacknowledged);
+        assert_eq!(cluster.core(2).last_index(), unacknowledged);
     }
 }
