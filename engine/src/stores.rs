@@ -181,8 +181,10 @@ impl Stores {
         let watermark = furthest.map_or(watermark, OpenDatabase::log_watermark);
         // Skip the entries that a checkpoint covers. Read-only mode loads all entries.
         let floor = |(group, store): (&Group, &CheckpointStore)| {
-            let (index, database) = (store.latest()?.index, databases.get(group.number() as usize));
-            Some((*group, database.map_or(index, |database| database.floor(store))))
+            let (latest, database) = (store.latest(), databases.get(group.number() as usize));
+            let has_state = latest.is_some() || database.is_some_and(|it| it.is_beyond(0));
+            let floor = database.map(|it| it.floor(store)).or_else(|| Some(latest?.index));
+            Some((*group, floor.filter(|_| has_state)?))
         };
         let floors = match mode {
             DataMode::ReadOnly => BTreeMap::new(),

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate::access::{Pattern, Right};
 use quorate::builtin::{SwitchOptions, SwitchReport, switch};
 use quorate::kv::{PutOptions, ReadOptions};
 use quorate::{Config, GroupId, Node, NodeError, ShardKey};
@@ -17,12 +18,16 @@ fn shard() -> ShardKey {
     ShardKey::new("acme", "jobs").unwrap()
 }
 
-/// Returns the configuration of a stopped node that has made the `writes`.
-async fn written(directory: &Path, driver: &str, writes: &[&str]) -> Config {
+fn config(directory: &Path, driver: &str, groups: u32) -> Config {
     let mut config = Config::in_dir(directory.join("n1"));
     config.driver.kind = driver.into();
-    // A second group stays empty.
-    (config.shard.groups, config.log.segment_bytes, config.log.spares) = (2, 8 << 20, 1);
+    (config.shard.groups, config.log.segment_bytes, config.log.spares) = (groups, 8 << 20, 1);
+    config
+}
+
+/// Returns the configuration of a stopped node that has made the `writes`.
+async fn written(directory: &Path, driver: &str, writes: &[&str]) -> Config {
+    let config = config(directory, driver, 1);
     let node = Node::open(config.clone()).await.unwrap();
     for write in writes {
         let (bytes, options) = (write.as_bytes(), PutOptions::default().within(LONG));
@@ -77,7 +82,7 @@ async fn recovery_keeps_the_log_up_to_the_first_damage_that_no_checkpoint_covers
             let config = written(directory.path(), driver, &WRITES).await;
             damaged.iter().for_each(|value| damage(&config, value));
             let report = recover(&config).unwrap();
-            let missing = &report.groups[GroupId::of(&shard(), 2).number() as usize].missing;
+            let missing = &report.groups[0].missing;
             assert!(missing.as_ref().unwrap().contains("is damaged at byte"), "{missing:?}");
             assert_eq!(kept(config).await, expected, "{driver}, {damaged:?}");
         }
@@ -134,4 +139,60 @@ async fn copy_of_a_recovery_knows_that_its_log_is_short() {
     config.node.data_dir = recover(&config).unwrap().backup;
     let refused = Node::open(config).await.unwrap_err();
     assert!(refused.to_string().contains("the log ends with block"), "{refused}");
+}
+
+/// Opens a node with two groups, and puts a key into a namespace of each.
+async fn with_two_groups(config: &Config) -> (Node, [ShardKey; 2]) {
+    let node = Node::open(config.clone()).await.unwrap();
+    let homes = [0, 1].map(|group| {
+        let mut names = (0..).map(|it| ShardKey::new("acme", &format!("t{it}")).unwrap());
+        names.find(|name| GroupId::of(name, 2) == GroupId::new(group)).unwrap()
+    });
+    for home in &homes {
+        node.kv().put(home, b"key", b"", PutOptions::default().within(LONG)).await.unwrap();
+    }
+    (node, homes)
+}
+
+#[tokio::test]
+async fn recovery_ends_all_groups_at_the_damage_and_so_keeps_a_moved_namespace() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = config(directory.path(), "local", 2);
+    let (node, [moved, other]) = with_two_groups(&config).await;
+    node.checkpoint(LONG).await.unwrap();
+    node.kv().put(&other, b"key", b"damaged", PutOptions::default().within(LONG)).await.unwrap();
+    node.moves().move_to(&moved, GroupId::new(1), LONG).await.unwrap();
+    node.close().await.unwrap();
+    damage(&config, "damaged");
+    recover(&config).unwrap();
+    let node = Node::open(config).await.unwrap();
+    let got = node.kv().get(&moved, b"key", ReadOptions::default().within(LONG)).await.unwrap();
+    assert!(got.entry.is_some());
+    node.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn sync_gives_the_first_group_the_rules_that_its_recovery_has_lost() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = config(directory.path(), "local", 2);
+    let (node, _) = with_two_groups(&config).await;
+    node.checkpoint(LONG).await.unwrap();
+    node.close().await.unwrap();
+    let first = config.node.data_dir.join("checkpoint/g0.redb");
+    let earlier = fs::read(&first).unwrap();
+    let node = Node::open(config.clone()).await.unwrap();
+    let policy = node.access().grant("ann", Pattern::all(), &[Right::Read], LONG).await.unwrap();
+    node.checkpoint(LONG).await.unwrap();
+    node.close().await.unwrap();
+    fs::remove_dir_all(config.node.data_dir.join("log")).unwrap();
+    fs::remove_file(&first).unwrap();
+    assert!(recover(&config).unwrap_err().to_string().contains("g0.redb"));
+
+    fs::write(first, earlier).unwrap();
+    recover(&config).unwrap();
+    let node = Node::open(config).await.unwrap();
+    assert_eq!(node.access().policies(LONG).await.unwrap()[0].version(), 0);
+    node.access().sync(LONG).await.unwrap();
+    assert_eq!(node.access().policies(LONG).await.unwrap(), [policy.clone(), policy]);
+    node.close().await.unwrap();
 }

@@ -46,6 +46,13 @@ struct GroupCopy {
     policy: Policy,
 }
 
+/// Returns the policy with the highest version. Changes begin in group 0, so another group is ahead
+/// only if a recovery has lost writes of group 0.
+fn newest(copies: &[GroupCopy]) -> &Policy {
+    let policies = copies.iter().rev().map(|copy| &copy.policy);
+    policies.max_by_key(|policy| policy.version()).expect("a node has a group")
+}
+
 impl Access {
     /// Creates a client that acts as the principal of `kv`.
     pub const fn new(kv: Kv) -> Self {
@@ -145,7 +152,7 @@ impl Access {
         let (key, plain) = (self.kv.idempotency_key(), self.kv.without_idempotency_key());
         for _ in 0..ATTEMPTS_MAX {
             let copies = self.read_all(within).await?;
-            let current = &copies[0].policy;
+            let current = newest(&copies);
             if let Some(other) = copies.iter().find(|copy| copy.policy != *current) {
                 // A client that signs does not trust the node, which may have made up `current`.
                 let signer = self.kv.session().replicator().signer();
@@ -182,7 +189,7 @@ impl Access {
             if !is_preparation && key.is_some_and(IdempotencyKey::is_repeat) {
                 return self.sync(within).await;
             }
-            match self.spread(&copies, &next, within).await {
+            match self.spread(&copies[1..], &next, within).await {
                 Ok(()) if is_preparation => {}
                 Ok(()) => return Ok(next),
                 Err((_, cause)) if is_preparation => return Err(cause),
@@ -194,7 +201,7 @@ impl Access {
         Err(AccessError::Contended)
     }
 
-    /// Copies the policy of group 0 to all groups, and returns it.
+    /// Copies the newest policy to all groups, and returns it.
     ///
     /// This trusts the node to report that policy truthfully.
     ///
@@ -203,19 +210,19 @@ impl Access {
     /// The principal lacks the right in some group, or a group did not answer in time.
     pub async fn sync(&self, within: Duration) -> Result<Policy, AccessError> {
         let copies = self.read_all(within).await?;
-        let current = &copies[0].policy;
+        let current = newest(&copies);
         self.spread(&copies, current, within).await.map_err(|(_, cause)| cause)?;
         Ok(current.clone())
     }
 
-    /// Installs the policy of group 0 in the other groups.
+    /// Installs `policy` in the groups of `copies`.
     async fn spread(
         &self,
         copies: &[GroupCopy],
         policy: &Policy,
         within: Duration,
     ) -> Result<(), (GroupId, AccessError)> {
-        for copy in copies.iter().skip(1).filter(|copy| copy.policy != *policy) {
+        for copy in copies.iter().filter(|copy| copy.policy != *policy) {
             self.overwrite(copy, policy, within).await.map_err(|error| (copy.group, error))?;
         }
         Ok(())
@@ -232,7 +239,8 @@ impl Access {
             return Ok(());
         }
         // Another client may have completed this change, and then made its own.
-        match self.read(&copy.shard, within).await?.version() > policy.version() {
+        let present = self.read(&copy.shard, within).await?;
+        match present == *policy || present.version() > policy.version() {
             true => Ok(()),
             false => Err(AccessError::Contended),
         }

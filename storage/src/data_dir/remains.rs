@@ -6,8 +6,9 @@ use std::sync::Arc;
 use super::error::{DataDirError, disk_error};
 use super::files::{data_numbers, data_path};
 use super::{DataDir, DataMode, Identity, has_log};
+use crate::checkpoint::checkpoint_path;
 use crate::disk::SubdirDisk;
-use crate::{Disk, Group, Index, Log, LogConfig, LogMode, Opening, Recovered};
+use crate::{CheckpointError, Disk, Group, Index, Log, LogConfig, LogMode, Opening, Recovered};
 
 impl DataDir {
     /// Opens an existing directory for writing, even if its log is missing.
@@ -43,7 +44,8 @@ impl DataDir {
     ///
     /// # Errors
     ///
-    /// As [`open_log`](Self::open_log), except for damage.
+    /// As [`open_log`](Self::open_log), except for damage. It also fails if the log is damaged, and
+    /// a group that had a checkpoint has no floor.
     pub fn open_log_for_recovery(
         &mut self,
         config: LogConfig,
@@ -57,8 +59,13 @@ impl DataDir {
             },
         };
         self.log_damage = Some(error.damage().ok_or(error)?);
+        let (coverage, groups) = (self.coverage()?, self.identity().groups);
         let opening =
             Opening { store: self.store(), durable_lsn: 0, floors, mode: LogMode::ReadOnly };
-        Ok(Log::open_intact_part(self.disk(), config, opening, &self.coverage()?.log)?)
+        let mut lost = coverage.checkpoints.keys().copied().map(Group::new);
+        if let Some(group) = lost.find(|group| !opening.floors.contains_key(group)) {
+            return Err(CheckpointError::Missing { path: checkpoint_path(group) }.into());
+        }
+        Ok(Log::open_intact_part(self.disk(), config, opening, (&coverage.log, groups))?)
     }
 }

@@ -117,7 +117,7 @@ fn salvage(
     coverage: &LogCoverage,
 ) -> Result<Option<(Recovery, BTreeSet<u32>)>, LogError> {
     let mut replay = Replay::new(opening, Skip::Covered(coverage));
-    if !(replay.run(disk, config)? && replay.prove().is_empty()) {
+    if !(replay.run(disk, config)? && replay.prove()) {
         return Ok(None);
     }
     let damaged = std::mem::take(&mut replay.damaged);
@@ -140,8 +140,8 @@ pub(super) struct Replay<'a> {
     coverage: Option<&'a LogCoverage>,
     /// How many further gaps a replay without a coverage skips.
     pub(super) skips_left: usize,
-    /// After the proof: the groups that lack records above their checkpoints.
-    unproved: Option<BTreeSet<Group>>,
+    /// The result of the proof, once the replay has reached the block of the coverage.
+    is_proved: Option<bool>,
     /// The end of the last valid block.
     end: Option<End>,
     /// The last block that is known to have been durable.
@@ -164,7 +164,7 @@ impl<'a> Replay<'a> {
             opening,
             coverage,
             skips_left,
-            unproved: None,
+            is_proved: None,
             end: None,
             must_reach: opening.durable_lsn.max(coverage.map_or(0, |it| it.lsn)),
             last_gap: Loc::NONE,
@@ -233,7 +233,8 @@ impl<'a> Replay<'a> {
         ))
     }
 
-    /// Replays each valid block of a segment. Returns `false` at a gap that it may not skip.
+    /// Replays each valid block of a segment. Returns `false` at a gap that it may not skip, or
+    /// if the proof has failed.
     fn segment(&mut self, scan: &Scan<'_>, bytes: &Bytes) -> Result<bool, LogError> {
         let mut offset = SECTOR;
         while offset < bytes.len() {
@@ -278,10 +279,10 @@ impl<'a> Replay<'a> {
             self.last_gap = Loc { segment, run: header.offset, at: 0 };
             self.damaged.insert(segment - u32::from(is_head));
         }
-        if self.coverage.is_some_and(|it| header.lsn > it.lsn) {
-            self.prove();
+        if self.coverage.is_some_and(|it| header.lsn > it.lsn) && !self.prove() {
+            return Ok(false);
         }
-        let is_first = self.end.is_none() && self.unproved.is_none();
+        let is_first = self.end.is_none() && self.is_proved.is_none();
         scan.records(header, payload, is_first, &mut self.fold)?;
         self.end = Some(End {
             segment,
@@ -296,19 +297,19 @@ impl<'a> Replay<'a> {
         Ok(true)
     }
 
-    /// Brings each group to its state at the block of the coverage, once. Returns the groups that
-    /// lack a record above their checkpoints.
-    pub(super) fn prove(&mut self) -> &BTreeSet<Group> {
-        let Self { fold, coverage, unproved, last_gap, .. } = self;
-        let lacks_records = |(number, covered): (&u32, &GroupCoverage)| {
+    /// Brings each group to its state at the block of the coverage, once. Returns whether all have
+    /// every record above their checkpoints.
+    pub(super) fn prove(&mut self) -> bool {
+        let Self { fold, coverage, is_proved, last_gap, .. } = self;
+        let has_records = |(number, covered): (&u32, &GroupCoverage)| {
             let (group, GroupCoverage { floor, digest, first, reset, state }) =
                 (Group::new(*number), covered.clone());
             let unsure = fold.trim(group, first).last_before(*last_gap, floor);
             let log = fold.trim(group, unsure.map_or(first, |index| index + 1));
             log.apply_item(&Item::Head { first: log.first(), reset, state }, Loc::NONE);
-            (log.digest_above(floor) != digest).then_some(group)
+            log.digest_above(floor) == digest
         };
-        let covered = coverage.iter().flat_map(|it| &it.groups);
-        unproved.get_or_insert_with(|| covered.filter_map(lacks_records).collect())
+        let mut covered = coverage.iter().flat_map(|it| &it.groups);
+        *is_proved.get_or_insert_with(|| covered.all(has_records))
     }
 }
