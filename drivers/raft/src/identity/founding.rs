@@ -13,7 +13,8 @@
 //! ```
 //!
 //! 1. A node votes only when it knows that every founder has persisted the same founder list.
-//! 2. A data directory never changes the founder list that it has stored.
+//! 2. A data directory never replaces an incarnation in the founder list that it has stored. It
+//!    drops the list only before it is a member, if the operator has configured other founders.
 //!
 //! So after the first vote, a founder that lost its disk can never vote again as that founder. The
 //! others have stored its old incarnation, and confirm no other. See `docs/decisions/0012`.
@@ -64,6 +65,7 @@ pub(super) enum Step {
 
 impl NonMember {
     pub(super) fn new(local: LocalNode, stored: Option<Identity>) -> Self {
+        let stored = stored.filter(|identity| is_configured(&identity.founders, &local));
         Self {
             waits_to_be_added: stored.is_none() && !local.founders.contains(&local.node),
             local,
@@ -103,6 +105,10 @@ impl NonMember {
             _ if self.waits_to_be_added => self.wait_to_be_added(hello),
             Some(identity) => self.collect_confirmation(from, hello, identity),
             None if hello.stored_founders.is_empty() => self.collect_incarnation(from, hello),
+            // The sender drops this unconfirmed list once it has the new configuration.
+            None if !hello.is_member && !is_configured(&hello.stored_founders, &self.local) => {
+                Step::Nothing
+            }
             None => self.adopt_founder_list(hello),
         }
     }
@@ -252,6 +258,11 @@ impl NonMember {
     }
 }
 
+/// Returns whether a founder list has the nodes that `local` is configured with.
+fn is_configured(founders: &[Founder], local: &LocalNode) -> bool {
+    founders.iter().map(|(node, _)| node).eq(&local.founders)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -275,6 +286,27 @@ mod tests {
         assert_eq!(founder.receive(node(2), &hello_with_list(2, false)), Step::Nothing);
         let last = founder.receive(node(3), &hello_with_list(3, false));
         assert_eq!(last, Step::Join(identity(true)));
+    }
+
+    #[test]
+    fn unfinished_founding_starts_over_with_other_founders_unless_it_has_a_member() {
+        let configured = [2, 3, 4].map(node).to_vec();
+        let restarted = || {
+            let local = LocalNode::new(node(2), incarnation(2), configured.clone()).unwrap();
+            NonMember::new(
+                local,
+                Some(Identity { raft_id: 2, is_member: false, founders: founders(3) }),
+            )
+        };
+        let new = |from| Hello { configured_founders: configured.clone(), ..hello(from) };
+        let mut founder = restarted();
+        assert_eq!(founder.receive(node(3), &hello_with_list(3, false)), Step::Nothing);
+        assert_eq!(founder.receive(node(4), &new(4)), Step::Nothing);
+        let identity = Identity { raft_id: 1, is_member: false, founders: founders(4)[1..].into() };
+        assert_eq!(founder.receive(node(3), &new(3)), Step::Store(identity));
+
+        let identity = Identity { raft_id: 2, is_member: true, founders: founders(3) };
+        assert_eq!(restarted().receive(node(3), &hello_with_list(3, true)), Step::Join(identity));
     }
 
     #[test]
