@@ -227,7 +227,14 @@ async fn serve(
     status_log.log(&format!("shuts down because of {why}; another signal stops it immediately"));
     tokio::select! {
         ended = end(&node, tasks, servers, schedule, &status_log) => {
-            result.and_then(|exit| ended.map(|()| exit))
+            match (result, ended) {
+                // The damaged checkpoint can also fail to close.
+                (Ok(None), Err(failure)) => {
+                    status_log.log(&failure.message);
+                    Ok(None)
+                }
+                (result, ended) => result.and_then(|exit| ended.map(|()| exit)),
+            }
         }
         why = shutdown.next() => Err(Failure::service(format!(
             "stopped immediately because of {why}; no accepted frame is lost"
