@@ -38,11 +38,8 @@ impl Machine {
 }
 
 /// Returns the machine of `group` as a running node gets it, because a machine may remember its
-/// group. A database never learns its group.
+/// group.
 fn of_group(mut first: Box<dyn StateMachine>, group: GroupId) -> Box<dyn StateMachine> {
-    if first.own_disk().is_some() {
-        return first;
-    }
     let siblings = (1..=group.number()).map_while(|number| first.sibling(GroupId::new(number)));
     siblings.last().unwrap_or(first)
 }
@@ -64,12 +61,15 @@ impl fmt::Debug for Machine {
 
 #[cfg(test)]
 mod tests {
-    use quorate::{Batch, CheckpointPairs, CheckpointReader, Outcomes, RestoreError};
+    use quorate::{
+        Batch, CheckpointPairs, CheckpointReader, DatabaseHooks, Outcomes, RestoreError,
+    };
+    use quorate_conformance::database::Redb;
 
     use super::*;
 
     #[derive(Debug)]
-    struct Named(GroupId);
+    struct Named(GroupId, Box<dyn StateMachine>);
 
     impl StateMachine for Named {
         fn apply(&mut self, _: &Batch<'_>, _: &mut Outcomes) {}
@@ -87,14 +87,21 @@ mod tests {
         }
 
         fn sibling(&mut self, group: GroupId) -> Option<Box<dyn StateMachine>> {
-            Some(Box::new(Self(group)))
+            Some(Box::new(Self(group, self.1.sibling(group)?)))
+        }
+
+        fn own_disk(&mut self) -> Option<DatabaseHooks<'_>> {
+            self.1.own_disk()
         }
     }
 
     #[test]
     fn offline_machine_knows_its_group() {
-        let machine = Machine::Custom(Arc::new(|| Box::new(Named(GroupId::new(0)))));
+        let database = || Box::new(quorate::database::Machine::new(Redb::open));
+        let machine =
+            Machine::Custom(Arc::new(move || Box::new(Named(GroupId::new(0), database()))));
         let create = machine.offline(&Config::in_memory());
         assert_eq!([2, 0].map(|number| create(GroupId::new(number)).name()), ["g2", "g0"]);
+        assert!(create(GroupId::new(2)).own_disk().is_some());
     }
 }

@@ -71,7 +71,8 @@ pub trait Transport: Any + fmt::Debug + Send + Sync + 'static {
         source: Arc<dyn BulkSource>,
     ) -> Result<(), BulkError>;
 
-    /// Closes all connections and waits for the transport's tasks to end. Idempotent.
+    /// Closes all connections, waits for the transport's tasks to end, and drops the [`Inbound`].
+    /// Idempotent.
     ///
     /// # Cancel safety
     ///

@@ -35,7 +35,7 @@ use crate::shard::Head;
 /// The format version that this crate writes, and the newest that it reads.
 const FORMAT: u32 = 1;
 
-const FORMAT_KEY: [u8; 1] = [0];
+pub(crate) const FORMAT_KEY: [u8; 1] = [0];
 const SHARDS: u8 = 1;
 const STATE_LIMIT_KEY: [u8; 1] = [2];
 const FLOOR_KEY: [u8; 1] = [3];

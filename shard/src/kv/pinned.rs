@@ -44,6 +44,7 @@ impl PinnedKv {
     ///
     /// The checkpoint cannot be read. The other read methods fail in the same way.
     pub fn get(&self, shard: &ShardKey, key: &[u8]) -> Result<Got, ReadError> {
+        self.check_layout()?;
         let Some(head) = self.head(shard)? else {
             return Ok(Got { revision: 0, entry: None });
         };
@@ -59,6 +60,7 @@ impl PinnedKv {
 
     /// Returns a page of keys, like [`Local::scan`](crate::kv::Local::scan).
     pub fn scan(&self, shard: &ShardKey, scan: &Scan) -> Result<Page, ReadError> {
+        self.check_layout()?;
         let Some(head) = self.head(shard)? else {
             return Ok(Page { revision: 0, entries: Vec::new(), next: None });
         };
@@ -76,6 +78,7 @@ impl PinnedKv {
         after: Option<&str>,
         max: usize,
     ) -> Result<NamespacePage, ReadError> {
+        self.check_layout()?;
         let max = max.clamp(1, PAGE_KEYS_MAX);
         let mut namespaces: Vec<Namespace> = Vec::new();
         let mut seek_key = match after.map(|after| ShardKey::new(org, after)) {
@@ -98,6 +101,7 @@ impl PinnedKv {
     /// Returns a page of keys across an organisation's namespaces, like
     /// [`Local::scan_org`](crate::kv::Local::scan_org), but consistent across namespaces.
     pub fn scan_org(&self, org: &str, scan: &Scan) -> Result<OrgPage, ReadError> {
+        self.check_layout()?;
         let resumed = match scan.org_start(org) {
             OrgStart::First => None,
             OrgStart::After(shard, key) => Some((shard, key)),
@@ -129,6 +133,17 @@ impl PinnedKv {
             }
         }
         Ok(OrgPage { parts, next: None })
+    }
+
+    /// Fails if the pairs are not under the store's own keys. All keys would then seem absent.
+    fn check_layout(&self) -> Result<(), ReadError> {
+        match self.first(Bound::Included(&layout::FORMAT_KEY))? {
+            Some((key, _)) if key != layout::FORMAT_KEY[..] => Err(ReadError::Faulted {
+                cause: "a wrapper has changed the keys of the checkpoint; read the live state"
+                    .into(),
+            }),
+            _ => Ok(()),
+        }
     }
 
     fn entries(

@@ -385,3 +385,15 @@ fn organisations_of_any_number_are_listed_once_in_byte_order() {
         }
     }
 }
+
+#[test]
+fn checkpoint_with_other_keys_is_not_taken_for_an_empty_one() {
+    let mut harness = Harness::new(Shards::builder());
+    put_all(&mut harness, &[("acme/a", b"key".into(), b"value".into())]);
+    let position = pinned(&mut harness).position();
+    let mut store = harness.store.clone();
+    store.0 = store.0.into_iter().map(|(key, it)| ([b"s", &key[..]].concat().into(), it)).collect();
+    let prefixed = PinnedKv::new(Arc::new(PinnedStore { position, store }));
+    prefixed.get(&shard("acme/a"), b"key").unwrap_err();
+    prefixed.namespaces("acme", None, 10).unwrap_err();
+}
