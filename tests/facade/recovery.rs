@@ -32,7 +32,7 @@ async fn written(directory: &Path, driver: &str, writes: &[&str]) -> Config {
     for write in writes {
         let (bytes, options) = (write.as_bytes(), PutOptions::default().within(LONG));
         match *write {
-            "|" => drop(node.checkpoint(LONG).await.unwrap()),
+            "|" => node.checkpoint(LONG).await.unwrap(),
             _ => drop(node.kv().put(&shard(), bytes, bytes, options).await.unwrap()),
         }
     }
