@@ -1,5 +1,6 @@
 //! The runner of effects, beside failures, limits, discards, halts and failovers.
 
+mod other_history;
 mod seeded;
 
 use std::collections::BTreeSet;
