@@ -14,6 +14,7 @@
 //! 2. The core's writes reach the log in order, or the group stops.
 //! 3. Closing stops the threads in the order of the arrows and releases the data directory last.
 
+mod added_groups;
 mod appliers;
 mod backup;
 mod build_id;

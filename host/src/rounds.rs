@@ -17,6 +17,7 @@ use std::time::Duration;
 use quorate_engine::{Backlog, Fetch, catch_panic};
 use quorate_replicator::{Clock, NodeId};
 
+use crate::added_groups::AddedGroups;
 use crate::appliers::Appliers;
 use crate::command::{Command, ForGroup};
 use crate::evidence::EvidenceLog;
@@ -44,6 +45,7 @@ const DISK_FULL_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct Rounds {
     pub(crate) node: NodeId,
     pub(crate) groups: Vec<GroupSlot>,
+    pub(crate) added_groups: AddedGroups,
     pub(crate) shared: Arc<Shared>,
     pub(crate) clock: Arc<dyn Clock>,
     /// Present if the clock follows the runtime.
@@ -122,6 +124,9 @@ impl Rounds {
         for _ in 0..self.schedule.due() {
             let group = self.schedule.pop().expect("only this loop takes groups");
             answers += self.turn(now, group);
+            if group == 0 {
+                self.added_groups.follow_first(&mut self.groups, &mut self.schedule);
+            }
         }
         self.update_members(now);
         match self.ended {

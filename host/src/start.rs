@@ -13,6 +13,7 @@ use quorate_replicator::{
 use quorate_storage::{Scrubber, StateSource};
 use tokio::runtime::Handle;
 
+use crate::added_groups::AddedGroups;
 use crate::appliers::Appliers;
 use crate::backup::Backups;
 use crate::command::{Command, ForGroup};
@@ -214,6 +215,7 @@ pub(crate) fn start(
         backlog: Backlog::new(slots.len()),
         schedule: Schedule::new(slots.len()),
         groups: slots,
+        added_groups: AddedGroups::new(config.groups),
         shared: Arc::clone(&shared),
         clock: Arc::clone(&env.clock),
         runtime_time,

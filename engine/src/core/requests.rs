@@ -74,8 +74,13 @@ impl<C: Responders> HostCore<C> {
 
     /// Returns the protocol version that the group has, or rises to with its next batch.
     #[inline]
-    pub(super) fn agreed_protocol(&self) -> ProtocolVersion {
+    pub fn agreed_protocol(&self) -> ProtocolVersion {
         self.batcher.upgrade.proposed(self.state.protocol(), self.engine.get())
+    }
+
+    /// Keeps this node from proposing a rise beyond `limit`. The core then needs a turn.
+    pub const fn limit_protocol(&mut self, limit: ProtocolVersion) {
+        self.batcher.upgrade.limit = limit;
     }
 
     /// Submits an admin request, to be answered by `deadline`.

@@ -32,6 +32,8 @@ pub(crate) struct Upgrade {
     node: NodeId,
     /// See [`CoreConfig::protocol_max`](crate::CoreConfig::protocol_max).
     supported: ProtocolVersion,
+    /// This node proposes no rise beyond this version.
+    pub(crate) limit: ProtocolVersion,
     /// For each member, the highest support and the latest acceptance that it has announced.
     announced: BTreeMap<NodeId, Announcement>,
     /// When to repeat this node's announcement.
@@ -45,6 +47,7 @@ impl Upgrade {
         Self {
             node,
             supported,
+            limit: ProtocolVersion::NEWEST,
             announced: BTreeMap::new(),
             repeat_at: Now::ZERO,
             has_new_peer: false,
@@ -60,7 +63,8 @@ impl Upgrade {
         if current >= self.supported {
             return current;
         }
-        current.max(self.lowest(&members(engine), |it| it.accepted.min(it.supported)))
+        let accepted = self.lowest(&members(engine), |it| it.accepted.min(it.supported));
+        current.max(accepted.min(self.limit))
     }
 
     /// Returns whether to propose a batch just to raise the protocol version. If the group waited
