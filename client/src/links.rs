@@ -299,6 +299,24 @@ enum PreferredNode {
 }
 
 impl PreferredNode {
+    /// Returns when the client may leave `current` for this node. Forgets the last reported
+    /// `leader` if that has stepped down.
+    fn not_before(
+        self,
+        current: NodeId,
+        leader: &mut Option<NodeId>,
+        shunned: &BTreeMap<NodeId, Instant>,
+        now: Instant,
+    ) -> Instant {
+        match self {
+            Self::Leader(leader) => shunned.get(&leader).copied().unwrap_or(now),
+            // A leader steps down when it is cut off, and its peers have a new one by then.
+            Self::Serving if leader.take_if(|it| *it == current).is_some() => now,
+            // The connected node may serve again soon, for example after an election.
+            Self::Serving => now + NOT_SERVING_TIMEOUT,
+        }
+    }
+
     /// Returns the link to the preferred node, unless `current` turns out to be as good.
     fn accept(self, opened: Arc<Link>, current: &Link) -> Result<Arc<Link>, String> {
         // Followers keep naming a leader whose disk is stalled. Returning to it would block calls
@@ -435,17 +453,8 @@ impl LinkManager {
     /// Connects to the preferred node, after any delay that applies.
     fn open(&mut self, preferred: PreferredNode, than: NodeId) -> Opening {
         let dialler = self.dialler.clone();
-        let not_before = match preferred {
-            PreferredNode::Leader(leader) => {
-                self.shunned.get(&leader).copied().unwrap_or_else(Instant::now)
-            }
-            // A leader steps down when it is cut off, and its peers have a new one by then.
-            PreferredNode::Serving if self.leader.take_if(|it| *it == than).is_some() => {
-                Instant::now()
-            }
-            // The connected node may serve again soon, for example after an election.
-            PreferredNode::Serving => Instant::now() + NOT_SERVING_TIMEOUT,
-        };
+        let not_before =
+            preferred.not_before(than, &mut self.leader, &self.shunned, Instant::now());
         Box::pin(async move {
             tokio::time::sleep_until(not_before).await;
             match preferred {
@@ -659,4 +668,22 @@ fn serves(status: &Status) -> bool {
 /// Returns the leader of the first group. Most clusters have only one group.
 fn leader(status: &Status) -> Option<NodeId> {
     status.groups.first()?.leader
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_leaves_a_deposed_leader_at_once_but_waits_for_other_nodes() {
+        let ([deposed, follower], now) = ([1, 2].map(NodeId::new), Instant::now());
+        let mut leader = Some(deposed);
+        let mut delay = |current| {
+            PreferredNode::Serving.not_before(current, &mut leader, &BTreeMap::new(), now) - now
+        };
+        assert_eq!(delay(follower), NOT_SERVING_TIMEOUT);
+        assert_eq!(delay(deposed), Duration::ZERO);
+        // No other node has served, so the client must not dial them all in a loop.
+        assert_eq!(delay(deposed), NOT_SERVING_TIMEOUT);
+    }
 }
