@@ -160,3 +160,62 @@ fn changes_without_a_version_are_found() {
         assert!(words.iter().all(|word| report.contains(word)), "{report}");
     }
 }
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Sale<Price> {
+    #[serde(flatten)]
+    price: Price,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Gross {
+    amount: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Discounted {
+    amount: u64,
+    #[serde(default)]
+    discount: u64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct OldTill(u64);
+
+impl Replicated for OldTill {
+    const NAME: &str = "till";
+    type Command = Sale<Gross>;
+    type Reply = ();
+
+    fn apply(&mut self, Sale { price }: Self::Command, _: &Context) {
+        self.0 += price.amount;
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Till<const VERSION: u32>(u64);
+
+impl<const VERSION: u32> Replicated for Till<VERSION> {
+    const NAME: &str = "till";
+    const VERSION: u32 = VERSION;
+    type Command = Sale<Discounted>;
+    type Reply = ();
+
+    fn apply(&mut self, Sale { price }: Self::Command, _: &Context) {
+        self.0 += price.amount - price.discount;
+    }
+}
+
+fn hidden_field<const VERSION: u32>() -> Simulation<Till<VERSION>> {
+    Simulation::new(|random, _| Sale { price: Discounted { amount: 9, discount: random.u64(..2) } })
+        .upgrade_from::<OldTill>(|_, _| Sale { price: Gross { amount: 9 } })
+        .driver(Driver::Local)
+        .seeds(0..3)
+}
+
+#[test]
+fn new_field_that_serde_hides_needs_a_version() {
+    let report = hidden_field::<1>().try_run().unwrap_err().to_string();
+    assert!(report.contains("discount: 1") && report.contains("raise `VERSION`"), "{report}");
+    hidden_field::<2>().run();
+}
