@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use quorate::certificate::hex;
-use quorate::{Client, GroupStatus, Health, NodeId, Problem, Status, builtin};
+use quorate::{Client, Config, GroupStatus, Health, NodeId, Problem, Status, builtin};
 use serde_json::{Value, json};
 
 use crate::cli::{Output, StatusArgs};
@@ -143,6 +143,7 @@ fn cluster_text(statuses: &Statuses) -> String {
     }
     text += &split_text(statuses);
     text += &operators_text(known());
+    text += &protocol_text(statuses);
     text += &problems_text(known());
     let groups: BTreeSet<_> =
         known().flat_map(|status| status.groups.iter().map(|group| group.group)).collect();
@@ -188,6 +189,22 @@ fn operators_text<'a>(statuses: impl Iterator<Item = &'a Status>) -> String {
             "\nno operators on {nodes}: any administrator, or without access rules any client, can \
              approve changes there and cut off validators; see node.operators\n"
         ),
+    }
+}
+
+/// Names the silent members, if they may be the reason for an old protocol version.
+fn protocol_text(statuses: &Statuses) -> String {
+    let supported = Config::default().node.protocol_max;
+    let Some(group) = newest(statuses) else { return String::new() };
+    let is_silent = |node: &NodeId| statuses.iter().any(|(at, it)| at == node && it.is_err());
+    let silent = members(group).map(|(node, _)| node).filter(is_silent);
+    let silent = Vec::from_iter(silent.map(|node| node.to_string())).join(", ");
+    match group.protocol {
+        Some(protocol) if protocol < supported && !silent.is_empty() => format!(
+            "\nthe cluster has protocol version {protocol} of {supported}, and cannot raise it \
+             without all members; start {silent}, or remove a member that stays away\n"
+        ),
+        _ => String::new(),
     }
 }
 
@@ -329,5 +346,23 @@ mod tests {
         for text in [local, cluster_text(&vec![(status.node, Ok(status))])] {
             assert!(text.ends_with(&format!(" n2: {NOTE}")), "{text}");
         }
+    }
+
+    #[test]
+    fn silent_member_is_named_while_the_protocol_version_is_old() {
+        let advises = |protocol, silent| {
+            let mut group = GroupStatus::new(GroupId::new(0), Role::Leader);
+            group.protocol = Some(protocol);
+            group.members = [1, 2].map(NodeId::new).into();
+            let mut status = Status::new(NodeId::new(1), "raft", Durability::Disk, Health::Ready);
+            status.groups.push(group);
+            let statuses =
+                vec![(status.node, Ok(status)), (NodeId::new(silent), Err("down".into()))];
+            cluster_text(&statuses).contains(&format!("start n{silent}, or remove"))
+        };
+        assert!(advises(1, 2));
+        assert!(!advises(Config::default().node.protocol_max, 2));
+        // The client's configuration may still list a removed node.
+        assert!(!advises(1, 3));
     }
 }

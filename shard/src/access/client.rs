@@ -274,8 +274,8 @@ impl Access {
             self.probe(&self.kv.without_idempotency_key(), copy, within).await?;
         }
         Err(PolicyError(format!(
-            "a total size or a revocation needs protocol version {EDIT_FROM_PROTOCOL}; upgrade all \
-             nodes first"
+            "a total size or a revocation needs protocol version {EDIT_FROM_PROTOCOL}; start and \
+             upgrade all nodes first, or remove those that stay away"
         ))
         .into())
     }

@@ -111,8 +111,8 @@ async fn check_protocol(
 
 fn too_old() -> SessionError {
     let reason = format!(
-        "idempotency keys need protocol version {KEYS_FROM_PROTOCOL}; upgrade all nodes, or omit \
-         the key"
+        "idempotency keys need protocol version {KEYS_FROM_PROTOCOL}; start and upgrade all \
+         nodes, or omit the key"
     );
     SessionError::Propose(ProposeError::Invalid { reason })
 }

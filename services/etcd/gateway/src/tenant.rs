@@ -155,8 +155,8 @@ impl Tenant {
         let supported = self.kv.supports_protocol(&self.shard, protocol::FROM_PROTOCOL, WITHIN);
         if !supported.await.map_err(|error| errors::of_write(KvError::Session(error)))? {
             return Err(Status::failed_precondition(format!(
-                "quorate: the etcd API needs protocol version {}; upgrade all nodes, and remove \
-                 node.protocol_max",
+                "quorate: the etcd API needs protocol version {}; start and upgrade all nodes, and \
+                 remove node.protocol_max",
                 protocol::FROM_PROTOCOL
             )));
         }

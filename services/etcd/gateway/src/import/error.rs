@@ -53,7 +53,10 @@ pub enum ImportError {
     KeyTooLong { start: Bytes },
     #[error("the value of {} has more than {limit} bytes; shorten it", key.escape_ascii())]
     ValueTooLong { key: Bytes, limit: usize },
-    #[error("an import needs protocol version 5; upgrade all nodes, and remove node.protocol_max")]
+    #[error(
+        "an import needs protocol version 5; start and upgrade all nodes, and remove \
+         node.protocol_max"
+    )]
     Protocol,
     #[error(
         "the key space has been written to, or its import has finished; unless an earlier \
