@@ -547,6 +547,7 @@ impl<C: Responders> HostCore<C> {
         at = sooner(at, self.pool.wake_at());
         at = sooner(at, self.reads.wake_at());
         at = sooner(at, self.checkpoints.deadline());
+        at = sooner(at, self.batcher.upgrade.wake_at());
         at = sooner(at, self.integrity.wake_at(self.can_advance()));
         if let Some(oversized) = &self.engine.oversized {
             at = sooner(at, Some(oversized.until));

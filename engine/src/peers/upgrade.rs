@@ -11,7 +11,8 @@
 //! 3. A running node never withdraws its acceptance because of an announcement, for the same
 //!    reason.
 //! 4. Nodes announce when a peer connects, so a new cluster has the newest version from its first
-//!    batch on. They repeat that only while batches are applied, so an idle group stays silent.
+//!    batch on. They repeat that while batches are applied. An idle group repeats it ever more
+//!    rarely, and only while a lost announcement may hold its version back.
 //!
 //! None of this is stored. The version itself is part of the replicated state.
 
@@ -19,13 +20,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_driver_api::{Engine, Now, ProtocolVersion};
-use quorate_replicator::NodeId;
+use quorate_replicator::{Backoff, NodeId};
 
 use crate::effects::Sent;
 use crate::peers::announcement::Announcement;
 
 /// How often a busy node repeats its announcement, which may get lost.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest pause between the announcements of an idle node.
+const IDLE_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(crate) struct Upgrade {
@@ -36,8 +40,11 @@ pub(crate) struct Upgrade {
     pub(crate) limit: ProtocolVersion,
     /// For each member, the highest support and the latest acceptance that it has announced.
     announced: BTreeMap<NodeId, Announcement>,
-    /// When to repeat this node's announcement.
+    /// When a busy node repeats its announcement.
     repeat_at: Now,
+    /// When an idle node checks whether to repeat it.
+    idle_check_at: Option<Now>,
+    idle_pauses: Backoff,
     /// Whether a peer has connected since the last announcement.
     has_new_peer: bool,
 }
@@ -50,6 +57,8 @@ impl Upgrade {
             limit: ProtocolVersion::NEWEST,
             announced: BTreeMap::new(),
             repeat_at: Now::ZERO,
+            idle_check_at: None,
+            idle_pauses: Backoff::new(REPEAT_INTERVAL, IDLE_PAUSE_MAX),
             has_new_peer: false,
         }
     }
@@ -89,15 +98,42 @@ impl Upgrade {
         current: ProtocolVersion,
         engine: &dyn Engine,
     ) -> Option<Sent> {
-        let is_due = self.has_new_peer || has_applied && now >= self.repeat_at;
         // A node that is held back announces too, which replaces its earlier acceptance.
-        if current == ProtocolVersion::NEWEST || !is_due {
+        if current == ProtocolVersion::NEWEST {
+            self.idle_check_at = None;
+            return None;
+        }
+        let is_due = if self.has_new_peer || has_applied {
+            self.idle_pauses.reset();
+            self.idle_check_at = (current < self.supported).then(|| now + self.idle_pauses.pause());
+            self.has_new_peer || now >= self.repeat_at
+        } else if self.idle_check_at.take_if(|at| *at <= now).is_some() {
+            let may_rise = self.may_rise(current, engine);
+            self.idle_check_at = may_rise.then(|| now + self.idle_pauses.pause());
+            may_rise
+        } else {
+            false
+        };
+        if !is_due {
             return None;
         }
         // A founder or a joining node meets its peers before it knows the members.
         let members = Some(members(engine)).filter(|members| !members.is_empty())?;
         (self.has_new_peer, self.repeat_at) = (false, now + REPEAT_INTERVAL);
         self.announce(members)
+    }
+
+    /// Returns when [`due`](Self::due) must be called again.
+    pub(crate) const fn wake_at(&self) -> Option<Now> {
+        self.idle_check_at
+    }
+
+    /// Returns whether the node has peers, of which none is known to hold the group at `current`.
+    fn may_rise(&self, current: ProtocolVersion, engine: &dyn Engine) -> bool {
+        let mut peers = members(engine);
+        peers.remove(&self.node);
+        let mut known = peers.iter().filter_map(|peer| self.announced.get(peer));
+        !peers.is_empty() && known.all(|it| it.supported > current.number())
     }
 
     /// Records a peer's announcement of its versions. Returns this node's announcement if this node
@@ -243,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_node_announces_once_when_a_peer_has_connected_and_the_members_are_known() {
+    fn idle_node_announces_when_a_peer_has_connected_and_the_members_are_known() {
         let (mut upgrade, engine) = first_of_three(V2);
         assert_eq!(upgrade.due(Now::ZERO, false, V1, &engine), None);
         upgrade.peer_up();
@@ -251,6 +287,25 @@ mod tests {
         founding.status.members.clear();
         assert_eq!(upgrade.due(Now::ZERO, false, V1, &founding), None);
         assert_eq!(upgrade.due(Now::ZERO, false, V1, &engine).unwrap().packet, SUPPORTS.packet());
-        assert_eq!(upgrade.due(REPEAT_INTERVAL, false, V1, &engine), None);
+        assert_eq!(upgrade.due(REPEAT_INTERVAL / 2, false, V1, &engine), None);
+    }
+
+    #[test]
+    fn idle_node_repeats_its_announcement_only_while_the_group_may_rise() {
+        let repeats = |announcement: Option<Announcement>, current| {
+            let (mut upgrade, engine) = first_of_three(V2);
+            upgrade.peer_up();
+            upgrade.due(Now::ZERO, false, current, &engine).unwrap();
+            announcement.map(|it| upgrade.receive(node(2), it, &engine));
+            let next = || {
+                let at = upgrade.wake_at()?;
+                upgrade.due(at, false, current, &engine).map(|_| at.as_secs())
+            };
+            Vec::from_iter(std::iter::from_fn(next).take(3))
+        };
+        assert_eq!(repeats(None, V1), [1, 3, 7]);
+        assert_eq!(repeats(Some(ACCEPTS), V1), [1, 3, 7]);
+        assert!(repeats(Some(Announcement::SILENT), V1).is_empty(), "a member is held back");
+        assert!(repeats(None, V2).is_empty(), "this node supports nothing newer");
     }
 }
