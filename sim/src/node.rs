@@ -154,6 +154,8 @@ pub(crate) struct Node {
     found_corruption: bool,
     /// Whether the state at the start was older than the checkpoint by which the log is trimmed.
     pub(crate) began_behind_checkpoint: bool,
+    /// Whether the last export of the database has failed.
+    pub(crate) has_failed_export: bool,
     /// A received snapshot that awaits installation, with the id that its sender assigned.
     staged: Option<(u128, Staged)>,
     /// The index of the staged snapshot that the engine has asked to install.
@@ -313,6 +315,7 @@ impl Node {
             is_unflushed: start_params.is_unflushed,
             found_corruption: false,
             began_behind_checkpoint,
+            has_failed_export: false,
             staged: None,
             install: None,
             copies,
@@ -591,8 +594,12 @@ impl Node {
         let Some((job, export)) = self.job.take() else { return false };
         let (index, write) = (job.index, job.into_write(self.reader.durable_lsn()));
         let stored = match export.map(|it| store_export(&self.checkpoints, &write, it, &|| false)) {
-            Some(Ok(())) => Ok(()),
+            Some(Ok(())) => {
+                self.has_failed_export = false;
+                Ok(())
+            }
             Some(Err(cause)) => {
+                self.has_failed_export = true;
                 self.core.export_failed(now, cause);
                 store_position(&self.checkpoints, &write)
             }

@@ -115,6 +115,19 @@ fn export_does_not_wait_for_its_own_receiver() {
     }
 }
 
+#[test]
+fn export_that_met_a_full_disk_is_repeated() {
+    let outcome = run_cluster_with(&RaftSubject, Workload::Database, 723_012_654_881, None);
+    assert_eq!(outcome.err().map(|violation| violation.to_string()), None);
+}
+
+/// A database refuses all commands below protocol version 5, so its group stays idle.
+#[test]
+fn new_group_rises_although_an_announcement_is_lost() {
+    let outcome = run_replacements(723_012_654_932, &mut |_| {});
+    assert_eq!(outcome.err().map(|violation| violation.to_string()), None);
+}
+
 /// Runs a seed with several groups, and also returns its trace.
 fn run_sharded(seed: u64) -> (MovesReport, Coverage, Vec<String>) {
     let mut trace = Vec::new();

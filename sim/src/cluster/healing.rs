@@ -15,6 +15,9 @@ use crate::node::Node;
 use crate::state_dump::{dump_state, has_expiring_key};
 use crate::violation::{Checked, violation};
 
+/// How long a node waits after a failed export before it begins another.
+const EXPORT_PAUSE: Duration = Duration::from_secs(10);
+
 impl Cluster<'_> {
     /// Heals all nodes, or all but a minority, and waits for the cluster to converge.
     pub(super) fn heal(&mut self) -> Checked {
@@ -85,7 +88,10 @@ impl Cluster<'_> {
     fn converge(&mut self) -> Checked {
         let begun = self.now;
         let timeout = self.swarm.timeout;
-        let until = begun + self.convergence_time();
+        let mut until = begun + self.convergence_time();
+        if self.machines.iter().flat_map(|it| &it.node).any(|node| node.has_failed_export) {
+            until += EXPORT_PAUSE;
+        }
         self.probes.clear();
         self.served.clear();
         for machine_index in 0..self.machines.len() {
