@@ -121,6 +121,23 @@ fn proposer_raises_the_version_once_every_member_accepts_it() {
 }
 
 #[test]
+fn idle_node_wakes_to_repeat_its_announcement() {
+    let (_script, mut harness) = one_of_two();
+    harness.core.input(Input::Peer { node: TWO, alive: true });
+    let mut times = Vec::new();
+    for _ in 0..20 {
+        harness.turn();
+        if harness.sent.drain(..).any(|sent| sent.packet == announcement(6, 1)) {
+            times.push(harness.now);
+        }
+        let Some(at) = harness.core.wake_at(harness.now) else { break };
+        harness.now = at;
+    }
+    let seconds = times.iter().take(4).map(|at| (*at - times[0]).as_secs());
+    assert_eq!(Vec::from_iter(seconds), [0, 1, 3, 7]);
+}
+
+#[test]
 fn validator_defers_a_newer_batch_until_every_member_supports_it() {
     let (script, mut harness) = one_of_two();
     let check = |harness: &mut Harness| {
