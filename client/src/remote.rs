@@ -227,9 +227,7 @@ impl Remote {
                 Ok(body) => return Ok((body, link)),
                 Err(Unanswered::TooLarge(size)) => return Err(CallError::TooLarge(size)),
                 Err(Unanswered::Deadline) => {
-                    if call.within >= FORWARD_TIMEOUT && self.is_forwarded(request, &link) {
-                        Box::pin(self.links.leave(&link)).await;
-                    }
+                    Box::pin(self.leave_forwarder(call, request, &link)).await;
                     return Err(CallError::Deadline);
                 }
                 Err(Unanswered::Lost) => call.may_have_been_read = true,
@@ -243,14 +241,18 @@ impl Remote {
         }
     }
 
-    /// Returns whether a node forwards `request` to a leader, and the client knows other nodes. A
+    /// After a timeout, leaves a node that has forwarded `request`, if the client knows others. A
     /// node that hears its leader, but cannot reach it, reports that it is ready.
-    fn is_forwarded(&self, request: &Request, link: &Link) -> bool {
-        let Some(shard) = request.proposed_to() else { return false };
+    async fn leave_forwarder(&self, call: &Call, request: &Request, link: &Arc<Link>) {
+        let Some(shard) = request.proposed_to() else { return };
         let (status, group) = (link.status(), self.group(shard));
         let leader = status.groups.iter().find(|it| it.group == group).and_then(|it| it.leader);
-        leader.is_some_and(|leader| leader != link.node)
+        if call.within >= FORWARD_TIMEOUT
+            && leader.is_some_and(|leader| leader != link.node)
             && self.links.others(link.node).next().is_some()
+        {
+            self.links.leave(link).await;
+        }
     }
 
     async fn wait_for_link(&self, call: &Call) -> Result<Arc<Link>, CallError> {
@@ -384,14 +386,16 @@ impl Remote {
         if let Some(validators) = &self.validators {
             return Box::pin(validators.propose(request, call.deadline, unknown())).await;
         }
-        let first = match self.ask(&mut call, request).await {
-            Ok((Ok(decided), _)) if self.trust.is_none() => return Ok(decided),
+        let first = match self.ask::<Result<T, _>>(&mut call, request).await {
+            Ok((Ok(decided), _)) if self.trust.is_none() && !decided.has_timeout() => {
+                return Ok(decided);
+            }
             asked => asked,
         };
         Box::pin(self.verify_or_retry(call, request, first, unknown)).await
     }
 
-    /// Continues [`submit`](Self::submit) after a first answer that is an error or needs a proof.
+    /// Continues [`submit`](Self::submit) after an error, a timeout, or an answer to prove.
     async fn verify_or_retry<T: DeserializeOwned + Decisions>(
         &self,
         mut call: Call,
@@ -419,6 +423,9 @@ impl Remote {
             }
             let (error, link) = match asked {
                 Ok((Ok(mut decided), link)) => {
+                    if decided.has_timeout() {
+                        self.leave_forwarder(&call, request, &link).await;
+                    }
                     let verified = self.verify(&call, request, decided.decisions(), &link).await;
                     // The node may have proposed the frames, regardless of its answer.
                     call.may_have_been_read = true;

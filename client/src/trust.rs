@@ -325,16 +325,26 @@ fn decided(batch: &DecidedBatch) -> Decided<'_> {
 pub(crate) trait Decisions: Debug {
     /// The decisions, in the order of the frames.
     fn decisions(&mut self) -> &mut [Decision];
+
+    fn has_timeout(&self) -> bool;
 }
 
 impl Decisions for Decision {
     fn decisions(&mut self) -> &mut [Decision] {
         std::slice::from_mut(self)
     }
+
+    fn has_timeout(&self) -> bool {
+        matches!(self, Self::Timeout)
+    }
 }
 
 impl Decisions for Vec<Decision> {
     fn decisions(&mut self) -> &mut [Decision] {
         self
+    }
+
+    fn has_timeout(&self) -> bool {
+        self.iter().any(Decision::has_timeout)
     }
 }

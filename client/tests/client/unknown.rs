@@ -240,6 +240,28 @@ async fn decision_after_a_lost_answer_is_returned() {
     assert_eq!(outcome, Ok(accepted()));
 }
 
+/// The node and the client have the same deadline, so either may notice the timeout first.
+#[tokio::test]
+async fn client_leaves_a_follower_whose_forward_times_out() {
+    for timeout in [Action::Answer(Ok(Decision::Timeout)), Action::Swallow] {
+        let (client, config, nodes) = nodes(vec![vec![], vec![]]);
+        // The client does not know this leader, so it stays with a follower.
+        nodes[0].1.leader.store(3, Ordering::Relaxed);
+        let client = Client::connect_as(client.identity().unwrap(), config).await.unwrap();
+        let replicator = client.replicator();
+        for (_, scripted) in &nodes {
+            let is_connected = scripted.node == replicator.status().node;
+            let action =
+                if is_connected { timeout.clone() } else { Action::Answer(Ok(accepted())) };
+            scripted.actions.lock().unwrap().extend([action.clone(), action]);
+        }
+        let soon = Duration::from_secs(1);
+        assert_eq!(replicator.propose(frame(), soon).await, Ok(Decision::Timeout));
+        assert_eq!(replicator.propose(frame(), WITHIN).await, Ok(accepted()), "{timeout:?}");
+        client.close().await;
+    }
+}
+
 /// After `SessionEnded`, the caller could propose the payload under a new id, and apply it twice.
 #[tokio::test]
 async fn a_refusal_after_a_lost_answer_leaves_it_unknown() {
