@@ -104,10 +104,10 @@ pub trait StateMachine: fmt::Debug + Send + 'static {
     /// it, the proposer, and the nodes that vote on another node's batch. This keeps unsupported
     /// frames out of the log, where a later version would replay them with a different result.
     ///
-    /// This method is never called for decided frames. Unlike [`validate`](Self::validate), it may
-    /// therefore depend on the program version. It must not depend on anything else that differs
-    /// between nodes, because a node votes against every batch with a frame that it does not
-    /// support.
+    /// A node stops at a decided frame that it does not support, so the result changes no decision.
+    /// Unlike [`validate`](Self::validate), it may therefore depend on the program version. It must
+    /// not depend on anything else that differs between nodes, because a node votes against every
+    /// batch with a frame that it does not support.
     ///
     /// # Errors
     ///
