@@ -461,7 +461,7 @@ impl StateMachine for ShardMachine {
                 return Err(Refusal::UnknownKind { kind }.to_string());
             }
             Ok((_, kind, body)) if TYPE_KINDS.contains(&kind) => {
-                return self.extensions.types.check_known(kind, body);
+                return self.extensions.types.check_known(&self.core.types.group, kind, body);
             }
             Err(_) if is_step(&frame.payload) || is_removal(&frame.payload) => return Ok(()),
             Err(unknown @ Refusal::UnknownKind { .. }) => return Err(unknown.to_string()),

@@ -7,6 +7,7 @@ mod conformance;
 mod effects;
 mod election;
 mod encodings;
+mod hidden_fields;
 mod idempotency;
 mod joining;
 mod leadership;

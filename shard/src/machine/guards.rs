@@ -95,9 +95,10 @@ impl Guards {
         self.machine.core.types.group.version_if_active(self.own().name, command)
     }
 
-    /// As [`StateMachine::knows`], for an operation of the guards.
+    /// As [`StateMachine::knows`]. The caller checks that a command can be decoded.
     pub fn knows(&self, frame: &Frame) -> Result<(), String> {
-        self.machine.knows(frame)
+        let Ok(Some(command)) = self.command_in(frame) else { return self.machine.knows(frame) };
+        crate::state::hidden_fields::check(self.own(), &self.machine.core.types.group, command)
     }
 
     /// As [`StateMachine::validate`].

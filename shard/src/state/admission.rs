@@ -3,10 +3,12 @@
 //! Only the node that receives a command runs these checks. Their results are not replicated, so
 //! they may differ between versions of the program.
 
+use std::collections::BTreeSet;
+
 use quorate_replicator::ShardKey;
 
 use super::catalog::{Definition, GroupTypes, NOT_ACTIVE};
-use super::fields::{Fields, TRIALS_MAX, Without, by_name};
+use super::fields::{Fields, TRIALS_MAX, Without, by_name, is_blank};
 use super::registry::{Registry, Type};
 use super::request::{check_protocol, check_received};
 use super::runner;
@@ -88,14 +90,24 @@ fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), St
     let mut doubts = active.doubts(&fields.outline)?;
     let declared = own.codecs.command.fields(command);
     doubts.lacking.retain(|key| declared.contains(key.bytes));
-    doubts.hidden.retain(|key| declared.contains(key.bytes));
+    doubts.hidden.retain(|[key, _]| declared.contains(key.bytes));
+    // Until they learn of a later version, older members stop at a hidden field that is not blank.
+    let is_expected = catalog.expects_version(own.name);
+    let stopping = doubts.hidden.iter().filter(|[_, value]| !is_expected && !is_blank(value));
+    let stopping: BTreeSet<_> = stopping.filter_map(|[key, _]| key.text()).collect();
     // Older members ignore a new field, which is harmless if it has its default value. Where the
     // schema does not show the fields, a required field is harmless too: new fields must have a
     // default, so a required one is old.
-    let lacking = by_name(doubts.lacking).into_iter().map(|it| (it, Without::Same));
-    let hidden = by_name(doubts.hidden).into_iter().map(|it| (it, Without::Undecodable));
-    for (trial, ((name, keys), harmless)) in lacking.chain(hidden).enumerate() {
-        if trial == 8 * TRIALS_MAX || ![Without::Same, harmless].contains(&fields.without(&keys)) {
+    let lacking = by_name(doubts.lacking).into_iter().map(|it| (it, false));
+    let hidden = by_name(doubts.hidden.iter().map(|[key, _]| key).collect());
+    let hidden = hidden.into_iter().map(|it| (it, true));
+    for (trial, ((name, keys), is_hidden)) in lacking.chain(hidden).enumerate() {
+        let is_harmless = || match fields.without(&keys) {
+            Without::Same => !(is_hidden && stopping.contains(name)),
+            Without::Undecodable => is_hidden,
+            Without::Different => false,
+        };
+        if trial == 8 * TRIALS_MAX || !is_harmless() {
             return Err(format!("the field `{name}`"));
         }
     }

@@ -138,6 +138,17 @@ impl Catalog {
         before
     }
 
+    /// Returns the active version of a type. Until the first activation, that is 1.
+    pub(super) fn version(&self, name: &str) -> u32 {
+        self.active.get(name).map_or(1, |active| active.version)
+    }
+
+    /// Returns whether a member has announced a later version of a type than the active one.
+    pub(super) fn expects_version(&self, name: &str) -> bool {
+        let active = self.version(name);
+        self.announced.values().filter_map(|types| types.get(name)).any(|it| it.version > active)
+    }
+
     /// Returns the shape of the active version of a type, if the group has recorded it.
     pub(super) fn shape(&self, name: &str) -> Option<&Shape> {
         let version = self.active.get(name)?.version;

@@ -9,7 +9,7 @@ use super::wire::{
     self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, COMMAND, COMPLETE_EFFECT, DEFINE, DROP_EFFECT,
     EFFECTS_DONE, RELEASE_EFFECTS, REMOVE,
 };
-use super::{change, outbox};
+use super::{change, hidden_fields, outbox};
 use crate::access::Permission;
 use crate::envelope::{self, decode_body, write_body};
 use crate::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
@@ -21,18 +21,24 @@ pub(crate) struct TypesExtension(pub(crate) Registry);
 
 impl TypesExtension {
     /// Checks that this program can apply an operation as the other members do.
-    pub(crate) fn check_known(&self, kind: u16, body: &[u8]) -> Result<(), String> {
+    pub(crate) fn check_known(
+        &self,
+        types: &GroupTypes,
+        kind: u16,
+        body: &[u8],
+    ) -> Result<(), String> {
         // A malformed body is malformed in every version, and is refused when it is applied.
         match kind {
             COMMAND | COMPLETE_EFFECT => {
-                wire::read_command(kind, body).map_or(Ok(()), |(name, command)| {
-                    (self.0.get(name)?.check_command)(command).map_err(|problem| {
+                let Some((name, command)) = wire::read_command(kind, body) else { return Ok(()) };
+                let own = self.0.get(name)?;
+                (own.check_command)(command).map_err(|problem| {
                     format!(
                         "the command cannot be decoded as one of type `{name}`: {problem:.160}; \
                          is it from another version of the program?"
                     )
-                })
-                })
+                })?;
+                hidden_fields::check(own, types, command)
             }
             ACTIVATE => decode_body(body).map_or(Ok(()), |(name, it): (_, Definition)| {
                 self.0.check(name, &it, None).map(drop)

@@ -16,6 +16,9 @@ pub(super) const TRIALS_MAX: usize = 32;
 /// The key of an entry in a command.
 pub(super) type Key<'a> = &'a Outline<'a>;
 
+/// A key and its value.
+pub(super) type Entry<'a> = &'a [Outline<'a>; 2];
+
 /// What happens to a command without some of its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Without {
@@ -79,15 +82,30 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns the name of a field that this program ignores. `again` is the command after decoding
-    /// and encoding it. Only fields whose encoded value `matters` count.
-    pub(super) fn ignored(&self, again: &[u8], matters: fn(&[u8]) -> bool) -> Option<&str> {
+    /// and encoding it. Only an entry that `matters` counts.
+    pub(super) fn ignored(
+        &self,
+        again: &[u8],
+        matters: impl Fn(Entry<'_>) -> bool,
+    ) -> Option<&str> {
         let mut dropped = Vec::new();
         find_dropped(&self.outline, &Outline::of(again, REQUEST_DEPTH_MAX).ok()?, &mut dropped);
-        let dropped = dropped.into_iter().filter(|[_, it]| matters(it.bytes)).map(|[key, _]| key);
+        let dropped = dropped.into_iter().filter(|entry| matters(entry)).map(|[key, _]| key);
         // A field that was sent under an alias is also missing from `again`, but is not ignored. So
         // check that leaving the field out changes nothing.
         let mut names = by_name(dropped.collect()).into_iter().take(TRIALS_MAX);
         names.find(|(_, keys)| self.without(keys) == Without::Same).map(|(name, _)| name)
+    }
+}
+
+/// Returns whether a value is zero, false, absent or empty, and so is probably a default.
+pub(super) fn is_blank(value: &Outline<'_>) -> bool {
+    use rmp::Marker::{F32, F64, False, FixArray, FixMap, FixPos, FixStr, Null};
+
+    match value.bytes.first().copied().map(rmp::Marker::from_u8) {
+        Some(Null | False | FixPos(0) | FixStr(0) | FixArray(0) | FixMap(0)) => true,
+        Some(F32 | F64) => value.bytes[1..].iter().all(|byte| *byte == 0),
+        _ => false,
     }
 }
 
@@ -99,11 +117,7 @@ pub(super) fn by_name(keys: Vec<Key<'_>>) -> BTreeMap<&str, Vec<Key<'_>>> {
 }
 
 /// Collects the entries of `sent` that `kept` lacks.
-fn find_dropped<'a>(
-    sent: &'a Outline<'a>,
-    kept: &Outline<'_>,
-    dropped: &mut Vec<&'a [Outline<'a>; 2]>,
-) {
+fn find_dropped<'a>(sent: &'a Outline<'a>, kept: &Outline<'_>, dropped: &mut Vec<Entry<'a>>) {
     match (&sent.form, &kept.form) {
         _ if sent.bytes == kept.bytes => {}
         (Form::List(sent), Form::List(kept)) => {

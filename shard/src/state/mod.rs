@@ -25,6 +25,7 @@ mod encoding;
 pub(crate) mod extension;
 mod fields;
 pub(crate) mod guard;
+pub(crate) mod hidden_fields;
 mod image;
 mod inspector;
 pub(crate) mod loader;

@@ -41,6 +41,8 @@ pub(crate) struct Type {
     pub(crate) codecs: Codecs,
     pub(super) shape: Shape,
     pub(super) encoded_shape: Bytes,
+    /// Whether a command can have fields that the shape does not show.
+    pub(super) hides_fields: bool,
     /// The default as release 0.1.2 has recorded it.
     guessed_default: Option<Bytes>,
     /// The size from which the next reply is read back.
@@ -70,6 +72,7 @@ impl Type {
             Shape { version: T::VERSION, hash: short_hash(&[&schemas]), commands: schema, default };
         write_body(&mut encoded_shape, &shape);
         Self {
+            hides_fields: shape.commands.hides_fields(),
             shape,
             encoded_shape: encoded_shape.into(),
             guessed_default,

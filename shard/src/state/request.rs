@@ -11,13 +11,13 @@ use super::catalog::{MARKED_FROM_PROTOCOL, NOT_ACTIVE};
 use super::codecs::Codec;
 use super::encoding::draft::Draft;
 use super::encoding::{Encoding, difference};
-use super::fields::{Fields, Without};
+use super::fields::{Entry, Fields, Without, is_blank};
 
 /// Callers of release 0.1.2 recognise this part of a refusal, so it must not change.
 const NEEDS_PROTOCOL: &str = "it needs protocol version 5, so upgrade all nodes";
 
 /// Precedes the name of a field in a refusal. It must not change.
-const LACKS_FIELD: &str = "the program of the node lacks the field `";
+pub(super) const LACKS_FIELD: &str = "the program of the node lacks the field `";
 
 /// A hash table is very unlikely to keep its order through this many decodings.
 const DECODINGS_AS_PROOF: usize = 64;
@@ -156,19 +156,13 @@ pub fn check_received(codec: Codec, command: &[u8], protocol: u8) -> Result<(), 
 ///
 /// The command cannot be decoded.
 pub fn ignored_field(codec: Codec, command: &[u8]) -> Result<Option<String>, String> {
-    use rmp::Marker::{F32, F64, False, FixArray, FixMap, FixPos, FixStr, Null};
-
-    ignored(codec, command, |value| match value.first().copied().map(rmp::Marker::from_u8) {
-        Some(Null | False | FixPos(0) | FixStr(0) | FixArray(0) | FixMap(0)) => false,
-        Some(F32 | F64) => value[1..].iter().any(|byte| *byte != 0),
-        _ => true,
-    })
+    ignored(codec, command, |[_, value]| !is_blank(value))
 }
 
 fn ignored(
     codec: Codec,
     command: &[u8],
-    matters: fn(&[u8]) -> bool,
+    matters: fn(Entry<'_>) -> bool,
 ) -> Result<Option<String>, String> {
     let again = codec.draft(command)?.bytes;
     if again == command {

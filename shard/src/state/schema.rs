@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::node::{Id, Node};
+use super::fields::Entry;
 
 /// A graph of nodes, whose first is the type itself. An empty one reveals nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +22,8 @@ pub(super) struct Schema(Vec<Node>);
 pub(super) struct Doubts<'a> {
     /// Fields that the schema lacks.
     pub(super) lacking: Vec<&'a Outline<'a>>,
-    /// Keys within a part whose structure serde does not reveal.
-    pub(super) hidden: Vec<&'a Outline<'a>>,
+    /// Entries within a part whose structure serde does not reveal.
+    pub(super) hidden: Vec<Entry<'a>>,
 }
 
 impl Schema {
@@ -32,6 +33,20 @@ impl Schema {
 
     fn node(&self, id: Id) -> &Node {
         self.0.get(id as usize).unwrap_or(&Node::Hidden)
+    }
+
+    /// Returns whether a value can have fields that the schema does not show.
+    pub(super) fn hides_fields(&self) -> bool {
+        let is_unknown = |id: &Id| *id as usize >= self.0.len();
+        is_unknown(&0)
+            || self.0.iter().any(|node| match node {
+                Node::Hidden | Node::Tagged(..) => true,
+                Node::Scalar | Node::Text | Node::Integer(..) => false,
+                Node::Optional(id) | Node::Newtype(id) | Node::List(id) => is_unknown(id),
+                Node::Tuple(ids) => ids.iter().any(is_unknown),
+                Node::Map(ids) => ids.iter().any(is_unknown),
+                Node::Struct(ids) | Node::Enum(ids) => ids.values().any(is_unknown),
+            })
     }
 
     /// Compares a value with the schema. The error names a part that the type cannot decode.
@@ -81,9 +96,9 @@ impl Schema {
                 let name = entries.iter().find(|[key, _]| key.text() == Some(tag));
                 let name = name.and_then(|[_, name]| name.text()).unwrap_or_default();
                 let fields = variants.get(name).ok_or_else(|| variant(name))?;
-                entries.iter().try_for_each(|[key, it]| {
+                entries.iter().try_for_each(|entry @ [key, it]| {
                     let is_known = key.text().is_some_and(|name| fields.contains(name));
-                    doubts.hidden.extend((!is_known).then_some(key));
+                    doubts.hidden.extend((!is_known).then_some(entry));
                     self.walk(Id::MAX, it, doubts)
                 })
             }
@@ -100,8 +115,8 @@ impl Schema {
             (Node::Hidden, Form::List(items)) => {
                 items.iter().try_for_each(|it| self.walk(id, it, doubts))
             }
-            (Node::Hidden, Form::Map(entries)) => entries.iter().try_for_each(|[key, it]| {
-                doubts.hidden.push(key);
+            (Node::Hidden, Form::Map(entries)) => entries.iter().try_for_each(|entry @ [_, it]| {
+                doubts.hidden.push(entry);
                 self.walk(id, it, doubts)
             }),
             (Node::Hidden | Node::Scalar, _)

@@ -1,6 +1,7 @@
 //! Replicated types, on a machine that is driven by hand.
 
 mod completions;
+mod hidden_fields;
 mod orders;
 mod read_back;
 mod shapes;

@@ -127,10 +127,10 @@ impl<D: Database> StateMachine for Machine<D> {
     }
 
     fn knows(&self, frame: &Frame) -> Result<(), String> {
-        match self.guards.guards.command_in(frame)? {
-            Some(command) => decode_body::<D, D::Command>("command", command).map(drop),
-            None => self.guards.guards.knows(frame),
+        if let Some(command) = self.guards.guards.command_in(frame)? {
+            decode_body::<D, D::Command>("command", command)?;
         }
+        self.guards.guards.knows(frame)
     }
 
     fn validate(&self, frame: &Frame) -> Result<(), String> {
