@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use quorate_replicator::ShardKey;
 
 use super::catalog::{Definition, GroupTypes, NOT_ACTIVE};
-use super::fields::{Fields, TRIALS_MAX, Without, by_name, is_blank};
+use super::fields::{Fields, TRIALS_MAX, Without, is_blank};
 use super::registry::{Registry, Type};
 use super::request::{check_protocol, check_received};
 use super::runner;
@@ -89,26 +89,25 @@ fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), St
     let fields = Fields::of(own.codecs.command, command)?;
     let mut doubts = active.doubts(&fields.outline)?;
     let declared = own.codecs.command.fields(command);
-    doubts.lacking.retain(|key| declared.contains(key.bytes));
     doubts.hidden.retain(|[key, _]| declared.contains(key.bytes));
-    // Until they learn of a later version, older members stop at a hidden field that is not blank.
-    let is_expected = catalog.expects_version(own.name);
-    let stopping = doubts.hidden.iter().filter(|[_, value]| !is_expected && !is_blank(value));
-    let stopping: BTreeSet<_> = stopping.filter_map(|[key, _]| key.text()).collect();
+    // Until they learn of another version, older members stop at a hidden field that is not blank.
+    let is_mixed = catalog.is_mixed(own.name);
+    let stopping = doubts.hidden.iter().filter(|[_, value]| !is_mixed && !is_blank(value));
+    let stopping: BTreeSet<_> = stopping.map(|[key, _]| key.bytes.as_ptr()).collect();
     // Older members ignore a new field, which is harmless if it has its default value. Where the
     // schema does not show the fields, a required field is harmless too: new fields must have a
     // default, so a required one is old.
-    let lacking = by_name(doubts.lacking).into_iter().map(|it| (it, false));
-    let hidden = by_name(doubts.hidden.iter().map(|[key, _]| key).collect());
-    let hidden = hidden.into_iter().map(|it| (it, true));
-    for (trial, ((name, keys), is_hidden)) in lacking.chain(hidden).enumerate() {
+    let lacking = fields.by_field(&doubts.lacking, &declared).into_iter().map(|it| (it, false));
+    let hidden = Vec::from_iter(doubts.hidden.iter().map(|[key, _]| key));
+    let hidden = fields.by_field(&hidden, &declared).into_iter().map(|it| (it, true));
+    for (trial, (([name, _], keys), is_hidden)) in lacking.chain(hidden).enumerate() {
         let is_harmless = || match fields.without(&keys) {
-            Without::Same => !(is_hidden && stopping.contains(name)),
+            Without::Same => !keys.iter().any(|key| stopping.contains(&key.bytes.as_ptr())),
             Without::Undecodable => is_hidden,
             Without::Different => false,
         };
         if trial == 8 * TRIALS_MAX || !is_harmless() {
-            return Err(format!("the field `{name}`"));
+            return Err(format!("the field `{name:.128}`"));
         }
     }
     Ok(())

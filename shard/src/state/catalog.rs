@@ -143,10 +143,10 @@ impl Catalog {
         self.active.get(name).map_or(1, |active| active.version)
     }
 
-    /// Returns whether a member has announced a later version of a type than the active one.
-    pub(super) fn expects_version(&self, name: &str) -> bool {
+    /// Returns whether a member has announced another version of a type than the active one.
+    pub(super) fn is_mixed(&self, name: &str) -> bool {
         let active = self.version(name);
-        self.announced.values().filter_map(|types| types.get(name)).any(|it| it.version > active)
+        self.announced.values().filter_map(|types| types.get(name)).any(|it| it.version != active)
     }
 
     /// Returns the shape of the active version of a type, if the group has recorded it.

@@ -29,6 +29,14 @@ pub(super) enum Without {
     Undecodable,
 }
 
+/// What a trial does to an entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Edit {
+    Omit,
+    /// Replaces its value with nil.
+    Nil,
+}
+
 /// An encoded command, and its type.
 pub(super) struct Fields<'a> {
     codec: Codec,
@@ -45,15 +53,30 @@ impl<'a> Fields<'a> {
 
     /// Returns the command without the entries that have these keys.
     pub(super) fn omit(&self, keys: &[Key<'_>]) -> Vec<u8> {
+        self.edit(keys, Edit::Omit)
+    }
+
+    fn edit(&self, keys: &[Key<'_>], edit: Edit) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(self.outline.bytes.len());
-        write(&self.outline, &keys.iter().map(|key| key.bytes.as_ptr()).collect(), &mut bytes);
+        write(&self.outline, (&places(keys), edit), &mut bytes);
         bytes
     }
 
     pub(super) fn without(&self, keys: &[Key<'_>]) -> Without {
+        self.compare(&self.omit(keys))
+    }
+
+    /// Returns whether this program does not read these fields, as opposed to reading its defaults.
+    pub(super) fn are_unknown(&self, keys: &[Key<'_>]) -> bool {
+        [Edit::Omit, Edit::Nil]
+            .into_iter()
+            .all(|it| self.compare(&self.edit(keys, it)) == Without::Same)
+    }
+
+    fn compare(&self, edited: &[u8]) -> Without {
         let convert = |command: &[u8]| self.codec.convert(command, Encoding::Marked);
         let own = self.own.get_or_init(|| convert(self.outline.bytes));
-        match convert(&self.omit(keys)) {
+        match convert(edited) {
             Ok(converted) if own.as_ref() == Ok(&converted) => Without::Same,
             Ok(_) => Without::Different,
             Err(_) => Without::Undecodable,
@@ -81,16 +104,41 @@ impl<'a> Fields<'a> {
         found.into_values()
     }
 
-    /// Returns the name of a field that this program ignores. `again` is the command after decoding
-    /// and encoding it. Only an entry that `matters` counts.
-    pub(super) fn ignored(
+    /// Groups keys by their name, and by the name of the innermost `declared` field around them.
+    pub(super) fn by_field(
         &self,
-        again: &[u8],
-        matters: impl Fn(Entry<'_>) -> bool,
-    ) -> Option<&str> {
+        keys: &[Key<'_>],
+        declared: &BTreeSet<Vec<u8>>,
+    ) -> BTreeMap<[&str; 2], Vec<Key<'_>>> {
+        let (wanted, mut found) = (places(keys), BTreeMap::<_, Vec<_>>::new());
+        let mut pending = vec![("", &self.outline)];
+        while let Some((around, value)) = pending.pop() {
+            match &value.form {
+                Form::List(items) => pending.extend(items.iter().map(|item| (around, item))),
+                Form::Map(entries) => {
+                    for [key, value] in entries {
+                        let name = key.text().unwrap_or_default();
+                        if wanted.contains(&key.bytes.as_ptr()) {
+                            found.entry([name, around]).or_default().push(key);
+                        }
+                        pending.push((
+                            if declared.contains(key.bytes) { name } else { around },
+                            value,
+                        ));
+                    }
+                }
+                _ => {}
+            }
+        }
+        found
+    }
+
+    /// Returns the name of a field that this program ignores. `again` is the command after decoding
+    /// and encoding it. Only fields whose value `matters` count.
+    pub(super) fn ignored(&self, again: &[u8], matters: fn(&Outline<'_>) -> bool) -> Option<&str> {
         let mut dropped = Vec::new();
         find_dropped(&self.outline, &Outline::of(again, REQUEST_DEPTH_MAX).ok()?, &mut dropped);
-        let dropped = dropped.into_iter().filter(|entry| matters(entry)).map(|[key, _]| key);
+        let dropped = dropped.into_iter().filter(|[_, it]| matters(it)).map(|[key, _]| key);
         // A field that was sent under an alias is also missing from `again`, but is not ignored. So
         // check that leaving the field out changes nothing.
         let mut names = by_name(dropped.collect()).into_iter().take(TRIALS_MAX);
@@ -109,7 +157,12 @@ pub(super) fn is_blank(value: &Outline<'_>) -> bool {
     }
 }
 
-pub(super) fn by_name(keys: Vec<Key<'_>>) -> BTreeMap<&str, Vec<Key<'_>>> {
+/// Identifies keys by where they are in their command.
+fn places(keys: &[Key<'_>]) -> BTreeSet<*const u8> {
+    keys.iter().map(|key| key.bytes.as_ptr()).collect()
+}
+
+fn by_name(keys: Vec<Key<'_>>) -> BTreeMap<&str, Vec<Key<'_>>> {
     let mut named = BTreeMap::<_, Vec<_>>::new();
     keys.into_iter()
         .for_each(|key| named.entry(key.text().unwrap_or_default()).or_default().push(key));
@@ -136,16 +189,25 @@ fn find_dropped<'a>(sent: &'a Outline<'a>, kept: &Outline<'_>, dropped: &mut Vec
     }
 }
 
-fn write(value: &Outline<'_>, omitted: &BTreeSet<*const u8>, bytes: &mut Vec<u8>) {
+fn write(value: &Outline<'_>, (keys, edit): (&BTreeSet<*const u8>, Edit), bytes: &mut Vec<u8>) {
+    // `None` stands for nil.
     let (header, length, items): (_, _, Vec<_>) = match &value.form {
-        Form::List(items) => (Header::List, items.len(), items.iter().collect()),
+        Form::List(items) => (Header::List, items.len(), items.iter().map(Some).collect()),
         Form::Map(entries) => {
-            let kept = entries.iter().filter(|[key, _]| !omitted.contains(&key.bytes.as_ptr()));
+            let kept = entries.iter().filter_map(|[key, value]| {
+                let is_kept = !keys.contains(&key.bytes.as_ptr());
+                (is_kept || edit == Edit::Nil).then_some([Some(key), is_kept.then_some(value)])
+            });
             (Header::Map, kept.clone().count(), kept.flatten().collect())
         }
         _ => return bytes.extend_from_slice(value.bytes),
     };
     bytes.extend(value.bytes.iter().take_while(|byte| **byte == MARK));
     header.write(length, bytes);
-    items.into_iter().for_each(|item| write(item, omitted, bytes));
+    for item in items {
+        match item {
+            Some(item) => write(item, (keys, edit), bytes),
+            None => bytes.push(rmp::Marker::Null.to_u8()),
+        }
+    }
 }

@@ -3,11 +3,13 @@
 //! A schema does not show such a field. Unless the programs differ in their version, the node that
 //! receives the command therefore cannot tell that other members lack the field.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+
+use quorate_replicator::msgpack::{Form, Outline};
 
 use super::catalog::GroupTypes;
 use super::encoding::Encoding;
-use super::fields::{Fields, is_blank};
+use super::fields::{Fields, TRIALS_MAX, is_blank};
 use super::registry::Type;
 use super::request::LACKS_FIELD;
 
@@ -19,7 +21,7 @@ pub(crate) fn check(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<()
     }
     // A later version may drop a field on purpose, and admits a new one only with its default.
     let catalog = types.catalog();
-    if own.version() > catalog.version(own.name) || catalog.expects_version(own.name) {
+    if own.version() > catalog.version(own.name) || catalog.is_mixed(own.name) {
         return Ok(());
     }
     drop(catalog);
@@ -32,13 +34,38 @@ pub(crate) fn check(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<()
     })
 }
 
+/// The result must not depend on the order in which this process writes a hash table. So this
+/// counts the names that encoding the command again has lost, instead of pairing up entries.
 fn ignored(own: &Type, command: &[u8]) -> Option<String> {
     let codec = own.codecs.command;
     let again = codec.draft(command).ok().filter(|again| again.bytes != command)?.bytes;
-    let fields = Fields::of(codec, command).ok()?;
-    let hidden = own.shape.commands.doubts(&fields.outline).ok()?.hidden;
-    let keys: BTreeSet<_> = hidden.iter().map(|[key, _]| key.bytes.as_ptr()).collect();
-    let name =
-        fields.ignored(&again, |[key, it]| keys.contains(&key.bytes.as_ptr()) && !is_blank(it));
-    name.map(|name| format!("{name:.128}"))
+    let (fields, mut lost) = (Fields::of(codec, command).ok()?, BTreeMap::new());
+    let again = Fields::of(codec, &again).ok()?;
+    count_keys(&fields.outline, 1, &mut lost);
+    count_keys(&again.outline, -1, &mut lost);
+    lost.retain(|_, count| *count > 0);
+    if lost.is_empty() {
+        return None;
+    }
+    let mut hidden = own.shape.commands.doubts(&fields.outline).ok()?.hidden;
+    hidden.retain(|[key, value]| lost.contains_key(key.bytes) && !is_blank(value));
+    let keys = Vec::from_iter(hidden.iter().map(|[key, _]| key));
+    let mut suspects = fields.by_field(&keys, &codec.fields(command)).into_iter().take(TRIALS_MAX);
+    suspects.find(|(_, keys)| fields.are_unknown(keys)).map(|([name, _], _)| format!("{name:.128}"))
+}
+
+/// Adds `step` to the count of each encoded name within `value`.
+fn count_keys<'a>(value: &Outline<'a>, step: isize, counts: &mut BTreeMap<&'a [u8], isize>) {
+    match &value.form {
+        Form::List(items) => items.iter().for_each(|item| count_keys(item, step, counts)),
+        Form::Map(entries) => {
+            for [key, value] in entries {
+                if key.text().is_some() {
+                    *counts.entry(key.bytes).or_default() += step;
+                }
+                count_keys(value, step, counts);
+            }
+        }
+        _ => {}
+    }
 }

@@ -3,6 +3,7 @@
 //! The caller first sends the marked encoding. If a node refuses that, or one of the fields, the
 //! caller sends a form that the node can read, but only if that form means the same.
 
+use quorate_replicator::msgpack::Outline;
 use quorate_replicator::{Error, ErrorKind};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -11,7 +12,7 @@ use super::catalog::{MARKED_FROM_PROTOCOL, NOT_ACTIVE};
 use super::codecs::Codec;
 use super::encoding::draft::Draft;
 use super::encoding::{Encoding, difference};
-use super::fields::{Entry, Fields, Without, is_blank};
+use super::fields::{Fields, Without, is_blank};
 
 /// Callers of release 0.1.2 recognise this part of a refusal, so it must not change.
 const NEEDS_PROTOCOL: &str = "it needs protocol version 5, so upgrade all nodes";
@@ -156,13 +157,13 @@ pub fn check_received(codec: Codec, command: &[u8], protocol: u8) -> Result<(), 
 ///
 /// The command cannot be decoded.
 pub fn ignored_field(codec: Codec, command: &[u8]) -> Result<Option<String>, String> {
-    ignored(codec, command, |[_, value]| !is_blank(value))
+    ignored(codec, command, |value| !is_blank(value))
 }
 
 fn ignored(
     codec: Codec,
     command: &[u8],
-    matters: fn(Entry<'_>) -> bool,
+    matters: fn(&Outline<'_>) -> bool,
 ) -> Result<Option<String>, String> {
     let again = codec.draft(command)?.bytes;
     if again == command {

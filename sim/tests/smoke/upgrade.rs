@@ -219,3 +219,55 @@ fn new_field_that_serde_hides_needs_a_version() {
     assert!(report.contains("discount: 1") && report.contains("raise `VERSION`"), "{report}");
     hidden_field::<2>().run();
 }
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum OldPayment {
+    Cash,
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "kind")]
+enum Payment {
+    Cash,
+    Card,
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct OldPayments(u64);
+
+impl Replicated for OldPayments {
+    const NAME: &str = "payments";
+    type Command = OldPayment;
+    type Reply = ();
+
+    fn apply(&mut self, payment: OldPayment, _: &Context) {
+        self.0 += u64::from(!matches!(payment, OldPayment::Other));
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Payments(u64);
+
+impl Replicated for Payments {
+    const NAME: &str = "payments";
+    const VERSION: u32 = 2;
+    type Command = Payment;
+    type Reply = ();
+
+    fn apply(&mut self, payment: Payment, _: &Context) {
+        self.0 += u64::from(!matches!(payment, Payment::Other));
+    }
+}
+
+#[test]
+fn new_variant_that_the_old_program_takes_for_another_is_found() {
+    let simulation = Simulation::<Payments>::new(|_, _| Payment::Card)
+        .upgrade_from::<OldPayments>(|_, _| OldPayment::Cash);
+    let report = simulation.driver(Driver::Local).seeds(0..3).try_run().unwrap_err().to_string();
+    assert!(report.contains("a node that was upgraded later"), "{report}");
+}

@@ -1,6 +1,9 @@
 //! A program does not apply a command of which it would ignore a field that serde hides.
 
-use quorate_replicator::{Frame, FrameId, NodeId, SessionId, StateMachine as _};
+use std::collections::{BTreeMap, BTreeSet};
+use std::marker::PhantomData;
+
+use quorate_replicator::{Bytes, Frame, FrameId, NodeId, SessionId, StateMachine as _};
 use quorate_shard::Guards;
 use quorate_shard::envelope::encode_op;
 use quorate_shard::state::wire::Encoding;
@@ -9,41 +12,37 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Cell, builder, here};
+use super::{builder, here};
 use crate::support::{Harness, shard};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Price {
     #[serde(alias = "sum")]
     amount: u64,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Flattened<T> {
     #[serde(flatten)]
     inner: T,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(tag = "kind")]
 enum Tagged {
-    #[default]
     Nothing,
     Sell(Price),
-    Return {
-        price: Price,
-    },
+    Return { price: Price },
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Untagged {
-    #[default]
     Nothing,
     Sell(Price),
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 struct Pieces {
     amount: u64,
     #[serde(default = "one")]
@@ -54,23 +53,60 @@ const fn one() -> u64 {
     1
 }
 
-fn defined<T: Replicated>() -> Harness {
-    let mut own = Harness::new(builder::<T>());
-    own.op(&shard("quorate/0"), wire::definition::<T>());
+const fn is_one(number: &u64) -> bool {
+    *number == 1
+}
+
+/// Version `V` of a type with the command `C`.
+#[derive(Serialize, Deserialize)]
+struct Till<C, const V: u32>(PhantomData<C>);
+
+impl<C, const V: u32> Default for Till<C, V> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+trait Command: Serialize + DeserializeOwned + Send + Sync + 'static {}
+
+impl<C: Serialize + DeserializeOwned + Send + Sync + 'static> Command for C {}
+
+impl<C: Command, const V: u32> Replicated for Till<C, V> {
+    const NAME: &str = "till";
+    const VERSION: u32 = V;
+    type Command = C;
+    type Reply = ();
+
+    fn apply(&mut self, _: C, _: &Context) {}
+}
+
+fn first<C: Command>() -> Harness {
+    let mut own = Harness::new(builder::<Till<C, 1>>());
+    own.op(&shard("quorate/0"), wire::definition::<Till<C, 1>>());
     own
+}
+
+/// Returns nodes with versions 1 and 2, in a group that uses version 1.
+fn upgrading<Old: Command, New: Command>() -> (Harness, Harness) {
+    let mut old = first::<Old>();
+    old.checkpoint();
+    let new = old.restored(builder::<Till<New, 2>>());
+    (old, new)
+}
+
+fn announcement(node: &Harness) -> Bytes {
+    let members = [1, 2].map(NodeId::new);
+    encode_op(wire::ANNOUNCE, &wire::announcement(members[0], members.into(), &node.shards.types()))
 }
 
 /// Returns the frame with a command that another program has written.
 fn frame(command: Value) -> Frame {
     let id = FrameId { session: SessionId::new([1; 16]), serial: 1 };
-    Frame::new(id, here(), wire::command::<Cell<Value>>(&command).unwrap())
+    Frame::new(id, here(), wire::command::<Till<Value, 1>>(&command).unwrap())
 }
 
-fn knows<T>(command: Value) -> Result<(), String>
-where
-    T: Default + Serialize + DeserializeOwned + Send + Sync + 'static,
-{
-    defined::<Cell<T>>().machine.knows(&frame(command))
+fn knows<C: Command>(command: Value) -> Result<(), String> {
+    first::<C>().machine.knows(&frame(command))
 }
 
 #[test]
@@ -88,7 +124,7 @@ fn field_is_found_wherever_serde_hides_it() {
 
 #[test]
 fn database_finds_the_field_too() {
-    let (guards, _) = Guards::new::<Cell<Flattened<Price>>>("till", None);
+    let (guards, _) = Guards::new::<Till<Flattened<Price>, 1>>("till", None);
     let knows = |command: Value| {
         let mut frame = frame(Value::Null);
         let command = Encoding::Marked.encode(&command).unwrap();
@@ -109,33 +145,103 @@ fn aliases_blank_fields_and_visible_fields_pass() {
 }
 
 #[test]
-fn default_that_would_stop_old_members_waits_for_the_announcement() {
-    #[derive(Default, Serialize, Deserialize)]
-    struct Next(Flattened<Pieces>);
-
-    impl Replicated for Next {
-        const NAME: &str = "cell";
-        const VERSION: u32 = 2;
-        type Command = Flattened<Pieces>;
-        type Reply = ();
-
-        fn apply(&mut self, _: Self::Command, _: &Context) {}
+fn known_field_passes_although_this_program_writes_it_otherwise() {
+    #[derive(Serialize, Deserialize)]
+    struct Skipped {
+        #[serde(default = "one", skip_serializing_if = "is_one")]
+        pieces: u64,
     }
 
-    type First = Cell<Flattened<Price>>;
-    let mut old = defined::<First>();
-    old.checkpoint();
-    let mut new = old.restored(builder::<Next>());
+    #[derive(Serialize, Deserialize)]
+    struct Renamed {
+        #[serde(default = "one", alias = "pieces")]
+        count: u64,
+    }
+
+    knows::<Flattened<Skipped>>(json!({"pieces": 1})).unwrap();
+    knows::<Flattened<Renamed>>(json!({"pieces": 1})).unwrap();
+}
+
+/// A hash set may change its order by chance, so nodes with the same program would disagree.
+#[test]
+fn order_of_a_set_does_not_matter() {
+    #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+    #[serde(untagged)]
+    enum Line {
+        Coupon {
+            code: u64,
+        },
+        Item {
+            #[serde(default = "one", deserialize_with = "one_if_invalid")]
+            pieces: u64,
+        },
+    }
+
+    fn one_if_invalid<'de, D: serde::Deserializer<'de>>(source: D) -> Result<u64, D::Error> {
+        Ok(Value::deserialize(source)?.as_u64().unwrap_or(1))
+    }
+
+    knows::<BTreeSet<Line>>(json!([{"pieces": 1}, {"code": 2}])).unwrap();
+}
+
+#[test]
+fn default_that_would_stop_old_members_waits_for_the_announcement() {
+    let (mut old, mut new) = upgrading::<Flattened<Price>, Flattened<Pieces>>();
     let sale = frame(json!({"amount": 9, "pieces": 1}));
     old.machine.knows(&sale).unwrap_err();
     assert!(new.machine.admits(&sale, u8::MAX).unwrap_err().starts_with("not active yet"));
 
-    let members = [1, 2].map(NodeId::new);
-    let types = new.shards.types();
-    let announcement = wire::announcement(members[0], members.into(), &types);
+    let announcement = announcement(&new);
     for node in [&mut old, &mut new] {
-        node.op(&shard("quorate/0"), encode_op(wire::ANNOUNCE, &announcement));
+        node.op(&shard("quorate/0"), announcement.clone());
     }
     old.machine.knows(&sale).unwrap();
     new.machine.admits(&sale, u8::MAX).unwrap();
+}
+
+/// The operator can activate a version while the commands of an old member are on their way.
+#[test]
+fn dropped_field_passes_while_a_member_has_the_old_version() {
+    let (old, mut new) = upgrading::<Flattened<Pieces>, Flattened<Price>>();
+    new.op(&shard("quorate/0"), announcement(&old));
+    new.op(&shard("quorate/0"), wire::definition::<Till<Flattened<Price>, 2>>());
+    new.machine.knows(&frame(json!({"amount": 9, "pieces": 2}))).unwrap();
+}
+
+#[test]
+fn new_field_waits_although_a_required_one_has_its_name() {
+    #[derive(Serialize, Deserialize)]
+    struct Order<T> {
+        amount: u64,
+        shipping: T,
+    }
+
+    #[derive(Serialize, Deserialize)]
+    struct Free {}
+
+    #[derive(Serialize, Deserialize)]
+    struct Charged {
+        #[serde(default)]
+        amount: u64,
+    }
+
+    let (_, new) = upgrading::<Flattened<Order<Free>>, Flattened<Order<Charged>>>();
+    let order = |amount: u64| frame(json!({"amount": 9, "shipping": {"amount": amount}}));
+    new.machine.admits(&order(0), u8::MAX).unwrap();
+    assert!(new.machine.admits(&order(5), u8::MAX).unwrap_err().contains("the field `amount`"));
+}
+
+#[test]
+fn entries_of_a_new_flattened_map_wait() {
+    #[derive(Serialize, Deserialize)]
+    struct WithFees {
+        amount: u64,
+        #[serde(flatten)]
+        fees: BTreeMap<String, u64>,
+    }
+
+    let (_, new) = upgrading::<Price, WithFees>();
+    new.machine.admits(&frame(json!({"amount": 9})), u8::MAX).unwrap();
+    let refusal = new.machine.admits(&frame(json!({"amount": 9, "tip": 5})), u8::MAX);
+    assert!(refusal.unwrap_err().contains("the field `tip`"));
 }
