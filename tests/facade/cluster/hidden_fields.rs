@@ -125,7 +125,7 @@ impl Upgrade {
 }
 
 async fn sell<P: Price, const V: u32>(node: &Node, price: P) -> Result<(), Error> {
-    Ok(node.state::<Till<P, V>>(&shard()).within(MINUTE).propose(Sale { price }).await?)
+    node.state::<Till<P, V>>(&shard()).within(MINUTE).propose(Sale { price }).await
 }
 
 async fn total<P: Price, const V: u32>(node: &Node) -> u64 {
