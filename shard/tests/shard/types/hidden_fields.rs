@@ -199,6 +199,16 @@ fn default_that_would_stop_old_members_waits_for_the_announcement() {
     new.machine.admits(&sale, u8::MAX).unwrap();
 }
 
+/// Otherwise a new program would stop while it replays the log or a backup of the old one.
+#[test]
+fn dropped_field_passes_until_the_activation() {
+    let (_, mut new) = upgrading::<Flattened<Pieces>, Flattened<Price>>();
+    let sale = frame(json!({"amount": 9, "pieces": 2}));
+    new.machine.knows(&sale).unwrap();
+    new.op(&shard("quorate/0"), wire::definition::<Till<Flattened<Price>, 2>>());
+    assert!(new.machine.knows(&sale).unwrap_err().ends_with("lacks the field `pieces`"));
+}
+
 /// The operator can activate a version while the commands of an old member are on their way.
 #[test]
 fn dropped_field_passes_while_a_member_has_the_old_version() {
