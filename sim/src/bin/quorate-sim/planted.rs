@@ -23,7 +23,10 @@ const MESSAGE_CHARS_MAX: usize = 110;
 /// The marker lines that enclose the table. They must not change: the page contains them.
 const MARKS: [&str; 2] = ["<!-- planted bugs -->", "<!-- end of planted bugs -->"];
 
-/// The first seed that exposes a bug, with the violation message; `None` if no seed does.
+/// The page with the table of an earlier search.
+const PAGE: &str = include_str!("../../../../docs/planted-bugs.md");
+
+/// A seed that exposes a bug, with the violation message; `None` if no seed does.
 type Found = Option<(u64, String)>;
 
 /// Plants the named bug on this thread, if a name is given.
@@ -46,7 +49,9 @@ fn searches() -> Vec<(Bug, Subject)> {
     Bug::ALL.iter().flat_map(pairs).collect()
 }
 
-/// Searches for all bugs and writes the table. Fails if any bug is not found.
+/// Searches for all bugs, and writes the table to `page`. Fails if any bug is not found.
+///
+/// Without a page to write, any seed will do, so each search first tries its recorded seed.
 pub(crate) fn find_all(jobs: usize, page: Option<&Path>) -> ExitCode {
     let quiet = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
@@ -57,7 +62,8 @@ pub(crate) fn find_all(jobs: usize, page: Option<&Path>) -> ExitCode {
     let work = || loop {
         let index = next.fetch_add(1, Ordering::Relaxed);
         let Some((bug, subject)) = searches.get(index) else { return };
-        let seen = find(*bug, *subject);
+        let hint = recorded_seed(*bug, *subject).filter(|_| page.is_none());
+        let seen = find(*bug, *subject, hint);
         let (name, subject_name) = (bug.name(), describe(*subject));
         let line = match &seen {
             Some((seed, what)) => format!("{name}, {subject_name}: seed {seed}: {}", short(what)),
@@ -91,10 +97,10 @@ pub(crate) fn find_all(jobs: usize, page: Option<&Path>) -> ExitCode {
     if hidden == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-fn find(bug: Bug, subject: Subject) -> Found {
+fn find(bug: Bug, subject: Subject, hint: Option<u64>) -> Found {
     let _planted = bug.plant();
     let first = first_of(bug, subject);
-    (first..first + SEEDS_MAX).find_map(|seed| {
+    hint.into_iter().chain(first..first + SEEDS_MAX).find_map(|seed| {
         let run_seed = || match subject {
             Subject::Local => run(seed, &mut |_| {}).err(),
             Subject::Cluster => run_cluster(&RaftSubject, seed, None).err(),
@@ -116,6 +122,14 @@ fn find(bug: Bug, subject: Subject) -> Found {
         let violation = caught(|| run_seed().map_or(Ok(()), Err)).err()?;
         Some((seed, violation.what))
     })
+}
+
+/// Returns the seed that exposed a bug when the table was written.
+fn recorded_seed(bug: Bug, subject: Subject) -> Option<u64> {
+    let start = row_start(bug, subject);
+    let cell = PAGE.lines().find_map(|row| row.strip_prefix(&start))?;
+    let needed: u64 = cell.trim_matches([' ', '|']).parse().ok()?;
+    (1..=SEEDS_MAX).contains(&needed).then(|| first_of(bug, subject) + needed - 1)
 }
 
 fn scenario_of(name: &str) -> Scenario {
@@ -161,10 +175,14 @@ fn table(searches: &[(Bug, Subject)], found: &[Found]) -> String {
             Some((seed, _)) => (seed - first_of(*bug, *subject) + 1).to_string(),
             None => "not found".to_owned(),
         };
-        let (name, effect, found_in) = (bug.name(), bug.words(), describe(*subject));
-        table += &format!("| `{name}` | {effect} | {found_in} | {seeds} |\n");
+        table += &format!("{} {seeds} |\n", row_start(*bug, *subject));
     }
     table
+}
+
+/// Returns a row of the table without its last cell, which is the number of seeds.
+fn row_start(bug: Bug, subject: Subject) -> String {
+    format!("| `{}` | {} | {} |", bug.name(), bug.words(), describe(subject))
 }
 
 /// Shortens a violation message to one line.
