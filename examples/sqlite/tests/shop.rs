@@ -185,6 +185,11 @@ struct Load {
 
 impl Load {
     async fn start(shop: &Handle<Shop>) -> Self {
+        Self::paced(shop, Duration::ZERO).await
+    }
+
+    /// Like `start`, with a pause after each order, which leaves the CPU to other tests.
+    async fn paced(shop: &Handle<Shop>, pause: Duration) -> Self {
         shop.propose(stock("socks", u32::MAX, None)).await.unwrap().unwrap();
         let mut load = Self::default();
         for shop in vec![shop.clone(); 8] {
@@ -192,6 +197,7 @@ impl Load {
             load.callers.spawn(async move {
                 while !has_ended.load(Relaxed) {
                     shop.propose(order(next.fetch_add(1, Relaxed))).await.unwrap().unwrap();
+                    tokio::time::sleep(pause).await;
                 }
             });
         }

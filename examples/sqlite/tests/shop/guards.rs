@@ -4,6 +4,7 @@
 //! that part with `node.protocol_max = 4`.
 
 use std::process::Command as Program;
+use std::time::Duration;
 use std::{env, fs};
 
 use quorate_conformance::until;
@@ -77,7 +78,7 @@ impl Cluster {
 async fn clients_keep_their_rights_after_an_upgrade_through_lost_disks_and_a_restore() {
     let mut cluster = Cluster::of_old_program().await;
     let (_client, shop) = cluster.place.connect().await;
-    let mut load = Load::start(&shop).await;
+    let mut load = Load::paced(&shop, Duration::from_millis(200)).await;
     for node in NODES {
         let early = "--connect cluster/client/client.toml --within 2s access grant client * admin";
         cluster.place.run(early).unwrap_err();
