@@ -491,7 +491,11 @@ async fn only_a_newer_reader_may_ignore_a_field_of_a_command() {
 #[tokio::test(start_paused = true)]
 async fn client_with_a_new_type_waits_for_the_upgrade_of_a_cluster() {
     for (size, waits) in [(1, false), (3, true)] {
-        let cluster = start(Cluster::builder("raft", size).register::<Till<2, Charge>>()).await;
+        let builder = Cluster::builder("raft", size).register::<Till<2, Charge>>();
+        // Ten minutes take long to simulate with the default timers.
+        let mut raft = quorate::RaftConfig::default();
+        (raft.election_timeout, raft.heartbeat_interval) = (MINUTE / 6, MINUTE / 20);
+        let cluster = start(builder.configure(move |it| it.set_driver(&raft).unwrap())).await;
         let kv = nodes::<1>(&cluster)[0].authorizer("ann").kv().unwrap();
         let handles = (kv.clone(), quorate::lock::Locks::new(kv).unwrap());
         let (handler, began) = (|_| std::future::ready(Err("")), tokio::time::Instant::now());
