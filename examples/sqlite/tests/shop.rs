@@ -197,7 +197,10 @@ impl Load {
             load.callers.spawn(async move {
                 while !has_ended.load(Relaxed) {
                     shop.propose(order(next.fetch_add(1, Relaxed))).await.unwrap().unwrap();
-                    tokio::time::sleep(pause).await;
+                    // Even a sleep of zero waits for the timer's next millisecond.
+                    if !pause.is_zero() {
+                        tokio::time::sleep(pause).await;
+                    }
                 }
             });
         }
