@@ -1,6 +1,5 @@
-//! Integration tests of the `quorate` crate and of the workspace.
+//! Integration tests of the `quorate` crate.
 
-mod architecture;
 #[cfg(all(feature = "audit", feature = "quorum"))]
 mod audit;
 #[cfg(all(feature = "quorum", feature = "raft", feature = "testing"))]
@@ -34,7 +33,6 @@ mod single_validator;
 mod slow_machine;
 #[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
 mod stored_cursors;
-mod tidy;
 #[cfg(all(feature = "local", feature = "quorum", feature = "testing"))]
 mod transport_threads;
 mod upgrade;

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use crate::root;
+
 const COLUMNS_MAX: usize = 100;
 
 /// Phrases that hide the actor, or stand for one of the field's terms.
@@ -39,7 +41,7 @@ fn violations(directory: &Path, check: &dyn Fn(&str) -> bool) -> Vec<String> {
 
 #[track_caller]
 fn assert_all_lines(check: &dyn Fn(&str) -> bool) {
-    let found = violations(Path::new(env!("CARGO_MANIFEST_DIR")), check);
+    let found = violations(root(), check);
     assert!(found.is_empty(), "see STYLE.md:\n{}", found.join("\n"));
 }
 
@@ -58,7 +60,7 @@ fn prose_uses_the_vocabulary() {
 
 #[test]
 fn index_lists_every_decision_under_its_title() {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/decisions");
+    let directory = root().join("docs/decisions");
     let index = fs::read_to_string(directory.join("README.md")).unwrap().replace("\n  ", " ");
     for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
         let name = entry.file_name().into_string().unwrap();

@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use cargo_metadata::{DependencyKind, MetadataCommand};
-use quorate_conformance::each_source;
+
+use crate::root;
+use crate::sources::each_source;
 
 /// Returns the workspace crates that `name` may depend on outside of tests. Add new crates here.
 fn allowed(name: &str) -> Option<Vec<&'static str>> {
@@ -16,7 +18,7 @@ fn allowed(name: &str) -> Option<Vec<&'static str>> {
     let mut allowed = Vec::new();
     match name {
         "quorate-replicator" | "quorate-storage" | "quorate-certificate" | "quorate-planted" => {}
-        "quorate-objects" => {}
+        "quorate-objects" | "quorate-structure" => {}
         "quorate-driver-api" => allowed.extend(LEAVES),
         "quorate-engine" => {
             allowed.extend(LEAVES);
@@ -142,7 +144,7 @@ fn dependencies_between_crates_run_one_way() {
     for package in &packages {
         let name = package.name.as_str();
         let allowed = allowed(name).unwrap_or_else(|| {
-            panic!("add the allowed dependencies of {name} to tests/facade/architecture.rs")
+            panic!("add the allowed dependencies of {name} to tests/structure/architecture.rs")
         });
         for dependency in &package.dependencies {
             let target = dependency.name.as_str();
@@ -204,8 +206,8 @@ fn the_smallest_build_has_at_most_50_crates_of_others_and_no_c() {
 /// The lines of `cargo tree`, each crate once.
 fn tree(arguments: &[&str]) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
-        .args(["tree", "--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml")])
-        .args(["--prefix", "none", "--offline"])
+        .current_dir(root())
+        .args(["tree", "--prefix", "none", "--offline"])
         .args(arguments)
         .output()
         .expect("cargo tree");
