@@ -78,7 +78,7 @@ pub async fn run_effects_until<T: Emits>(
             ran = scheduler.run(&term, resign) => ran,
         };
         report(None);
-        drop(term);
+        election.leave(term);
         if is_stopped {
             return Ok(());
         }

@@ -499,7 +499,10 @@ async fn client_with_a_new_type_waits_for_the_upgrade_of_a_cluster() {
         let kv = nodes::<1>(&cluster)[0].authorizer("ann").kv().unwrap();
         let handles = (kv.clone(), quorate::lock::Locks::new(kv).unwrap());
         let (handler, began) = (|_| std::future::ready(Err("")), tokio::time::Instant::now());
-        let ended = quorate_state::run_effects::<Desk>(handles, handler, drop).await;
+        // The runner reports once at the end of each term, and each term costs several writes.
+        let terms = std::sync::atomic::AtomicU32::new(0);
+        let count = |_| assert!(terms.fetch_add(1, std::sync::atomic::Ordering::Relaxed) < 40);
+        let ended = quorate_state::run_effects::<Desk>(handles, handler, count).await;
         assert_eq!(ended.unwrap_err().kind(), ErrorKind::Invalid);
         assert_eq!(began.elapsed() > 9 * MINUTE, waits);
     }

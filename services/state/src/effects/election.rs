@@ -22,7 +22,7 @@ use crate::untyped::Untyped;
 /// Another process takes over this long after the running one has died.
 const TTL: Duration = Duration::from_secs(10);
 
-/// The pauses after failures to get the main lock.
+/// The pauses after failures to get the main lock, or to work under it.
 const FAILED: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 
 /// The pause between two looks for a halt, and between two attempts at a group lock.
@@ -72,8 +72,16 @@ impl Election {
             guard = acquired => Some(Arc::new(guard?)),
             () = self.lasting_halt(), if has_groups => None,
         };
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).0.reset();
-        Ok(Term { election: self.clone(), main, has_groups, groups: Mutex::default() })
+        let (election, began) = (self.clone(), Instant::now());
+        Ok(Term { election, began, main, has_groups, groups: Mutex::default() })
+    }
+
+    /// Ends a term. Only one that has lasted resets the pauses: nodes that lack the type grant the
+    /// lock, and then refuse the runner's first read.
+    pub(super) fn leave(&self, term: Arc<Term>) {
+        if term.began.elapsed() >= TTL {
+            self.failures.lock().unwrap_or_else(PoisonError::into_inner).0.reset();
+        }
     }
 
     /// Pauses after a transient error. Returns a permanent one.
@@ -162,6 +170,7 @@ impl Election {
 /// The time in which one process may run effects.
 pub(super) struct Term {
     election: Election,
+    began: Instant,
     /// `None` during a halt.
     main: Option<Arc<Guard>>,
     has_groups: bool,
@@ -206,7 +215,7 @@ impl Term {
 
     /// Returns the lock under which the effects of a namespace run, unless another process has it.
     pub(super) async fn lock_for(&self, namespace: &ShardKey) -> Result<Option<Arc<Guard>>, Error> {
-        let Self { election, main, has_groups, groups } = self;
+        let Self { election, main, has_groups, groups, .. } = self;
         let main_group = election.kv.session().replicator().group(&election.home);
         let group = if *has_groups { election.group_of(namespace).await? } else { main_group };
         if group == main_group {
