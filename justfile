@@ -1,5 +1,8 @@
 # Common tasks; `just` lists them.
 
+# Rebuilds after an edit several times faster. `.ci/run` turns it off again.
+export CARGO_INCREMENTAL := "1"
+
 default:
     @just --list
 
