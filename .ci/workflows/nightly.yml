@@ -19,6 +19,7 @@ jobs:
           # The rolling upgrades build the previous release.
           fetch-depth: 0
       - run: rustup default 1.95 && rustup component add clippy rustfmt
+      - run: rustup target add aarch64-apple-darwin
       - run: sudo apt-get update && sudo apt-get install -y strace valgrind prometheus
       - run: .ci/run
         env:
