@@ -2,7 +2,9 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -328,15 +330,21 @@ fn read_only_disk_is_reported() {
 fn unwritable_output_is_reported() {
     let place = with_a_key();
     refused(&place.run(&["export", "--out", "no/such/dir/file"]), 2, &["no/such/dir/file"]);
-    let full = || fs::File::create("/dev/full").unwrap();
-    let mut export = place.command(["export"]);
-    export.stdout(full());
-    refused(&Ended::of(export), 2, &["cannot write the output: No space left"]);
-    // The write succeeds even if its result cannot be printed.
-    let mut put = place.command(["kv", "put", "acme/cfg", "other", "value"]);
-    put.stdout(full());
-    let put = Ended::of(put);
-    assert!(put.code == 0 && put.err.contains("cannot write the output"), "{put:?}");
+    // A socket without a peer refuses writes on every system, each with its own error.
+    let mut outputs = vec![(OwnedFd::from(UnixDatagram::unbound().unwrap()), "")];
+    if cfg!(target_os = "linux") {
+        outputs.push((fs::File::create("/dev/full").unwrap().into(), "No space left"));
+    }
+    for (output, reason) in outputs {
+        let mut export = place.command(["export"]);
+        export.stdout(output.try_clone().unwrap());
+        refused(&Ended::of(export), 2, &[&format!("cannot write the output: {reason}")]);
+        // The write succeeds even if its result cannot be printed.
+        let mut put = place.command(["kv", "put", "acme/cfg", "other", "value"]);
+        put.stdout(output);
+        let put = Ended::of(put);
+        assert!(put.code == 0 && put.err.contains("cannot write the output"), "{put:?}");
+    }
     // Output errors do not affect the stored data.
     std::io::stdout().flush().unwrap();
     check_kept(&place);

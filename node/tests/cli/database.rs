@@ -339,7 +339,9 @@ async fn database_of_another_log_or_cluster_stops_the_start_and_is_kept() {
 async fn database_outlives_a_damaged_checkpoint_that_the_inventory_has_not_recorded() {
     let place = TestDir::new();
     let copy = |from: &Path, to: &Path| {
-        let copied = std::process::Command::new("cp").arg("-rT").args([from, to]).status();
+        fs::create_dir_all(to).unwrap();
+        let copied =
+            std::process::Command::new("cp").arg("-R").arg(from.join(".")).arg(to).status();
         assert!(copied.unwrap().success());
     };
     let (inventory, earlier) = (place.data().join("inventory"), place.path("earlier"));

@@ -6,11 +6,15 @@ use std::process::Command;
 use quorate::tls::{Authority, CertificateInfo, Validity};
 use rustix::process::Signal;
 
+use crate::common::installed::skips_without;
 use crate::common::process::{Cluster, Process, free_addresses};
 use crate::common::wait::wait_until;
 
 #[test]
 fn running_node_and_client_move_to_another_authority_by_their_files_alone() {
+    if skips_without("curl") {
+        return;
+    }
     let (cluster, http) =
         (Cluster::new(1, "raft").with_patient_client(), free_addresses(1).remove(0));
     let at = |name: &str| cluster.place.path(&format!("cluster/{name}"));

@@ -10,6 +10,7 @@ use quorate::{Health, Status};
 use rustix::process::Signal;
 
 use self::Step::{Block, Dev, Gateway, Members, Shell, Voters};
+use crate::common::installed::skips_without;
 use crate::common::process::{Process, free_addresses, through};
 use crate::common::writer::Observer;
 use crate::common::{TestDir, UNICODE};
@@ -51,6 +52,19 @@ enum Step {
     Voters(usize),
 }
 
+impl Step {
+    fn needs_curl(&self) -> bool {
+        // The stand-in for etcdctl calls curl.
+        let calls_curl = |script: &str| script.contains("curl ") || script.contains("etcdctl ");
+        match *self {
+            Block(heading, index) => calls_curl(blocks()[&(heading, index)]),
+            Shell(script) => calls_curl(script),
+            Gateway(..) => true,
+            Dev(..) | Members(_) | Voters(_) => false,
+        }
+    }
+}
+
 const ON_FIRST_MACHINE: Step = Shell("ln -s host1/state state");
 const WRITE: Step = Shell("quorate kv put app/greeting hello world");
 const READ: Step = Shell(r#"test "$(quorate kv get app/greeting hello)" = world"#);
@@ -61,6 +75,9 @@ macro_rules! scenarios {
         const SCENARIOS: &[&[Step]] = &[$(&$steps),*];
         $(#[test]
         fn $name() {
+            if $steps.iter().any(Step::needs_curl) && skips_without("curl") {
+                return;
+            }
             Workstation::new().follow(&$steps);
         })*
     };
@@ -98,7 +115,8 @@ scenarios! {
         Block("Driver `quorum`", 0),
         Shell("quorate certs renew --authority cluster --client shop"),
         Shell("quorate access key shop $(quorate access keygen cluster/shop/signing.key)"),
-        Shell(r#"sed -i 's|^.client.$|&\nsigning_key_file="signing.key"|' cluster/shop/client.toml"#),
+        Shell(r#"sed -i.bak 's|^.client.$|&\
+                 signing_key_file="signing.key"|' cluster/shop/client.toml"#),
         Block("Principals and tenants", 0),
         Gateway("Driver `quorum`", 1),
         Shell("etcdctl --endpoints 127.0.0.1:2379 put colour green"),
@@ -154,7 +172,7 @@ scenarios! {
         Members(&[1, 2, 3]),
         Block("Turn on a secret", 0),
         Block("Add a node", 0),
-        Shell("until [ $(quorate member list | grep -c 'voter\\|leader') = 4 ]; do sleep 1; done"),
+        Shell("until [ $(quorate member list | grep -cE 'voter|leader') = 4 ]; do sleep 1; done"),
         READ,
     ],
     backup_is_restored_to_a_new_cluster: [
@@ -192,9 +210,10 @@ scenarios! {
         Block("Add and remove a validator", 1),
         Members(&[1, 2, 3, 5]),
         READ,
-        Shell("if grep -l 'PRIVATE\\|secret' *.card cluster/*.bundle; then false; fi"),
+        Shell("if grep -lE 'PRIVATE|secret' *.card cluster/*.bundle; then false; fi"),
         Shell(r#"id=$(quorate certs show 3.pem | sed -n 's|^key id *||p')
-                 sed -i "s|^operators.*|&\napproved_revocations=['$id']|" host1/state/n1/node.toml"#),
+                 sed -i.bak "s|^operators.*|&\\
+                 approved_revocations=['$id']|" host1/state/n1/node.toml"#),
         Shell("ssh root@10.0.0.1 systemctl restart quorate@n1"),
         Shell("until grep \"n3's certificate is revoked\" host1/journal; do sleep 1; done"),
     ],

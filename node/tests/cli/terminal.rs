@@ -2,6 +2,7 @@
 
 use quorate::builtin::shell_word;
 
+use crate::common::installed::skips_without;
 use crate::common::{Ended, TestDir};
 
 const HOSTILE: &str = "a\x1b]0;TITLE\x07\u{9b}2J\nFORGED\tline";
@@ -17,6 +18,9 @@ fn on_terminal(place: &TestDir, arguments: &str) -> String {
 
 #[test]
 fn names_and_values_are_escaped_on_a_terminal_and_exact_in_a_pipe() {
+    if skips_without("script") {
+        return;
+    }
     let place = TestDir::new();
     let label = format!("l={HOSTILE}");
     let append = ["--status", HOSTILE, "--label", &label, "--type", HOSTILE];
@@ -67,6 +71,9 @@ fn log_event_is_one_line() {
 
 #[test]
 fn long_commands_show_progress_on_a_terminal_only() {
+    if skips_without("script") {
+        return;
+    }
     let place = TestDir::new();
     assert_eq!(place.run(&["kv", "put", "t/x", "k", "v"]).code, 0);
     for (arguments, activity) in [

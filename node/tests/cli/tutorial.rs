@@ -6,6 +6,7 @@ use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use crate::common::installed::skips_without;
 use crate::common::process::{Process, through};
 use crate::common::turns::take_turn;
 use crate::common::{TestDir, example};
@@ -24,7 +25,6 @@ const STAND_INS: &str = r#"
 next=$0
 cargo() { mkdir -p target/debug; rm -f target/debug/bank; cp "$next" target/debug/bank; next=$V2; }
 first_node() { sed -n 's/.* n1 serves //p' dev.log | tail -n 1; }
-command -v curl > /dev/null || { echo "the tutorial needs curl" >&2; exit 1; }
 set -eux
 "#;
 
@@ -53,6 +53,9 @@ impl Drop for Group {
 
 #[test]
 fn commands_print_what_the_page_says() {
+    if skips_without("curl") {
+        return;
+    }
     let (mut script, mut expected) = (STAND_INS.to_owned(), Vec::new());
     for line in blocks("sh").concat().lines() {
         let line = line.replace(" --base-port 7410", "");

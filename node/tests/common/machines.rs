@@ -1,12 +1,16 @@
 //! A cluster with a secret on loopback. Each simulated machine has a data directory (its *disk*)
 //! and a set of three ports (its *site*).
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::{env, fs};
 
+use super::installed::is_installed;
 use super::patient::{make_clients_patient, patient, succeed};
 use super::process::{Process, free_addresses};
+use super::wait::PATIENCE;
 use super::{Ended, TestDir};
 
 pub(crate) const SITES: usize = 8;
@@ -16,6 +20,8 @@ pub(crate) struct Machines {
     pub(crate) place: TestDir,
     /// The native address of each site, then those for HTTP, and those for etcd.
     pub(crate) addresses: Vec<String>,
+    /// The token for probes, if the nodes serve HTTP without TLS.
+    plain_token: Option<String>,
 }
 
 impl Machines {
@@ -24,7 +30,8 @@ impl Machines {
     }
 
     pub(crate) fn with_founders(count: usize, more: &str) -> Self {
-        let machines = Self { place: TestDir::new(), addresses: free_addresses(3 * SITES) };
+        let machines =
+            Self { place: TestDir::new(), addresses: free_addresses(3 * SITES), plain_token: None };
         let founders = machines.addresses[..count].join(",");
         let made = Ended::of(
             machines.line(&format!("init-cluster --founders {founders} --out cluster {more}")),
@@ -35,6 +42,15 @@ impl Machines {
         fs::write(machines.client(), client).unwrap();
         make_clients_patient(&machines.place.path("cluster"));
         machines
+    }
+
+    /// Prepares for [`Self::probe`]. Without curl, the nodes then serve HTTP without TLS.
+    pub(crate) fn with_probes(mut self) -> Self {
+        if !is_installed("curl") {
+            let token = self.place.ok("certs new-token client --tokens tokens");
+            self.plain_token = Some(token.trim().into());
+        }
+        self
     }
 
     pub(crate) fn client(&self) -> PathBuf {
@@ -57,6 +73,10 @@ impl Machines {
         command.args(["--listen", &self.addresses[site]]);
         command.env("QUORATE_HTTP_LISTEN", &self.addresses[SITES + site]);
         command.env("QUORATE_ETCD_LISTEN", &self.addresses[2 * SITES + site]);
+        if self.plain_token.is_some() {
+            command.env("QUORATE_HTTP_TLS", "off").env("QUORATE_ETCD_TLS", "off");
+            command.env("QUORATE_HTTP_TOKENS_FILE", self.place.path("tokens"));
+        }
         command
     }
 
@@ -97,8 +117,7 @@ impl Machines {
     /// Sends a request with curl, and returns its status, or 0 if it gets none. `request` is a path
     /// and options, and goes to the etcd API if it begins with `/v3`.
     pub(crate) fn curl(&self, client: &str, site: usize, request: &str) -> u16 {
-        let address =
-            &self.addresses[site + if request.starts_with("/v3") { 2 } else { 1 } * SITES];
+        let address = self.address_for(site, request);
         let options = "-qs --noproxy * -m 120 -o /dev/null -w %{http_code} --cacert authority.pem";
         let mut curl = Command::new("curl");
         curl.current_dir(self.place.path("cluster").join(client));
@@ -107,5 +126,28 @@ impl Machines {
                 .split(' '),
         );
         Ended::of(curl).out.parse().unwrap()
+    }
+
+    /// Like [`Self::curl`], for a test that is not about TLS. The only option is `-d`.
+    pub(crate) fn probe(&self, site: usize, request: &str) -> u16 {
+        let Some(token) = &self.plain_token else { return self.curl("client", site, request) };
+        let (method, path, body) = match request.split_once(" -d ") {
+            Some((path, body)) => ("POST", path, body),
+            None => ("GET", request, ""),
+        };
+        let headers = format!("Authorization: Bearer {token}\r\nContent-Length: {}", body.len());
+        let message = format!("{method} {path} HTTP/1.0\r\n{headers}\r\n\r\n{body}");
+        let mut answer = String::new();
+        // A failed connection leaves the answer without a status.
+        let _ = TcpStream::connect(self.address_for(site, request)).and_then(|mut socket| {
+            socket.set_read_timeout(Some(PATIENCE))?;
+            socket.write_all(message.as_bytes())?;
+            socket.read_to_string(&mut answer)
+        });
+        answer.split(' ').nth(1).map_or(0, |status| status.parse().unwrap())
+    }
+
+    fn address_for(&self, site: usize, request: &str) -> &str {
+        &self.addresses[site + if request.starts_with("/v3") { 2 } else { 1 } * SITES]
     }
 }

@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "each test file uses a part of this")]
 
 pub(crate) mod imported;
+pub(crate) mod installed;
 pub(crate) mod load;
 pub(crate) mod machines;
 pub(crate) mod mount;
@@ -47,7 +48,8 @@ pub(crate) struct TestDir {
 impl TestDir {
     pub(crate) fn new() -> Self {
         Self {
-            directory: tempfile::tempdir().unwrap(),
+            // Messages resolve symbolic links, and the temporary directory of macOS is behind one.
+            directory: tempfile::tempdir_in(std::env::temp_dir().canonicalize().unwrap()).unwrap(),
             program: env!("CARGO_BIN_EXE_quorate").into(),
         }
     }

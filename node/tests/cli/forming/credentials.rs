@@ -4,6 +4,7 @@ use std::fs;
 use std::time::{Duration, SystemTime};
 
 use crate::common::Ended;
+use crate::common::installed::skips_without;
 use crate::common::machines::{Machines, SITES};
 use crate::common::process::Process;
 use crate::common::wait::wait_until;
@@ -22,6 +23,9 @@ fn one(more: &str) -> (Machines, Process) {
 
 #[test]
 fn revoked_client_stays_out_with_all_its_keys_until_it_gets_a_new_one() {
+    if skips_without("curl") {
+        return;
+    }
     let (machines, mut node) = one("");
     let renew = |old: &str| {
         machines.copy("cluster/app", &format!("cluster/{old}"));
@@ -82,6 +86,9 @@ fn revocation_of_a_client_covers_a_certificate_from_a_clock_that_is_ahead() {
 
 #[test]
 fn foreign_certificate_counts_only_on_the_etcd_port_and_until_it_is_revoked() {
+    if skips_without("curl") {
+        return;
+    }
     let machines = Machines::with_founders(1, "");
     let (place, names) = (&machines.place, ["one", "two", "three"]);
     place.ok("init-cluster --founders 127.0.0.1:1 --out other --clients one,two,three");
@@ -114,6 +121,9 @@ fn foreign_certificate_counts_only_on_the_etcd_port_and_until_it_is_revoked() {
 
 #[test]
 fn old_and_new_files_work_during_a_rotation() {
+    if skips_without("curl") {
+        return;
+    }
     let (machines, _node) = one("");
     for old in ["first", "second"] {
         machines.copy("cluster/app", old);
@@ -143,6 +153,9 @@ fn empty_node_takes_a_new_secret() {
 
 #[test]
 fn services_rule_and_hashed_tokens_come_from_init_cluster_and_outlast_a_restore() {
+    if skips_without("curl") {
+        return;
+    }
     let (machines, node) =
         one("--http 7480 --etcd 2379 --admin client --backup saved --transport tcp");
     let token = machines.place.ok("certs new-token client --tokens cluster/node/tokens");

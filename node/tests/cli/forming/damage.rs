@@ -22,7 +22,7 @@ fn damage(machines: &Machines, path: &str, text: &str) {
 
 #[test]
 fn node_that_has_lost_an_entry_joins_again_only_if_it_may_and_a_quorum_confirms() {
-    let machines = Machines::new("--transport tcp");
+    let machines = Machines::new("--transport tcp").with_probes();
     let nodes = machines.founders(|disk, site| {
         let mut command = machines.command(disk, site);
         command.env("QUORATE_CHECKPOINT_INTERVAL", "1h");
@@ -45,7 +45,7 @@ fn node_that_has_lost_an_entry_joins_again_only_if_it_may_and_a_quorum_confirms(
     let (mut first, mut damaged) = (machines.start("a", 0), machines.start("c", 2));
     first.wait_for("STAGE is missing");
     damaged.wait_for("has a quorum without it");
-    assert_eq!(machines.curl("client", 2, "/readyz"), 503);
+    assert_eq!(machines.probe(2, "/readyz"), 503);
     assert!(!machines.place.path("c/damaged-1").exists());
     let _second = machines.start("b", 1);
     damaged.wait_for("damage_mended");

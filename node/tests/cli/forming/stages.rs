@@ -14,7 +14,7 @@ use crate::common::{Ended, refused};
 const LOCAL_READ: &str = "/v1/ns/a/b/kv/k?consistency=local";
 
 fn three() -> (Machines, Vec<Process>) {
-    let machines = Machines::new("--transport tcp");
+    let machines = Machines::new("--transport tcp").with_probes();
     let nodes = machines.founders(|disk, site| machines.start(disk, site));
     machines.ok("kv put a/b k v");
     (machines, nodes)
@@ -23,20 +23,20 @@ fn three() -> (Machines, Vec<Process>) {
 #[test]
 fn without_a_quorum_a_member_serves_local_reads_and_a_new_node_only_probes() {
     let (machines, nodes) = three();
-    wait_until(|| machines.curl("client", 0, LOCAL_READ) == 200);
+    wait_until(|| machines.probe(0, LOCAL_READ) == 200);
     for node in nodes.into_iter().rev() {
         node.signal(rustix::process::Signal::TERM);
         node.end();
     }
     let mut new = machines.start("d", 3);
-    wait_until(|| machines.curl("client", 3, "/healthz") == 200);
+    wait_until(|| machines.probe(3, "/healthz") == 200);
     let _member = machines.start("a", 0);
-    wait_until(|| machines.curl("client", 0, LOCAL_READ) == 200);
-    assert_eq!(machines.curl("client", 0, "/metrics"), 200);
+    wait_until(|| machines.probe(0, LOCAL_READ) == 200);
+    assert_eq!(machines.probe(0, "/metrics"), 200);
     for _ in 0..2 {
         new.wait_for("waits for the leader to add it");
         assert_eq!(
-            ["/healthz", "/readyz", LOCAL_READ].map(|it| machines.curl("client", 3, it)),
+            ["/healthz", "/readyz", LOCAL_READ].map(|it| machines.probe(3, it)),
             [200, 503, 503]
         );
         new.kill();
@@ -50,7 +50,7 @@ fn replacement_is_ready_once_it_votes_and_the_old_disk_learns_of_it() {
     for (site, disk) in [(2, "d"), (1, "e")] {
         nodes[site].kill();
         nodes[site] = machines.start(disk, site);
-        wait_until(|| machines.curl("client", site, "/readyz") == 200);
+        wait_until(|| machines.probe(site, "/readyz") == 200);
     }
     assert_eq!(machines.ok("kv get a/b k"), "v");
     // A restart ends the grace in which the others still talk to a removed node.
@@ -62,10 +62,7 @@ fn replacement_is_ready_once_it_votes_and_the_old_disk_learns_of_it() {
     drop((others, old));
     let mut old = machines.start("c", 2);
     old.wait_for("was removed");
-    assert_eq!(
-        [LOCAL_READ, "/v3/kv/range -d {}"].map(|it| machines.curl("client", 2, it)),
-        [503, 0]
-    );
+    assert_eq!([LOCAL_READ, "/v3/kv/range -d {}"].map(|it| machines.probe(2, it)), [503, 0]);
 }
 
 #[test]
