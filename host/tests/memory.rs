@@ -2,6 +2,8 @@
 
 #[path = "support/counter.rs"]
 mod counter;
+#[path = "support/resident.rs"]
+mod resident;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,6 +19,7 @@ use quorate_replicator::{
 use tokio::sync::{Semaphore, watch};
 
 use counter::{Counter, frame, shard};
+use resident::resident;
 
 /// Longer than any test runs.
 const LONG: Duration = Duration::from_secs(600);
@@ -53,13 +56,6 @@ impl Handler for Stalled {
         self.count.send_replace(*last);
         Ok(())
     }
-}
-
-/// Returns the resident memory of the process in bytes.
-fn resident() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim().trim_end_matches("kB").trim().parse::<u64>().unwrap() << 10
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,6 +7,8 @@
 #[path = "host/snapshots/fixture.rs"]
 #[allow(dead_code, reason = "other tests use the rest")]
 mod fixture;
+#[path = "support/resident.rs"]
+mod resident;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -18,6 +20,7 @@ use quorate_storage::{Disk, Group, RealDisk, Record};
 use quorate_transport_memory::{HubConfig, MemoryHub};
 
 use fixture::{GROUP, Node, assert_same, open, pairs, write};
+use resident::resident;
 
 const VALUE_BYTES: usize = 4 << 10;
 
@@ -31,13 +34,6 @@ const GROWTH_MAX: u64 = 96 << 20;
 
 fn is_long() -> bool {
     quorate_conformance::budget(false, false, true)
-}
-
-/// Bytes of this process that are in memory.
-fn resident() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
-    let pages: u64 = statm.split(' ').nth(1).unwrap().parse().unwrap();
-    pages * 4096
 }
 
 fn received(node: &Node) -> u64 {

@@ -178,7 +178,8 @@ async fn run_plan(plan: Plan) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn switch_reports_its_result_and_keeps_a_backup() {
-    let directory = tempfile::tempdir().unwrap();
+    // The report resolves symbolic links, and the temporary directory of macOS is behind one.
+    let directory = tempfile::tempdir_in(std::env::temp_dir().canonicalize().unwrap()).unwrap();
     let home = Home::new(directory.path().join("n1"));
     let mut model = Model::new(100);
     let (local, _) = home.open(Kind::Local).await.unwrap();
