@@ -5,7 +5,6 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use quorate::access::{Limit, Right};
-use quorate_conformance::until;
 use quorate_etcd_gateway::messages::*;
 use quorate_http::axum::body::Body;
 use tempfile::TempDir;
@@ -225,17 +224,33 @@ async fn unread_small_responses_make_only_their_principal_wait() {
     let (served, stranger, _dir) = tenants().await;
     let ann = served.connect().await.with("token", &token("ann"));
     ann.put("a", vec![0; 32_000]).await.unwrap();
-    let unread =
-        futures_util::future::join_all((0..2500).map(|_| ann.stream::<Empty>("KV/Range", all())));
-    let other = async {
-        until("ann waits", PATIENCE, || waits(&served), |it| *it > 0).await;
-        stranger.with("token", &token("bob")).put("a", "").await.unwrap();
-    };
-    tokio::select! {
-        biased;
-        () = other => {}
-        _ = unread => panic!("the node holds all responses"),
+    // Responses alone cannot fill the account on a slow machine: the node evicts their connection
+    // once three quarters are used. So they stay below that, and the test reserves the rest.
+    let budget = served.node.authorizer("ann").account().calls.clone();
+    let reserve_rest = || std::iter::from_fn(|| budget.try_take(32_000)).collect::<Vec<_>>();
+    let room = reserve_rest().len();
+    assert!(room < 2500, "the node would hold {room} responses");
+    let mut unread = Vec::new();
+    for _ in 0..500 {
+        unread.push(ann.stream::<Empty>("KV/Range", all()).await.unwrap());
     }
+    let mut reserved = reserve_rest();
+    // The client's window of 5 MiB has taken fewer than 200 responses.
+    assert!(reserved.len() + 300 < room, "room for {} of {room} responses", reserved.len());
+    assert_eq!(waits(&served), 0);
+
+    let ann = served.connect().await.with("token", &token("ann"));
+    let calls = async {
+        // The eviction makes room again.
+        while waits(&served) == 0 {
+            let _ = ann.range(all()).await;
+            reserved.extend(reserve_rest());
+        }
+    };
+    tokio::time::timeout(PATIENCE, calls).await.expect("ann waits");
+    let waited = waits(&served);
+    stranger.with("token", &token("bob")).put("a", "").await.unwrap();
+    assert_eq!(waits(&served), waited, "bob does not wait");
 }
 
 #[tokio::test]
