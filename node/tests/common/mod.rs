@@ -106,6 +106,7 @@ impl TestDir {
                 command.env_remove(name);
             }
         }
+        command.env("QUORATE_TEST_P256", "1");
         command.env_remove("RUST_LOG").current_dir(self.directory.path()).stdin(Stdio::null());
         command
     }

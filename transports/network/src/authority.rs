@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime};
 use quorate_replicator::ClusterId;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    PKCS_ECDSA_P384_SHA384, PublicKeyData, SanType,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -46,14 +47,14 @@ impl Authority {
     pub fn create(name: &str, validity: Validity) -> Result<Self, CredentialError> {
         // This name is signed into certificates, and must not change.
         let params = of_authority(&format!("quorate authority {name}"), validity);
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         Ok(Self { certificate_pem: params.self_signed(&key)?.pem(), key })
     }
 
     /// Creates the authority that replaces this one, with the same name and a new key.
     #[doc(hidden)]
     pub fn successor(&self, validity: Validity) -> Result<Self, CredentialError> {
-        let (name, key) = (Name::of(&self.der()?)?, KeyPair::generate()?);
+        let (name, key) = (Name::of(&self.der()?)?, new_key()?);
         Ok(Self {
             certificate_pem: signing::self_sign(&of_authority("", validity), &name, &key)?,
             key,
@@ -83,7 +84,7 @@ impl Authority {
         cluster: ClusterId,
         authorities: &[&Self],
     ) -> Result<(Secret, String), CredentialError> {
-        let (key, mut chain_pem) = (KeyPair::generate()?, String::new());
+        let (key, mut chain_pem) = (new_key()?, String::new());
         for authority in authorities {
             let validity = Validity { not_after: authority.info()?.not_after, ..Validity::days(0) };
             let mut params = parameters(&format!("quorate nodes {cluster}"), validity);
@@ -160,7 +161,7 @@ impl Authority {
         hosts: &[&str],
         validity: Validity,
     ) -> Result<Issued, CredentialError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         Ok(Issued {
             certificate_pem: self.sign(&key, subject, hosts, validity)?,
             key_pem: Secret(key.serialize_pem()),
@@ -176,7 +177,7 @@ impl Authority {
     ///
     /// The key cannot be generated.
     pub fn new_request(name: &str) -> Result<(Secret, String), CredentialError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let request = parameters(name, Validity::days(0)).serialize_request(&key)?.pem()?;
         Ok((Secret(key.serialize_pem()), request))
     }
@@ -306,6 +307,13 @@ impl Issued {
         files::write_secret(key_file, self.key_pem.expose())?;
         files::write_public(certificate_file, &self.certificate_pem)
     }
+}
+
+/// Generates a key on the curve P-384. Tests that start thousands of processes ask for P-256, whose
+/// handshakes take less CPU time. A release build ignores them.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    let is_test = cfg!(debug_assertions) && std::env::var_os("QUORATE_TEST_P256").is_some();
+    KeyPair::generate_for(if is_test { &PKCS_ECDSA_P256_SHA256 } else { &PKCS_ECDSA_P384_SHA384 })
 }
 
 /// Returns a random serial number. The default is derived from the key, and would repeat if a key
