@@ -33,7 +33,8 @@ async fn switch_preserves_sessions_and_revisions() {
 
     const LONG: std::time::Duration = std::time::Duration::from_secs(60);
 
-    let directory = tempfile::tempdir().unwrap();
+    // The report resolves symbolic links, and the temporary directory of macOS is behind one.
+    let directory = tempfile::tempdir_in(std::env::temp_dir().canonicalize().unwrap()).unwrap();
     let mut config = config(directory.path());
     let settings = ShardKey::new("acme", "settings").unwrap();
     let node = Node::open(config.clone()).await.unwrap();
