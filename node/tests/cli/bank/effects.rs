@@ -38,7 +38,7 @@ fn operator_lists_the_effects_and_drops_one() {
     }
 }
 
-/// `QUORATE_TEST_OLD_BINARY` names the `bank_v2` of release 0.1.2, or this program stands in.
+/// `QUORATE_TEST_OLD_BINARY` names the `bank_v2` of release 0.1.2 or later, or this one stands in.
 #[test]
 fn waiting_effects_keep_their_ids_through_an_upgrade_with_a_rollback() {
     let new = example("bank_v2");
