@@ -1,7 +1,7 @@
 //! Connects the rounds to the transport.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -64,7 +64,7 @@ impl Network {
             inbox,
             answerer,
             inspectors,
-            snapshots: Arc::clone(&snapshots),
+            snapshots: Arc::downgrade(&snapshots),
             capacity,
             runtime: runtime.clone(),
         };
@@ -187,7 +187,9 @@ struct Receiver {
     answerer: Answerer,
     /// Indexed by group.
     inspectors: Vec<Option<Arc<dyn Inspector>>>,
-    snapshots: Arc<Snapshots>,
+    /// Weak, because the snapshots own the transport, which owns this receiver. The cycle would
+    /// outlast a runtime that ends before it has closed the transport.
+    snapshots: Weak<Snapshots>,
     /// Free queue capacity. It is per channel, so that a flood of entries cannot delay votes.
     capacity: [(Channel, Arc<Semaphore>); Channel::ALL.len()],
     /// A transport may deliver on threads of its own.
@@ -276,6 +278,6 @@ impl Inbound for Receiver {
         if inspector.is_some_and(|inspector| !inspector.wants_snapshot(from)) {
             return Err(format!("this node has not asked {from} for a snapshot"));
         }
-        self.snapshots.offer(from, offer)
+        self.snapshots.upgrade().ok_or("this node is closing")?.offer(from, offer)
     }
 }

@@ -1,14 +1,15 @@
 //! `Node::close` transfers the leadership and ends the locks.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::Health;
 use quorate::kv::PutOptions;
 use quorate::lock::{LockError, LockOptions};
-use quorate::testing::LinkFaults;
+use quorate::testing::{LinkFaults, MemoryHub};
+use quorate::{Health, NodeId};
 use tokio::time::{sleep, timeout};
 
-use super::{GROUP, MINUTE, id, nodes, put, raft, shard};
+use super::{GROUP, MINUTE, builder, id, nodes, put, raft, shard};
 
 /// A link that counts as connected, and delivers nothing.
 fn silent() -> LinkFaults {
@@ -93,4 +94,17 @@ async fn close_releases_dropped_guards_and_lets_live_ones_expire() {
     assert!(matches!(acquire("live").await, Err(LockError::Held { .. })));
     sleep(options.ttl).await;
     assert!(acquire("live").await.unwrap().token() > live.token());
+}
+
+/// A leaked transport keeps the runtime's files open, so a test suite would run out of them.
+#[test]
+fn node_that_ends_with_its_runtime_frees_its_transport() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let transport = runtime.enable_time().start_paused(true).build().unwrap().block_on(async {
+        let transport = MemoryHub::new(0).connect(NodeId::new(1));
+        let weak = Arc::downgrade(&transport);
+        builder(&MemoryHub::new(0), 1).transport(transport).open().await.unwrap();
+        weak
+    });
+    assert_eq!(transport.strong_count(), 0);
 }
