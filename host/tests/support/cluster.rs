@@ -2,6 +2,9 @@
 
 #![allow(dead_code, reason = "each test uses what it needs")]
 
+#[path = "turn.rs"]
+mod turn;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
@@ -17,6 +20,7 @@ use quorate_replicator::{
 };
 use quorate_storage::Disk;
 use quorate_transport_memory::MemoryHub;
+use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
 
 /// Makes the state machine of a node.
@@ -26,6 +30,9 @@ pub(crate) type Maker = Box<dyn Fn() -> Box<dyn StateMachine> + Send + Sync>;
 pub(crate) type Connect = Box<dyn Fn(NodeId) -> Option<Arc<dyn Transport>> + Send + Sync>;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::new([7; 16]);
+
+/// The open files that one test may need. macOS allows a process 256 by default.
+const FILES_PER_TEST: u64 = 100;
 
 /// Returns a configuration with the smallest log, since every new node fills its log with zeros.
 pub(crate) fn host_config() -> HostConfig {
@@ -72,6 +79,9 @@ where
         durability: Durability,
         machine: Maker,
     ) -> Self {
+        if let Some(files) = getrlimit(Resource::Nofile).current {
+            turn::take((files / FILES_PER_TEST).max(1) as usize);
+        }
         let founders: Vec<_> = (1..=count).map(NodeId::new).collect();
         let hub = MemoryHub::new(1);
         hub.expect(founders.iter().copied());
