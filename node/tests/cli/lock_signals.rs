@@ -1,6 +1,7 @@
 //! Signals to `lock run` leave neither a lock without a command nor a command without a lock.
 
 use std::process::Command;
+#[cfg(target_os = "linux")]
 use std::sync::Arc;
 use std::time::Duration;
 
