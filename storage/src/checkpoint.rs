@@ -23,6 +23,7 @@ mod file;
 mod first_error;
 mod meta;
 mod order;
+mod page_sums;
 mod pin;
 mod reader;
 mod scrub;
@@ -48,7 +49,7 @@ pub use summary::{Summary, Tally};
 pub use tables::Changes;
 
 use crate::disk::{is_exhausted, remove_if_exists};
-use crate::{CHECKPOINT_DIR, Disk, Group, Index, OpenMode};
+use crate::{CHECKPOINT_DIR, Disk, Group, Index, OpenMode, Recovered};
 use database::Database;
 use error::WRONG_PAIRS;
 use file::{
@@ -213,7 +214,9 @@ impl CheckpointStore {
     /// Reopens the file after a write hit a full disk, because redb refuses all further operations.
     /// If the disk is too full even for that, the next write tries again.
     fn reopen(&self) -> Result<(), CheckpointError> {
-        let open = || open_checkpoint(&*self.disk, &self.paths.file, self.mode, self.cache_bytes);
+        let sums = self.current().database.as_ref().map(|it| it.sums()).unwrap_or_default();
+        let open =
+            || open_checkpoint(&*self.disk, &self.paths.file, self.mode, self.cache_bytes, &sums);
         // A clean close releases the disk space that the failed write used.
         match open().map(drop).and_then(|()| open()) {
             Ok(opened) => {
@@ -417,6 +420,20 @@ impl CheckpointStore {
         Ok(true)
     }
 
+    /// Like [`recover`](Self::recover), and also installs a snapshot for which `log` was trimmed
+    /// instead of reset.
+    ///
+    /// # Errors
+    ///
+    /// As `recover`.
+    pub fn recover_for(&mut self, log: &Recovered) -> Result<bool, CheckpointError> {
+        match self.recover(log.reset.max(log.first.checked_sub(1))) {
+            // A trim does not prove that a snapshot was staged.
+            Err(CheckpointError::NoSnapshot { .. }) => self.recover(log.reset),
+            recovered => recovered,
+        }
+    }
+
     /// Releases unused space to the file system, and returns whether the file was compacted.
     ///
     /// Does nothing unless the file has at least 1 MiB, and at least half of it is unused.
@@ -463,8 +480,8 @@ impl CheckpointStore {
 
     /// Creates the file for the first checkpoint.
     fn create(&self) -> Result<Arc<Database>, CheckpointError> {
-        let made = prepare(&*self.disk, &self.paths, self.cache_bytes).and_then(|()| {
-            open_database(&*self.disk, &self.paths.file, self.mode, self.cache_bytes)
+        let made = prepare(&*self.disk, &self.paths, self.cache_bytes).and_then(|sums| {
+            open_database(&*self.disk, &self.paths.file, self.mode, self.cache_bytes, &sums)
         });
         let database =
             Arc::new(made.map_err(|error| self.open_failed("create a checkpoint", error))?);

@@ -23,6 +23,7 @@ mod manifest;
 mod mending;
 mod remains;
 mod restore;
+mod room;
 mod scrubber;
 mod switch;
 
@@ -34,11 +35,11 @@ use std::sync::Arc;
 pub use error::{DataDirError, Hex};
 pub use files::CHECKPOINT_DIR;
 pub use manifest::Identity;
-pub use mending::StateSource;
+pub use mending::{DamagedCheckpoint, Examination, StateSource};
 pub use restore::EmptyDir;
 pub use scrubber::{Findings, Scrubber};
 
-use crate::disk::{Fence, Fenced, SubdirDisk, list_if_exists};
+use crate::disk::{Fence, Fenced, Retrying, SubdirDisk, list_if_exists};
 use crate::inventory::{GUARD_DIR, Inventory};
 use crate::set_aside::SetAside;
 use crate::{Disk, Group, Index, LOG_DIR, Log, LogConfig, LogMode, Opening, Recovered};
@@ -120,6 +121,7 @@ impl DataDir {
         store: [u8; 16],
     ) -> Result<Self, DataDirError> {
         check_names(identity)?;
+        let disk: Arc<dyn Disk> = Arc::new(Retrying(disk));
         if mode == DataMode::Create {
             disk.create_dir_all("").map_err(disk_error("create it"))?;
         }

@@ -17,6 +17,7 @@
 mod fenced;
 mod memory_disk;
 mod real_disk;
+mod retrying;
 #[cfg(feature = "sim-disk")]
 mod sim_disk;
 mod subdir_disk;
@@ -24,10 +25,12 @@ mod subdir_disk;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
+use std::time::Duration;
 
 pub(crate) use fenced::{Fence, Fenced};
 pub use memory_disk::MemoryDisk;
 pub use real_disk::RealDisk;
+pub(crate) use retrying::Retrying;
 use rustix::io::Errno;
 #[cfg(feature = "sim-disk")]
 pub use sim_disk::{Fault, Keep, SimDisk, is_power_cut};
@@ -112,6 +115,12 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Returns the free space, if known.
     fn free_bytes(&self) -> Option<u64> {
         None
+    }
+
+    /// Waits before the caller repeats a failed read. The default returns at once, which suits a
+    /// simulated disk.
+    fn pause(&self, duration: Duration) {
+        let _ = duration;
     }
 
     /// Locks a file exclusively, creating it if needed. The lock lasts until the guard is dropped
@@ -208,10 +217,13 @@ pub(crate) fn open_if_exists(
 }
 
 /// Whether a read has failed because the bytes are lost, and not for lack of permission or
-/// resources.
+/// resources. The read must have gone through a [`Retrying`] disk.
 pub(crate) fn is_lost(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::UnexpectedEof
-        || matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
+    error.kind() == io::ErrorKind::UnexpectedEof || is_device_error(error)
+}
+
+fn is_device_error(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::IO | Errno::BADMSG))
 }
 
 /// Reads at `offset`, with zeros in place of lost sectors. Returns the offsets of those sectors.

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::disk::{is_lost, list_if_exists, open_if_exists, remove_if_exists};
+use crate::disk::{Retrying, is_lost, list_if_exists, open_if_exists, remove_if_exists};
 use crate::{Disk, DiskFile, OpenMode, replace_file};
 
 // These names are stored and must not change.
@@ -37,8 +37,8 @@ static LOCKS: [Mutex<()>; 256] = [const { Mutex::new(()) }; 256];
 
 /// Reads and writes the small files of a data directory, with redundant copies against corruption.
 ///
-/// These are `STAGE`, `FOUNDING`, `ADDRESSES`, `REVOKED` and `*.note`. Each keeps its plain bytes,
-/// and has two copies with checksums once a [`Scrubber`](crate::Scrubber) has run.
+/// These are `STAGE`, `FOUNDING`, `ADDRESSES`, `REVOKED`, `VOTERS` and `*.note`. Each keeps its
+/// plain bytes, and has two copies with checksums once a [`Scrubber`](crate::Scrubber) has run.
 #[derive(Clone, Debug)]
 pub struct Inventory {
     root: Arc<dyn Disk>,
@@ -56,7 +56,7 @@ pub(crate) enum Content {
 impl Inventory {
     /// Uses the inventory of the directory at `root`, whose [id](crate::DataDir::store) is `store`.
     pub fn new(root: Arc<dyn Disk>, store: [u8; 16]) -> Self {
-        Self { root, store }
+        Self { root: Arc::new(Retrying(root)), store }
     }
 
     /// Returns the content of a small file, or `None` if it was never written.
@@ -238,7 +238,7 @@ pub(crate) enum Check {
 
 pub(crate) fn is_small_file(name: &str) -> bool {
     let group = name.strip_prefix('g').and_then(|it| it.strip_suffix(".note"));
-    ["STAGE", "FOUNDING", "ADDRESSES", "REVOKED"].contains(&name)
+    ["STAGE", "FOUNDING", "ADDRESSES", "REVOKED", "VOTERS"].contains(&name)
         || group.is_some_and(|it| it.parse::<u32>().is_ok())
 }
 

@@ -34,8 +34,8 @@ pub use checkpoint::{
     PairReader, Pin, Seal, Stage, Staged, Summary, Tally,
 };
 pub use data_dir::{
-    CHECKPOINT_DIR, DataDir, DataDirError, DataMode, EmptyDir, Findings, Hex, Identity, Scrubber,
-    StateSource,
+    CHECKPOINT_DIR, DamagedCheckpoint, DataDir, DataDirError, DataMode, EmptyDir, Examination,
+    Findings, Hex, Identity, Scrubber, StateSource,
 };
 pub use disk::{Disk, DiskFile, MemoryDisk, OpenMode, RealDisk, SECTOR_BYTES};
 #[cfg(feature = "sim-disk")]

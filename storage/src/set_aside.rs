@@ -7,7 +7,7 @@ use crate::disk::open_if_exists;
 use crate::{Disk, OpenMode};
 
 /// Stored; must not change.
-const PREFIX: &str = "damaged-";
+pub(crate) const PREFIX: &str = "damaged-";
 
 /// Sets files of the log and of the checkpoints aside.
 #[derive(Clone, Debug)]
@@ -19,33 +19,56 @@ pub(crate) struct SetAside {
 
 impl SetAside {
     /// Moves those of the files that exist into a new directory, durably and one after the other.
+    ///
+    /// A file that cannot move there, because it is on another file system or no inode is left,
+    /// stays in its directory as `damaged-N.NAME`.
     pub(crate) fn take(&self, paths: impl IntoIterator<Item = String>) -> io::Result<()> {
-        let (root, mut target) = (&*self.root, None);
+        let (root, target) = (&*self.root, next(&*self.root, "")?);
+        let exists = |path: &str| open_if_exists(root, path, OpenMode::Read).map(|it| it.is_some());
         for path in paths.into_iter().map(|path| format!("{}{path}", self.data)) {
-            if open_if_exists(root, &path, OpenMode::Read)?.is_some() {
-                let dir = target.take().map_or_else(|| create(root), Ok)?;
-                move_file(root, &path, target.insert(dir))?;
+            if exists(&path)?
+                && let Err(error) = move_file(root, &path, &target)
+            {
+                // The file may have moved before the failure.
+                exists(&path)?.then_some(()).ok_or(error)?;
+                remove_empty_parents(root, &format!("{target}/{path}"));
+                rename_in_place(root, &path)?;
             }
         }
         Ok(())
     }
 }
 
-fn numbers(root: &dyn Disk) -> io::Result<Vec<u32>> {
-    let number = |name: &String| name.strip_prefix(PREFIX)?.parse().ok();
-    let mut numbers: Vec<_> = root.list("")?.iter().filter_map(number).collect();
-    numbers.sort_unstable();
-    Ok(numbers)
+fn rename_in_place(root: &dyn Disk, path: &str) -> io::Result<()> {
+    let (dir, name) = path.rsplit_once('/').expect("the log and the checkpoints have directories");
+    root.rename(path, &format!("{dir}/{}.{name}", next(root, dir)?))?;
+    root.sync_dir(dir)
+}
+
+fn remove_empty_parents(root: &dyn Disk, path: &str) {
+    // The call fails for a directory that has files, or was never created.
+    path.rmatch_indices('/').for_each(|(at, _)| drop(root.remove_dir(&path[..at])));
 }
 
 /// Returns the existing directories, the newest last.
 pub(crate) fn list(root: &dyn Disk) -> io::Result<Vec<String>> {
-    Ok(numbers(root)?.iter().map(|number| format!("{PREFIX}{number}")).collect())
+    let number = |name: &String| name.strip_prefix(PREFIX)?.parse().ok();
+    let mut numbers: Vec<u32> = root.list("")?.iter().filter_map(number).collect();
+    numbers.sort_unstable();
+    Ok(numbers.iter().map(|number| format!("{PREFIX}{number}")).collect())
 }
 
-/// Creates the next directory, and returns its name.
+/// Returns `damaged-N` with a number that no name in `dir` has.
+fn next(root: &dyn Disk, dir: &str) -> io::Result<String> {
+    let number = |name: &String| name.strip_prefix(PREFIX)?.split('.').next()?.parse::<u32>().ok();
+    let last = root.list(dir)?.iter().filter_map(number).max().unwrap_or(0);
+    Ok(format!("{PREFIX}{}", u64::from(last) + 1))
+}
+
+/// Returns an empty directory: the newest one if a failed attempt has left it, or else a new one.
 pub(crate) fn create(root: &dyn Disk) -> io::Result<String> {
-    let name = format!("{PREFIX}{}", u64::from(numbers(root)?.pop().unwrap_or(0)) + 1);
+    let unused = list(root)?.pop().filter(|dir| root.list(dir).is_ok_and(|it| it.is_empty()));
+    let name = unused.map_or_else(|| next(root, ""), Ok)?;
     root.create_dir_all(&name)?;
     root.sync_dir("").map(|()| name)
 }
@@ -54,6 +77,7 @@ pub(crate) fn create(root: &dyn Disk) -> io::Result<String> {
 pub(crate) fn move_file(root: &dyn Disk, path: &str, target: &str) -> io::Result<()> {
     let to = format!("{target}/{path}");
     root.create_dir_all(parent(&to))?;
+    root.sync_dir("")?;
     parent(&to).match_indices('/').try_for_each(|(at, _)| root.sync_dir(&to[..at]))?;
     root.rename(path, &to)?;
     root.sync_dir(parent(&to))?;

@@ -84,7 +84,7 @@ impl StorageBackend for FileBackend {
     }
 }
 
-const PAGE_BYTES: usize = 4096;
+pub(super) const PAGE_BYTES: usize = 4096;
 
 /// redb on a read-only [`DiskFile`]. redb writes even on open; those writes stay in memory.
 #[derive(Debug)]

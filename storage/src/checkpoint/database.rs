@@ -3,11 +3,28 @@
 use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use super::page_sums::PageSums;
+use crate::disk::Fence;
+
 /// redb commits when it closes a database, and panics if it reads a corrupt page on the way.
 #[derive(Debug)]
-pub(super) struct Database(Option<redb::Database>);
+pub(super) struct Database {
+    redb: Option<redb::Database>,
+    sums: PageSums,
+    /// Keeps that commit from reading a file that is open only for reading. Its pages may be
+    /// unchecked, or a writer may have reused them.
+    fence: Option<Fence>,
+}
 
 impl Database {
+    pub(super) const fn new(redb: redb::Database, sums: PageSums, fence: Option<Fence>) -> Self {
+        Self { redb: Some(redb), sums, fence }
+    }
+
+    pub(super) fn sums(&self) -> PageSums {
+        self.sums.clone()
+    }
+
     /// Returns the size of the pairs and their B-tree.
     pub(super) fn live_bytes(&self) -> Result<u64, redb::Error> {
         let transaction = self.begin_write()?;
@@ -17,29 +34,24 @@ impl Database {
     }
 }
 
-impl From<redb::Database> for Database {
-    fn from(database: redb::Database) -> Self {
-        Self(Some(database))
-    }
-}
-
 impl Deref for Database {
     type Target = redb::Database;
 
     fn deref(&self) -> &Self::Target {
-        self.0.as_ref().expect("only `drop` takes the database")
+        self.redb.as_ref().expect("only `drop` takes the database")
     }
 }
 
 impl DerefMut for Database {
     fn deref_mut(&mut self) -> &mut Self::Target {
-        self.0.as_mut().expect("only `drop` takes the database")
+        self.redb.as_mut().expect("only `drop` takes the database")
     }
 }
 
 impl Drop for Database {
     fn drop(&mut self) {
+        self.fence = None;
         // That commit holds no data. The next use of the corrupt page reports it.
-        let _ = catch_unwind(AssertUnwindSafe(|| drop(self.0.take())));
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(self.redb.take())));
     }
 }

@@ -9,9 +9,10 @@ use super::backend::{FileBackend, OverlayBackend};
 use super::database::Database;
 use super::error::{CheckpointError, catch_corruption};
 use super::meta::{CheckpointMeta, decode_meta};
+use super::page_sums::PageSums;
 use super::summary::Summary;
 use super::tables::{META, META_KEY, create_tables};
-use crate::disk::{open_if_exists, remove_if_exists};
+use crate::disk::{Fence, open_if_exists, remove_if_exists};
 use crate::{CHECKPOINT_DIR, Disk, DiskFile, Group, OpenMode};
 
 /// How a checkpoint file is opened.
@@ -56,15 +57,17 @@ pub(super) fn prepare(
     disk: &dyn Disk,
     paths: &Paths,
     cache_bytes: usize,
-) -> Result<(), CheckpointError> {
+) -> Result<PageSums, CheckpointError> {
     let failed = || CheckpointError::io(format!("create {}", paths.file));
     remove_if_exists(disk, &paths.new).map_err(failed())?;
     let file = disk.open(&paths.new, OpenMode::CreateNew).map_err(failed())?;
     // Closed at once, because the caller opens it under its final name.
-    drop(create_database(file, cache_bytes).map_err(|error| redb_error(error, &paths.new))?);
+    let sums =
+        create_database(file, cache_bytes).map_err(|error| redb_error(error, &paths.new))?.sums();
     disk.rename(&paths.new, &paths.file)
         .and_then(|()| disk.sync_dir(CHECKPOINT_DIR))
-        .map_err(failed())
+        .map_err(failed())?;
+    Ok(sums)
 }
 
 /// Creates a database with empty tables in an empty file.
@@ -72,9 +75,10 @@ pub(super) fn create_database(
     file: Box<dyn DiskFile>,
     cache_bytes: usize,
 ) -> Result<Database, redb::Error> {
-    let database = builder(cache_bytes).create_with_backend(FileBackend::new(file))?;
+    let sums = PageSums::default();
+    let database = builder(cache_bytes).create_with_backend(FileBackend::new(sums.guard(file)))?;
     create_tables(&database)?;
-    Ok(Database::from(database))
+    Ok(Database::new(database, sums, None))
 }
 
 /// Like [`open_checkpoint`], but checks all pages first if the file is opened for writing.
@@ -88,12 +92,14 @@ pub(super) fn open_checked(
     mode: CheckpointMode,
     cache_bytes: usize,
 ) -> Result<Current, CheckpointError> {
-    let check = || check_file(disk, path, cache_bytes);
+    // The check reads every page that is in use, and so learns their checksums.
+    let sums = &PageSums::default();
+    let check = || check_file(disk, path, cache_bytes, sums);
     if mode == CheckpointMode::Create {
         // A repair is no reason to refuse: the checksums match, but a failed commit leaked pages.
         check()?;
     }
-    match open_checkpoint(disk, path, mode, cache_bytes) {
+    match open_checkpoint(disk, path, mode, cache_bytes, sums) {
         // A corrupt format number must not pass for a later version.
         Err(error @ CheckpointError::Newer { .. }) => check().and(Err(error)),
         opened => opened,
@@ -105,8 +111,9 @@ pub(super) fn check_file(
     disk: &dyn Disk,
     path: &str,
     cache_bytes: usize,
+    sums: &PageSums,
 ) -> Result<bool, CheckpointError> {
-    let open = || open_database(disk, path, CheckpointMode::ReadOnly, cache_bytes);
+    let open = || open_database(disk, path, CheckpointMode::ReadOnly, cache_bytes, sums);
     check_pages(&mut catch_corruption(path, open)?, path)
 }
 
@@ -122,9 +129,10 @@ pub(super) fn open_checkpoint(
     path: &str,
     mode: CheckpointMode,
     cache_bytes: usize,
+    sums: &PageSums,
 ) -> Result<Current, CheckpointError> {
     catch_corruption(path, || {
-        let database = open_database(disk, path, mode, cache_bytes)?;
+        let database = open_database(disk, path, mode, cache_bytes, sums)?;
         let latest = read_meta(&database, path)?;
         Ok(Current { database: Some(Arc::new(database)), latest })
     })
@@ -135,6 +143,7 @@ pub(super) fn open_database(
     path: &str,
     mode: CheckpointMode,
     cache_bytes: usize,
+    sums: &PageSums,
 ) -> Result<Database, CheckpointError> {
     let open_mode = match mode {
         CheckpointMode::Create => OpenMode::Write,
@@ -144,15 +153,21 @@ pub(super) fn open_database(
         io::ErrorKind::NotFound => CheckpointError::Missing { path: path.to_owned() },
         _ => CheckpointError::io(format!("open {path}"))(error),
     })?;
-    let opened = match mode {
-        CheckpointMode::Create => builder(cache_bytes).create_with_backend(FileBackend::new(file)),
+    let file = sums.guard(file);
+    let (opened, fence) = match mode {
+        CheckpointMode::Create => {
+            (builder(cache_bytes).create_with_backend(FileBackend::new(file)), None)
+        }
         CheckpointMode::ReadOnly => {
+            let (file, fence) = Fence::around(file);
             let overlay =
                 OverlayBackend::new(file).map_err(CheckpointError::io(format!("open {path}")))?;
-            builder(cache_bytes).create_with_backend(overlay)
+            (builder(cache_bytes).create_with_backend(overlay), Some(fence))
         }
     };
-    opened.map(Database::from).map_err(|error| redb_error(error.into(), path))
+    opened
+        .map(|it| Database::new(it, sums.clone(), fence))
+        .map_err(|error| redb_error(error.into(), path))
 }
 
 fn builder(cache_bytes: usize) -> Builder {

@@ -6,8 +6,8 @@ use super::database::Database;
 use super::error::WRONG_PAIRS;
 use super::file::{Paths, check_file, exists, open_checkpoint};
 use super::first_error::FirstError;
+use super::page_sums::PageSums;
 use super::{CheckpointError, CheckpointMode, CheckpointStore, PairReader, Pin};
-use crate::disk::{Fence, Fenced};
 use crate::{Disk, Group, OpenMode};
 
 /// The largest file whose redb pages a scrub checks. That check blocks new checkpoints, so the
@@ -27,9 +27,6 @@ pub(crate) struct FileId(Weak<Database>);
 /// Reads the pairs of a checkpoint through a second handle, which has none of them in its cache.
 #[derive(Debug)]
 pub(crate) struct CheckpointScan {
-    /// Must be dropped first: when redb closes the handle, it reads pages that the store may have
-    /// reused.
-    _fence: Fence,
     tables: Vec<PairReader>,
     first_error: Arc<FirstError>,
     path: String,
@@ -41,7 +38,7 @@ impl CheckpointStore {
     /// Opens the checkpoint of a stopped node for reading, and checks all of it.
     pub(crate) fn examine(disk: Arc<dyn Disk>, group: Group) -> Result<Self, CheckpointError> {
         if exists(&*disk, &checkpoint_path(group))? {
-            check_file(&*disk, &checkpoint_path(group), CACHE_BYTES)?;
+            check_file(&*disk, &checkpoint_path(group), CACHE_BYTES, &PageSums::default())?;
         }
         let store = Self::open(disk, group, CheckpointMode::ReadOnly, CACHE_BYTES)?;
         let scan = store.scan().map_err(|error| store.damage().unwrap_or(error))?;
@@ -60,7 +57,7 @@ impl CheckpointStore {
     }
 
     /// Returns the damage that a reader or a writer has met, such as a backup.
-    pub(crate) fn damage(&self) -> Option<CheckpointError> {
+    pub fn damage(&self) -> Option<CheckpointError> {
         damage(&self.first_error, &self.paths.file)
     }
 
@@ -73,12 +70,18 @@ impl CheckpointStore {
         if self.current().database.is_none() {
             return Ok(None);
         }
-        let ((disk, fence), path) = (Fenced::new(Arc::clone(&self.disk)), &self.paths.file);
+        let (disk, path) = (&*self.disk, &self.paths.file);
         let file = disk.open(path, OpenMode::Read).inspect(|file| file.evict_cache());
         if file.and_then(|it| it.len()).is_ok_and(|len| len <= PAGE_CHECK_BYTES_MAX) {
-            check_file(&disk, path, CACHE_BYTES)?;
+            check_file(disk, path, CACHE_BYTES, &PageSums::default())?;
         }
-        let stored = open_checkpoint(&disk, path, CheckpointMode::ReadOnly, CACHE_BYTES)?;
+        let stored = open_checkpoint(
+            disk,
+            path,
+            CheckpointMode::ReadOnly,
+            CACHE_BYTES,
+            &PageSums::default(),
+        )?;
         let database = stored.database.expect("the file is open");
         if stored.latest != self.current().latest {
             let what = "it does not hold the last checkpoint".into();
@@ -89,13 +92,7 @@ impl CheckpointStore {
         let second = Pin::new(database, latest, path, Arc::clone(&first_error))
             .map_err(|error| damage(&first_error, path).unwrap_or(error))?;
         let tables = vec![PairReader::machine(&second), PairReader::host(&second)];
-        Ok(Some(CheckpointScan {
-            _fence: fence,
-            tables,
-            first_error,
-            path: path.clone(),
-            _pin: pin,
-        }))
+        Ok(Some(CheckpointScan { tables, first_error, path: path.clone(), _pin: pin }))
     }
 }
 

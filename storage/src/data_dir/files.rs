@@ -28,7 +28,7 @@ pub(super) fn data_path(switched: u32) -> String {
 pub(super) fn copy_checkpoints(data: &dyn Disk, to: &dyn Disk) -> io::Result<()> {
     to.create_dir_all(CHECKPOINT_DIR)?;
     for name in list_if_exists(data, CHECKPOINT_DIR)? {
-        if name.ends_with(CHECKPOINT_SUFFIX) {
+        if name.ends_with(CHECKPOINT_SUFFIX) && holds_data(&name) {
             let path = format!("{CHECKPOINT_DIR}/{name}");
             copy_file(data, &path, to, &path)?;
         }
@@ -104,12 +104,21 @@ pub(super) fn remove_inactive(disk: &dyn Disk, active: u32) -> io::Result<()> {
     inactive.try_for_each(|number| remove_data(disk, number))
 }
 
-/// Lists the files in `data` as directory and name, except spare segments.
+/// Returns whether a file in the directory of the log is a spare segment.
+pub(super) fn is_spare(name: &str) -> bool {
+    name.starts_with("spare-")
+}
+
+fn holds_data(name: &str) -> bool {
+    !is_spare(name) && !name.starts_with(set_aside::PREFIX)
+}
+
+/// Lists the files in `data` as directory and name, except those that are spare or set aside.
 fn list_data(data: &dyn Disk) -> io::Result<Vec<(&'static str, String)>> {
     let mut files = Vec::new();
     for dir in [LOG_DIR, CHECKPOINT_DIR] {
         let names = list_if_exists(data, dir)?.into_iter();
-        files.extend(names.filter(|name| !name.starts_with("spare-")).map(|name| (dir, name)));
+        files.extend(names.filter(|name| holds_data(name)).map(|name| (dir, name)));
     }
     Ok(files)
 }

@@ -1,17 +1,17 @@
 //! Finds and mends the damage of a node that is starting.
 
-use std::io;
+use std::{fmt, io};
 
 use super::coverage::{Coverage, Outline};
 use super::error::{DataDirError, disk_error};
-use super::{DataDir, DataMode};
+use super::{CHECKPOINT_DIR, DataDir, DataMode, room};
 use crate::checkpoint::checkpoint_path;
 use crate::disk::open_if_exists;
 use crate::inventory::{Check, INVENTORY_DIR};
 use crate::log::ExaminedLog;
 use crate::{
-    CheckpointError, CheckpointMode, CheckpointStore, Group, Index, Log, LogConfig, LogMode,
-    OpenMode, Opening,
+    CheckpointError, CheckpointMeta, CheckpointMode, CheckpointStore, Group, Index, Log, LogConfig,
+    LogMode, OpenMode, Opening, Recovered,
 };
 
 /// Where a group gets its state if its checkpoint is damaged, and its log is trimmed.
@@ -27,13 +27,29 @@ pub enum StateSource {
     Database,
 }
 
-/// A damaged checkpoint that must be dropped or replaced.
-struct Replacement {
-    group: Group,
+/// The damage of a directory whose log has every vote and every entry that it needs.
+#[derive(Debug)]
+pub struct Examination<'a> {
+    directory: &'a DataDir,
+    config: &'a LogConfig,
+    /// `None` if the directory has never had a log.
+    log: Option<ExaminedLog>,
+    checkpoints: Vec<DamagedCheckpoint>,
+}
+
+/// A damaged or missing checkpoint, with what is left of its group.
+#[derive(Debug)]
+pub struct DamagedCheckpoint {
+    /// The group.
+    pub group: Group,
+    /// Whether a replay of the log gives the state.
+    pub has_whole_log: bool,
+    /// The inventory's record of the checkpoint, if the log continues it. An engine can vote with
+    /// this record and the log.
+    pub record: Option<CheckpointMeta>,
+    /// The log after that record.
+    pub log: Recovered,
     cause: CheckpointError,
-    /// The metadata for the empty checkpoint that replaces it, or `None` if the log has all
-    /// entries, or the inventory has no record.
-    outline: Option<Outline>,
 }
 
 impl DataDir {
@@ -59,11 +75,18 @@ impl DataDir {
         self.check_small_files()
     }
 
-    /// Reads all files, mends their damage, and describes it. The log and the checkpoints must not
-    /// be open. Files that the directory no longer uses go to `damaged-N`.
+    /// Returns whether the directory has a valid inventory. Without one, a [check](Self::check)
+    /// cannot notice lost files, or a lost end of the log.
     ///
-    /// A damaged checkpoint is dropped if the log has all its entries. Otherwise, if the state has
-    /// another `source`, it is replaced by one without pairs and without a position.
+    /// # Errors
+    ///
+    /// If the disk fails.
+    pub fn has_inventory(&self) -> Result<bool, DataDirError> {
+        self.inventory().is_current().map_err(inventory_error)
+    }
+
+    /// [Examines](Self::examine) the directory, and [mends](Examination::mend) it if the log or
+    /// `source` can replace each damaged checkpoint.
     ///
     /// # Errors
     ///
@@ -78,43 +101,51 @@ impl DataDir {
         if self.mode == DataMode::ReadOnly {
             return Err(DataDirError::ReadOnly);
         }
-        let (mut findings, mut coverage) = (self.check_small_files()?, self.coverage()?);
+        let examination = self.examine(config)?;
+        let lacks_source = |it: &&DamagedCheckpoint| match source {
+            StateSource::Nowhere => !it.has_whole_log,
+            StateSource::Peers => !it.has_whole_log && it.record.is_none(),
+            StateSource::Database => false,
+        };
+        match examination.checkpoints.iter().find(lacks_source) {
+            Some(lost) => Err(DataDirError::Lost { what: lost.to_string() }),
+            None => examination.mend(),
+        }
+    }
+
+    /// Reads all files, and changes nothing. The log and the checkpoints must not be open.
+    ///
+    /// # Errors
+    ///
+    /// [Damage](DataDirError::damage) that may have destroyed a vote or an entry, or a disk error.
+    pub fn examine<'a>(&'a self, config: &'a LogConfig) -> Result<Examination<'a>, DataDirError> {
+        self.compare_small_files(Check::Report)?;
+        let (coverage, mut checkpoints) = (self.coverage()?, Vec::new());
         if !self.manifest.has_log {
-            return Ok(findings);
+            return Ok(Examination { directory: self, config, log: None, checkpoints });
         }
         let groups = || (0..self.identity().groups).map(Group::new);
+        let outline = |group: Group| coverage.checkpoints.get(&group.number());
         let stores = Vec::from_iter(groups().map(|it| CheckpointStore::examine(self.disk(), it)));
         let watermarks = stores.iter().flatten().filter_map(|it| Some(it.latest()?.log_watermark));
+        let floor = |group| outline(group).map_or(Index::MAX, |it| it.index);
         let opening = Opening {
             store: self.store(),
             durable_lsn: watermarks.max().unwrap_or(0),
-            floors: groups().map(|group| (group, Index::MAX)).collect(),
+            floors: groups().map(|group| (group, floor(group))).collect(),
             mode: LogMode::ReadOnly,
         };
-        let log = ExaminedLog::new(&*self.data, config, opening, &coverage.log)?;
+        let mut log = ExaminedLog::new(&*self.data, config, opening, &coverage.log)?;
         self.check_log_end(log.durable_lsn())?;
-        let mut replacements = Vec::new();
         for (group, store) in groups().zip(stores) {
-            let outline = coverage.checkpoints.get(&group.number()).cloned();
-            replacements.extend(replacement(group, store, outline, &log, source)?);
+            checkpoints.extend(DamagedCheckpoint::find(
+                group,
+                store,
+                outline(group),
+                log.take(group),
+            )?);
         }
-        findings.extend(log.mend(self.disk(), config.clone(), self.set_aside())?);
-        if replacements.is_empty() {
-            return Ok(findings);
-        }
-        let paths = replacements.iter().map(|it| checkpoint_path(it.group));
-        self.set_aside().take(paths).map_err(disk_error("set a damaged checkpoint aside"))?;
-        for Replacement { group, cause, outline } in replacements {
-            if let Some(outline) = outline {
-                let store = CheckpointStore::open(self.disk(), group, CheckpointMode::Create, 0)?;
-                store.replace(store.draft()?, outline.without_state())?;
-            } else {
-                coverage.checkpoints.remove(&group.number());
-            }
-            findings.push(cause.finding());
-        }
-        coverage.write(&self.inventory()).map_err(inventory_error)?;
-        Ok(findings)
+        Ok(Examination { directory: self, config, log: Some(log), checkpoints })
     }
 
     fn check_log_end(&self, last: u64) -> Result<(), DataDirError> {
@@ -135,8 +166,15 @@ impl DataDir {
     }
 
     pub(super) fn check_small_files(&self) -> Result<Vec<String>, DataDirError> {
+        self.compare_small_files(if self.mode == DataMode::ReadOnly {
+            Check::Report
+        } else {
+            Check::Mend
+        })
+    }
+
+    fn compare_small_files(&self, how: Check) -> Result<Vec<String>, DataDirError> {
         let inventory = self.inventory();
-        let how = if self.mode == DataMode::ReadOnly { Check::Report } else { Check::Mend };
         let names = inventory.names().map_err(inventory_error)?;
         if how == Check::Mend && !names.is_empty() {
             self.recorded_watermark()?;
@@ -148,34 +186,80 @@ impl DataDir {
     }
 }
 
-/// Decides whether the checkpoint of `group` can stay.
-fn replacement(
-    group: Group,
-    store: Result<CheckpointStore, CheckpointError>,
-    outline: Option<Outline>,
-    log: &ExaminedLog,
-    source: StateSource,
-) -> Result<Option<Replacement>, DataDirError> {
-    let ((first, last, reset), path) = (log.extent(group), checkpoint_path(group));
-    let held = store.and_then(|mut store| store.recover(reset).map(|_| store.latest()));
-    let cause = match held {
-        Ok(None) if outline.is_some() || first > 1 => CheckpointError::Missing { path },
-        Ok(Some(meta)) if first > meta.index + 1 => {
-            CheckpointError::Damaged { path, what: "it is older than the log".into() }
+impl Examination<'_> {
+    /// Returns the checkpoints that [`mend`](Self::mend) would give up.
+    pub fn checkpoints(&self) -> &[DamagedCheckpoint] {
+        &self.checkpoints
+    }
+
+    /// Mends all damage, and describes it. Files that are no longer used go to `damaged-N`.
+    ///
+    /// A damaged checkpoint is dropped if the log has all its entries. Otherwise it is replaced by
+    /// one without pairs and without a position, so the state must have another source.
+    ///
+    /// # Errors
+    ///
+    /// The directory is read-only, the disk has no room, or it fails.
+    pub fn mend(self) -> Result<Vec<String>, DataDirError> {
+        let Self { directory, config, log, checkpoints } = self;
+        if directory.mode == DataMode::ReadOnly {
+            return Err(DataDirError::ReadOnly);
         }
-        Ok(_) => return Ok(None),
-        Err(error) if error.is_damage() => error,
-        Err(error) => return Err(error.into()),
-    };
-    let index = outline.as_ref().map_or(0, |it| it.index);
-    if first == 1 && last >= index {
-        Ok(Some(Replacement { group, cause, outline: None }))
-    } else if source == StateSource::Database || source == StateSource::Peers && first <= index + 1
-    {
-        Ok(Some(Replacement { group, cause, outline }))
-    } else {
-        let what = format!("{}, and the log begins at index {first}", cause.finding());
-        Err(DataDirError::Lost { what })
+        let (mut findings, mut coverage) = (directory.check_small_files()?, directory.coverage()?);
+        if let Some(log) = log {
+            findings.extend(log.mend(directory.disk(), config.clone(), directory.set_aside())?);
+        }
+        if checkpoints.is_empty() {
+            return Ok(findings);
+        }
+        room::check_files(&*directory.data, CHECKPOINT_DIR, room::FILES_FOR_CHECKPOINT)
+            .map_err(disk_error("create the files for a new checkpoint"))?;
+        let paths = checkpoints.iter().map(|it| checkpoint_path(it.group));
+        directory.set_aside().take(paths).map_err(disk_error("set a damaged checkpoint aside"))?;
+        for DamagedCheckpoint { group, has_whole_log, cause, .. } in checkpoints {
+            if has_whole_log {
+                coverage.checkpoints.remove(&group.number());
+            } else if let Some(outline) = coverage.checkpoints.get(&group.number()) {
+                let store =
+                    CheckpointStore::open(directory.disk(), group, CheckpointMode::Create, 0)?;
+                store.replace(store.draft()?, outline.clone().without_state())?;
+            }
+            findings.push(cause.finding());
+        }
+        coverage.write(&directory.inventory()).map_err(inventory_error)?;
+        Ok(findings)
+    }
+}
+
+impl DamagedCheckpoint {
+    /// Returns `None` if the checkpoint of `group` is intact, and the log continues it.
+    fn find(
+        group: Group,
+        store: Result<CheckpointStore, CheckpointError>,
+        outline: Option<&Outline>,
+        (last, log): (Index, Recovered),
+    ) -> Result<Option<Self>, DataDirError> {
+        let (first, path) = (log.first.max(1), checkpoint_path(group));
+        let held = store.and_then(|mut store| store.recover_for(&log).map(|_| store.latest()));
+        let cause = match held {
+            Ok(None) if outline.is_some() || first > 1 => CheckpointError::Missing { path },
+            Ok(Some(meta)) if first > meta.index + 1 => {
+                CheckpointError::Damaged { path, what: "it is older than the log".into() }
+            }
+            Ok(_) => return Ok(None),
+            Err(error) if error.is_damage() => error,
+            Err(error) => return Err(error.into()),
+        };
+        let has_whole_log = first == 1 && last >= outline.map_or(0, |it| it.index);
+        let record =
+            outline.filter(|it| first <= it.index + 1).cloned().map(Outline::without_state);
+        Ok(Some(Self { group, has_whole_log, record, log, cause }))
+    }
+}
+
+impl fmt::Display for DamagedCheckpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, and the log begins at index {}", self.cause.finding(), self.log.first)
     }
 }
 

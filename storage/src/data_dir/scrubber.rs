@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use super::DataDir;
 use super::coverage::{Coverage, Outline};
 use super::error::{DataDirError, disk_error};
 use super::manifest::{MANIFEST, Manifest, write_manifest};
-use crate::checkpoint::{CheckpointScan, FileId};
+use super::{CHECKPOINT_DIR, DataDir, room};
+use crate::checkpoint::{CheckpointScan, FileId, checkpoint_path};
 use crate::inventory::{Check, Content, Inventory, WATERMARK, read_file};
 use crate::log::{LogScrub, SegmentScan};
-use crate::{CheckpointError, CheckpointStore, Disk, Group, Index, LogReader};
+use crate::{CheckpointError, CheckpointStore, Disk, Group, Index, LogReader, OpenMode, set_aside};
 
 /// Checks the files of an open directory for damage. Like the log, it has no thread of its own.
 #[derive(Debug)]
@@ -83,9 +83,11 @@ impl Scrubber {
     /// # Errors
     ///
     /// If the disk fails. The inventory then stays out of date until a later call succeeds, and
-    /// cannot reveal the loss of newer writes.
+    /// cannot reveal the loss of newer writes. The call also reports a failed mending of the log.
     pub fn record(&mut self) -> Result<(), DataDirError> {
-        self.try_record().map_err(disk_error("store its inventory"))
+        let mended = self.log.take_mending_failure();
+        self.try_record().map_err(disk_error("store its inventory"))?;
+        Ok(mended?)
     }
 
     fn try_record(&mut self) -> io::Result<()> {
@@ -158,7 +160,7 @@ impl Scrubber {
             }
             Task::Segment(segment) => self.log.scan(&*self.data, segment)?.map(Task::Blocks),
             Task::Blocks(mut scan) => self.log.step(&mut scan)?.then_some(Task::Blocks(scan)),
-            Task::Checkpoint(group) if self.damaged_checkpoints.contains_key(&group) => None,
+            Task::Checkpoint(group) if self.store(group).damage().is_some() => None,
             Task::Checkpoint(group) => {
                 match (self.store(group).file_id(), self.store(group).scan()) {
                     (file, Ok(scan)) => scan.map(|scan| Task::Pairs(group, file, scan)),
@@ -167,7 +169,12 @@ impl Scrubber {
                 }
             }
             Task::Pairs(group, file, mut scan) => match scan.step() {
-                Ok(has_more) => has_more.then_some(Task::Pairs(group, file, scan)),
+                Ok(true) => Some(Task::Pairs(group, file, scan)),
+                Ok(false) => {
+                    // The fault of an earlier read may have passed.
+                    self.damaged_checkpoints.remove(&group);
+                    None
+                }
                 // After a full disk, the store has opened its file again, without the pin.
                 Err(_) if !self.store(group).has_file(&file) => None,
                 Err(error) => self.note(group, file, error).map(|()| None)?,
@@ -198,6 +205,21 @@ impl Scrubber {
         }
     }
 
+    /// Returns how many bytes would stay free if the damaged checkpoints were set aside and
+    /// replaced, or `None` if no files can be created. The estimate of their size may be too low.
+    pub fn room_after_replacement(&self) -> Option<u64> {
+        room::check_files(&*self.data, CHECKPOINT_DIR, room::FILES_FOR_CHECKPOINT).ok()?;
+        let len = |group: &Group| self.data.open(&checkpoint_path(*group), OpenMode::Read)?.len();
+        // A file in use has one to three times the size of a new one.
+        let needed = self.damaged_checkpoints.keys().flat_map(len).sum::<u64>() / 2;
+        Some(self.data.free_bytes().unwrap_or(u64::MAX).saturating_sub(needed))
+    }
+
+    /// Returns whether a directory `damaged-N` is known to exist.
+    pub fn has_files_set_aside(&self) -> bool {
+        set_aside::list(&*self.root).is_ok_and(|it| !it.is_empty())
+    }
+
     fn store(&self, group: Group) -> &CheckpointStore {
         &self.checkpoints[group.number() as usize]
     }
@@ -224,8 +246,9 @@ impl Scrubber {
         if !error.is_damage() {
             return Err(error.into());
         }
-        self.unreported.push(error.finding());
-        self.damaged_checkpoints.insert(group, file);
+        if self.damaged_checkpoints.insert(group, file).is_none() {
+            self.unreported.push(error.finding());
+        }
         Ok(())
     }
 }

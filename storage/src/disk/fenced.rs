@@ -6,6 +6,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use super::{Disk, DiskFile, OpenMode};
 
@@ -24,6 +25,14 @@ impl Fenced {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> (Self, Fence) {
         let is_revoked = Arc::<RwLock<bool>>::default();
         (Self { disk, is_revoked: Arc::clone(&is_revoked) }, Fence(is_revoked))
+    }
+}
+
+impl Fence {
+    /// Like [`Fenced::new`], for one file.
+    pub(crate) fn around(file: Box<dyn DiskFile>) -> (Box<dyn DiskFile>, Self) {
+        let is_revoked = Arc::<RwLock<bool>>::default();
+        (Box::new(FencedFile { file, is_revoked: Arc::clone(&is_revoked) }), Self(is_revoked))
     }
 }
 
@@ -78,6 +87,10 @@ impl Disk for Fenced {
 
     fn free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes()
+    }
+
+    fn pause(&self, duration: Duration) {
+        self.disk.pause(duration);
     }
 
     fn lock(&self, path: &str) -> io::Result<Box<dyn Debug + Send + Sync>> {

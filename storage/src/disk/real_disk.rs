@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
+use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
 use std::io;
+use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread;
+use std::time::Duration;
 
-use rustix::io::Errno;
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, openat, renameat, unlinkat};
+use rustix::io::{Errno, retry_on_intr};
 use rustix::process::geteuid;
 
 use super::{Disk, DiskFile, OpenMode};
@@ -21,13 +24,25 @@ pub struct RealDisk {
     root: PathBuf,
     /// Cached directory handles, so that `sync_dir` works even at the open file limit.
     dirs: Arc<Mutex<BTreeMap<PathBuf, Arc<File>>>>,
+    /// For a pinned disk, the first directory that it has found at `root`.
+    pin: Option<Arc<OnceLock<Arc<File>>>>,
 }
 
 impl RealDisk {
     /// Uses the files under `root`. If it is missing, [`Disk::create_dir_all`] with `""` creates
     /// it.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into(), dirs: Arc::default() }
+        Self { root: root.into(), dirs: Arc::default(), pin: None }
+    }
+
+    /// Like [`new`](Self::new), but keeps to the first directory that it finds at `root`.
+    ///
+    /// While another directory is in its place, as after a late mount, only open files are usable.
+    pub fn pinned(root: impl Into<PathBuf>) -> Self {
+        let disk = Self { pin: Some(Arc::default()), ..Self::new(root) };
+        // The first operation reports an error.
+        let _ = disk.check_root();
+        disk
     }
 
     /// Returns the root directory.
@@ -35,9 +50,55 @@ impl RealDisk {
         &self.root
     }
 
-    fn path(&self, path: &str) -> PathBuf {
+    /// Pins the root of a pinned disk as soon as it exists. Fails if its path leads elsewhere.
+    fn check_root(&self) -> io::Result<()> {
+        let Some(pin) = &self.pin else { return Ok(()) };
+        let Some(root) = pin.get() else {
+            if !self.root.is_dir() {
+                return Ok(());
+            }
+            let root = self.directory(self.root.clone());
+            let root = root.map_err(|error| self.explain(&self.root, error))?;
+            pin.get_or_init(|| root);
+            return Ok(());
+        };
+        match fs::metadata(&self.root) {
+            Ok(now) if is_same_file(&now, &root.metadata()?) => Ok(()),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Err(io::Error::other(format!(
+                "{} is no longer the directory that this node has opened; if a volume was mounted \
+                 there, restart the node to use that data; otherwise move the directory back, or \
+                 run `quorate export` before the node stops",
+                self.root.display()
+            ))),
+        }
+    }
+
+    fn path(&self, path: &str) -> io::Result<PathBuf> {
         assert!(!path.split('/').any(|part| part == ".."), "a path leaves the root: {path}");
-        if path.is_empty() { self.root.clone() } else { self.root.join(path) }
+        self.check_root()?;
+        Ok(if path.is_empty() { self.root.clone() } else { self.root.join(path) })
+    }
+
+    /// Returns a directory, and a path relative to it. A mount directly after the check of the root
+    /// thus cannot redirect a change.
+    fn locate(&self, path: &str) -> io::Result<(BorrowedFd<'_>, PathBuf)> {
+        let whole = self.path(path)?;
+        let root = self.pin.as_ref().and_then(|pin| pin.get());
+        Ok(root.map_or((CWD, whole), |root| (root.as_fd(), path.into())))
+    }
+
+    fn open_file(&self, path: &str, mode: OpenMode) -> io::Result<File> {
+        let flags = match mode {
+            OpenMode::Read => OFlags::RDONLY,
+            OpenMode::Write => OFlags::RDWR,
+            OpenMode::Create => OFlags::RDWR | OFlags::CREATE,
+            OpenMode::CreateNew => OFlags::RDWR | OFlags::CREATE | OFlags::EXCL,
+        };
+        let (dir, name) = self.locate(path)?;
+        retry_on_intr(|| openat(dir, &name, flags | OFlags::CLOEXEC, Mode::from_raw_mode(0o666)))
+            .map(File::from)
+            .map_err(|error| self.explain(&self.root.join(path), error.into()))
     }
 
     /// Adds the file's owner and a remedy to a permission error. A single command run as root can
@@ -71,12 +132,11 @@ impl RealDisk {
     fn directory(&self, path: PathBuf) -> io::Result<Arc<File>> {
         let mut dirs = self.dirs.lock().unwrap_or_else(PoisonError::into_inner);
         let now = fs::metadata(&path)?;
-        if let Some(dir) = dirs.get(&path) {
-            let before = dir.metadata()?;
-            // Another directory may have replaced the cached one.
-            if (before.dev(), before.ino()) == (now.dev(), now.ino()) {
-                return Ok(Arc::clone(dir));
-            }
+        // Another directory may have replaced the cached one.
+        if let Some(dir) = dirs.get(&path)
+            && is_same_file(&dir.metadata()?, &now)
+        {
+            return Ok(Arc::clone(dir));
         }
         let dir = Arc::new(File::open(&path)?);
         dirs.insert(path, Arc::clone(&dir));
@@ -86,7 +146,7 @@ impl RealDisk {
 
 impl Disk for RealDisk {
     fn create_dir_all(&self, dir: &str) -> io::Result<()> {
-        let path = self.path(dir);
+        let path = self.path(dir)?;
         let parents = parents_of_new(&path);
         // Only the owner can access the data, regardless of the file modes.
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&path);
@@ -96,7 +156,7 @@ impl Disk for RealDisk {
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        let (path, mut names) = (self.path(dir), Vec::new());
+        let (path, mut names) = (self.path(dir)?, Vec::new());
         for entry in fs::read_dir(&path).map_err(|error| self.explain(&path, error))? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
@@ -105,33 +165,29 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &str, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        let mut options = OpenOptions::new();
-        options.read(true);
-        match mode {
-            OpenMode::Read => &mut options,
-            OpenMode::Write => options.write(true),
-            OpenMode::Create => options.write(true).create(true),
-            OpenMode::CreateNew => options.write(true).create_new(true),
-        };
-        let path = self.path(path);
-        let file = options.open(&path).map_err(|error| self.explain(&path, error))?;
-        Ok(Box::new(RealFile(Some(file))))
+        Ok(Box::new(RealFile(Some(self.open_file(path, mode)?))))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path(from), self.path(to))
+        let ((from_dir, from), (to_dir, to)) = (self.locate(from)?, self.locate(to)?);
+        Ok(renameat(from_dir, from, to_dir, to)?)
     }
 
     fn remove(&self, path: &str) -> io::Result<()> {
-        fs::remove_file(self.path(path))
+        let (dir, name) = self.locate(path)?;
+        Ok(unlinkat(dir, name, AtFlags::empty())?)
     }
 
     fn remove_dir(&self, dir: &str) -> io::Result<()> {
-        fs::remove_dir(self.path(dir))
+        fs::remove_dir(self.path(dir)?)
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        self.directory(self.path(dir))?.sync_all()
+        self.directory(self.path(dir)?)?.sync_all()
+    }
+
+    fn pause(&self, duration: Duration) {
+        thread::sleep(duration);
     }
 
     fn free_bytes(&self) -> Option<u64> {
@@ -140,13 +196,14 @@ impl Disk for RealDisk {
     }
 
     fn lock(&self, path: &str) -> io::Result<Box<dyn Debug + Send + Sync>> {
-        let path = self.path(path);
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false);
-        let file = options.open(&path).map_err(|error| self.explain(&path, error))?;
+        let file = self.open_file(path, OpenMode::Create)?;
         file.try_lock().map_err(lock_error)?;
         Ok(Box::new(Locked(file)))
     }
+}
+
+fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
 
 /// Explains a failed `flock`. NFS reports `ENOLCK` when its lock service is unavailable.
@@ -286,6 +343,24 @@ mod tests {
         fs::rename(&path, root.path().join("b")).unwrap();
         assert_eq!(disk.sync_dir("a").unwrap_err().kind(), io::ErrorKind::NotFound);
         assert_ne!(synced(), first);
+    }
+
+    #[test]
+    fn pinned_disk_leaves_another_directory_at_its_path_alone() {
+        let place = tempfile::tempdir().unwrap();
+        let [root, hidden] = ["root", "hidden"].map(|name| place.path().join(name));
+        let disk = RealDisk::pinned(&root);
+        disk.create_dir_all("").unwrap();
+        disk.open("own", OpenMode::Create).unwrap();
+        fs::rename(&root, &hidden).unwrap();
+        assert_eq!(disk.list("").unwrap_err().kind(), io::ErrorKind::Other, "it is not empty");
+        fs::create_dir(&root).unwrap();
+        fs::write(root.join("own"), "").unwrap();
+        assert!(disk.open("own", OpenMode::Write).is_err() && disk.create_dir_all("new").is_err());
+        assert!(disk.rename("own", "new").is_err() && disk.remove("own").is_err());
+        fs::remove_dir_all(&root).unwrap();
+        fs::rename(&hidden, &root).unwrap();
+        disk.remove("own").unwrap();
     }
 
     #[test]

@@ -79,6 +79,8 @@ struct Sim {
     /// No file can be opened.
     out_of_files: bool,
     capacity: Option<u64>,
+    /// The reads that fail, counted from the next one.
+    outage: Range<u64>,
     bad_ranges: Vec<(String, Range<u64>)>,
 }
 
@@ -155,6 +157,7 @@ impl SimDisk {
             out_of_files: false,
             capacity: None,
             bad_ranges: Vec::new(),
+            outage: 0..0,
         };
         Self { sim: Arc::new(Mutex::new(sim)) }
     }
@@ -208,6 +211,7 @@ impl SimDisk {
             out_of_files: false,
             capacity: sim.capacity,
             bad_ranges: Vec::new(),
+            outage: 0..0,
         };
         fork.reboot(keep);
         Self { sim: Arc::new(Mutex::new(fork)) }
@@ -281,6 +285,11 @@ impl SimDisk {
     /// Makes reads fail if they overlap `range`.
     pub fn fail_reads(&self, path: &str, range: Range<u64>) {
         self.sim().bad_ranges.push((path.to_owned(), range));
+    }
+
+    /// Makes these reads fail as a lost sector does, in any file. The next read has the number 0.
+    pub fn interrupt_reads(&self, reads: Range<u64>) {
+        self.sim().outage = reads;
     }
 
     /// Makes the sector at `offset` unreadable until it is written. Unlike
@@ -682,9 +691,11 @@ impl DiskFile for SimHandle {
         if sim.bad_ranges.iter().any(bad) {
             return Err(io::Error::other("injected read error"));
         }
+        let is_interrupted = sim.outage.contains(&0);
+        sim.outage = sim.outage.start.saturating_sub(1)..sim.outage.end.saturating_sub(1);
         let SimFile { current: file, bad, .. } = sim.file(self.id);
         let sectors = offset as usize / SECTOR_BYTES..(end as usize).div_ceil(SECTOR_BYTES);
-        if bad.range(sectors).next().is_some() {
+        if is_interrupted || bad.range(sectors).next().is_some() {
             return Err(rustix::io::Errno::IO.into());
         }
         if end > file.len() as u64 {

@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Disk, DiskFile, OpenMode};
 
@@ -55,6 +56,10 @@ impl Disk for SubdirDisk {
 
     fn free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes()
+    }
+
+    fn pause(&self, duration: Duration) {
+        self.disk.pause(duration);
     }
 
     fn lock(&self, path: &str) -> io::Result<Box<dyn Debug + Send + Sync>> {

@@ -11,7 +11,7 @@ impl Log {
     /// step can follow at once.
     pub(super) fn evacuate(&mut self, last: u32) -> Result<bool, LogError> {
         if self.recorded_oldest > u64::from(last) {
-            return self.set_aside_through(last).map(|()| true);
+            return Ok(self.set_aside_through(last));
         }
         if !self.spares.has_room_for_surplus() && self.release_oldest()? {
             return Ok(true);
@@ -39,19 +39,28 @@ impl Log {
         if may_copy { self.copy_forward() } else { Ok(false) }
     }
 
-    fn set_aside_through(&mut self, last: u32) -> Result<(), LogError> {
+    /// Returns whether it has succeeded. A failure does not stop the log, which needs none of these
+    /// segments.
+    fn set_aside_through(&mut self, last: u32) -> bool {
         let (old, set_aside) = {
             let state = &mut *self.shared.state();
-            let kept = state.files.split_off(&(last + 1));
             let damage = state.damage.as_ref().expect("a segment is damaged");
+            if damage.failure.is_some() {
+                return false;
+            }
+            let kept = state.files.split_off(&(last + 1));
             (std::mem::replace(&mut state.files, kept), damage.set_aside.clone())
         };
         // Move the newest segment first. Recovery ignores all segments before a missing one, so
         // that move is the commit point.
-        let moved = set_aside.take(old.into_keys().rev().map(segment_name));
-        moved
-            .map_err(|error| self.shared.fault(&format!("set a damaged segment aside: {error}")))?;
-        self.shared.state().damage.iter_mut().for_each(|it| it.segments.retain(|it| *it > last));
-        Ok(())
+        let failure = set_aside.take(old.keys().copied().rev().map(segment_name)).err();
+        let state = &mut *self.shared.state();
+        let damage = state.damage.as_mut().expect("a segment is damaged");
+        match failure {
+            None => damage.segments.retain(|it| *it > last),
+            Some(_) => state.files.extend(old),
+        }
+        damage.failure = failure;
+        damage.failure.is_none()
     }
 }

@@ -20,6 +20,7 @@ use super::format::{
     BLOCK_HEADER, BlockHeader, BlockKind, Item, Loc, SECTOR, SEGMENT_BYTES_MAX, SegmentHeader,
     check_runs, seed,
 };
+use super::group_log::GroupLog;
 use super::paths::segment_name;
 use super::recovery::{
     End, Fold, Names, Recovery, Scan, open_segment, recover, rewrite_last_block,
@@ -28,7 +29,7 @@ use super::shared::Damage;
 use super::{Log, LogConfig, LogError, LogMode, Opening};
 use crate::disk::read_sectors;
 use crate::set_aside::SetAside;
-use crate::{Disk, DiskFile, Group, Index, OpenMode, Record};
+use crate::{Disk, DiskFile, Group, Index, OpenMode, Record, Recovered};
 
 /// A log that is intact, or can be mended. Nothing has been written to it.
 #[derive(Debug)]
@@ -65,10 +66,10 @@ impl ExaminedLog {
         self.recovery.end.as_ref().map_or(0, |end| end.next_lsn - 1)
     }
 
-    /// Returns the first and the last index of a group, and its last reset.
-    pub(crate) fn extent(&self, group: Group) -> (Index, Index, Option<Index>) {
-        let log = self.recovery.groups.get(&group);
-        log.map_or((1, 0, None), |log| (log.first(), log.last(), log.reset()))
+    /// Returns the last index of a group, and its records above the floor. Call this once.
+    pub(crate) fn take(&mut self, group: Group) -> (Index, Recovered) {
+        let last = self.recovery.groups.get(&group).map_or(0, GroupLog::last);
+        (last, self.recovery.recovered.remove(&group).unwrap_or_default())
     }
 
     /// Sets the damaged segments aside, and describes the damage. After a crash, the next start
@@ -99,6 +100,7 @@ impl ExaminedLog {
         log.shared.state().damage =
             Some(Damage { segments, may_copy: true, ..Damage::none(set_aside) });
         while log.maintain_segments()? {}
+        log.shared.take_mending_failure()?;
         if log.shared.state().last_damaged().is_some() {
             return Err(if log.spares.ready().1 { LogError::Full } else { error });
         }

@@ -63,6 +63,10 @@ impl LogScrub {
         }
     }
 
+    pub(crate) fn take_mending_failure(&self) -> Result<(), LogError> {
+        self.0.shared.take_mending_failure()
+    }
+
     pub(crate) fn take_findings(&self) -> Vec<String> {
         self.0.shared.state().damage.iter_mut().flat_map(|it| it.unreported.drain(..)).collect()
     }

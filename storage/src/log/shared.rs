@@ -1,6 +1,7 @@
 //! State shared by the writer and the readers of a log.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use super::LogError;
@@ -43,11 +44,19 @@ pub(super) struct Damage {
     /// Whether all records that are still needed from `segments` were readable.
     pub(super) may_copy: bool,
     pub(super) set_aside: SetAside,
+    /// Why the segments could not be set aside. The log tries again once this is reported.
+    pub(super) failure: Option<io::Error>,
 }
 
 impl Damage {
     pub(super) fn none(set_aside: SetAside) -> Self {
-        Self { segments: BTreeSet::new(), unreported: Vec::new(), may_copy: false, set_aside }
+        Self {
+            segments: BTreeSet::new(),
+            unreported: Vec::new(),
+            may_copy: false,
+            set_aside,
+            failure: None,
+        }
     }
 }
 
@@ -79,6 +88,15 @@ impl Shared {
             // The scrubber repeats this write, and reports its failure.
             let _ = file.write_at(0, &self.encode_watermark());
         }
+    }
+
+    /// Fails once if the last attempt to set damaged segments aside has failed.
+    pub(super) fn take_mending_failure(&self) -> Result<(), LogError> {
+        let failure = self.state().damage.as_mut().and_then(|it| it.failure.take());
+        // The wrapping keeps an error of the device from counting as further damage.
+        let failure =
+            failure.map(io::Error::other).map(LogError::io("set a damaged segment aside"));
+        failure.map_or(Ok(()), Err)
     }
 
     /// Records a failed read of `segment`, if it shows damage.

@@ -219,6 +219,31 @@ fn file_with_a_flipped_bit_is_refused_or_fully_usable() {
     assert!(refused.count() > 0);
 }
 
+/// A commit that reads such a page can abort the process, or store it under a valid checksum.
+#[test]
+fn page_that_changes_under_an_open_store_never_enters_a_commit() {
+    let base = SimDisk::new(1);
+    let store = open(&sim(&base)).unwrap();
+    (1..100).for_each(|index| store.write(write(index)).unwrap());
+    drop(store);
+    let refused = (0..300).filter(|seed| {
+        println!("seed {seed}");
+        let (mut rng, disk) = (fastrand::Rng::with_seed(*seed), base.fork(Keep::All));
+        let uncached = |mode| CheckpointStore::open(sim(&disk), Group::new(0), mode, 0);
+        let store = uncached(CheckpointMode::Create).unwrap();
+        store.write(write(100)).unwrap();
+        let file = &disk.files()[FILE];
+        let pages = Vec::from_iter((0..file.len()).step_by(4096).filter(|at| file[*at] != 0));
+        let at = rng.choice(pages).unwrap() + rng.usize(..16);
+        disk.flip_bits(FILE, at as u64, 1 << rng.u8(..7));
+        drop(uncached(CheckpointMode::ReadOnly));
+        let Err(error) = store.write(write(101)) else { return false };
+        assert!(error.to_string().contains("has changed on the disk"), "{error}");
+        store.damage().is_some()
+    });
+    assert!(refused.count() > 0);
+}
+
 /// redb writes valid checksums, so only the digests can reveal this change.
 #[test]
 fn verify_detects_a_changed_pair_in_valid_pages() {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_storage::{
     Body, CheckpointMeta, CheckpointMode, CheckpointStore, CheckpointWrite, DataDir, DataDirError,
-    DataMode, Disk as _, Entry, Findings, Group, Identity, Index, Inventory, Keep, Log, LogConfig,
-    PairReader, Record, Recovered, Scrubber, SimDisk, StateSource, Tag, replace_file,
+    DataMode, Disk as _, Entry, Fault, Findings, Group, Identity, Index, Inventory, Keep, Log,
+    LogConfig, PairReader, Record, Recovered, Scrubber, SimDisk, StateSource, Tag, replace_file,
 };
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
@@ -288,7 +288,8 @@ fn damaged_checkpoint_is_found_behind_the_cache_and_goes_only_if_the_state_is_el
 fn all_data_is_set_aside_whole_but_at_most_three_times() {
     let disk = filled().0;
     let set_aside = |disk: &SimDisk| Ok(DataDir::set_all_aside(disk, Some(STORE))?);
-    let before = disk.files();
+    let mut before = disk.files();
+    assert_ne!(before.extract_if(.., |path, _| path.starts_with("log/spare-")).count(), 0);
     with_power_cuts(&disk, set_aside, |disk| {
         set_aside(disk).unwrap();
         let moved = disk.files().into_iter();
@@ -317,4 +318,115 @@ fn damage_that_a_backup_reads_is_a_finding() {
     while pairs.next_pair().unwrap().is_some() {}
     assert!(!pairs.is_intact() && node.log.reader().read(GROUP, 3..4, 1).is_err());
     assert_eq!(scrubber.findings().new.len(), 2);
+}
+
+#[test]
+fn reads_that_fail_for_a_while_are_no_damage() {
+    let intact = filled().0;
+    for (first, count) in
+        (0..60).step_by(3).flat_map(|first| [1, 9, 100, 10_000].map(|it| (first, it)))
+    {
+        println!("{count} reads fail, from read {first} on");
+        let disk = intact.fork(Keep::None);
+        disk.interrupt_reads(first..first + count);
+        match mend(&disk, true) {
+            Ok(findings) => assert_eq!(findings, [""; 0]),
+            Err(error) => assert!(count > 100 && error.damage().is_none(), "{error}"),
+        }
+        disk.interrupt_reads(0..0);
+        let mut node = Node::open(&disk).unwrap();
+        disk.interrupt_reads(first..first + count);
+        while !node.scrubber.step().unwrap_or(false) {}
+        assert_eq!(node.scrubber.findings().new, [""; 0]);
+    }
+}
+
+#[test]
+fn scrub_withdraws_its_finding_once_the_checkpoint_is_intact_again() {
+    let (disk, mut node) = filled();
+    let (path, at) = find(&disk, "checkpoint", "<value>");
+    disk.flip_bits(&path, at, 1);
+    assert_eq!(
+        [node.scrub(), node.scrub()].map(|it| (it.new.len(), it.checkpoints.len())),
+        [(1, 1), (0, 1)]
+    );
+    disk.flip_bits(&path, at, 1);
+    assert_eq!(node.scrub().checkpoints, [].into());
+}
+
+/// A plain note that differs from its copies bars older programs.
+#[test]
+fn mending_that_is_refused_leaves_the_small_files_alone() {
+    let disk = filled().0;
+    inventory(&disk).write("g0.note", b"copied").unwrap();
+    replace_file(&disk, "g0.note", b"barred").unwrap();
+    flip(&disk, "log", &format!("<{LAST}>"));
+    assert!(matches!(mend(&disk, true), Err(DataDirError::ShortLog { .. })));
+    assert_eq!(disk.files()["g0.note"], b"barred");
+}
+
+/// Returns a node whose next step of maintenance sets its damaged segments aside.
+fn before_setting_aside() -> (SimDisk, Node) {
+    let after = |steps| {
+        let (disk, mut node) = filled();
+        flip(&disk, "log", "<23>");
+        node.scrub();
+        node.write(Record::Trim { below: 24 }).unwrap();
+        node.scrubber.findings();
+        (0..steps).for_each(|_| _ = node.log.maintain().unwrap());
+        (disk, node)
+    };
+    after((0..).find(|steps| after(steps + 1).0.list("damaged-1").is_ok()).unwrap())
+}
+
+#[test]
+fn segment_that_cannot_move_is_renamed_in_its_directory() {
+    let (disk, mut node) = before_setting_aside();
+    disk.fail_at(disk.ops(), Fault::Full);
+    while node.log.maintain().unwrap() {}
+    assert_eq!(node.scrub().log, None);
+    assert!(disk.files().contains_key("log/damaged-1.segment-0000000002"));
+    has_log_from(&disk.fork(Keep::None), 24);
+}
+
+#[test]
+fn log_that_cannot_set_a_segment_aside_goes_on_and_tries_again() {
+    let (disk, mut node) = before_setting_aside();
+    disk.set_out_of_files(true);
+    while node.log.maintain().unwrap() {}
+    disk.set_out_of_files(false);
+    let failure = node.write(Record::State("<vote>".into())).unwrap_err();
+    assert!(failure.to_string().contains("set a damaged segment aside"), "{failure}");
+    while node.log.maintain().unwrap() {}
+    assert_eq!(node.scrub().log, None);
+    has_log_from(&disk.fork(Keep::None), 24);
+}
+
+#[test]
+fn failed_attempts_to_set_all_data_aside_share_one_directory() {
+    let intact = filled().0;
+    for operation in 0..120 {
+        let disk = intact.fork(Keep::None);
+        disk.fail_at(operation, Fault::Full);
+        assert!(DataDir::set_all_aside(&disk, Some(STORE)).is_err(), "{operation}");
+        DataDir::set_all_aside(&disk, Some(STORE)).unwrap();
+        assert_eq!(disk.list("").unwrap(), ["LOCK", "damaged-1"], "{operation}");
+    }
+}
+
+#[test]
+fn start_installs_a_snapshot_for_which_the_log_was_trimmed() {
+    let (disk, mut node) = filled();
+    let meta = CheckpointMeta { index: 35, ..node.checkpoints.latest().unwrap() };
+    let _staged = node.checkpoints.stage().unwrap().finish(meta, Default::default()).unwrap();
+    for (below, installed) in [(COVERED + 1, COVERED), (LAST, 35)] {
+        node.write(Record::Trim { below }).unwrap();
+        let disk = disk.fork(Keep::None);
+        assert_eq!(mend(&disk, false).unwrap(), [""; 0]);
+        let log = Node::open(&disk).unwrap().recovered;
+        let mut store =
+            CheckpointStore::open(Arc::new(disk), GROUP, CheckpointMode::Create, 0).unwrap();
+        store.recover_for(&log).unwrap();
+        assert_eq!(store.latest().unwrap().index, installed);
+    }
 }
