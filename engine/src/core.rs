@@ -181,7 +181,8 @@ impl<C: Responders> HostCore<C> {
                 &mut effects.fetches,
             );
         }
-        effects.discard = self.log.take_discarded().or(effects.discard);
+        let discarded = self.log.take_discarded().filter(|it| !self.engine.has_install(*it));
+        effects.discard = discarded.or(effects.discard);
         if let Some(index) =
             self.integrity.skip_in_log(&self.log).filter(|it| *it <= self.state.applied())
         {

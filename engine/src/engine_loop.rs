@@ -216,6 +216,13 @@ impl EngineLoop {
         !self.deliveries.is_empty()
     }
 
+    /// Returns whether the install of the snapshot at `at` is among the deliveries that wait.
+    pub(crate) fn has_install(&self, at: Index) -> bool {
+        self.deliveries
+            .iter()
+            .any(|it| matches!(it.what, Deliver::Install { index, .. } if index == at))
+    }
+
     pub(crate) const fn has_checks(&self) -> bool {
         !self.checks.is_empty()
     }

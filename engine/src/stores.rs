@@ -203,7 +203,7 @@ impl Stores {
         let mut groups = Vec::with_capacity(checkpoints.len());
         for (group, mut checkpoints) in checkpoints {
             let recovered = recovered.remove(&group).unwrap_or_default();
-            checkpoints.recover(recovered.reset).map_err(checkpoint_error)?;
+            checkpoints.recover_for(&recovered).map_err(checkpoint_error)?;
             let held = checkpoints.latest().map_or(0, |meta| meta.index);
             let database = databases.get(group.number() as usize);
             // A database does not depend on the checkpoint, which may have been replaced.

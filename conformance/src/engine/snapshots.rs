@@ -7,7 +7,7 @@ use quorate_engine::engine::EngineDriver as _;
 use quorate_replicator::Capability;
 
 use super::factory::EngineFactory;
-use super::world::{World, each_seed};
+use super::world::each_seed;
 use crate::skip::skip_case;
 
 /// Long enough to decide a batch, and to retransmit a message.
@@ -46,7 +46,7 @@ pub fn late_snapshot_keeps_acknowledged_entries<F: EngineFactory>(factory: &F) {
 
 /// A follower that has lost its state, but not its log, gets a snapshot, even in an idle group.
 ///
-/// Batches are in flight only if the group can decide them without that follower.
+/// It also does while batches are in flight, which the group may be unable to decide without it.
 ///
 /// The case is skipped if the engine refuses
 /// [`request_snapshot`](quorate_engine::engine::Engine::request_snapshot).
@@ -56,8 +56,9 @@ pub fn lost_state_is_replaced_by_a_snapshot<F: EngineFactory>(factory: &F) {
         return skip_case(case, "it needs two nodes");
     }
     each_seed(case, factory, |world| {
-        let may_be_busy = decides_without_a_follower(world);
-        for (has_checkpoint, is_busy) in [(false, false), (true, false), (false, may_be_busy)] {
+        // The loss must meet the batches at different steps of the protocol.
+        let busy = [(false, true); 4];
+        for (has_checkpoint, is_busy) in [(false, false), (true, false)].into_iter().chain(busy) {
             (0..3).for_each(|_| world.offer(0));
             world.finish();
             let (nodes, proposer) = (world.nodes(), world.proposing_node());
@@ -82,14 +83,4 @@ pub fn lost_state_is_replaced_by_a_snapshot<F: EngineFactory>(factory: &F) {
         assert!(!is_stated, "{case}: the driver offers repair, but a follower refuses: {reason}");
         skip_case(case, reason);
     }
-}
-
-fn decides_without_a_follower<F: EngineFactory>(world: &mut World<'_, F>) -> bool {
-    world.offer(0);
-    world.finish();
-    let (before, proposer) = (world.last_delivered(), world.proposing_node());
-    world.crash((proposer + 1) % world.nodes());
-    world.offer(proposer);
-    world.pass(PAUSE);
-    world.last_delivered() > before
 }

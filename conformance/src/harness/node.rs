@@ -87,11 +87,9 @@ impl Node {
     ) -> Index {
         self.crash(0);
         self.now = now;
-        if let Some(reset) = self.log.durable.reset
-            && let Some(staged) = self.staged.remove(&reset)
-        {
-            // The node crashed between the durable reset and the install. Finish the install (R5).
-            self.checkpoints.insert(reset, staged);
+        if let Some(staged) = self.staged.remove(&self.log.durable.first.saturating_sub(1)) {
+            // The node crashed after it had accepted the snapshot. Finish the install (R5).
+            self.checkpoints.insert(staged.index, staged);
         }
         self.staged.clear();
         let checkpoint = self.checkpoints.values().next_back().cloned();

@@ -47,7 +47,7 @@ use quorate_certificate::{FaultModel, ValueId};
 use quorate_driver_api::{
     Demand, Engine, EngineStatus, Input, Inspector, Message, Now, Output, Placed, TimerId,
 };
-use quorate_replicator::{DecidedBatch, LogTime, NodeId, Voting};
+use quorate_replicator::{DecidedBatch, LogTime, NodeId, Voting, planted};
 use quorate_storage::{Body, Index, Record, Tag};
 
 use self::absent::Absent;
@@ -129,9 +129,6 @@ impl Engine for QuorumEngine {
             Input::Sealed { index, seal } => {
                 self.catch_up.on_sealed(index, seal, view, log, keys, out);
             }
-            // An install empties the log, which has this node's votes at the next height.
-            Input::SnapshotStaged { index, .. }
-                if index == view.mark.height && self.consensus.is_running() => {}
             Input::SnapshotStaged { index, mark, seal, head, .. } => {
                 if let Some(verified) =
                     self.catch_up.on_snapshot(index, &mark, &seal, &head, view, keys)
@@ -249,6 +246,12 @@ impl Engine for QuorumEngine {
     fn request_snapshot(&mut self) -> Result<(), String> {
         if self.view.others().is_empty() {
             return Err("this node is the only validator".into());
+        }
+        let validators = self.view.validators();
+        let own = validators.get(self.view.node.number()).map_or(0, |known| known.power);
+        let total = validators.total_power();
+        if !self.view.fault_model.has_honest(total - own, total) {
+            return Err("the other validators have too little power to attest a snapshot".into());
         }
         self.view.is_state_lost = true;
         Ok(())
@@ -579,8 +582,15 @@ impl QuorumEngine {
 
     /// Skips to the height of a verified snapshot. `encoded` is its mark as it was received.
     fn install_snapshot(&mut self, mark: Mark, encoded: Bytes, out: &mut Output) {
-        self.end_height(out);
-        self.log.reset(mark.clone(), encoded, &mut self.gate, out);
+        let cut = if mark.height == self.view.mark.height && self.consensus.is_running() {
+            planted!(OpenHeightRefusesSnapshot, return);
+            // Only the state is lost. The log keeps this node's votes and lock at the next height.
+            Record::Trim { below: self.view.next() }
+        } else {
+            self.end_height(out);
+            Record::Reset { index: mark.height }
+        };
+        self.log.install(cut, mark.clone(), encoded, &mut self.gate, out);
         let before = std::mem::replace(&mut self.view.mark, mark);
         self.inspection.follow(&self.view.mark);
         (self.history_check, self.view.is_state_lost) = (HistoryCheck::default(), false);

@@ -17,6 +17,11 @@ const TIE_AFTER: Duration = Duration::from_secs(1);
 
 const REPAIR: &str = "`quorate repair` on this node gives it the state of the others";
 
+/// A hash does not show whether the nodes have different entries, or only different results.
+const UNLESS_FORKED: &str = ", but do not run it if the disk of another node was rolled back: this \
+    node may then have the only copy of committed writes, so keep its data directory, and read \
+    them from a copy after `quorate recover`";
+
 impl Replica<'_> {
     pub(super) fn last_decided(self) -> Index {
         self.state.applied().max(self.engine.get().status().decided)
@@ -150,10 +155,10 @@ impl Integrity {
         {
             let cause = format!(
                 "this node's history at index {index} differs from the majority's ({hashes}): \
-                 if another node's disk was rolled back, keep this data directory, and see \
-                 docs/damage.md; otherwise {HISTORY_ADVICE}"
+                 {HISTORY_ADVICE}"
             );
-            self.change(Change::Outvote(index, self.with_consequences(&cause, state)));
+            let cause = self.with_consequences(&cause, state) + UNLESS_FORKED;
+            self.change(Change::Outvote(index, cause));
         } else if let Some((index, difference)) = self.comparison.minority() {
             self.change(Change::Outvote(*index, format!("{difference}; {REPAIR}")));
         } else if is_overdue {

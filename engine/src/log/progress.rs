@@ -1,8 +1,8 @@
 //! Tracks the group's log: what is durable, where it begins, and the snapshot that replaces it.
 //!
 //! ```text
-//!   snapshot:  staged --the engine resets the log--> installing --restored--> installed
-//!                '--no reset in the same turn--> discarded
+//!   snapshot:  staged --the engine accepts it--> installing --restored--> installed
+//!                '--not in the same turn--> discarded
 //! ```
 
 use std::collections::VecDeque;
@@ -87,9 +87,12 @@ impl LogProgress {
         self.staged = Some(index);
     }
 
-    /// Returns the snapshot staged in this turn if the engine did not accept it (R5).
+    /// Returns the snapshot staged in this turn, unless the log was reset to it, or it is being
+    /// installed (R5).
     pub(crate) fn take_discarded(&mut self) -> Option<Index> {
-        self.staged.take().filter(|index| self.reset_to != Some(*index))
+        let index = self.staged.take()?;
+        let is_installing = self.installing.as_ref().is_some_and(|(at, _)| *at == index);
+        (self.reset_to != Some(index) && !is_installing).then_some(index)
     }
 
     pub(crate) fn begin_install(&mut self, index: Index, mark: Bytes) {
@@ -110,7 +113,7 @@ impl LogProgress {
     /// Records that the state is restored from the snapshot at `index`.
     pub(crate) fn installed(&mut self, index: Index) {
         self.reset_to = None;
-        // The log was reset to start after the snapshot.
+        // The log was reset or trimmed to start after the snapshot.
         self.first = self.first.max(index + 1);
         self.proved.gap();
     }

@@ -55,6 +55,8 @@ pub enum Subject {
     ValidatorMistakes,
     /// Raft nodes with damaged files.
     Damage,
+    /// Validators with damaged files.
+    ValidatorDamage,
 }
 
 macro_rules! bugs {
@@ -265,6 +267,8 @@ bugs! {
         "a node that has found damage starts without the proof that it has all entries";
     QuorumNotAwaited, "quorum-not-awaited", Damage,
         "a damaged node gives up its data although its cluster has no quorum";
+    OpenHeightRefusesSnapshot, "open-height-refuses-snapshot", ValidatorDamage,
+        "a validator without a state ignores the snapshot while it has votes at the next height";
     // Watches.
     ExpiryWakesNobody, "expiry-wakes-nobody", Cluster, "an expiring key does not wake its watchers";
     RestOfRevisionSkipped, "rest-of-revision-skipped", Cluster,

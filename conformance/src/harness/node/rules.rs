@@ -62,13 +62,18 @@ impl Node {
                 "R1: write sequence numbers increase by one, but {} follows {written}",
                 write.seq
             )),
-            Record::Trim { below } if below > trim_below => self.violation(format_args!(
+            Record::Trim { below } if below > trim_below && !self.staged.contains_key(&(below - 1)) => self.violation(format_args!(
                 "R6: an engine trims only what a checkpoint allows (below {trim_below}), but it \
                  trimmed below {below}"
             )),
             Record::Reset { index } if !self.staged.contains_key(&index) => {
                 self.violation(format_args!(
                     "R5: a reset follows a staged snapshot, but none at {index} is staged"
+                ))
+            }
+            Record::Reset { index } if self.log.durable.notes.iter().any(|(at, _)| *at > index) => {
+                self.violation(format_args!(
+                    "R5: a snapshot drops no later vote, but the reset at {index} drops notes"
                 ))
             }
             _ => self.running_mut().written = write.seq,

@@ -92,13 +92,21 @@ impl Log {
         }
     }
 
-    /// Empties the log, and has the host install the staged snapshot once that is durable.
-    pub(super) fn reset(&mut self, mark: Mark, encoded: Bytes, gate: &mut Gate, out: &mut Output) {
+    /// Writes `cut`, which lets the log begin after the staged snapshot. The host installs that
+    /// snapshot once the record is durable.
+    pub(super) fn install(
+        &mut self,
+        cut: Record,
+        mark: Mark,
+        encoded: Bytes,
+        gate: &mut Gate,
+        out: &mut Output,
+    ) {
         let index = mark.height;
         self.first = index + 1;
         self.checkpoint = Some(mark);
         self.last = None;
-        gate.write(Record::Reset { index }, out);
+        gate.write(cut, out);
         let what = Deliver::Install { index, mark: encoded };
         out.deliveries.push(Delivery { after: gate.seq(), what });
     }
@@ -123,7 +131,7 @@ mod tests {
     fn snapshot_is_installed_after_reset_is_durable() {
         let (mut log, mut out) = (Log::new(1, None), Output::default());
         let mark = Mark { height: 9, ..first_of_four().mark };
-        log.reset(mark, Bytes::new(), &mut Gate::default(), &mut out);
+        log.install(Record::Reset { index: 9 }, mark, Bytes::new(), &mut Gate::default(), &mut out);
         assert!(matches!(out.writes[0].record, Record::Reset { index: 9 }));
         assert_eq!((out.deliveries[0].after, log.first()), (out.writes[0].seq, 10));
     }

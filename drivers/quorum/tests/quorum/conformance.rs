@@ -6,7 +6,9 @@ use quorate_certificate::{
     ChangeProposal, FaultModel, Genesis, Scheme, SigningKey, Validator, ValidatorChange,
 };
 use quorate_conformance::EngineFactory;
-use quorate_conformance::engine::{CASES, an_offered_batch_is_decided, engine};
+use quorate_conformance::engine::{
+    CASES, an_offered_batch_is_decided, engine, lost_state_is_replaced_by_a_snapshot,
+};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver, Setup};
 use quorate_replicator::{MemberChange, MemberRole, NodeId};
 
@@ -96,10 +98,11 @@ impl EngineFactory for Factory {
     }
 }
 
-/// Runs the suite. The quick budget runs only its first case, except for the usual cluster size.
+/// Runs the suite. The quick budget runs only two cases, except for the usual cluster size.
 fn check(factory: Factory) {
     if quorate_conformance::budget(factory.nodes != 4, false, false) {
         an_offered_batch_is_decided(&factory);
+        lost_state_is_replaced_by_a_snapshot(&factory);
     } else {
         assert_eq!(engine(factory), CASES);
     }

@@ -114,6 +114,7 @@ fn find(bug: Bug, subject: Subject, hint: Option<u64>) -> Found {
             Subject::Mistakes => run_mistakes(Driver::Raft, seed, &mut |_| {}).err(),
             Subject::ValidatorMistakes => run_mistakes(Driver::Quorum, seed, &mut |_| {}).err(),
             Subject::Damage => run_damage(Driver::Raft, seed, &mut |_| {}).err(),
+            Subject::ValidatorDamage => run_damage(Driver::Quorum, seed, &mut |_| {}).err(),
             Subject::Moves => quorate_sim::run_moves(seed, &mut |_| {}).err(),
             Subject::Validators(scenario) => {
                 run_cluster(&QuorumSubject::new(Some(scenario_of(scenario))), seed, None).err()
@@ -146,7 +147,8 @@ fn first_of(bug: Bug, subject: Subject) -> u64 {
         (Bug::SubscriptionGap, _) => 800,
         (_, Subject::Local | Subject::Locks | Subject::Events | Subject::Moves) => 0,
         (_, Subject::LocalDatabase | Subject::Databases | Subject::Forming) => 0,
-        (_, Subject::Mistakes | Subject::ValidatorMistakes | Subject::Damage) => 0,
+        (_, Subject::Mistakes | Subject::ValidatorMistakes) => 0,
+        (_, Subject::Damage | Subject::ValidatorDamage) => 0,
         (_, Subject::Cluster | Subject::Validators(_)) => 600,
     }
 }
@@ -163,6 +165,7 @@ fn describe(subject: Subject) -> String {
         Subject::Mistakes => "cluster, mistakes".to_owned(),
         Subject::Damage => "cluster, damage".to_owned(),
         Subject::ValidatorMistakes => "validators, mistakes".to_owned(),
+        Subject::ValidatorDamage => "validators, damage".to_owned(),
         Subject::Moves => "moves".to_owned(),
         Subject::Validators(scenario) => format!("validators, `{scenario}`"),
     }
