@@ -7,6 +7,9 @@ x-node: &node
   command: [serve, --data-dir, /var/lib/quorate/data]
   environment:
     QUORATE_SECRET: ${QUORATE_SECRET:?set it to the text of cluster/node/secret.key}
+    # The settings of cluster/node/node.toml, with which the cluster heals itself.
+    QUORATE_CLUSTER_REPLACE_SILENT: "true"
+    QUORATE_NODE_REJOIN_IF_DAMAGED: "true"
   restart: unless-stopped
 
 services:

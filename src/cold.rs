@@ -50,7 +50,7 @@ struct ScratchFile {
 
 impl ScratchFile {
     fn new(directory: &Path, reserved_bytes: u64) -> Self {
-        Self { disk: RealDisk::new(directory), reserved_bytes, file: OnceLock::new() }
+        Self { disk: RealDisk::pinned(directory), reserved_bytes, file: OnceLock::new() }
     }
 
     fn file(&self) -> io::Result<&dyn DiskFile> {

@@ -63,7 +63,7 @@
 //! | set one section | [`NodeConfig`], [`DriverConfig`], [`TransportConfig`], [`ClusterConfig`], [`ClusterRole`], [`ShardConfig`], [`LimitsConfig`], [`LogConfig`], [`CheckpointConfig`], [`SnapshotConfig`], [`RetainConfig`], [`ColdConfig`], [`BackupConfig`], [`HttpConfig`], [`HttpTls`], [`EtcdConfig`] |
 //! | manage members | [`ClusterId`], [`NodeId`], [`GroupId`], [`Member`], [`MemberChange`], [`MemberRole`], [`Leadership`], [`LeadershipWatch`] |
 //! | observe | [`Status`], [`GroupStatus`], [`PeerStatus`], [`NetworkStatus`], [`Health`], [`Role`], [`Voting`], [`Timeline`], [`TimelineId`], [`Problem`], [`ProblemKind`], [`Event`], [`EventStream`] |
-//! | measure | [`Metrics`], [`GroupMetrics`], [`PeerMetrics`], [`BackupMetrics`], [`DamageMetrics`], [`Stages`], [`Histogram`], [`Measurement`] |
+//! | measure | [`Metrics`], [`GroupMetrics`], [`PeerMetrics`], [`BackupMetrics`], [`DamageMetrics`], [`Remedy`], [`Stages`], [`Histogram`], [`Measurement`] |
 //! | verify decisions | [`Proof`], [`DecidedBatch`], [`audit`], [`certificate`] |
 //! | test | [`testing`], [`Clock`], [`MonotonicClock`] |
 //! | handle any error | [`Error`], [`ErrorKind`] |

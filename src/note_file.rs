@@ -35,7 +35,7 @@ fn directory(config: &Config) -> Option<PathBuf> {
 }
 
 fn inventory(directory: &Path) -> io::Result<Inventory> {
-    let disk = RealDisk::new(directory);
+    let disk = RealDisk::pinned(directory);
     let store = match DataDir::peek_store(&disk) {
         // A driver with its own storage has no MANIFEST, and so no copies of the files.
         Err(DataDirError::NotSetUp) => [0; 16],

@@ -1,6 +1,6 @@
 //! The kinds of problems that a node reports, each with its advice.
 
-use quorate_replicator::Problem;
+use quorate_replicator::{Problem, Remedy};
 
 /// The kind of a [`Problem`]. `docs/monitoring.md` lists each with its alert.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -181,6 +181,32 @@ impl ProblemKind {
         problem
     }
 
+    /// Returns the advice that replaces the usual one while the node needs `remedy`.
+    pub(crate) const fn advice_for(self, remedy: Remedy) -> Option<&'static str> {
+        Some(match (self, remedy) {
+            (Self::DataDamaged, Remedy::Restart) => {
+                "Restart this node soon, and one node at a time. It then gets the state from its \
+                 peers, which may take no writes until it is ready."
+            }
+            (Self::DataDamaged, Remedy::FreeSpace) => {
+                "Keep the node running: it cannot store a new checkpoint beside the damaged one. \
+                 Enlarge the volume, or delete other files such as an earlier `damaged-N`. Also \
+                 check the free inodes and the owner of the files."
+            }
+            (Self::DataDamaged, Remedy::Export) => {
+                "Keep the node running: too few peers have confirmed a copy, so the state may be \
+                 only in memory. Start those that are down. If this lasts, save the keys with \
+                 `quorate export`, and import them into a new cluster."
+            }
+            (Self::DiskSpaceLow, Remedy::RemoveSetAside) => {
+                "Move them to another volume, or enlarge this one. Deleting them is safe if the \
+                 other nodes take writes, or if this node serves reads. The node then goes on by \
+                 itself."
+            }
+            _ => return None,
+        })
+    }
+
     const fn advice(self) -> &'static str {
         match self {
             Self::MoveUnfinished => {
@@ -225,13 +251,12 @@ impl ProblemKind {
                  drop the subscription, and start another."
             }
             Self::DataDamaged => {
-                "The node mends its log by itself, and a checkpoint by a restart once the state \
-                 has another source. If this lasts, do not stop the node before `quorate export` \
-                 has saved the data: it may be only in memory."
+                "Keep the node and its peers running: it mends that by itself. An embedding \
+                 program must open its node again when its metrics say `needs_restart`."
             }
             Self::DamageMended => {
-                "Check the disk, and replace it if this repeats. You can delete the directories \
-                 `damaged-N` once all nodes are ready."
+                "Check the disk, and replace it if this repeats. You can delete `damaged-N` in the \
+                 data directory once this node is ready."
             }
             Self::ScrubFailing => {
                 "The node may miss damage meanwhile. Check the disk, its free space and the owner \
@@ -265,7 +290,8 @@ impl ProblemKind {
             }
             Self::StateDiffers => {
                 "Stop the node that is wrong, run `quorate repair` on its machine, and start it. \
-                 Correct the program if it is not deterministic."
+                 Correct the program if it is not deterministic. If a disk was rolled back, do not \
+                 repair: see \"A cluster that has lost writes\" in docs/damage.md."
             }
             Self::ValueNotStorable => {
                 "The value takes no commands, and the log grows until the disk is full. Start a \

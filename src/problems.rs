@@ -13,7 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use quorate_replicator::limits::SESSIONS_MAX;
-use quorate_replicator::{BackupMetrics, Metrics, Problem, Replicator, Status, Transport, Voting};
+use quorate_replicator::{
+    BackupMetrics, Metrics, Problem, Remedy, Replicator, Status, Transport, Voting,
+};
 use quorate_shard::{Shards, StateLimit};
 
 use crate::measurement::Sources;
@@ -126,8 +128,14 @@ impl Problems {
         ];
         let mut found = lock(&self.reports.failures).clone();
         found.extend(observed.into_iter().flatten());
-        let mut found: Vec<_> =
-            found.into_iter().map(|(kind, message)| kind.problem(message)).collect();
+        let problem = |(kind, message): (ProblemKind, _)| {
+            let mut problem = kind.problem(message);
+            if let Some(advice) = metrics.damage.remedy.and_then(|it| kind.advice_for(it)) {
+                problem.advice = advice.into();
+            }
+            problem
+        };
+        let mut found: Vec<_> = found.into_iter().map(problem).collect();
         found.sort_by_key(|problem| !problem.blocks_writes);
         found
     }
@@ -214,6 +222,10 @@ fn percent(used: u64, limit: u64) -> Option<u128> {
 }
 
 fn disk(metrics: &Metrics) -> Found {
+    if metrics.damage.remedy == Some(Remedy::RemoveSetAside) {
+        let message = "the node needs the room that the directories `damaged-N` take on its disk";
+        return Some((ProblemKind::DiskSpaceLow, message.into()));
+    }
     let free = metrics.disk_free_bytes.filter(|free| *free < DISK_FREE_BYTES_MIN)?;
     Some((ProblemKind::DiskSpaceLow, format!("only {} MiB are free on the disk", free >> 20)))
 }

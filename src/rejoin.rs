@@ -28,7 +28,7 @@ pub(crate) async fn set_aside_if_damaged(
     {
         return Ok(());
     }
-    let disk = Arc::new(RealDisk::new(&node.data_dir));
+    let disk = Arc::new(RealDisk::pinned(&node.data_dir));
     let Some(damaged) = DamagedNode::find(disk, &host_config(config))? else { return Ok(()) };
     let mut config = config.clone();
     let Some((transport, founding)) = connect(&mut config, transports).await? else {
@@ -81,9 +81,5 @@ async fn wait(
         within => tokio::time::timeout(within, set_aside)
             .await
             .unwrap_or(Err(OpenError::Corrupt { problem })),
-    }?;
-    tracing::warn!(
-        "the cluster has a quorum, so this node has set its data aside, and joins again"
-    );
-    Ok(())
+    }
 }

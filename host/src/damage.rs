@@ -1,8 +1,10 @@
 //! What a node does about damaged files. `docs/damage.md` has the rules.
 //!
+//! [`policy`] decides whether a node gives up data. These modules gather its facts, and act:
+//!
 //! ```text
-//!   running --scrub--> mends its log and its small files, and marks a damaged checkpoint
-//!   start --opening--> mends what it can prove harmless, or marks the directory and fails
+//!   running --scrub, checkpoint_query--> asks to be opened again, or advises the operator
+//!   start --opening--> mends the files, or marks the directory and fails
 //!   next start --damaged_node, quorum_query--> sets all data aside
 //! ```
 
@@ -10,5 +12,7 @@ pub(crate) mod checkpoint_query;
 pub(crate) mod damaged_node;
 pub(crate) mod marker;
 pub(crate) mod opening;
+mod policy;
 pub(crate) mod quorum_query;
 pub(crate) mod scrub;
+mod voters;

@@ -24,7 +24,7 @@ pub(crate) fn open_stopped(
     config: &HostConfig,
     env: &Env,
     make: MakeMachine<'_>,
-    purpose: Purpose,
+    purpose: Purpose<'_>,
 ) -> Result<Stores, OpenError> {
     files::check(config)?;
     let (mut first, mut machines) = (make(GroupId::new(0)), Vec::new());

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_engine::engine::{Engine, EngineDriver, Opening, Output};
+use quorate_engine::engine::{Checkpointed, Engine, EngineDriver, Opening, Output};
 use quorate_engine::{CheckpointJob, CoreConfig, HandOver, HostCore, Start};
-use quorate_replicator::{Capabilities, NodeId, OpenError};
-use quorate_storage::{Record, Recovered};
+use quorate_replicator::{Capabilities, Env, GroupId, NodeId, OpenError};
+use quorate_storage::{CheckpointMeta, Record, Recovered};
 
 use crate::waiters::{NoResponders, Waiters};
 
@@ -18,7 +18,14 @@ pub(crate) trait ConfiguredDriver {
     fn capabilities(&self) -> Option<Capabilities>;
 
     /// Opens an engine only to ask it something. Its output is discarded.
-    fn probe(&self, opening: Opening) -> Result<Box<dyn Engine>, String>;
+    fn probe(
+        &self,
+        env: &Env,
+        group: GroupId,
+        incarnation: [u8; 16],
+        checkpoint: Option<CheckpointMeta>,
+        log: Recovered,
+    ) -> Result<Box<dyn Engine>, String>;
 
     /// Opens a core that serves requests.
     fn open(
@@ -61,7 +68,18 @@ impl<D: EngineDriver> ConfiguredDriver for Configured<'_, D> {
         D::CAPABILITIES
     }
 
-    fn probe(&self, opening: Opening) -> Result<Box<dyn Engine>, String> {
+    fn probe(
+        &self,
+        env: &Env,
+        group: GroupId,
+        incarnation: [u8; 16],
+        checkpoint: Option<CheckpointMeta>,
+        log: Recovered,
+    ) -> Result<Box<dyn Engine>, String> {
+        let checkpoint =
+            checkpoint.map(|it| Checkpointed { index: it.index, mark: it.mark, state: it.state });
+        let (node, members, seed) = (env.node, env.members.clone(), env.seed);
+        let opening = Opening { group, node, members, incarnation, seed, checkpoint, log };
         self.driver.open(self.config, opening, &mut Output::default())
     }
 

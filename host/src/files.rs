@@ -7,13 +7,14 @@ use quorate_engine::{OpenDatabase, Stores, StoresConfig};
 use quorate_replicator::{Durability, Env, OpenError, SessionId, StateMachine, limits};
 use quorate_storage::{
     DataDir, DataMode, Disk, Group, Health, Identity, Log, LogError, LogThread, MemoryDisk,
-    OnDurable, OnFlush, RealDisk, Record, Seq, StallDetector, StateSource,
+    OnDurable, OnFlush, RealDisk, Record, Seq, StallDetector,
 };
 
 use crate::HostConfig;
 use crate::command::{Command, ForGroup};
 use crate::damage::opening::Mender;
 use crate::damage::scrub::Scrubbing;
+use crate::driver::ConfiguredDriver;
 use crate::lockstep::SteppedLog;
 use crate::shared::Shared;
 
@@ -71,17 +72,17 @@ pub(crate) fn check(config: &HostConfig) -> Result<(), OpenError> {
 }
 
 /// Why the stores are opened.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Purpose {
-    /// The node starts, and mends damaged files.
-    Start(StateSource),
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose<'a> {
+    /// The node starts, and mends damaged files. The driver is given if it can get snapshots.
+    Start(Option<&'a dyn ConfiguredDriver>),
     /// A command works on the stopped node.
     Offline(DataMode),
     /// The stopped node continues in a new timeline, so its log may be incomplete.
     Recovery,
 }
 
-impl Purpose {
+impl Purpose<'_> {
     pub(crate) const fn mode(self) -> DataMode {
         match self {
             Self::Start(_) => DataMode::Create,
@@ -99,13 +100,13 @@ pub(crate) fn open(
     env: &Env,
     machine: String,
     owners: &mut [Box<dyn StateMachine>],
-    purpose: Purpose,
+    purpose: Purpose<'_>,
 ) -> Result<(Stores, Vec<OpenDatabase>), OpenError> {
     let mode = purpose.mode();
     let disk: Arc<dyn Disk> = match (env.durability, &config.disk) {
         (Durability::Memory, _) => Arc::new(MemoryDisk::new()),
         (Durability::Disk, Some(disk)) => Arc::clone(disk),
-        (Durability::Disk, None) => Arc::new(RealDisk::new(&env.data_dir)),
+        (Durability::Disk, None) => Arc::new(RealDisk::pinned(&env.data_dir)),
     };
     let directory = env.data_dir.display().to_string();
     let failed = |problem: String| OpenError::Directory { directory: directory.clone(), problem };
@@ -141,7 +142,9 @@ pub(crate) fn open(
         log,
         checkpoint_cache_bytes: config.checkpoint_cache_bytes,
     };
-    let identity = &identity;
+    let (identity, has_database) = (&identity, !owners.is_empty());
+    let mender =
+        Mender { disk: Arc::clone(&disk), identity, log: &config.log, has_database, driver: None };
     let mut open = || {
         Stores::open_with_databases(
             Arc::clone(&disk),
@@ -152,13 +155,10 @@ pub(crate) fn open(
         )
     };
     let stores = match purpose {
-        Purpose::Start(source) if !is_new => {
-            Mender { disk: Arc::clone(&disk), identity, log: &config.log, source }.open(open)?
+        Purpose::Start(driver) if !is_new => {
+            Mender { driver: driver.map(|driver| (driver, env)), ..mender }.open(open)?
         }
         Purpose::Recovery => {
-            // No peer is left that could send a state, but a database has it.
-            let source =
-                if owners.is_empty() { StateSource::Nowhere } else { StateSource::Database };
             let mut open = || {
                 Stores::open_for_recovery(
                     Arc::clone(&disk),
@@ -168,8 +168,6 @@ pub(crate) fn open(
                     owners,
                 )
             };
-            let disk = Arc::clone(&disk);
-            let mender = Mender { disk, identity, log: &config.log, source };
             match open() {
                 Err(OpenError::Corrupt { .. }) if matches!(mender.mend(), Ok(true)) => open()?,
                 opened => opened?,

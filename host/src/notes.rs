@@ -130,7 +130,12 @@ impl Notes {
     pub(crate) fn bar_older_programs(&self, cause: String) -> io::Result<()> {
         let group = GroupId::new(0);
         let mut note = self.read(group)?;
-        self.write(group, &note)?;
+        // Without copies, this release would read the plain file too. Writing existing copies
+        // again would lift an earlier bar for a moment.
+        let copy = format!("{group}.note.1");
+        if !self.root.list("inventory")?.contains(&copy) {
+            self.write(group, &note)?;
+        }
         note.lost_entries.get_or_insert(cause);
         replace_file(&*self.root, &format!("{group}.note"), &note.encode(self.store))
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::{fs, io};
 
 use quorate_engine::Note;
-use quorate_engine::engine::{Checkpointed, Opening};
 use quorate_replicator::{Capability, GroupId, OpenError};
 use quorate_storage::{DataDir, DataDirError, DataMode, Disk as _, Group, RealDisk};
 
@@ -68,20 +67,8 @@ impl Offline<'_> {
         let Some(stored) = stores.groups.into_iter().nth(group.number() as usize) else {
             return Ok(None);
         };
-        let checkpoint = stored.checkpoints.latest();
-        let engine = self.driver.probe(Opening {
-            group,
-            node: self.env.node,
-            members: self.env.members.clone(),
-            incarnation: stores.directory.store(),
-            seed: self.env.seed,
-            checkpoint: checkpoint.map(|it| Checkpointed {
-                index: it.index,
-                mark: it.mark,
-                state: it.state,
-            }),
-            log: stored.recovered,
-        });
+        let (store, checkpoint) = (stores.directory.store(), stored.checkpoints.latest());
+        let engine = self.driver.probe(self.env, group, store, checkpoint, stored.recovered);
         Ok(engine.map_err(|why| refused(&self.env.data_dir, why))?.request_snapshot().err())
     }
 }

@@ -143,6 +143,12 @@ impl StatusCache {
             .any(|it| it.applied == 0 && it.log_first > 1)
     }
 
+    /// Returns whether this node has the state of a group, and takes part in its decisions.
+    pub(crate) fn serves(&self, group: usize) -> bool {
+        let has_failed = self.full || self.closing || self.stopped.contains_key(&group);
+        group < self.groups.len() && !has_failed && !self.waiting.contains(&group)
+    }
+
     pub(crate) fn stopped_groups(&self) -> Vec<usize> {
         self.stopped.keys().copied().collect()
     }

@@ -38,7 +38,7 @@ mod writer;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -86,6 +86,12 @@ impl Snapshots {
         }
     }
 
+    /// Returns a flag that is set when a snapshot is refused for lack of space, and is cleared by
+    /// the next install.
+    pub(crate) fn lacks_room(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.shared.lacks_room)
+    }
+
     /// Sends the checkpoint at `index` to a node, with `head` as a note for the receiver's engine.
     ///
     /// Pins the checkpoint before returning. If it is no longer the newest, the failure is reported
@@ -127,6 +133,7 @@ impl Snapshots {
     ///
     /// Fails if the disk fails or nothing is staged at `index`. The group must then stop.
     pub fn install(&self, group: GroupId, index: Index) -> Result<RecoveredCheckpoint, String> {
+        self.shared.lacks_room.store(false, Ordering::Relaxed);
         staged::install(&*self.shared.group(group)?, index)
     }
 

@@ -10,7 +10,7 @@ use quorate_replicator::{
     Capabilities, Capability, Durability, Env, GroupId, GroupStatus, OpenError, Replicator,
     StateMachine, Timeline, Transport,
 };
-use quorate_storage::{Scrubber, StateSource};
+use quorate_storage::Scrubber;
 use tokio::runtime::Handle;
 
 use crate::added_groups::AddedGroups;
@@ -19,7 +19,7 @@ use crate::backup::Backups;
 use crate::command::{Command, ForGroup};
 use crate::damage::marker;
 use crate::damage::quorum_query::Answerer;
-use crate::damage::scrub::{Scrub, Scrubbing};
+use crate::damage::scrub::{Scrub, Scrubbing, Sources};
 use crate::databases::open_copy;
 use crate::driver::ConfiguredDriver;
 use crate::evidence::EvidenceLog;
@@ -67,13 +67,10 @@ pub(crate) fn start(
     let are_durable = has_databases && env.durability == Durability::Disk;
     let owners = if are_durable { &mut machines[..] } else { &mut [] };
     let offers_repair = driver.capabilities().is_some_and(|it| it.offers(Capability::Repair));
-    let source = match (has_databases, offers_repair && env.transport.is_some()) {
-        (true, _) => StateSource::Database,
-        (_, true) => StateSource::Peers,
-        _ => StateSource::Nowhere,
-    };
-    let (opened, databases) =
-        files::open(driver.name(), config, &env, name, owners, Purpose::Start(source))?;
+    let gets_snapshots = offers_repair && env.transport.is_some();
+    let may_lie = Capabilities::members_may_lie(driver.capabilities(), driver.name());
+    let purpose = Purpose::Start(gets_snapshots.then_some(driver));
+    let (opened, databases) = files::open(driver.name(), config, &env, name, owners, purpose)?;
     let (mut databases, reader) = (databases.into_iter(), opened.log.reader());
     let stamp = Stamp::new(&opened.directory, reader.durable_lsn());
     let may_inline = config.inline_rounds && !machines.iter().any(|machine| machine.may_block());
@@ -163,18 +160,16 @@ pub(crate) fn start(
     let scrub = (env.durability == Durability::Disk).then(|| {
         let (directory, shared) = (&opened.directory, Arc::clone(&shared));
         let scrubber = Scrubber::new(directory, reader.clone(), stores.clone());
-        Scrubbing::start(
-            runtime.clone(),
-            Scrub::new(
-                scrubber,
-                directory.root(),
-                shared,
-                env.transport.clone(),
-                source,
-                config.scrub_interval,
-            ),
-            now,
-        )
+        let sources = Sources {
+            has_database: has_databases,
+            gets_snapshots,
+            may_peers_lie: may_lie,
+            free_bytes_min: config.snapshots.free_bytes_min,
+            lacks_room: snapshots.as_ref().map(|it| it.lacks_room()).unwrap_or_default(),
+        };
+        let (transport, interval) = (env.transport.clone(), config.scrub_interval);
+        let scrub = Scrub::new(scrubber, directory, shared, transport, sources, interval);
+        Scrubbing::start(runtime.clone(), scrub, now)
     });
     let scrub = scrub.transpose().map_err(thread_failed)?;
     let files = Files::start(opened.directory, opened.log, scrub, env.durability, &shared)
@@ -199,7 +194,6 @@ pub(crate) fn start(
     let network = env.transport.clone().zip(snapshots.clone()).map(|(transport, snapshots)| {
         let (shared, clock) = (Arc::clone(&shared), Arc::clone(&env.clock));
         let answerer = Answerer { shared, clock, transport: Arc::downgrade(&transport) };
-        let may_lie = Capabilities::members_may_lie(driver.capabilities(), driver.name());
         let (inspectors, runtime) = (inspectors.clone(), runtime.clone());
         Network::start(transport, snapshots, answerer, inspectors, may_lie, runtime, now)
     });

@@ -44,6 +44,9 @@ pub struct VerifyReport {
     pub members: Vec<NodeId>,
     /// The learners as of the last applied batch.
     pub learners: Vec<NodeId>,
+    /// Whether the directory has a valid inventory. Without one, lost files and a lost end of the
+    /// log go unnoticed.
+    pub has_inventory: bool,
 }
 
 /// Reads and decodes every log entry. Returns the entries and the number of frames in them.
@@ -79,8 +82,9 @@ impl Offline<'_> {
         let Stores { directory, log, groups } = stores;
         Notes::of(&directory).for_start(self.config.all_groups())?;
         let (incarnation, reader) = (directory.store(), log.reader());
+        let has_inventory = directory.has_inventory().map_err(opening::open_error)?;
         let reports = (0..).zip(groups).map(|(number, stored)| {
-            self.verify_group(GroupId::new(number), stored, &reader, incarnation)
+            self.verify_group(GroupId::new(number), stored, &reader, incarnation, has_inventory)
         });
         let reports = reports.collect();
         drop((log, directory));
@@ -94,6 +98,7 @@ impl Offline<'_> {
         mut stored: GroupStores,
         reader: &LogReader,
         incarnation: [u8; 16],
+        has_inventory: bool,
     ) -> Result<VerifyReport, OpenError> {
         let summary = stored.verify()?;
         let recovered = std::mem::take(&mut stored.recovered);
@@ -142,6 +147,7 @@ impl Offline<'_> {
             sessions: status.sessions,
             members: status.members,
             learners: status.learners,
+            has_inventory,
         })
     }
 

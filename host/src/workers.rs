@@ -148,8 +148,8 @@ struct Checkpoints {
     reader: LogReader,
     inbox: Arc<Inbox<Command>>,
     deadline: CloseDeadline,
-    /// Checkpoints that wait for disk space, by group. These groups keep running but cannot trim
-    /// their logs. Later jobs are not blocked, because they may free space.
+    /// Checkpoints that wait for disk space or have met damage, by group. These groups keep running
+    /// but cannot trim their logs. Later jobs are not blocked, because they may free space.
     waiting: BTreeMap<usize, CheckpointWrite>,
     /// The changes of rejected checkpoints, by group.
     carried: BTreeMap<usize, Carried>,
@@ -258,6 +258,8 @@ impl Checkpoints {
                     let pin = self.stores[group].pin()?.filter(|pin| pin.meta().index == index);
                     pin.map(|pin| pin.seal()).transpose()
                 });
+                // The peers get their snapshots from other nodes.
+                let sealed = if self.stores[group].damage().is_some() { Ok(None) } else { sealed };
                 self.report(group, ForGroup::Sealed(index, sealed));
             }
             CheckpointWork::Rewind(group) => {
@@ -301,6 +303,9 @@ impl Checkpoints {
         };
         let stored = contained(|| match attempt() {
             Err(CheckpointError::NoRoom { .. }) => Ok(false),
+            // Memory may have the only copy of the state, so the group must not stop. The scrub
+            // reports the damage.
+            Err(_) if store.damage().is_some() => Ok(false),
             done => done,
         });
         let index = write.meta.index;

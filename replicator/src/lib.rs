@@ -119,7 +119,9 @@ pub use machine::{
     Outcomes, StateMachine,
 };
 pub use member::{Member, MemberChange, MemberRole};
-pub use metrics::{BackupMetrics, DamageMetrics, GroupMetrics, Metrics, PeerMetrics, Stages};
+pub use metrics::{
+    BackupMetrics, DamageMetrics, GroupMetrics, Metrics, PeerMetrics, Remedy, Stages,
+};
 pub use moved::Moved;
 pub use pair::Pair;
 pub use pinned::Pinned;

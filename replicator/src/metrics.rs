@@ -62,11 +62,27 @@ pub struct DamageMetrics {
     pub last: Option<String>,
     /// Whether some damage is not mended yet.
     pub is_unmended: bool,
-    /// Whether a checkpoint is damaged, and opening the node again would replace it.
+    /// Whether a checkpoint is damaged, and the program should open the node again to replace it.
     pub needs_restart: bool,
-    /// Why the node cannot store its inventory (the record of which files must exist), or why the
-    /// last scrub could not check a file.
+    /// What an operator must do, if the node cannot heal by itself now.
+    pub remedy: Option<Remedy>,
+    /// Why the node cannot store its inventory (the record of which files must exist), why the last
+    /// scrub could not check a file, or why the log could not be mended.
     pub failure: Option<String>,
+}
+
+/// What an operator must do about damage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Remedy {
+    /// Restart the node. Its peers have the state, but may decide nothing until it is back.
+    Restart,
+    /// Make room for a new checkpoint, and keep the node running.
+    FreeSpace,
+    /// Save the data before the node stops, because no other source of the state is known.
+    Export,
+    /// Move or delete the directories `damaged-N`, because the node needs their room.
+    RemoveSetAside,
 }
 
 /// The measurements of scheduled backups.

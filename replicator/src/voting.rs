@@ -32,6 +32,11 @@ impl Voting {
         Self { keys, offenders, ..self }
     }
 
+    /// Returns each voter with its power, the most powerful first.
+    pub fn powers(&self) -> &[(NodeId, u64)] {
+        &self.powers
+    }
+
     /// Returns the voters that have provably broken the protocol.
     pub fn offenders(&self) -> &[NodeId] {
         &self.offenders

@@ -76,9 +76,8 @@ impl CheckpointQuery {
         (self.nonce, self.confirmed) = Default::default();
     }
 
-    /// Returns whether at least a third of `voters` have answered, so that one of them is honest.
-    pub(super) fn is_confirmed_by(&self, voters: &[NodeId]) -> bool {
-        3 * voters.iter().filter(|it| self.confirmed.contains_key(it)).count() >= voters.len()
+    pub(super) fn is_confirmed_by(&self, peer: NodeId) -> bool {
+        self.confirmed.contains_key(&peer)
     }
 
     pub(super) const fn scrub_ended(&mut self) {
@@ -89,11 +88,11 @@ impl CheckpointQuery {
         self.asked.values().any(|(_, scrubs)| *scrubs > self.scrubs)
     }
 
-    /// Returns the answers to the queries that name none of this node's `damaged` groups.
-    pub(super) fn answers(&mut self, damaged: &BTreeSet<Group>) -> Vec<(NodeId, Bytes)> {
-        let answer = |(peer, groups)| {
+    /// Returns the answers to the queries that name only groups that this node `can_supply`.
+    pub(super) fn answers(&mut self, can_supply: impl Fn(Group) -> bool) -> Vec<(NodeId, Bytes)> {
+        let answer = |(peer, groups): (_, BTreeSet<_>)| {
             let (nonce, scrubs) = self.asked.get(&peer)?;
-            (*scrubs <= self.scrubs && damaged.is_disjoint(&groups))
+            (*scrubs <= self.scrubs && groups.into_iter().all(&can_supply))
                 .then(|| (peer, [ANSWER, nonce].concat().into()))
         };
         std::mem::take(&mut self.unanswered).into_iter().filter_map(answer).collect()
@@ -106,22 +105,22 @@ mod tests {
 
     #[test]
     fn answer_needs_a_whole_later_scrub_and_expires() {
-        let [own, other] = [0, 1].map(|number| BTreeSet::from([Group::new(number)]));
+        let own = BTreeSet::from([Group::new(0)]);
         let voters = [1, 2, 3].map(NodeId::new);
         let (mut asker, mut peer) = <(CheckpointQuery, CheckpointQuery)>::default();
         for is_confirmed in [false, false, true] {
             peer.receive(voters[0], &asker.ask(&own).unwrap());
-            peer.answers(&other).iter().for_each(|(_, answer)| asker.receive(voters[1], answer));
+            peer.answers(|_| true).iter().for_each(|(_, answer)| asker.receive(voters[1], answer));
             assert_eq!(
-                (asker.is_confirmed_by(&voters), peer.wants_scrub()),
+                (asker.is_confirmed_by(voters[1]), peer.wants_scrub()),
                 (is_confirmed, !is_confirmed)
             );
             peer.scrub_ended();
         }
-        assert!(!asker.is_confirmed_by(&[1, 2, 3, 4].map(NodeId::new)));
+        assert!(!asker.is_confirmed_by(voters[2]));
         peer.receive(voters[0], &asker.ask(&own).unwrap());
-        assert_eq!(peer.answers(&own), [], "the peer has the same damage");
+        assert_eq!(peer.answers(|it| !own.contains(&it)), [], "the peer has the same damage");
         (0..ANSWER_LIFETIME).for_each(|_| drop(asker.ask(&own)));
-        assert!(!asker.is_confirmed_by(&voters));
+        assert!(!asker.is_confirmed_by(voters[1]));
     }
 }

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use quorate_replicator::{OpenError, Tolerance, Transport};
-use quorate_storage::{DataDir, Disk, StateSource};
+use quorate_storage::{DataDir, DataMode, Disk, Inventory, LogConfig};
 
-use super::opening::{Mender, open_error};
-use super::{marker, quorum_query};
+use super::opening::{examine, open_error};
+use super::policy::{Action, Facts, Finding, Peers, decide};
+use super::{marker, quorum_query, voters};
 use crate::HostConfig;
 use crate::notes::Notes;
 
@@ -16,6 +17,7 @@ use crate::notes::Notes;
 pub struct DamagedNode {
     disk: Arc<dyn Disk>,
     store: [u8; 16],
+    log: LogConfig,
     damage: String,
 }
 
@@ -28,8 +30,8 @@ impl DamagedNode {
         marker::read(disk).is_some()
     }
 
-    /// Tries to mend a [marked](Self::is_marked) directory, for a driver that can get snapshots
-    /// from its peers. Returns `Some` if the damage cannot be mended. Fails instead if the node has
+    /// Examines a [marked](Self::is_marked) directory, for a driver that can get snapshots from its
+    /// peers. Returns `Some` if a start cannot mend the damage. Fails instead if the node has
     /// recorded earlier that it must never start again.
     ///
     /// # Errors
@@ -40,18 +42,14 @@ impl DamagedNode {
             return Ok(None);
         }
         DataDir::set_all_aside(&*disk, None).map_err(open_error)?;
-        let Some(identity) = &DataDir::peek(&*disk).map_err(open_error)? else { return Ok(None) };
-        let mender = Mender {
-            disk: Arc::clone(&disk),
-            identity,
-            log: &config.log,
-            source: StateSource::Peers,
+        let Some(identity) = DataDir::peek(&*disk).map_err(open_error)? else { return Ok(None) };
+        let Some((Action::AwaitQuorum, damage)) = judge(&disk, &config.log, Peers::Unconfirmed)?
+        else {
+            return Ok(None);
         };
-        let Err(error) = mender.mend() else { return Ok(None) };
-        let damage = error.damage().ok_or_else(|| open_error(error))?;
         let store = DataDir::peek_store(&*disk).map_err(open_error)?;
         Notes::new(Arc::clone(&disk), store).for_start(identity.groups)?;
-        Ok(Some(Self { disk, store, damage }))
+        Ok(Some(Self { disk, store, log: config.log.clone(), damage }))
     }
 
     /// Describes the damage.
@@ -61,6 +59,7 @@ impl DamagedNode {
 
     /// Waits until peers confirm that each group has a quorum without this node, and then moves its
     /// data to `damaged-N`. Close `transport` afterwards, and start the node as one without a disk.
+    /// If the data has become readable meanwhile, it stays.
     ///
     /// Only the members of this [founding](quorate_replicator::Membership::founding) confirm.
     ///
@@ -77,9 +76,46 @@ impl DamagedNode {
         tolerance: Tolerance,
         founding: Option<u64>,
     ) -> Result<(), OpenError> {
-        quorum_query::ask(transport, tolerance, founding).await.map_err(|error| {
+        let powers = voters::read(&Inventory::new(Arc::clone(&self.disk), self.store));
+        let powers = powers.map_err(|error| OpenError::Corrupt {
+            problem: format!(
+                "{}, and {error}; let this node join with an empty directory",
+                self.damage
+            ),
+        })?;
+        quorum_query::ask(transport, tolerance, powers, founding).await.map_err(|error| {
             OpenError::Config { problem: format!("the system has no random numbers: {error}") }
         })?;
-        DataDir::set_all_aside(&*self.disk, Some(self.store)).map_err(open_error)
+        if let Some((Action::JoinAgain, _)) = judge(&self.disk, &self.log, Peers::HaveQuorum)? {
+            DataDir::set_all_aside(&*self.disk, Some(self.store)).map_err(open_error)?;
+            tracing::warn!(
+                "the cluster has a quorum, so this node has set its data aside, and joins again"
+            );
+        }
+        Ok(())
     }
+}
+
+/// Reads all files. Returns the action for their worst damage, with a description of it.
+fn judge(
+    disk: &Arc<dyn Disk>,
+    log: &LogConfig,
+    peers: Peers,
+) -> Result<Option<(Action, String)>, OpenError> {
+    let Some(identity) = DataDir::peek(&**disk).map_err(open_error)? else { return Ok(None) };
+    let has_database = disk.list("database").is_ok_and(|groups| !groups.is_empty());
+    let facts = Facts { has_database, peers, ..Facts::default() };
+    let directory = DataDir::open(Arc::clone(disk), &identity, DataMode::Existing, [0; 16]);
+    let worst = directory.and_then(|directory| {
+        let examination = examine(&directory, log)?;
+        Ok(examination
+            .checkpoints()
+            .iter()
+            .map(|it| (decide(it.into(), facts), it.to_string()))
+            .max())
+    });
+    worst.or_else(|error| {
+        let damage = error.damage().ok_or_else(|| open_error(error))?;
+        Ok(Some((decide(Finding::Votes, facts), damage)))
+    })
 }

@@ -3,10 +3,14 @@
 use std::sync::Arc;
 
 use quorate_engine::{OpenDatabase, Stores};
-use quorate_replicator::OpenError;
-use quorate_storage::{DataDir, DataDirError, DataMode, Disk, Identity, LogConfig, StateSource};
+use quorate_replicator::{Env, GroupId, OpenError};
+use quorate_storage::{
+    DamagedCheckpoint, DataDir, DataDirError, DataMode, Disk, Examination, Identity, LogConfig,
+};
 
 use super::marker;
+use super::policy::{Action, Facts, Peers, decide};
+use crate::driver::ConfiguredDriver;
 use crate::notes::Notes;
 
 type Opened = (Stores, Vec<OpenDatabase>);
@@ -16,7 +20,9 @@ pub(crate) struct Mender<'a> {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) identity: &'a Identity,
     pub(crate) log: &'a LogConfig,
-    pub(crate) source: StateSource,
+    pub(crate) has_database: bool,
+    /// The driver and its node, if they can get snapshots.
+    pub(crate) driver: Option<(&'a dyn ConfiguredDriver, &'a Env)>,
 }
 
 impl Mender<'_> {
@@ -53,15 +59,33 @@ impl Mender<'_> {
     pub(crate) fn mend(&self) -> Result<bool, DataDirError> {
         let disk = Arc::clone(&self.disk);
         let directory = DataDir::open(disk, self.identity, DataMode::Existing, [0; 16])?;
-        let findings = directory.mend(self.log, self.source).inspect_err(|error| {
-            if matches!(error, DataDirError::ShortLog { .. })
-                && let Err(error) = Notes::of(&directory).bar_older_programs(error.to_string())
-            {
-                tracing::warn!("an older program could start with this data: {error}");
+        let examination = examine(&directory, self.log)?;
+        for damaged in examination.checkpoints() {
+            let peers = self.peers(damaged, directory.store());
+            let facts = Facts { has_database: self.has_database, peers, ..Facts::default() };
+            if decide(damaged.into(), facts) != Action::ReplaceCheckpoint {
+                return Err(DataDirError::Lost { what: damaged.to_string() });
             }
-        })?;
+        }
+        let findings = examination.mend()?;
         self.mark(&findings);
         Ok(!findings.is_empty())
+    }
+
+    /// Asks the engine whether the stored members of the group can send a snapshot.
+    fn peers(&self, damaged: &DamagedCheckpoint, store: [u8; 16]) -> Peers {
+        let Some(((driver, env), record)) = self.driver.zip(damaged.record.clone()) else {
+            return Peers::NoSource;
+        };
+        let group = GroupId::new(damaged.group.number());
+        let engine = driver.probe(env, group, store, Some(record), damaged.log.clone());
+        match engine.and_then(|mut engine| engine.request_snapshot()) {
+            Ok(()) => Peers::Unconfirmed,
+            Err(why) => {
+                tracing::warn!("no peer can replace the checkpoint of {group}: {why}");
+                Peers::NoSource
+            }
+        }
     }
 
     fn mark(&self, findings: &[String]) {
@@ -72,6 +96,20 @@ impl Mender<'_> {
             marker::write(&*self.disk, &all);
         }
     }
+}
+
+/// Examines a directory. If the end of its log is lost, this also keeps older programs from it.
+pub(super) fn examine<'a>(
+    directory: &'a DataDir,
+    log: &'a LogConfig,
+) -> Result<Examination<'a>, DataDirError> {
+    directory.examine(log).inspect_err(|error| {
+        if matches!(error, DataDirError::ShortLog { .. })
+            && let Err(error) = Notes::of(directory).bar_older_programs(error.to_string())
+        {
+            tracing::warn!("an older program could start with this data: {error}");
+        }
+    })
 }
 
 /// Checks open stores against their inventory, and describes the damaged small files.

@@ -23,6 +23,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
+use super::policy::includes_honest;
+use super::voters::Powers;
 use crate::command::{Command, ForGroup};
 use crate::shared::Shared;
 use crate::waiters::Timed;
@@ -34,9 +36,12 @@ const ANSWER: &[u8] = b"quorum!";
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Repeats the query until enough peers have answered that one of them must be honest.
+///
+/// Without `powers`, each peer of the transport has the same power.
 pub(super) async fn ask(
     transport: &dyn Transport,
     tolerance: Tolerance,
+    powers: Option<Powers>,
     founding: Option<u64>,
 ) -> io::Result<()> {
     planted!(QuorumNotAwaited, return Ok(()));
@@ -47,12 +52,15 @@ pub(super) async fn ask(
     let asker = Arc::new(Asker { answer: [ANSWER, &nonce].concat(), answered });
     transport.receive(Arc::clone(&asker) as _);
     loop {
-        let liars = if tolerance == Tolerance::Crashes { 0 } else { transport.peers().len() / 3 };
+        let equal = Vec::from_iter(transport.peers().into_iter().map(|(peer, _)| (peer, 1)));
+        let is_enough = |answered: &BTreeSet<_>| match tolerance {
+            Tolerance::Crashes => !answered.is_empty(),
+            _ => includes_honest(powers.as_ref().unwrap_or(&equal), true, |it| {
+                answered.contains(&it)
+            }),
+        };
         transport.broadcast(Channel::Requests, &query);
-        if timeout(INTERVAL, answers.wait_for(|it| it.len() > liars))
-            .await
-            .is_ok_and(|it| it.is_ok())
-        {
+        if timeout(INTERVAL, answers.wait_for(is_enough)).await.is_ok_and(|it| it.is_ok()) {
             return Ok(());
         }
     }

@@ -3,16 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use quorate_replicator::{Channel, DamageMetrics, Transport, TransportExt as _};
-use quorate_storage::{Disk, Group, Scrubber, StateSource};
+use quorate_replicator::{
+    Channel, DamageMetrics, GroupStatus, Remedy, Transport, TransportExt as _, Voting,
+};
+use quorate_storage::{DataDir, Disk, Findings, Group, Inventory, Scrubber};
 use tokio::runtime::Handle;
 
 use super::marker;
+use super::policy::{Action, Facts, Finding, LogStart, Peers, decide};
+use super::voters::VotersFile;
 use crate::command::Command;
 use crate::shared::Shared;
 
@@ -28,13 +32,27 @@ const PAUSE_PER_WORK: u32 = 20;
 /// How long the status still reports damage after it is mended.
 const REPORTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
+/// Where a running node can get its state, besides its log.
+#[derive(Debug)]
+pub(crate) struct Sources {
+    pub(crate) has_database: bool,
+    /// Whether the driver can get a snapshot from its peers.
+    pub(crate) gets_snapshots: bool,
+    pub(crate) may_peers_lie: bool,
+    /// The free space that a snapshot must leave.
+    pub(crate) free_bytes_min: u64,
+    /// Whether a snapshot was refused for lack of space.
+    pub(crate) lacks_room: Arc<AtomicBool>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Scrub {
     scrubber: Scrubber,
     root: Arc<dyn Disk>,
     shared: Arc<Shared>,
     transport: Option<Arc<dyn Transport>>,
-    source: StateSource,
+    sources: Sources,
+    voters: VotersFile,
     /// The pause between two scrubs.
     interval: Duration,
     record_at: Duration,
@@ -52,19 +70,20 @@ impl Scrub {
     /// Reports the findings of the start, and stores the inventory. Time counts from this call.
     pub(crate) fn new(
         scrubber: Scrubber,
-        root: Arc<dyn Disk>,
+        directory: &DataDir,
         shared: Arc<Shared>,
         transport: Option<Arc<dyn Transport>>,
-        source: StateSource,
+        sources: Sources,
         interval: Duration,
     ) -> Self {
         let interval = if interval.is_zero() { Duration::MAX } else { interval };
         let mut scrub = Self {
             scrubber,
-            root,
+            root: directory.root(),
             shared,
             transport,
-            source,
+            sources,
+            voters: VotersFile::new(Inventory::new(directory.root(), directory.store())),
             interval,
             record_at: Duration::ZERO,
             // The start has just read everything.
@@ -111,22 +130,28 @@ impl Scrub {
     fn record(&mut self, now: Duration) {
         self.record_at = now + RECORD_INTERVAL;
         let failure = self.scrubber.record().err().map(|error| error.to_string());
+        let failure = failure.or_else(|| self.store_voters().err());
+        let is_recorded = failure.is_none();
         self.metrics.failure = failure.or_else(|| self.failures.iter().flatten().next().cloned());
-        let found = self.scrubber.findings();
+        let mut found = self.scrubber.findings();
         if !found.checkpoints.is_empty() && !found.new.is_empty() {
             marker::write(&*self.root, &found.new);
         }
-        self.report(now, found.new);
+        self.report(now, std::mem::take(&mut found.new));
         let lacks_state = self.shared.status_cache().lacks_state();
         let has_state = found.checkpoints.is_empty() && !lacks_state;
         self.metrics.is_unmended =
             self.metrics.last.is_some() && (found.log.is_some() || !has_state);
-        self.exchange(now, &found.checkpoints, lacks_state);
+        self.exchange(now, &found.checkpoints);
         self.flush_if_idle();
-        // Do not ask for a restart while the log is damaged: only the running process knows that no
-        // needed entry is lost.
-        self.metrics.needs_restart =
-            self.plan_replacement(&found.checkpoints) && found.log.is_none();
+        let action = self.plan_replacement(&found, is_recorded);
+        self.metrics.needs_restart = action == Some(Action::ReplaceCheckpoint);
+        self.metrics.remedy = match action {
+            Some(Action::AdviseRestart) => Some(Remedy::Restart),
+            Some(Action::AwaitRoom) => Some(Remedy::FreeSpace),
+            Some(Action::AdviseExport) => Some(Remedy::Export),
+            _ => self.is_blocked_by_set_aside().then_some(Remedy::RemoveSetAside),
+        };
         if self.metrics.is_unmended {
             self.forget_at = now + REPORTED_FOR;
         }
@@ -137,7 +162,18 @@ impl Scrub {
         }
     }
 
-    fn exchange(&mut self, now: Duration, damaged: &BTreeSet<Group>, lacks_state: bool) {
+    fn store_voters(&mut self) -> Result<(), String> {
+        let first = self.sources.may_peers_lie.then(|| self.shared.status_cache().group(0));
+        first.flatten().and_then(|it| it.voting).map_or(Ok(()), |it| self.voters.store(it.powers()))
+    }
+
+    fn is_blocked_by_set_aside(&self) -> bool {
+        let is_full = self.shared.status_cache().full;
+        (is_full || self.sources.lacks_room.load(Ordering::Relaxed))
+            && self.scrubber.has_files_set_aside()
+    }
+
+    fn exchange(&mut self, now: Duration, damaged: &BTreeSet<Group>) {
         let Some(transport) = &self.transport else { return };
         let mut query = self.shared.checkpoint_query();
         if query.wants_scrub() {
@@ -148,8 +184,9 @@ impl Scrub {
         } else {
             query.ask(damaged).inspect(|it| drop(transport.broadcast(Channel::Requests, it)));
         }
-        if !lacks_state && self.failures[0].is_none() {
-            for (peer, answer) in query.answers(damaged) {
+        if self.failures[0].is_none() {
+            let serves = |group: Group| self.shared.status_cache().serves(group.number() as usize);
+            for (peer, answer) in query.answers(|it| !damaged.contains(&it) && serves(it)) {
                 // The peer asks again.
                 let _ = transport.send(peer, Channel::Requests, answer);
             }
@@ -176,28 +213,45 @@ impl Scrub {
         }
     }
 
-    /// Returns whether a restart could replace the `damaged` checkpoints. If the restart must
-    /// rebuild one from the log, this also keeps the log from being trimmed.
-    fn plan_replacement(&mut self, damaged: &BTreeSet<Group>) -> bool {
-        let statuses =
-            damaged.iter().filter_map(|it| self.shared.status_cache().group(it.number() as usize));
-        // Find the groups that can rebuild their state only from the local log. A group of fewer
-        // than three cannot rely on peers, because it needs this node for its quorum.
-        let alone = Vec::from_iter(statuses.filter(|it| match self.source {
-            StateSource::Peers => {
-                it.members.len() < 3 || !self.shared.checkpoint_query().is_confirmed_by(&it.members)
-            }
-            StateSource::Database => false,
-            _ => true,
-        }));
-        let has_log = alone.iter().all(|it| it.log_first <= 1);
-        let holds_log = has_log && !alone.is_empty();
+    /// Decides on the damaged checkpoints, if there are any. If the next start must rebuild one
+    /// from the log, this also keeps the log from being trimmed.
+    ///
+    /// That start needs the inventory, so it must be up to date: `is_recorded`.
+    fn plan_replacement(&mut self, found: &Findings, is_recorded: bool) -> Option<Action> {
+        let Sources { has_database, free_bytes_min, .. } = self.sources;
+        let has_room =
+            || is_recorded && self.scrubber.room_after_replacement() >= Some(free_bytes_min);
+        let lacks_room = !found.checkpoints.is_empty() && !has_room();
+        let (is_log_damaged, mut action, mut needs_log) = (found.log.is_some(), None, false);
+        for group in &found.checkpoints {
+            let status = self.shared.status_cache().group(group.number() as usize)?;
+            let log = if status.log_first <= 1 {
+                LogStart::FirstEntry
+            } else {
+                LogStart::KnownCheckpoint
+            };
+            let peers = self.peers(status);
+            let facts = Facts { is_running: true, has_database, is_log_damaged, lacks_room, peers };
+            action = action.max(Some(decide(Finding::Checkpoint(log), facts)));
+            needs_log |= log == LogStart::FirstEntry && !has_database && peers < Peers::HaveQuorum;
+        }
+        let holds_log =
+            needs_log && matches!(action, Some(Action::ReplaceCheckpoint | Action::AwaitRoom));
         match (std::mem::replace(&mut self.holds_log, holds_log), holds_log) {
             (false, true) => _ = self.shared.log_holds.fetch_add(1, Ordering::SeqCst),
             (true, false) => _ = self.shared.log_holds.fetch_sub(1, Ordering::SeqCst),
             _ => {}
         }
-        has_log && !damaged.is_empty()
+        action
+    }
+
+    fn peers(&self, GroupStatus { voting, members, .. }: GroupStatus) -> Peers {
+        if !self.sources.gets_snapshots {
+            return Peers::NoSource;
+        }
+        let voting = voting.unwrap_or_else(|| Voting::majority(&members));
+        let query = self.shared.checkpoint_query();
+        Peers::weigh(&voting, self.sources.may_peers_lie, |peer| query.is_confirmed_by(peer))
     }
 }
 
@@ -234,7 +288,12 @@ impl Scrubbing {
     /// enough rounds.
     pub(crate) fn step(&mut self, now: Duration) {
         if let Self::Stepped(scrub, began) = self {
-            scrub.run(|| now - *began);
+            let now = now - *began;
+            // An idle node has few rounds, so each takes the steps of up to a second.
+            let mut at = now.saturating_sub(RECORD_INTERVAL);
+            while at <= now {
+                at = scrub.run(|| at);
+            }
         }
     }
 

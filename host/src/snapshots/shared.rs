@@ -1,6 +1,7 @@
 //! The limits, groups and tasks that all transfers of a node share.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_replicator::{GroupId, NodeId, Transport};
@@ -30,6 +31,8 @@ pub(super) struct Shared {
     /// Held while an offer is answered.
     pub(super) offers: Mutex<()>,
     pub(super) closing: watch::Sender<bool>,
+    /// Set when a snapshot is refused for lack of space.
+    pub(super) lacks_room: Arc<AtomicBool>,
     state: Mutex<State>,
 }
 
@@ -66,6 +69,7 @@ impl Shared {
             config,
             report,
             closing: watch::Sender::new(false),
+            lacks_room: Arc::default(),
             state: Mutex::new(state),
         }
     }
@@ -87,13 +91,12 @@ impl Shared {
         bytes: u64,
     ) -> Result<(), String> {
         let needed = bytes.saturating_add(self.config.free_bytes_min);
-        match store.free_bytes() {
-            Some(free) if free < needed => Err(format!(
-                "the disk has {free} free bytes, and writing {bytes} more snapshot bytes would \
-                 leave too few for the log; enlarge the volume"
-            )),
-            _ => Ok(()),
-        }
+        let Some(free) = store.free_bytes().filter(|free| *free < needed) else { return Ok(()) };
+        self.lacks_room.store(true, Ordering::Relaxed);
+        Err(format!(
+            "the disk has {free} free bytes, and writing {bytes} more snapshot bytes would leave \
+             too few for the log; enlarge the volume"
+        ))
     }
 
     pub(super) fn is_closing(&self) -> bool {

@@ -8,8 +8,10 @@ use quorate_driver_local::{Local, LocalConfig};
 use quorate_engine::engine::EngineDriver;
 use quorate_host::Hosted;
 use quorate_replicator::{
-    Decision, Driver, Durability, Frame, Health, NodeId, ProposeError, Replicator, SessionId,
+    Decision, Driver, Durability, Frame, Health, NodeId, ProposeError, Remedy, Replicator,
+    SessionId,
 };
+use quorate_storage::{Disk as _, OpenMode};
 
 use crate::cluster::{Maker, Nodes};
 use crate::counter::{Counter, frame, shard};
@@ -157,5 +159,21 @@ async fn follower_has_room_for_a_snapshot() {
     }
     let node = cluster.start(N1).await.unwrap();
     until("a snapshot", LONG, || node.status(), |it| it.groups[0].applied > missed).await;
+    cluster.close().await;
+}
+
+#[tokio::test]
+async fn node_names_set_aside_files_that_take_its_room_and_goes_on_without_them() {
+    let (mut cluster, volume) = (local(), Volume::new(VOLUME_BYTES));
+    (cluster.config.log.segment_bytes, cluster.config.log.block_bytes_max) =
+        (SEGMENT_BYTES, 1 << 20);
+    volume.create_dir_all("damaged-1").unwrap();
+    volume.open("damaged-1/old", OpenMode::Create).unwrap().set_len(5 * SEGMENT_BYTES).unwrap();
+    cluster.set_disk(N1, volume.clone());
+    let node = cluster.start(N1).await.unwrap();
+    let state = || (node.health(), node.metrics().damage.remedy);
+    until("the advice", LONG, state, |it| it.1 == Some(Remedy::RemoveSetAside)).await;
+    volume.remove("damaged-1/old").unwrap();
+    until("room", LONG, state, |it| *it == (Health::Ready, None)).await;
     cluster.close().await;
 }

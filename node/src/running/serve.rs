@@ -10,7 +10,7 @@
 //!
 //! The node logs one line to standard error for each change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io::Read as _;
 use std::sync::Arc;
@@ -210,10 +210,7 @@ async fn serve(
             Health::Waiting { .. } => {}
             _ => tasks.start(&opened),
         }
-        if !status.problems.is_empty()
-            && node.metrics().damage.needs_restart
-            && reaches_peers(&node)
-        {
+        if !status.problems.is_empty() && node.metrics().damage.needs_restart {
             break ("a damaged checkpoint, which the next start replaces", restart);
         }
         if certificates_at.elapsed() >= CERTIFICATE_CHECK_INTERVAL {
@@ -240,11 +237,6 @@ async fn serve(
             "stopped immediately because of {why}; no accepted frame is lost"
         ))),
     }
-}
-
-fn reaches_peers(node: &AnyNode) -> bool {
-    let peers = node.transport().map(|network| network.peers()).unwrap_or_default();
-    peers.iter().all(|(_, state)| *state == PeerState::Connected)
 }
 
 fn reload_certificates(node: &AnyNode, status_log: &StatusLog, network: Option<&NetworkConfig>) {
@@ -318,8 +310,8 @@ struct StatusLog {
     may_found_alone: bool,
     /// The last logged reason for each unreachable peer.
     unreached: BTreeMap<NodeId, String>,
-    /// The kinds of the problems that were logged, and have not ended.
-    problems: BTreeSet<String>,
+    /// The advice for each kind of problem that was logged, and has not ended.
+    problems: BTreeMap<String, String>,
 }
 
 impl StatusLog {
@@ -365,15 +357,16 @@ impl StatusLog {
         status
     }
 
-    /// Logs when a problem begins and ends. Its message may change every second.
+    /// Logs when a problem begins, gets other advice, and ends. Its message may change every second.
     fn log_problems(&mut self, problems: &[Problem]) {
         for Problem { kind, message, advice, .. } in problems {
-            if !self.problems.contains(kind) {
+            if self.problems.get(kind) != Some(advice) {
                 self.log(&format!("has the problem {kind}: {message}. {advice}"));
             }
         }
-        let kinds = problems.iter().map(|problem| problem.kind.clone()).collect();
-        for kind in self.problems.difference(&kinds) {
+        let kinds =
+            BTreeMap::from_iter(problems.iter().map(|it| (it.kind.clone(), it.advice.clone())));
+        for kind in self.problems.keys().filter(|it| !kinds.contains_key(*it)) {
             self.log(&format!("no longer has the problem {kind}"));
         }
         self.problems = kinds;

@@ -12,6 +12,10 @@ use crate::nodes::{open, stored};
 use crate::plug_ins;
 use crate::terminal::output::print_as;
 
+const WITHOUT_INVENTORY: &str = "not checked: whether files or the last writes are missing, because \
+    the directory has no valid inventory; a restore, an older release or an incomplete copy leaves \
+    none, and the next start writes one";
+
 pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<Exit, Failure> {
     if config.node.durability == Durability::Memory {
         return Err(Failure::usage("durability is memory: there is no stored data to verify"));
@@ -20,12 +24,17 @@ pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<
     let reports = plug_ins::drivers()
         .verify_with(&config, &machine.offline(&config))
         .map_err(open::failure)?;
+    let has_inventory = reports.iter().all(|it| it.has_inventory);
     print_as(
         output,
-        || json!({ "ok": true, "groups": reports.iter().map(as_json).collect::<Vec<_>>() }),
         || {
-            let groups = reports.iter().map(as_text).collect::<Vec<_>>();
-            format!("all stored data is intact\n{}", groups.join("\n"))
+            let groups = Vec::from_iter(reports.iter().map(as_json));
+            json!({ "ok": true, "has_inventory": has_inventory, "groups": groups })
+        },
+        || {
+            let mut parts = Vec::from_iter(reports.iter().map(as_text));
+            parts.extend((!has_inventory).then(|| WITHOUT_INVENTORY.into()));
+            format!("all stored data is intact\n{}", parts.join("\n"))
         },
     )?;
     Ok(Exit::Done)

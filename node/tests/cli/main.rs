@@ -19,6 +19,7 @@ mod etcd;
 mod events;
 mod forming;
 mod frame_trace;
+mod healing;
 #[cfg(feature = "http")]
 mod http;
 mod import;
