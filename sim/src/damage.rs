@@ -1,16 +1,18 @@
 //! Simulates whole nodes whose files get damaged, with power cuts while they heal.
 //!
-//! All damage of a run hits one machine. The exception is damage to log entries that checkpoints
-//! cover, which can hit all machines.
+//! All damage of a run hits one machine. The exceptions are lost checkpoints, and damage to log
+//! entries that checkpoints cover, which can hit all machines.
 
+mod checkpoints;
 mod injury;
+mod outages;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_host::DamagedNode;
 use quorate_replicator::{DamageMetrics, NodeId, OpenError, Tolerance, Transport as _};
-use quorate_storage::{Disk as _, Keep, SimDisk};
+use quorate_storage::{Keep, SimDisk};
 use tokio::time::{sleep, timeout};
 
 use self::injury::{Injury, Target, blocks};
@@ -36,7 +38,8 @@ pub fn run_damage(
     trace: &mut dyn FnMut(&str),
 ) -> Result<Coverage, Violation> {
     in_paused_time(async {
-        let mut cluster = Cluster::draw(driver, &[1, 1, 2, 3], seed, trace);
+        let mut cluster =
+            Cluster::draw_among(driver, &[1, 2, 3, 3, 4, 4, 5], &[1, 1, 2, 3], seed, trace);
         cluster.host.scrub_interval = Duration::from_secs(5);
         cluster.host.log.segment_bytes >>= cluster.rng.u32(..3);
         let outcome = episodes(&mut cluster).await;
@@ -47,14 +50,22 @@ pub fn run_damage(
 async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
     cluster.start_all(Program::Usual).await?;
     cluster.check_ledgers().await?;
+    if cluster.rng.u8(..3) == 0 {
+        outages::interrupt_reads(cluster).await?;
+    }
     if cluster.rng.u8(..4) == 0 {
         covered_log_everywhere(cluster).await?;
+    }
+    if !cluster.has_databases && cluster.rng.bool() && !checkpoints::lose(cluster).await? {
+        cluster.record("cases for an operator");
+        return Ok(());
     }
     let mut victim = cluster.any_running();
     let mut has_bad_spare = false;
     for successor in SPARES {
         let ms = cluster.rng.u64(..3000);
         cluster.run_for(ms).await?;
+        cluster.draw_load();
         let injury = Injury::draw(&mut cluster.rng);
         cluster.log(&format!("{victim} will get the damage {injury}"));
         cluster.damaged.extend([victim, successor]);
@@ -69,37 +80,9 @@ async fn episodes(cluster: &mut Cluster<'_>) -> Checked {
             return Ok(());
         }
         victim = episode.victim;
+        cluster.is_idle = false;
         cluster.check_ledgers().await?;
         cluster.check_findings()?;
-    }
-    if cluster.ids.len() > 2 && !cluster.has_databases && cluster.rng.u8(..4) == 0 {
-        lost_checkpoints(cluster).await?;
-    }
-    Ok(())
-}
-
-/// Deletes the checkpoint of one running node, or of all. A node may ask for a restart, which
-/// discards the state in its memory, only in the first case.
-async fn lost_checkpoints(cluster: &mut Cluster<'_>) -> Checked {
-    let (is_alone, path) = (cluster.rng.bool(), format!("checkpoint/{}.redb", cluster.group));
-    let ids = if is_alone { vec![cluster.any_running()] } else { cluster.ids.clone() };
-    sleep(QUIET).await;
-    if ids.iter().any(|id| cluster.status(*id).log_first <= 1) {
-        return Ok(());
-    }
-    cluster.record(if is_alone { "lost checkpoints" } else { "lost checkpoints on all nodes" });
-    ids.iter().for_each(|id| cluster.disks[id].remove(&path).expect("a trim needs a checkpoint"));
-    let restarts = |it: &Cluster<'_>| {
-        it.running.values().any(|it| it.replicator.metrics().damage.needs_restart)
-    };
-    if is_alone {
-        return cluster.until("no peer confirms its checkpoints", restarts).await;
-    }
-    for _ in 0..30 {
-        sleep(Duration::from_millis(500)).await;
-        if restarts(cluster) {
-            return violation("a node would give up the last copy of its state");
-        }
     }
     Ok(())
 }
@@ -156,7 +139,7 @@ async fn interrupt_starts(cluster: &mut Cluster<'_>, id: NodeId) {
 
 fn schedule_cut(cluster: &mut Cluster<'_>, id: NodeId) {
     let disk = &cluster.disks[&id];
-    disk.cut_at(disk.ops() + cluster.rng.u64(..80));
+    disk.cut_at(disk.ops() + cluster.rng.u64(..200));
 }
 
 /// One damaged file. Its methods return whether the run can go on without an operator.
@@ -183,6 +166,9 @@ impl Episode<'_, '_> {
         self.injury.inflict(&self.disk());
         // A write or a snapshot that meets a damaged checkpoint stops its group.
         self.cluster.doomed = Some(id).filter(|_| target == Target::Checkpoint);
+        // A validator drops its last entry only after the next write.
+        self.cluster.is_idle &= self.cluster.driver != Driver::Quorum
+            || !matches!(target, Target::Log | Target::LogEnd);
         let is_interrupted = self.cluster.rng.u8(..3) == 0;
         let is_done = |it: DamageMetrics| match it.is_unmended {
             true => is_interrupted || target == Target::Checkpoint,
@@ -206,8 +192,11 @@ impl Episode<'_, '_> {
         self.cluster.record("damage to stopped nodes");
         let others =
             Vec::from_iter(self.cluster.ids.iter().copied().filter(|it| *it != self.victim));
-        let (laggards, late) =
-            if has_laggards { others.split_at(others.len() / 2) } else { (&[][..], &[][..]) };
+        let (laggards, late) = if has_laggards {
+            others.split_at(self.cluster.failures_tolerated())
+        } else {
+            (&[][..], &[][..])
+        };
         for id in laggards {
             self.cluster.crash(*id).await;
         }
@@ -240,15 +229,13 @@ impl Episode<'_, '_> {
                     self.cluster.record("starts that mend");
                 }
                 self.cluster.run_for(1000).await?;
-                self.start_all(late).await.map(|()| true)
+                self.start_all(late).await?;
+                self.cluster.until_ready().await.map(|()| true)
             }
             Err(error) if must_start && !self.has_bad_spare => {
                 violation(format!("{id} cannot start: {error}"))
             }
-            Err(_)
-                if self.injury.target == Target::Manifest
-                    || self.cluster.driver == Driver::Local =>
-            {
+            Err(_) if self.injury.target == Target::Manifest || self.cluster.ids.len() == 1 => {
                 Ok(false)
             }
             Err(error) => self.rejoin(late, &error).await,
@@ -263,7 +250,7 @@ impl Episode<'_, '_> {
     }
 
     async fn rejoin(&mut self, late: &[NodeId], cause: &OpenError) -> Checked<bool> {
-        let (id, is_needed) = (self.victim, self.cluster.ids.len() == 2);
+        let (id, is_needed) = (self.victim, self.cluster.failures_tolerated() == 0);
         if (is_needed || !late.is_empty()) && self.set_aside(QUIET).await.is_some() {
             return violation(format!("{id} waits for no quorum after: {cause}"));
         }

@@ -41,18 +41,21 @@ pub(crate) fn key(id: NodeId) -> SigningKey {
     SigningKey::from_bytes(&bytes).expect("any 32 bytes are a secret key")
 }
 
-/// Returns the genesis of these validators. Fewer than four can tolerate only crashes.
-pub(crate) fn genesis(founders: &[NodeId]) -> Genesis {
+/// Returns the genesis of these validators.
+pub(crate) fn genesis(founders: &[NodeId], model: FaultModel) -> Genesis {
     let validator =
         |id: &NodeId| Validator { key: key(*id).public().clone(), node: id.number(), power: 1 };
-    let model = if founders.len() < 4 { FaultModel::Crash } else { FaultModel::Byzantine };
     let validators = founders.iter().map(validator).collect();
     Genesis::new(CLUSTER, model, Scheme::Ed25519, DRIFT_MS, validators).expect("it is valid")
 }
 
 /// Returns the driver of the founders, and of the nodes that may join them.
-pub(crate) fn validators(founders: &[NodeId], spares: &[NodeId]) -> QuorumDriver {
-    let (genesis, signatures) = (genesis(founders), Signatures::default());
+pub(crate) fn validators(
+    founders: &[NodeId],
+    spares: &[NodeId],
+    model: FaultModel,
+) -> QuorumDriver {
+    let (genesis, signatures) = (genesis(founders, model), Signatures::default());
     let setup = |id| signatures.of(Setup::new(genesis.clone(), Arc::new(key(id))));
     QuorumDriver::with_setups(founders.iter().chain(spares).map(|id| (*id, setup(*id))))
 }

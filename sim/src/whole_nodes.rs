@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use fastrand::Rng;
+use quorate_certificate::FaultModel;
 use quorate_driver_local::{Local, LocalConfig};
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver};
 use quorate_driver_raft::forming::AddressBook;
@@ -69,6 +70,8 @@ pub(crate) struct Cluster<'a> {
     pub(crate) damaged: BTreeSet<NodeId>,
     /// The node whose power is failing.
     pub(crate) doomed: Option<NodeId>,
+    /// Whether the load pauses, except in waits for a write.
+    pub(crate) is_idle: bool,
     /// The acknowledged entries, each with its group.
     pub(crate) acknowledged: BTreeMap<u64, GroupId>,
     pub(crate) last_entry: u64,
@@ -91,18 +94,30 @@ pub(crate) struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// Draws a cluster with one of these numbers of `groups`.
+    /// Draws a cluster of a usual size, with one of these numbers of `groups`.
     pub(crate) fn draw(
         driver: Driver,
         groups: &[u32],
         seed: u64,
         trace: &'a mut dyn FnMut(&str),
     ) -> Self {
+        let sizes: &[_] = if driver == Driver::Raft { &[2, 3, 3, 3, 5] } else { &[4] };
+        Self::draw_among(driver, sizes, groups, seed, trace)
+    }
+
+    /// Draws a cluster with one of these `sizes`, unless its driver is `local`.
+    pub(crate) fn draw_among(
+        driver: Driver,
+        sizes: &[u64],
+        groups: &[u32],
+        seed: u64,
+        trace: &'a mut dyn FnMut(&str),
+    ) -> Self {
         let mut rng = Rng::with_seed(seed);
-        let size = match driver {
-            Driver::Local => 1,
-            Driver::Raft => [2, 3, 3, 3, 5][rng.usize(..5)],
-            Driver::Quorum => 4,
+        let size = match (driver, sizes) {
+            (Driver::Local, _) => 1,
+            (_, [size]) => *size,
+            _ => sizes[rng.usize(..sizes.len())],
         };
         let ids: Vec<_> = (1..=size).map(NodeId::new).collect();
         let mut host = HostConfig::default();
@@ -123,19 +138,24 @@ impl<'a> Cluster<'a> {
         let application = if has_databases { "runs with databases" } else { "runs with types" };
         let cases = [(application, 1), ("runs with several groups", u64::from(host.groups > 1))];
         let group = GroupId::new(rng.u32(..host.groups));
-        trace(&format!("the cluster {application} in {} groups, mostly in {group}", host.groups));
+        trace(&format!(
+            "a cluster of {size} {application} in {} groups, mostly in {group}",
+            host.groups
+        ));
         Self {
             has_databases,
             group,
             book,
             doomed: None,
+            is_idle: false,
             slow_read_rate: if has_databases { 0 } else { rng.u8(..5) },
             slow_reads: JoinSet::new(),
             effects: BTreeMap::new(),
             volumes: BTreeMap::new(),
             disks: BTreeMap::new(),
             seed,
-            quorum: (driver == Driver::Quorum).then(|| validators(&ids, &SPARES)),
+            quorum: (driver == Driver::Quorum)
+                .then(|| validators(&ids, &SPARES, FaultModel::Byzantine)),
             founders: ids.clone(),
             running: BTreeMap::new(),
             may_stop: BTreeSet::new(),
@@ -294,6 +314,19 @@ impl<'a> Cluster<'a> {
         groups.find(|it| it.members != self.ids || !it.learners.is_empty())
     }
 
+    /// Pauses the load in one of three calls.
+    pub(crate) fn draw_load(&mut self) {
+        self.is_idle = self.rng.u8(..3) == 0;
+        if self.is_idle {
+            self.record("idle periods");
+        }
+    }
+
+    /// Returns how many nodes can be down while the others decide.
+    pub(crate) fn failures_tolerated(&self) -> usize {
+        (self.ids.len() - 1) / if self.driver == Driver::Quorum { 3 } else { 2 }
+    }
+
     pub(crate) fn any_running(&mut self) -> NodeId {
         *self.rng.choice(self.running.keys()).expect("a node is running")
     }
@@ -333,12 +366,23 @@ impl<'a> Cluster<'a> {
         self.writes.spawn(async move { reply.await.ok().and(entry) });
     }
 
+    /// Proposes an entry unless the load pauses, and returns while it is probably being decided.
+    pub(crate) async fn begin_write(&mut self) {
+        if !self.is_idle {
+            self.last_entry += 1;
+            self.send(self.group, Command::Add(self.last_entry), Duration::from_secs(2));
+            sleep(Duration::from_millis(self.rng.u64(..20))).await;
+        }
+    }
+
     /// Adds an entry, and lets some time pass.
     async fn step(&mut self) -> Checked {
         self.last_entry += 1;
         let any = GroupId::new(self.rng.u32(..self.host.groups));
         let group = if self.rng.bool() { any } else { self.group };
-        self.send(group, Command::Add(self.last_entry), Duration::from_secs(2));
+        if !self.is_idle && !self.running.is_empty() {
+            self.send(group, Command::Add(self.last_entry), Duration::from_secs(2));
+        }
         sleep(Duration::from_millis(1 << self.rng.u32(..9))).await;
         while let Some(written) = self.writes.try_join_next() {
             self.acknowledged.extend(written.or_else(|error| violation(error.to_string()))?);
@@ -395,15 +439,21 @@ impl<'a> Cluster<'a> {
     }
 
     pub(crate) async fn serves_in(&mut self, failure: &str, group: GroupId) -> Checked {
-        let next = self.last_entry + 1;
-        self.until(failure, |it| it.acknowledged.range(next..).any(|(_, of)| *of == group)).await
+        let (next, was_idle) = (self.last_entry + 1, std::mem::take(&mut self.is_idle));
+        self.until(failure, |it| it.acknowledged.range(next..).any(|(_, of)| *of == group)).await?;
+        self.is_idle = was_idle;
+        Ok(())
+    }
+
+    pub(crate) async fn until_ready(&mut self) -> Checked {
+        let is_ready = |node: &Node| node.replicator.health() == Health::Ready;
+        self.until("a node is never ready", |it| it.running.values().all(is_ready)).await
     }
 
     /// Checks that each node has every acknowledged entry once, and no trace of a panic.
     pub(crate) async fn check_ledgers(&mut self) -> Checked {
         self.serves("the cluster takes no writes").await?;
-        let is_ready = |node: &Node| node.replicator.health() == Health::Ready;
-        self.until("a node is never ready", |it| it.running.values().all(is_ready)).await?;
+        self.until_ready().await?;
         for group in BTreeSet::from_iter(self.acknowledged.values().copied()) {
             self.check_ledger(group).await?;
         }

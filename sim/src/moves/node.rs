@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, UNIX_EPOCH};
 
+use quorate_certificate::FaultModel;
 use quorate_driver_quorum::{QuorumConfig, QuorumDriver};
 use quorate_driver_raft::{RaftConfig, RaftDriver};
 use quorate_host::{HostConfig, Hosted, LogConfig, Retain};
@@ -48,7 +49,9 @@ impl Settings {
         raft.election_timeout = Duration::from_millis(100);
         raft.heartbeat_interval = Duration::from_millis(25);
         raft.catch_up_bytes = if rng.bool() { 0 } else { 8 << 10 };
-        let quorum = has_validators.then(|| validators(&ids, &[]));
+        // Fewer than four can tolerate only crashes.
+        let model = if ids.len() < 4 { FaultModel::Crash } else { FaultModel::Byzantine };
+        let quorum = has_validators.then(|| validators(&ids, &[], model));
         Self { ids, host, raft, quorum }
     }
 }

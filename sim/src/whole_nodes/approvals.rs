@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_certificate::{ChangeProposal, ValidatorChange};
+use quorate_certificate::{ChangeProposal, FaultModel, ValidatorChange};
 use quorate_replicator::{MemberChange, NodeId};
 use tokio::task::JoinSet;
 
@@ -17,7 +17,8 @@ const APPROVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn add_validator(cluster: &mut Cluster<'_>, new: NodeId) -> Checked {
     cluster.record("further validators");
-    let (chain, address) = (genesis(&cluster.founders).key_chain(), format!("{new}:1"));
+    let (chain, address) =
+        (genesis(&cluster.founders, FaultModel::Byzantine).key_chain(), format!("{new}:1"));
     let add = ValidatorChange::add(&chain, new.number(), 1, &key(new)).expect("the key can sign");
     let change = ChangeProposal::new(vec![add], vec![(new.number(), address.clone())]);
     let change = change.expect("the change is small").encode();
