@@ -64,6 +64,8 @@ mod damage;
 mod flag;
 mod follower;
 mod lies;
+#[cfg(feature = "cli")]
+mod links;
 mod load;
 #[cfg(feature = "cli")]
 mod lockstep;
@@ -112,6 +114,7 @@ pub use {
 #[doc(hidden)]
 pub use {
     damage::run_damage,
+    links::run_links,
     mistakes::run_mistakes,
     moves::{MovesReport, run_groups, run_moves},
     replacements::run_replacements,

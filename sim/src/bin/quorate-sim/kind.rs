@@ -15,6 +15,7 @@ pub(crate) struct Kind {
     pub(crate) workload: Workload,
     pub(crate) has_mistakes: bool,
     pub(crate) has_damage: bool,
+    pub(crate) has_slow_links: bool,
 }
 
 impl Kind {
@@ -28,6 +29,7 @@ impl Kind {
                 workload: Workload::Keys,
                 has_mistakes: false,
                 has_damage: false,
+                has_slow_links: false,
             };
             if matches!(driver, DriverName::Moves | DriverName::Replacements) {
                 all.push(plain);
@@ -38,6 +40,9 @@ impl Kind {
             all.extend(workloads.map(|&workload| Self { workload, ..plain }));
             all.push(Self { has_mistakes: true, ..plain });
             all.push(Self { has_damage: true, ..plain });
+            all.extend(
+                (driver != DriverName::Local).then_some(Self { has_slow_links: true, ..plain }),
+            );
             if driver == DriverName::Quorum {
                 all.extend(plain.with_each_scenario());
             }
@@ -67,6 +72,9 @@ impl fmt::Display for Kind {
         }
         if self.has_damage {
             f.write_str(" --damage")?;
+        }
+        if self.has_slow_links {
+            f.write_str(" --links")?;
         }
         if self.workload != Workload::Keys {
             write!(f, " --workload {}", self.workload.name())?;

@@ -49,6 +49,10 @@ struct Arguments {
     #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
     #[arg(conflicts_with_all = ["mistakes", "search"])]
     damage: bool,
+    /// Run whole nodes with large writes on slow links
+    #[arg(long, conflicts_with_all = ["workload", "scenario", "each_scenario"])]
+    #[arg(conflicts_with_all = ["mistakes", "damage", "search"])]
+    links: bool,
     /// The scenario to run; by default each seed picks one. Quorum driver only.
     #[arg(long, value_parser = scenario)]
     scenario: Option<Scenario>,
@@ -95,8 +99,15 @@ struct Arguments {
 
 impl Arguments {
     const fn kind(&self) -> Kind {
-        let Self { driver, scenario, workload, mistakes, damage, .. } = *self;
-        Kind { driver, scenario, workload, has_mistakes: mistakes, has_damage: damage }
+        let Self { driver, scenario, workload, mistakes, damage, links, .. } = *self;
+        Kind {
+            driver,
+            scenario,
+            workload,
+            has_mistakes: mistakes,
+            has_damage: damage,
+            has_slow_links: links,
+        }
     }
 }
 
@@ -178,8 +189,10 @@ fn main() -> ExitCode {
     bar.set_style(style.expect("the template is valid"));
     let began = Instant::now();
     let next = AtomicU64::new(0);
-    let (total, run_times) =
-        (Total::new(arguments.driver, arguments.mistakes || arguments.damage), RunTimes::default());
+    let (total, run_times) = (
+        Total::new(arguments.driver, arguments.mistakes || arguments.damage || arguments.links),
+        RunTimes::default(),
+    );
     let progress = Mutex::new(Progress { total, violations: 0, run_times });
     let work = || {
         loop {

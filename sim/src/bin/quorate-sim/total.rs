@@ -2,8 +2,8 @@
 
 use quorate_sim::{
     Changed, ClusterReport, Coverage, Driver, MovesReport, QuorumSubject, RaftSubject, Report,
-    Subject, Violation, run_cluster_with, run_damage, run_groups, run_mistakes, run_replacements,
-    run_with,
+    Subject, Violation, run_cluster_with, run_damage, run_groups, run_links, run_mistakes,
+    run_replacements, run_with,
 };
 
 use crate::driver_name::DriverName;
@@ -32,19 +32,25 @@ impl Total {
 
     /// Runs one seed and returns its statistics.
     pub(crate) fn of(kind: Kind, seed: u64, trace: bool) -> Result<Self, Violation> {
-        let Kind { driver, scenario, workload, has_mistakes, has_damage } = kind;
+        let Kind { driver, scenario, workload, has_mistakes, has_damage, has_slow_links } = kind;
         let mut print_line = |line: &str| {
             if trace {
                 println!("{line}");
             }
         };
-        if has_mistakes || has_damage {
+        if has_mistakes || has_damage || has_slow_links {
             let driver = match driver {
                 DriverName::Local => Driver::Local,
                 DriverName::Raft | DriverName::Moves | DriverName::Replacements => Driver::Raft,
                 DriverName::Quorum => Driver::Quorum,
             };
-            let run = if has_damage { run_damage } else { run_mistakes };
+            let run = if has_damage {
+                run_damage
+            } else if has_slow_links {
+                run_links
+            } else {
+                run_mistakes
+            };
             return run(driver, seed, &mut print_line).map(Self::WholeNodes);
         }
         Ok(match driver {
