@@ -164,9 +164,8 @@ async fn measure(plan: Plan, sites: &mut [Site]) -> Checked<Measured> {
             Ok(began.elapsed())
         });
     }
-    let logged = |site: &Site| {
-        site.node.metrics().groups.iter().map(|it| it.bytes).sum::<u64>() as f64
-    };
+    let logged =
+        |site: &Site| site.node.metrics().groups.iter().map(|it| it.bytes).sum::<u64>() as f64;
     let (proposed, mut took) =
         ((usize::from(plan.writers) * plan.calls * MB) as f64, Duration::ZERO);
     while !large.is_empty() || sites[1..].iter().any(|site| logged(site) < proposed) {

@@ -108,6 +108,11 @@ fn judge(
     let directory = DataDir::open(Arc::clone(disk), &identity, DataMode::Existing, [0; 16]);
     let worst = directory.and_then(|directory| {
         let examination = examine(&directory, log)?;
+        if examination.checkpoints().is_empty() {
+            // Only the attempt shows whether the log can be mended.
+            marker::add(&**disk, &examination.mend()?);
+            return Ok(None);
+        }
         Ok(examination
             .checkpoints()
             .iter()

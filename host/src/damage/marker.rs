@@ -32,6 +32,16 @@ pub(crate) fn write(disk: &dyn Disk, findings: &[String]) {
     }
 }
 
+/// Adds the findings that the file lacks.
+pub(super) fn add(disk: &dyn Disk, findings: &[String]) {
+    let mut all = read(disk).unwrap_or_default();
+    let new = Vec::from_iter(findings.iter().filter(|it| !all.contains(it)).cloned());
+    if !new.is_empty() {
+        all.extend(new);
+        write(disk, &all);
+    }
+}
+
 pub(crate) fn remove(disk: &dyn Disk) {
     if let Err(error) = disk.remove(NAME).and_then(|()| disk.sync_dir("")) {
         tracing::warn!("cannot remove {NAME}: {error}");

@@ -34,7 +34,7 @@ impl Mender<'_> {
     ) -> Result<Opened, OpenError> {
         let is_marked = marker::read(&*self.disk).is_some();
         let checked = open().and_then(|opened| {
-            self.mark(&check(&opened.0)?);
+            marker::add(&*self.disk, &check(&opened.0)?);
             Ok(opened)
         });
         if checked.is_ok() && !is_marked {
@@ -45,7 +45,7 @@ impl Mender<'_> {
             (Ok(false), Some(failure)) => Err(failure),
             (Ok(_), _) => open(),
             (Err(error), failure) if error.damage().is_some() => {
-                self.mark(&Vec::from_iter(error.damage()));
+                marker::add(&*self.disk, &Vec::from_iter(error.damage()));
                 Err(failure.unwrap_or_else(|| open_error(error)))
             }
             (Err(error), Some(OpenError::Corrupt { problem })) => Err(OpenError::Corrupt {
@@ -68,7 +68,7 @@ impl Mender<'_> {
             }
         }
         let findings = examination.mend()?;
-        self.mark(&findings);
+        marker::add(&*self.disk, &findings);
         Ok(!findings.is_empty())
     }
 
@@ -85,15 +85,6 @@ impl Mender<'_> {
                 tracing::warn!("no peer can replace the checkpoint of {group}: {why}");
                 Peers::NoSource
             }
-        }
-    }
-
-    fn mark(&self, findings: &[String]) {
-        let mut all = marker::read(&*self.disk).unwrap_or_default();
-        let new = Vec::from_iter(findings.iter().filter(|it| !all.contains(it)).cloned());
-        if !new.is_empty() {
-            all.extend(new);
-            marker::write(&*self.disk, &all);
         }
     }
 }

@@ -80,7 +80,15 @@ async fn await_advice(
 
 async fn restart(cluster: &mut Cluster<'_>, victims: &[NodeId]) -> Checked {
     cluster.draw_load();
-    for id in victims {
+    // While these are down, a write stays undecided although the victims have voted for it.
+    let intact = cluster.ids.iter().copied().filter(|id| !victims.contains(id));
+    let count = if cluster.rng.bool() { cluster.failures_tolerated() + 1 } else { 0 };
+    let down = Vec::from_iter(intact.take(count));
+    for id in &down {
+        cluster.crash(*id).await;
+        cluster.run_for(500).await?;
+    }
+    for id in victims.iter().chain(&down) {
         cluster.begin_write().await;
         cluster.start(*id, Program::Usual).await?;
     }
