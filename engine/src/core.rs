@@ -338,6 +338,7 @@ impl<C: Responders> HostCore<C> {
         }
         let (demand, completed) = (self.engine.get().demand(), &mut self.responders.completed);
         let tag = RequestTag::of(&self.state);
+        self.forwarder.next_index = self.state.applied() + 1;
         if self.forwarder.send(now, demand, tag, &mut self.pool, &mut effects.sends, completed) {
             // The proposer's replica may have stopped while its process keeps running. A sleeping
             // engine would not notice.

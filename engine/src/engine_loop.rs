@@ -25,6 +25,7 @@ pub(crate) struct EngineLoop {
     inputs: VecDeque<Input>,
     /// The nodes that the transport suspects to have died, and that have sent no message since.
     hints: Vec<NodeId>,
+    congestion: Vec<(NodeId, bool)>,
     timers: Timers,
     /// Sends and deliveries that wait for a write (R2).
     sends: Vec<Outgoing>,
@@ -46,6 +47,7 @@ impl EngineLoop {
             out,
             inputs: VecDeque::new(),
             hints: Vec::new(),
+            congestion: Vec::new(),
             timers: Timers::new(),
             sends: Vec::new(),
             deliveries: VecDeque::new(),
@@ -84,6 +86,10 @@ impl EngineLoop {
         self.hints.push(node);
     }
 
+    pub(crate) fn queue_congestion(&mut self, node: NodeId, is_congested: bool) {
+        self.congestion.push((node, is_congested));
+    }
+
     /// Reports a peer as down until its next message. Repeated calls have no effect.
     pub(crate) fn peer_stopped(&mut self, node: NodeId) {
         if self.stopped_peers.insert(node) {
@@ -107,6 +113,9 @@ impl EngineLoop {
 
     #[inline]
     pub(crate) fn run_inputs(&mut self, now: Now) {
+        if !self.congestion.is_empty() {
+            self.congestion.drain(..).for_each(|(node, it)| self.engine.set_congested(node, it));
+        }
         while let Some(input) = self.inputs.pop_front() {
             self.step(now, input);
         }

@@ -605,6 +605,18 @@ impl GroupState {
         self.sessions.lookup(self.group, id, None)
     }
 
+    /// Returns the index at which this very frame was accepted, while its session remembers that.
+    pub(crate) fn accepted_at(&self, content: Content<'_>) -> Option<Index> {
+        match self.sessions.lookup(self.group, content.frame.id, Some(content)) {
+            Lookup::Decided(Decision::Accept(commit))
+                if content.frame.role() == FrameRole::Mutation =>
+            {
+                Some(commit.position.index)
+            }
+            _ => None,
+        }
+    }
+
     /// Returns the position that follows every frame of the last applied batch.
     pub(crate) fn position(&self) -> Position {
         Position { group: self.group, epoch: self.epoch, index: self.applied(), slot: u32::MAX }

@@ -39,6 +39,7 @@ mod network;
 mod node;
 mod notes;
 mod offline;
+mod overflow;
 mod peer_notes;
 mod peer_reports;
 mod pinned;

@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use crate::command::Command;
 use crate::damage::quorum_query::Answerer;
 use crate::inbox::Inbox;
+use crate::overflow::{Congestion, Overflow};
 use crate::snapshots::{SnapshotReport, Snapshots};
 
 /// The maximum bytes per channel that are queued for the next round. Further packets wait at
@@ -36,6 +37,7 @@ pub(crate) struct Network {
     /// The real time at which the round of the last heartbeat began.
     heartbeat_at: Option<Instant>,
     peer_set: PeerSet,
+    overflow: Overflow,
     /// Rounds run on any thread, so they enter the runtime before they call the transport.
     runtime: Handle,
 }
@@ -71,18 +73,35 @@ impl Network {
         transport.receive(Arc::new(receiver));
         let peer_set = PeerSet::new(transport.local_id()).among_liars(may_members_lie);
         let (liveness, heartbeat_at) = (Liveness::new(now), None);
-        Self { transport, snapshots, liveness, heartbeat_at, peer_set, runtime }
+        Self {
+            transport,
+            snapshots,
+            liveness,
+            heartbeat_at,
+            peer_set,
+            overflow: Overflow::default(),
+            runtime,
+        }
     }
 
-    /// Queues a packet for each recipient. A full queue drops the packet, as any network may, and
-    /// the protocol retransmits it if needed.
-    pub(crate) fn send(&self, group: usize, sent: &Sent) {
+    /// Queues a packet for each recipient.
+    pub(crate) fn send(&mut self, group: usize, sent: &Sent) {
         let _context = self.runtime.enter();
         let bytes = sent.packet.encode(group_id(group));
         let channel = sent.packet.channel(sent.urgent);
         for to in &sent.to {
-            let _ = self.transport.send(*to, channel, bytes.clone());
+            self.overflow.send(&*self.transport, group, (*to, channel), bytes.clone());
         }
+    }
+
+    /// Returns when to call [`retry`](Self::retry), if packets wait for room in the transport.
+    pub(crate) fn retry_at(&self) -> Option<Duration> {
+        self.overflow.wake_at()
+    }
+
+    pub(crate) fn retry(&mut self, now: Duration) -> Vec<Congestion> {
+        let _context = self.runtime.enter();
+        self.overflow.retry(&*self.transport, now)
     }
 
     /// Records a packet from `node`. Returns `true` if the node was not considered alive before.

@@ -153,6 +153,7 @@ impl Rounds {
         let wake = [
             self.schedule.wake_at(),
             network,
+            self.network.as_ref().and_then(Network::retry_at),
             flush,
             self.spreads.deadline(),
             reports,

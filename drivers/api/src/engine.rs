@@ -66,6 +66,15 @@ pub trait Engine: fmt::Debug + Send {
         let _ = (now, node, out);
     }
 
+    /// Reports whether messages for `node` that are not urgent wait in the host, because the link
+    /// is slower than the node's engines.
+    ///
+    /// The engine should send no further batches there meanwhile. The host drops what exceeds 24
+    /// MiB. The default does nothing.
+    fn set_congested(&mut self, node: NodeId, is_congested: bool) {
+        let _ = (node, is_congested);
+    }
+
     /// Returns how long the host may hold back a small batch, so that more frames share it.
     ///
     /// The batch waits for the flush of the previous one, and then at most this long for its

@@ -1,10 +1,11 @@
 //! Decides which frames, reads and subscriptions a running group accepts.
 
-use quorate_driver_api::ProtocolVersion;
+use quorate_driver_api::{DecodedBatch, ProtocolVersion};
 use quorate_replicator::limits::{
     PROPOSE_MANY_MAX, RUN_BYTES_MAX, RUN_FRAMES_MAX, RUN_SIGNATURE_BYTES_MAX,
 };
 use quorate_replicator::{Frame, GroupId, ProposeError, ReadError, Resource, SubscribeError};
+use quorate_storage::Index;
 
 use crate::config::CoreConfig;
 use crate::frames::forwarding::HELD_BYTES_MAX;
@@ -67,7 +68,7 @@ impl Admission {
     /// even if the state has changed since.
     pub(crate) fn admit_forwarded(
         &self,
-        frames: Vec<Frame>,
+        DecodedBatch { head, frames }: DecodedBatch,
         load: Load,
         state: &GroupState,
     ) -> Result<Vec<HashedFrame>, Refusal> {
@@ -75,7 +76,7 @@ impl Admission {
         if !frames.iter().all(|frame| self.serves(frame, state)) {
             return Err(Refusal::Gap);
         }
-        let frames = harmless(frames, state);
+        let frames = needed(frames, head.witness.index, state);
         match self.check_limits(&frames, load, self.config.bytes_in_flight_max.min(HELD_BYTES_MAX))
         {
             Ok(()) => Ok(frames),
@@ -232,22 +233,31 @@ fn check_signed_runs(frames: &[HashedFrame]) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns the forwarded frames that are safe to decide.
+/// Returns the forwarded frames that are safe to decide, and that their sender needs.
+///
+/// The sender has yet to apply the batches from `unapplied` on, unless that is 0. It thus learns
+/// the decisions in them without a second copy.
 ///
 /// Harmful frames are dropped along with their signed run. Refusing them would make the sender
 /// retransmit them forever, and block the frames behind them.
-fn harmless(frames: Vec<Frame>, state: &GroupState) -> Vec<HashedFrame> {
-    let mut harmless: Vec<HashedFrame> = Vec::with_capacity(frames.len());
+fn needed(frames: Vec<Frame>, unapplied: Index, state: &GroupState) -> Vec<HashedFrame> {
+    let is_on_its_way = |hashed: &HashedFrame| {
+        (1..=state.applied()).contains(&unapplied)
+            && state.accepted_at(hashed.content()) >= Some(unapplied)
+    };
+    let mut needed: Vec<HashedFrame> = Vec::with_capacity(frames.len());
     let mut frames = frames.into_iter();
     while let Some(first) = frames.next() {
-        let (begin, others) = (harmless.len(), first.run() - 1);
-        harmless.push(HashedFrame::lazy(first));
-        harmless.extend(frames.by_ref().take(others).map(HashedFrame::lazy));
-        if harmless[begin..].iter().any(|hashed| state.is_harmful(&hashed.frame, false)) {
-            harmless.truncate(begin);
+        let (begin, others) = (needed.len(), first.run() - 1);
+        needed.push(HashedFrame::lazy(first));
+        needed.extend(frames.by_ref().take(others).map(HashedFrame::lazy));
+        let run = &needed[begin..];
+        if run.iter().any(|it| state.is_harmful(&it.frame, false)) || run.iter().all(is_on_its_way)
+        {
+            needed.truncate(begin);
         }
     }
-    harmless
+    needed
 }
 
 #[cfg(test)]

@@ -102,6 +102,13 @@ impl<C: Responders> HostCore<C> {
         self.clock.reading(now).into_iter().for_each(|reading| self.input(reading));
     }
 
+    /// Queues a call of [`Engine::set_congested`](quorate_driver_api::Engine::set_congested).
+    pub fn set_congested(&mut self, node: NodeId, is_congested: bool) {
+        if !self.is_stopped() {
+            self.engine.queue_congestion(node, is_congested);
+        }
+    }
+
     /// Queues the transport's hint that the process of `node` has died.
     #[doc(hidden)]
     pub fn peer_gone(&mut self, node: NodeId) {

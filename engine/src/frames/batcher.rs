@@ -101,6 +101,7 @@ impl Batcher {
         clock: &GroupClock,
     ) -> bool {
         self.held_until = None;
+        pool.end_sample(now);
         if self.gathering.is_in_round() && pool.placed() == 0 {
             self.gathering.end_round(now, pool.idle_calls());
         }
@@ -124,7 +125,7 @@ impl Batcher {
         {
             if !needs_batch {
                 self.held_until = self.hold(now, pool);
-                if self.held_until.is_some() {
+                if self.held_until.is_some() || pool.is_window_full() {
                     break;
                 }
             }
@@ -154,6 +155,7 @@ impl Batcher {
                 self.gathering.begin_round(now, local_calls(&frames));
             }
             pool.place(placed, log_time, frames);
+            pool.begin_sample(now);
             markers.mark(placed);
             self.waiting_since = None;
             (offered, needs_batch) = (true, false);
@@ -249,16 +251,23 @@ impl Batcher {
     }
 }
 
-/// Takes the frames of the next batch, and drops those that have become harmful.
+/// Takes the frames of the next batch, without repeats, and drops those that have become harmful.
 ///
 /// Every frame was harmless on admission, but voters check against the current state. The result
 /// may have changed for other nodes' frames, and for frames that were admitted as duplicates.
 fn take_harmless(pool: &mut Pool, state: &GroupState) -> Vec<Pending> {
     let mut preview = Preview::new(state);
-    pool.take_batch(|frame, is_copy| {
-        let is_opened = preview.pass(frame);
-        (is_copy || is_opened) && preview.is_harmful(frame)
-    })
+    loop {
+        let mut frames = pool.take_batch(|frame, is_copy| {
+            let is_opened = preview.pass(frame);
+            (is_copy || is_opened) && preview.is_harmful(frame)
+        });
+        let taken = frames.len();
+        pool.skip_repeats(&mut frames);
+        if !frames.is_empty() || taken == 0 {
+            return frames;
+        }
+    }
 }
 
 #[cfg(test)]

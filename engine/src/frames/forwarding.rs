@@ -6,9 +6,12 @@
 //!   sender:    the batch arrives through the log -> applied -> the caller is answered
 //! ```
 //!
-//! The sender takes its frames back when the proposer changes, refuses them, or makes no progress
-//! for a while. After a shorter stall, the sender sends copies to all potential proposers. Each of
-//! them holds its copy until it becomes the proposer.
+//! The sender takes its frames back when the proposer changes or refuses them. During a stall, it
+//! sends empty forwards, which the proposer refuses if one was lost. Without such evidence, it
+//! repeats the frames only after a pause that grows with their size and with each attempt.
+//!
+//! After a shorter stall, the sender sends copies to all potential proposers. Each of them holds
+//! its copy until it becomes the proposer.
 //!
 //! 1. The sender answers a forwarded frame when it applies the frame locally. No message from the
 //!    receiver can make a frame accepted.
@@ -27,7 +30,8 @@ mod outgoing;
 use std::time::Duration;
 
 use quorate_driver_api::{BatchEncoder, BatchHead, DecodedBatch, Demand, HistoryHash, Now};
-use quorate_replicator::{Frame, LogTime, NodeId, ProposeError};
+use quorate_replicator::{LogTime, NodeId, ProposeError};
+use quorate_storage::Index;
 
 use crate::calls::completion::Completion;
 use crate::config::CoreConfig;
@@ -53,9 +57,14 @@ pub(crate) const HELD_BYTES_MAX: usize = 2 * WINDOW_BYTES;
 /// retransmits stalled frames much earlier.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// The head of a forwarded batch. The proposer ignores it and encodes the frames again.
-const BLANK_HEAD: BatchHead =
-    BatchHead { log_time: LogTime::ZERO, witness: HistoryHash { index: 0, history: [0; 32] } };
+/// Returns the head of a forwarded batch. It has only the index that the sender applies next, which
+/// is 0 in the forwards of releases before 0.1.4. The proposer encodes the frames again.
+const fn head(next_index: Index) -> BatchHead {
+    BatchHead {
+        log_time: LogTime::ZERO,
+        witness: HistoryHash { index: next_index, history: [0; 32] },
+    }
+}
 
 /// Sends this node's frames to the proposer, and receives the frames of other nodes.
 #[derive(Debug)]
@@ -65,6 +74,8 @@ pub(crate) struct Forwarder {
     is_enabled: bool,
     /// See [`CoreConfig::witness_after`].
     copies_after: Duration,
+    /// The index that this node applies next.
+    pub(crate) next_index: Index,
     outgoing: Outgoing,
     incoming: Incoming,
     encoder: BatchEncoder,
@@ -76,6 +87,7 @@ impl Forwarder {
             node: config.node,
             is_enabled: config.forward,
             copies_after: config.witness_after,
+            next_index: 0,
             outgoing: Outgoing::new(seed),
             incoming: Incoming::default(),
             encoder: BatchEncoder::default(),
@@ -127,26 +139,42 @@ impl Forwarder {
         }
         self.outgoing.tag = tag;
         self.fill_window(now, pool, sends);
+        if to.len() > 1 {
+            // A client that trusts no single node sends its frames to the proposer, too.
+            pool.release_idle();
+        }
         // Start the timeout of the forwards that were just sent.
         self.outgoing.is_stuck(pool.oldest_forward(), false, now);
+        self.outgoing.set_bytes(pool.forwarded_bytes());
+        let probe = self.outgoing.probe(now);
+        if let Some((stream, number)) = probe {
+            let (batch, within) = (self.encoder.encode(&head(0), [].iter()), Duration::ZERO);
+            sends.push(Sent::to_one(
+                to[0],
+                Packet::Forward(Forward { stream, number, within, batch }),
+            ));
+        }
         let copy_stream = self.outgoing.copy_stream(now);
         if let Some(stream) = copy_stream {
             self.send_copies(now, stream, &to[1..], pool, sends);
         }
-        is_stuck || copy_stream.is_some()
+        self.outgoing.take_report(now) || is_stuck || probe.is_some() || copy_stream.is_some()
     }
 
     fn fill_window(&mut self, now: Now, pool: &mut Pool, sends: &mut Vec<Sent>) {
         while pool.has_idle()
             && self.outgoing.may_send(now)
-            && pool.forwarded_bytes() < WINDOW_BYTES
+            && pool.forwarded_bytes() < pool.pace.window_bytes().min(WINDOW_BYTES)
         {
             let frames = pool.take_batch(|_, _| false);
             let Some(deadline) = pool.deadline(&frames) else { continue };
-            let batch = self.encoder.encode(&BLANK_HEAD, frames.iter().map(Pending::frame));
+            let batch =
+                self.encoder.encode(&head(self.next_index), frames.iter().map(Pending::frame));
             let is_fresh = pool.is_fresh_and_single(&frames);
             let (stream, number) = self.outgoing.next(pool.forward(frames), is_fresh);
             let within = deadline.saturating_sub(now);
+            pool.begin_sample(now);
+            self.outgoing.set_timeout(within, now);
             let packet = Packet::Forward(Forward { stream, number, within, batch });
             sends.push(Sent { to: self.outgoing.to().to_vec(), urgent: false, packet });
         }
@@ -166,7 +194,8 @@ impl Forwarder {
         let mut number = 0;
         for frames in pool.open_forwards() {
             let Some(deadline) = pool.deadline(frames.iter().copied()) else { continue };
-            let batch = self.encoder.encode(&BLANK_HEAD, frames.into_iter().map(Pending::frame));
+            let batch =
+                self.encoder.encode(&head(self.next_index), frames.into_iter().map(Pending::frame));
             let within = deadline.saturating_sub(now);
             let packet = Packet::Forward(Forward { stream, number, within, batch });
             sends.push(Sent { to: to.clone(), urgent: false, packet });
@@ -218,7 +247,7 @@ impl Forwarder {
         forward: &Forward,
         (intake, tag): (Intake, RequestTag),
         pool: &mut Pool,
-        admit: impl FnOnce(Vec<Frame>, Load) -> Result<Vec<HashedFrame>, Refusal>,
+        admit: impl FnOnce(DecodedBatch, Load) -> Result<Vec<HashedFrame>, Refusal>,
     ) -> Option<Sent> {
         let Forward { stream, number, within, .. } = *forward;
         let frames = self.unpack(from, forward, intake, tag);
@@ -249,7 +278,7 @@ impl Forwarder {
         forward: &Forward,
         intake: Intake,
         tag: RequestTag,
-    ) -> Result<Vec<Frame>, Refusal> {
+    ) -> Result<DecodedBatch, Refusal> {
         if let Intake::Refuse { proposer } = intake {
             return Err(Refusal::NotLeader(proposer));
         }
@@ -259,7 +288,7 @@ impl Forwarder {
             return Err(Refusal::Gap);
         }
         // Only a faulty node sends a malformed batch. Refuse it and the rest of its stream.
-        DecodedBatch::decode(&forward.batch).map(|batch| batch.frames).map_err(|_| Refusal::Gap)
+        DecodedBatch::decode(&forward.batch).map_err(|_| Refusal::Gap)
     }
 
     /// Returns when [`send`](Self::send) has to retransmit or resume.

@@ -9,6 +9,7 @@
 //! ```
 //!
 //! 1. A frame is either idle, in one placed batch, forwarded to another node, or delivered (R8).
+//!    A [repeat](repeats) waits beside the placed batches.
 //! 2. A forwarded or released frame may be decided in its first batch while it waits for another.
 //!    The pool recognizes the frame by its id, answers the caller, and does not offer it again.
 //! 3. A frame is dropped if no caller waits for it and it was never handed out.
@@ -19,7 +20,10 @@ mod calls;
 mod copies;
 mod forwards;
 mod load;
+mod pace;
 mod pending;
+mod repeats;
+mod turns;
 mod waiters;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -36,6 +40,7 @@ use crate::frames::content::Content;
 use crate::frames::hashed_frame::{HashedFrame, cost};
 use copies::Copies;
 use forwards::Forwards;
+use pace::{Pace, Sample};
 use pending::Waiter;
 use waiters::Waiters;
 
@@ -43,12 +48,24 @@ pub(crate) use calls::CallId;
 pub(crate) use load::Load;
 pub(crate) use pending::{Pending, local_calls};
 
+/// For how many batches after a timeout a proposer looks for repeats. The search is not free.
+const BATCHES_WITH_RETRIES: u8 = 64;
+
 /// Moves frames between the queues of the diagram above.
 #[derive(Debug, Default)]
 pub(crate) struct Pool {
     waiters: Waiters,
     idle: VecDeque<Pending>,
     placed: VecDeque<PlacedBatch>,
+    repeats: VecDeque<Pending>,
+    /// Until this many further batches are placed, a caller that has timed out may try again.
+    batches_with_retries: u8,
+    pub(crate) pace: Pace,
+    sample: Option<(Dispatch, Sample)>,
+    /// The size of the last batch that was taken.
+    taken_bytes: usize,
+    /// Whether the last batch has left out a frame that is too large to share it.
+    is_large_next: bool,
     forwards: Forwards,
     copies: Copies,
     /// The newest batch or forward, until the meter takes it.
@@ -71,6 +88,7 @@ pub(crate) enum Dispatch {
 struct PlacedBatch {
     placed: Placed,
     stamped: LogTime,
+    bytes: usize,
     frames: Vec<Pending>,
 }
 
@@ -201,8 +219,8 @@ impl Pool {
         self.copies.oldest_at()
     }
 
-    /// Takes the frames of the next batch, in proposal order. The batch is empty if no frame is
-    /// wanted.
+    /// Takes the frames of the next batch, in proposal order except for [`turns`]. The batch is
+    /// empty if no frame is wanted.
     ///
     /// `is_harmful` receives each frame and whether another node forwarded it. A harmful frame is
     /// dropped along with its run.
@@ -210,6 +228,11 @@ impl Pool {
         &mut self,
         mut is_harmful: impl FnMut(&Frame, bool) -> bool,
     ) -> Vec<Pending> {
+        let full = self.pace.bytes();
+        if self.pace.is_limited() && self.has_backlog() && !self.is_large_next {
+            turns::promote_small(&mut self.idle, full / 2);
+        }
+        self.is_large_next = false;
         let mut batch = Vec::new();
         // The first `chosen` idle frames belong to the batch. Frames are large, so they move last.
         let (mut chosen, mut bytes, mut runs) = (0, 0, 0);
@@ -219,10 +242,12 @@ impl Pool {
             let rest = || (chosen + 1..chosen + length).map(|position| &self.idle[position]);
             let cost = cost(next.frame()) + rest().map(|it| cost(it.frame())).sum::<usize>();
             let frames = batch.len() + chosen;
-            if frames + length > BATCH_FRAMES_MAX
+            if bytes >= full
+                || frames + length > BATCH_FRAMES_MAX
                 || runs + signed > BATCH_RUNS_MAX
                 || (frames > 0 && bytes + cost > BATCH_BYTES_MAX)
             {
+                self.is_large_next = bytes < full;
                 break;
             }
             let is_wanted = |it: &Pending| self.waiters.is_wanted(it);
@@ -236,6 +261,7 @@ impl Pool {
                 self.idle.drain(..length).for_each(|pending| self.waiters.forget(&pending));
             }
         }
+        self.taken_bytes = bytes;
         if chosen > 0 && chosen == self.idle.len() && batch.is_empty() {
             // The queue's buffer becomes the batch. The next batch is likely to be as large.
             return std::mem::replace(&mut self.idle, VecDeque::with_capacity(chosen)).into();
@@ -244,6 +270,62 @@ impl Pool {
             batch.extend(self.idle.drain(..chosen));
         }
         batch
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.idle.len() > 1 && self.has_idle_at_least(usize::MAX, self.pace.bytes())
+    }
+
+    /// Returns whether the pool may hold a frame twice. Copies among themselves never do.
+    fn may_have_repeats(&self) -> bool {
+        self.batches_with_retries > 0 || self.has_released() && self.load(None).frames > 0
+    }
+
+    /// Takes the repeats out of a batch that this node is about to propose.
+    pub(crate) fn skip_repeats(&mut self, batch: &mut Vec<Pending>) {
+        if self.may_have_repeats() {
+            let placed = self.placed.iter().flat_map(|it| &it.frames);
+            self.repeats.extend(repeats::extract(batch, placed, &mut self.waiters));
+        }
+    }
+
+    /// Offers the repeats again, once no batch is left that could answer them.
+    fn return_repeats(&mut self) {
+        while self.placed.is_empty()
+            && let Some(pending) = self.repeats.pop_back()
+        {
+            self.idle.push_front(pending);
+        }
+    }
+
+    /// Returns whether a further batch would only lengthen the queue of a slow link.
+    pub(crate) fn is_window_full(&self) -> bool {
+        self.pace.is_limited()
+            && self.placed.iter().map(|it| it.bytes).sum::<usize>() >= self.pace.window_bytes()
+    }
+
+    /// Times the batch or forward that has just left, unless another is being timed.
+    pub(crate) fn begin_sample(&mut self, now: Now) {
+        let bytes = self.taken_bytes;
+        let is_alone = match self.dispatch {
+            Some(Dispatch::Forwarded(number)) => self.oldest_forward() == Some(number),
+            _ => self.placed.len() == 1,
+        };
+        // A large one says more about the link.
+        if self.sample.is_none_or(|(_, timed)| bytes > 16 * timed.bytes) {
+            self.sample = self.dispatch.map(|it| (it, Sample { since: now, bytes, is_alone }));
+        }
+    }
+
+    /// Adjusts the pace if the timed batch or forward has ended.
+    #[inline]
+    pub(crate) fn end_sample(&mut self, now: Now) {
+        if let Some((dispatch, sample)) = self.sample
+            && !self.awaits(dispatch)
+        {
+            self.sample = None;
+            self.pace.decided(sample, now);
+        }
     }
 
     /// Records that the engine accepted a batch.
@@ -255,11 +337,13 @@ impl Pool {
             }
         }
         self.dispatch = Some(Dispatch::Placed(placed.index));
-        self.placed.push_back(PlacedBatch { placed, stamped, frames });
+        self.placed.push_back(PlacedBatch { placed, stamped, bytes: self.taken_bytes, frames });
+        self.batches_with_retries = self.batches_with_retries.saturating_sub(1);
     }
 
     /// Requeues the frames of a batch that the engine refused.
     pub(crate) fn put_back(&mut self, frames: Vec<Pending>) {
+        self.return_repeats();
         for pending in frames.into_iter().rev() {
             self.idle.push_front(pending);
         }
@@ -286,6 +370,10 @@ impl Pool {
             let is_own = batch.placed == delivered;
             planted!(OtherBatch, is_own = true);
             if is_own {
+                if self.has_idle() && self.may_have_repeats() {
+                    repeats::release(&mut self.idle, &batch.frames, &mut self.waiters);
+                }
+                self.return_repeats();
                 batch.frames.iter().for_each(|pending| self.waiters.forget(pending));
                 found = Some((batch.stamped, batch.frames));
             } else {
@@ -320,6 +408,7 @@ impl Pool {
             self.waiters.release(&mut pending);
             self.idle.push_front(pending);
         }
+        self.return_repeats();
     }
 
     /// Records that `frames` are forwarded to the proposer, and returns the forward's number.
@@ -367,6 +456,12 @@ impl Pool {
     /// Returns whether the oldest forward has been decided since the last call.
     pub(crate) fn take_moved(&mut self) -> bool {
         self.forwards.take_moved()
+    }
+
+    /// Lets a batch of any node answer the idle frames.
+    pub(crate) fn release_idle(&mut self) {
+        let new = self.idle.iter_mut().rev().take_while(|it| !it.waiter.is_released);
+        new.for_each(|pending| self.waiters.release(pending));
     }
 
     /// Requeues all forwarded frames in their original order.
@@ -433,9 +528,11 @@ impl Pool {
         answer: Result<Decision, ProposeError>,
         completed: &mut Vec<Completion>,
     ) {
-        match waiter.is_released {
-            true => self.answer_released(content, &answer, completed),
-            false => self.waiters.calls.answer(waiter.call, waiter.slot, answer, completed),
+        if self.has_released() {
+            self.answer_released(content, &answer, completed);
+        }
+        if !waiter.is_released {
+            self.waiters.calls.answer(waiter.call, waiter.slot, answer, completed);
         }
     }
 
@@ -467,6 +564,7 @@ impl Pool {
     fn time_out(&mut self, now: Now, completed: &mut Vec<Completion>) -> usize {
         let before = completed.len();
         if self.waiters.calls.expire(now, completed) > 0 {
+            self.batches_with_retries = BATCHES_WITH_RETRIES;
             self.unchecked.retain(|call| self.waiters.calls.waits(*call));
             self.copies.note_expired(&self.waiters);
             self.waiters.drop_abandoned();
@@ -485,6 +583,7 @@ impl Pool {
     pub(crate) fn drop_unwanted(&mut self) {
         let idle = std::mem::take(&mut self.idle);
         self.idle = self.waiters.keep_wanted(idle, |pending| pending);
+        self.repeats = self.waiters.keep_wanted(std::mem::take(&mut self.repeats), |it| it);
         self.copies.drop_unwanted(&mut self.waiters);
     }
 
@@ -492,6 +591,7 @@ impl Pool {
     pub(crate) fn shrink(&mut self) {
         self.idle.shrink_to_fit();
         self.placed.shrink_to_fit();
+        self.repeats.shrink_to_fit();
         self.copies.shrink();
         self.forwards.shrink();
         self.waiters.shrink();
@@ -510,6 +610,7 @@ impl Pool {
         }
         self.waiters.end(&error(true), completed);
         self.placed.clear();
+        self.repeats.clear();
         self.unchecked.clear();
         (self.copies, self.forwards) = Default::default();
     }

@@ -7,6 +7,7 @@ use quorate_engine::engine::Input;
 use quorate_replicator::NodeId;
 
 use super::Rounds;
+use crate::overflow::Congestion;
 use crate::peer_reports::Report;
 
 impl Rounds {
@@ -21,9 +22,15 @@ impl Rounds {
         }
     }
 
-    /// Sends liveness packets, and tells the cores of peers that have gone silent.
+    /// Sends held packets and liveness packets, and reports congested and silent peers.
     pub(super) fn check_peers(&mut self, now: Duration) {
         let Some(network) = &mut self.network else { return };
+        if network.retry_at().is_some_and(|at| at <= now) {
+            for Congestion { group, peer, is_congested } in network.retry(now) {
+                self.groups[group].core.set_congested(peer, is_congested);
+                self.schedule.wake(group);
+            }
+        }
         if network.wake_at() <= now {
             let (stopped, is_stalled) = {
                 let status_cache = self.shared.status_cache();

@@ -45,6 +45,8 @@ impl Incoming {
 
     /// Records that a forward was accepted.
     pub(super) fn taken(&mut self, from: NodeId, stream: u64, number: u64, last: Option<Last>) {
+        // A probe does not separate the parts of a call.
+        let last = last.or_else(|| self.streams.get(&from).filter(|_| number > 0)?.last);
         self.streams.insert(from, Open { stream, next: number.saturating_add(1), last });
     }
 

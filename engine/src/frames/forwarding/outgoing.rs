@@ -10,8 +10,17 @@ use quorate_replicator::planted;
 use crate::peers::request_tag::RequestTag;
 use crate::time::deadline::sooner;
 
-/// How long the stream may stall before all outstanding frames are retransmitted.
-const RESEND_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a stalled stream is probed. Small frames are first sent again after this time, too.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause between two retransmissions doubles at most this often.
+const RESENDS_DOUBLED_MAX: u32 = 3;
+
+/// Frames do not count as stalled while links of this rate may still be carrying them.
+const BYTES_PER_MS_MIN: usize = 128;
+
+/// Frames up to this size take no noticeable time on such a link.
+const SMALL_BYTES: usize = 16 << 10;
 
 /// Pause after a refusal, cut short if the proposer changes. Doubles with each further refusal for
 /// lack of capacity.
@@ -36,6 +45,15 @@ pub(super) struct Outgoing {
     /// When the stream last made progress, if forwards are outstanding. Caller timeouts do not
     /// reset this, because the proposer may be down.
     stuck_since: Option<Now>,
+    probed_at: Now,
+    /// Retransmissions since the last progress.
+    resends: u32,
+    /// How long the outstanding frames may need on the links.
+    transfer_time: Duration,
+    /// When half the time of the most urgent outstanding forward has passed.
+    half_time: Now,
+    /// Whether the current wait was reported to the engine.
+    is_reported: bool,
     /// How long to wait for a decision before sending copies to other potential proposers, if any.
     witness_after: Option<Duration>,
     /// Start of the current wait for a decision. Refusals do not reset this. Otherwise a proposer
@@ -63,6 +81,11 @@ impl Outgoing {
             first: 0,
             sent,
             stuck_since: None,
+            probed_at: Now::ZERO,
+            resends: 0,
+            transfer_time: Duration::ZERO,
+            half_time: Now::MAX,
+            is_reported: false,
             witness_after,
             held_since,
             copies_sent_at,
@@ -76,8 +99,10 @@ impl Outgoing {
     pub(super) fn restart(&mut self, to: Vec<NodeId>, witness_after: Option<Duration>, now: Now) {
         if to != self.to {
             (self.refusals, self.pause_until) = (0, now);
+            self.resends = 0;
         }
         (self.witness_after, self.held_since, self.copies_sent_at) = (witness_after, now, None);
+        (self.half_time, self.is_reported) = (Now::MAX, false);
         self.to = to;
         self.stream = self.stream.wrapping_add(1);
         self.first = 0;
@@ -129,9 +154,9 @@ impl Outgoing {
     pub(super) fn refused(&mut self, is_overloaded: bool, now: Now) {
         let doubled = if is_overloaded { self.refusals.min(DOUBLED_MAX) } else { 0 };
         self.refusals = self.refusals.saturating_add(1);
-        let held = (self.held_since, self.copies_sent_at);
+        let held = (self.held_since, self.copies_sent_at, self.half_time);
         self.restart(self.to.clone(), self.witness_after, now);
-        (self.held_since, self.copies_sent_at) = held;
+        (self.held_since, self.copies_sent_at, self.half_time) = held;
         self.pause_until = now + REFUSED_PAUSE * (1 << doubled);
     }
 
@@ -147,14 +172,56 @@ impl Outgoing {
         }
         if has_moved {
             (self.refusals, self.stuck_since) = (0, None);
+            (self.resends, self.half_time) = (0, Now::MAX);
         }
         if self.stuck_since.is_none() && oldest.is_some() {
-            self.stuck_since = Some(now);
+            (self.stuck_since, self.probed_at) = (Some(now), now);
             if self.refusals == 0 {
-                (self.held_since, self.copies_sent_at) = (now, None);
+                (self.held_since, self.copies_sent_at, self.is_reported) = (now, None, false);
             }
         }
-        self.stuck_since.is_some_and(|since| now >= since + RESEND_TIMEOUT)
+        let is_stuck = self.resend_at().is_some_and(|at| at <= now);
+        self.resends += u32::from(is_stuck && self.resends < RESENDS_DOUBLED_MAX);
+        is_stuck
+    }
+
+    /// A probe reveals a loss on the way. This covers a receiver that has dropped the frames.
+    fn resend_at(&self) -> Option<Now> {
+        Some(self.stuck_since? + self.resend_pause())
+    }
+
+    fn resend_pause(&self) -> Duration {
+        PROBE_INTERVAL * (1 << self.resends) + 2 * self.transfer_time
+    }
+
+    /// Records the size of the outstanding frames.
+    pub(super) const fn set_bytes(&mut self, bytes: usize) {
+        let ms = bytes.saturating_sub(SMALL_BYTES) / BYTES_PER_MS_MIN;
+        self.transfer_time = Duration::from_millis(ms as u64);
+    }
+
+    /// Records that the callers of a forward wait for `within`. Copies must leave in time for them.
+    pub(super) fn set_timeout(&mut self, within: Duration, now: Now) {
+        self.half_time = self.half_time.min(now + within / 2);
+    }
+
+    /// Returns the stream id and position for an empty forward, if the stream has stalled. The
+    /// receiver refuses it if an earlier forward is missing.
+    pub(super) fn probe(&mut self, now: Now) -> Option<(u64, u64)> {
+        let &(newest, _) = self.sent.back().filter(|_| now >= self.probed_at + PROBE_INTERVAL)?;
+        self.probed_at = now;
+        Some(self.next(newest, false))
+    }
+
+    /// Returns `true` once in each wait that is long enough to wake the other potential proposers.
+    pub(super) fn take_report(&mut self, now: Now) -> bool {
+        let is_due = !self.sent.is_empty() && self.report_at().is_some_and(|at| at <= now);
+        self.is_reported |= is_due;
+        is_due
+    }
+
+    fn report_at(&self) -> Option<Now> {
+        Some(self.held_since + self.witness_after.filter(|_| !self.is_reported)?)
     }
 
     /// Returns the next wake-up time while there is a recipient. `has_idle` means that frames are
@@ -163,14 +230,18 @@ impl Outgoing {
         if has_idle && now < self.pause_until {
             return Some(self.pause_until);
         }
-        let again_at = self.stuck_since.map(|since| since + RESEND_TIMEOUT);
-        if is_open { sooner(again_at, self.copies_due_at()) } else { None }
+        let probe_at = self.stuck_since.map(|_| self.probed_at + PROBE_INTERVAL);
+        let for_others = sooner(self.report_at(), self.copies_due_at());
+        sooner(sooner(probe_at, self.resend_at()), for_others).filter(|_| is_open)
     }
 
     /// Returns when copies are next due for the other potential proposers, if any.
     fn copies_due_at(&self) -> Option<Now> {
-        let after = self.witness_after?;
-        Some(self.copies_sent_at.map_or(self.held_since + after, |at| at + RESEND_TIMEOUT))
+        let first = self.held_since + self.witness_after?;
+        Some(match self.copies_sent_at {
+            None => (first + self.transfer_time).min(self.half_time).max(first),
+            Some(at) => at + self.resend_pause(),
+        })
     }
 
     /// Returns the stream id for copies to the other potential proposers, if copies are due. They

@@ -422,6 +422,10 @@ impl Engine for ByzantineEngine {
         self.engine.forwarded_by(batch, node);
     }
 
+    fn set_congested(&mut self, node: NodeId, is_congested: bool) {
+        self.engine.set_congested(node, is_congested);
+    }
+
     fn peer_gone(&mut self, now: Now, node: NodeId, out: &mut Output) {
         self.engine.peer_gone(now, node, out);
     }
