@@ -23,6 +23,7 @@ mod entries;
 mod fetches;
 #[cfg(test)]
 pub(crate) mod fixture;
+mod flow;
 mod fork;
 mod inputs;
 mod lost_state;
@@ -77,6 +78,7 @@ pub(crate) struct Core {
     proposals: Proposals,
     commit_notices: CommitNotices,
     fetches: Fetches,
+    flow: flow::Flow,
     incoming: IncomingSnapshots,
     outgoing: OutgoingSnapshots,
     /// The members as of `delivered`.
@@ -218,6 +220,7 @@ impl Core {
             read_requests: 0,
             removed_at: None,
             stepped_down_for_disk: false,
+            flow: flow::Flow::default(),
             is_state_lost: false,
             postponed_ticks: 0,
             successor: None,

@@ -411,6 +411,12 @@ impl Engine for RaftEngine {
         }
     }
 
+    fn set_congested(&mut self, node: NodeId, is_congested: bool) {
+        if let Some(core) = self.participation.core_mut() {
+            core.set_congested(node, is_congested);
+        }
+    }
+
     fn peer_gone(&mut self, now: Now, node: NodeId, out: &mut Output) {
         (self.now, self.is_settled) = (now, false);
         self.suspect(node, out);

@@ -8,8 +8,7 @@ use raft::eraftpb::{Message, MessageType, Snapshot};
 use super::conf::conf_state;
 use super::entries::{core_entry, core_entry_with, tag};
 use super::fetches::Fetch;
-use super::progress::end_needless_probe;
-use super::{APPENDS_IN_FLIGHT, BACKLOG_BYTES_MAX, Core};
+use super::{BACKLOG_BYTES_MAX, Core};
 use crate::membership::{Change, ChangeEntry, RaftId, Removed, next_step};
 use crate::snapshots::StagedSnapshot;
 
@@ -45,11 +44,11 @@ impl Core {
             MessageType::MsgReadIndex => self.make_request_id_unique(&mut message),
             _ => {}
         }
-        let (from, kind) = (message.from, message.get_msg_type());
-        // The only possible error is a response from a node that is no longer a member.
-        let _ = self.raw.step(message);
-        if kind == MessageType::MsgAppendResponse {
-            end_needless_probe(&mut self.raw.raft, from);
+        match message.get_msg_type() {
+            MessageType::MsgAppendResponse => self.step_append_response(message),
+            MessageType::MsgHeartbeatResponse => self.step_heartbeat_response(message),
+            // The only possible error is a response from a node that is no longer a member.
+            _ => drop(self.raw.step(message)),
         }
         self.update_election_timer();
         Ok(())
@@ -290,28 +289,6 @@ impl Core {
     /// Records that this node was removed from the group. It starts no more elections on its own.
     pub(crate) const fn set_removed(&mut self, index: Index) {
         self.removed_at = Some(index);
-    }
-
-    /// Bounds the bytes in flight to a follower, although `raft` can only limit messages.
-    ///
-    /// At the byte limit no further message is sent. A lagging follower gets full appends, so its
-    /// message limit is the byte limit divided by their size.
-    fn limit_inflight(&mut self, follower: RaftId) {
-        if !self.is_leader() || follower == self.id() {
-            return;
-        }
-        let store = self.store();
-        let Some(progress) = self.raw.raft.prs().get(follower) else { return };
-        let sent = store.bytes_up_to(progress.next_idx.saturating_sub(1));
-        let in_flight = sent.saturating_sub(store.bytes_up_to(progress.matched));
-        let messages = if in_flight >= self.config.inflight_bytes as u64 {
-            1
-        } else if store.bytes_after(progress.matched) > self.config.append_bytes_max as u64 {
-            (self.config.inflight_bytes / self.config.append_bytes_max).clamp(1, APPENDS_IN_FLIGHT)
-        } else {
-            APPENDS_IN_FLIGHT
-        };
-        self.raw.raft.adjust_max_inflight_msgs(follower, messages);
     }
 }
 

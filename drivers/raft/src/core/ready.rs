@@ -37,7 +37,8 @@ impl Core {
     fn handle_ready(&mut self, now: Now, mut ready: Ready, turn: &mut Turn, out: &mut Output) {
         let has_writes = self.write(&mut ready, out);
         // Only a leader has messages that may overtake its log writes.
-        for message in ready.take_messages() {
+        for mut message in ready.take_messages() {
+            self.shorten_probe(&mut message);
             self.queue_message(message, self.writes.state_seq(), turn);
         }
         for message in ready.take_persisted_messages() {
