@@ -81,6 +81,8 @@ pub enum ProblemKind {
     ClientsStalled,
     /// A key space of the etcd API refuses all calls, because it is being imported.
     EtcdImportUnfinished,
+    /// A round of the validators has failed in the last minute, although it had `timeout_max`.
+    RoundsTooSlow,
 }
 
 impl ProblemKind {
@@ -123,6 +125,7 @@ impl ProblemKind {
         Self::ValidatorsDiffer,
         Self::ClientsStalled,
         Self::EtcdImportUnfinished,
+        Self::RoundsTooSlow,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -165,6 +168,7 @@ impl ProblemKind {
             Self::ValidatorsDiffer => "validators_differ",
             Self::EtcdImportUnfinished => "etcd_import_unfinished",
             Self::ClientsStalled => "clients_stalled",
+            Self::RoundsTooSlow => "rounds_too_slow",
         }
     }
 
@@ -314,6 +318,10 @@ impl ProblemKind {
             Self::ValidatorsDiffer => {
                 "Let the operators approve the last change again. Until then, keep the old \
                  validators and keys."
+            }
+            Self::RoundsTooSlow => {
+                "Check the links of the validators. Write smaller values, or raise \
+                 `driver.quorum.timeout_max` on all nodes."
             }
             Self::VoterSilent => {
                 "Start that node. If it is gone for good, remove it before the next failure."

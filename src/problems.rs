@@ -119,6 +119,7 @@ impl Problems {
             subscriptions(&metrics),
             added_groups(status),
             offenders(status),
+            slow_rounds(status),
             differing_validators(status),
             self.reports.overdue_backup(),
             #[cfg(feature = "quic")]
@@ -250,6 +251,15 @@ fn offenders(status: &Status) -> Found {
     let nodes: BTreeSet<_> = of_groups.flat_map(Voting::offenders).collect();
     let names = nodes.iter().map(ToString::to_string).reduce(|all, next| all + " and " + &next)?;
     Some((ProblemKind::ValidatorEquivocated, format!("{names} voted or proposed twice")))
+}
+
+fn slow_rounds(status: &Status) -> Found {
+    let slow =
+        status.groups.iter().find(|it| it.voting.as_ref().is_some_and(Voting::is_too_slow))?;
+    Some((
+        ProblemKind::RoundsTooSlow,
+        format!("a proposal in {} did not arrive within timeout_max", slow.group),
+    ))
 }
 
 fn differing_validators(status: &Status) -> Found {

@@ -120,6 +120,14 @@ groups:
           summary: "An import from etcd is unfinished."
           description: "`quorate status` has the details."
 
+      - alert: QuorateRoundsTooSlow
+        expr: max by (job) (quorate_problem{kind="rounds_too_slow"}) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Proposals of {{ $labels.job }} do not arrive within timeout_max."
+          description: "Check the links of the validators, or raise that setting."
+
       - alert: QuorateValidatorsDiffer
         expr: max by (job) (quorate_problem{kind="validators_differ"}) == 1
         for: 5m

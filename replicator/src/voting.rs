@@ -10,6 +10,7 @@ pub struct Voting {
     quorum: u64,
     keys: u64,
     offenders: Vec<NodeId>,
+    is_too_slow: bool,
 }
 
 impl Voting {
@@ -17,7 +18,7 @@ impl Voting {
     pub fn new(powers: impl IntoIterator<Item = (NodeId, u64)>, quorum: u64) -> Self {
         let mut powers: Vec<_> = powers.into_iter().collect();
         powers.sort_unstable_by_key(|(node, power)| (std::cmp::Reverse(*power), *node));
-        Self { powers, quorum, keys: 0, offenders: Vec::new() }
+        Self { powers, quorum, keys: 0, offenders: Vec::new(), is_too_slow: false }
     }
 
     /// Describes voters of equal power, of which a majority decides.
@@ -30,6 +31,17 @@ impl Voting {
     #[must_use]
     pub fn signed(self, keys: u64, offenders: Vec<NodeId>) -> Self {
         Self { keys, offenders, ..self }
+    }
+
+    /// Adds whether a round of votes has lately failed although it had the longest timeout.
+    #[must_use]
+    pub fn too_slow(self, is_too_slow: bool) -> Self {
+        Self { is_too_slow, ..self }
+    }
+
+    /// Returns the value of [`too_slow`](Self::too_slow).
+    pub const fn is_too_slow(&self) -> bool {
+        self.is_too_slow
     }
 
     /// Returns each voter with its power, the most powerful first.

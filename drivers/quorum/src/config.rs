@@ -23,8 +23,8 @@ pub struct QuorumConfig {
     pub next_key_file: PathBuf,
     /// How long validators wait for a proposal before they vote nil. From 1 ms to `timeout_max`.
     ///
-    /// It should cover sending a full batch to all validators, writing it and validating it. When a
-    /// proposer falls silent, nothing is decided for this long.
+    /// It should cover sending a small batch, writing it and validating it. When a proposer falls
+    /// silent, nothing is decided for this long.
     #[serde(with = "humantime_serde")]
     pub propose_timeout: Duration,
     /// How long to wait for more prevotes after a quorum has prevoted without agreeing. From 1 ms
@@ -38,7 +38,7 @@ pub struct QuorumConfig {
     /// network.
     #[serde(with = "humantime_serde")]
     pub timeout_delta: Duration,
-    /// No timeout is longer than this.
+    /// No timeout is longer than this, and neither is the wait for a large batch.
     #[serde(with = "humantime_serde")]
     pub timeout_max: Duration,
     /// How often votes are sent again while nothing is decided. From 1 ms to `timeout_max`.
@@ -56,7 +56,7 @@ impl Default for QuorumConfig {
             prevote_timeout: Duration::from_millis(50),
             precommit_timeout: Duration::from_millis(50),
             timeout_delta: Duration::from_millis(50),
-            timeout_max: Duration::from_secs(3),
+            timeout_max: Duration::from_secs(10),
             rebroadcast_interval: Duration::from_millis(200),
         }
     }

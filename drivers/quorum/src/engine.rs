@@ -158,6 +158,11 @@ impl Engine for QuorumEngine {
         Ok(Placed { index, tag: Tag(value) })
     }
 
+    fn set_congested(&mut self, node: NodeId, is_congested: bool) {
+        self.view.congested.retain(|known| *known != node);
+        self.view.congested.extend(is_congested.then_some(node));
+    }
+
     fn peer_gone(&mut self, now: Now, node: NodeId, _: &mut Output) {
         if self.view.knows(node) && node != self.view.node {
             self.absent.on_hint(node, now);
@@ -219,7 +224,8 @@ impl Engine for QuorumEngine {
     }
 
     fn voting(&self) -> Option<Voting> {
-        Some(status::voting(&self.view, &self.voting_status))
+        let is_too_slow = self.consensus.has_reached_timeout_max(self.view.now);
+        Some(status::voting(&self.view, &self.voting_status).too_slow(is_too_slow))
     }
 
     fn member_batches(&self, after: Index) -> Vec<DecidedBatch> {
@@ -279,10 +285,20 @@ impl QuorumEngine {
                 }
             }
             timers::ANNOUNCE => self.catch_up.announce(&self.view, out),
+            // The peers have decided the batch that is about to arrive.
+            timers::SYNC if self.consensus.awaits_batch(self.view.now) && self.is_proposer_up() => {
+                self.catch_up.postpone_request(&self.view, out);
+            }
             timers::SYNC => self.catch_up.request_heights(&self.view, out),
             timers::HANDSHAKE => self.run_handshake(out),
             timers::EARLY => self.consensus.recheck_early(&mut self.tickets, out),
             timers::APPROVE => self.change_handler(out).on_timer(),
+            TimerId(id)
+                if self.is_proposer_up()
+                    && let Some(wait) = self.consensus.postpone(id, self.view.now) =>
+            {
+                out.timers.push((timer, Some(wait)));
+            }
             TimerId(timer) => self.run_consensus(out, |consensus| consensus.on_timeout(timer)),
         }
     }
@@ -471,6 +487,12 @@ impl QuorumEngine {
 
     fn current_proposer(&self) -> NodeId {
         self.view.proposer_of(self.consensus.round())
+    }
+
+    fn is_proposer_up(&self) -> bool {
+        let proposer = self.current_proposer();
+        proposer == self.view.node
+            || self.catch_up.peers().is_alive(proposer) && !self.absent.contains(proposer)
     }
 
     /// Returns whether this node can take part in the next height now.

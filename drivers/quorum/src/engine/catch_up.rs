@@ -41,7 +41,7 @@ use super::tickets::Tickets;
 use super::view::View;
 use crate::keys::Keys;
 use crate::mark::Mark;
-use crate::message::CertifiedBlock;
+use crate::message::{CertifiedBlock, body_parts};
 
 /// Both sides of catch-up: fetching heights from peers, and serving heights to peers.
 #[derive(Debug, Default)]
@@ -149,6 +149,11 @@ impl CatchUp {
         self.requests.schedule(&self.peers, view, out);
     }
 
+    /// Puts off the request that is due.
+    pub(super) fn postpone_request(&mut self, view: &View, out: &mut Output) {
+        self.requests.postpone(&self.peers, view, out);
+    }
+
     /// Requests missing heights from the next peer that is ahead.
     pub(super) fn request_heights(&mut self, view: &View, out: &mut Output) {
         self.requests.ask_next_peer(&mut self.peers, view, out);
@@ -217,9 +222,13 @@ impl CatchUp {
         tickets: &mut Tickets,
         out: &mut Output,
     ) {
+        if self.server.is_on_its_way(from, first, view) {
+            return;
+        }
         if first > view.mark.height {
             notify_lagging(from, 0, &mut self.peers, view, out);
         } else if let Some(last) = log.last().filter(|(entry, _)| entry.index == first) {
+            self.server.sending(from, first, body_parts(&last.0.body).1.len(), view);
             server::send_last(from, last, gate, &mut self.peers, view, out);
         } else if first < log.first() {
             self.snapshots.request(from, log.checkpoint(), &mut self.peers, view, out);

@@ -15,6 +15,8 @@ mod lateness;
 mod log_time;
 mod state;
 mod suspicion;
+mod timeouts;
+mod transit;
 mod validity;
 
 pub(super) use self::handler::ConsensusHandler;

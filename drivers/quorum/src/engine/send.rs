@@ -1,5 +1,7 @@
 //! Sending of messages that do not wait for a write.
 
+use std::time::Duration;
+
 use quorate_driver_api::{Message, Outgoing, Output};
 use quorate_replicator::NodeId;
 
@@ -15,4 +17,9 @@ pub(super) fn large(to: Vec<NodeId>, message: Message, out: &mut Output) {
     if !to.is_empty() {
         out.sends.push(Outgoing { to, after: 0, urgent: false, message });
     }
+}
+
+/// Returns how long these bytes take on the slowest supported uplink, which has about 2 Mbit/s.
+pub(super) const fn transfer_time(bytes: usize) -> Duration {
+    Duration::from_millis(bytes as u64 / 256)
 }

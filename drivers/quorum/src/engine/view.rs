@@ -30,6 +30,8 @@ pub(crate) struct View {
     /// Whether the host has lost its state. This node then starts no height, and asks only for a
     /// snapshot, which may be at its own height.
     pub(super) is_state_lost: bool,
+    /// The peers whose links have no room for further batches.
+    pub(super) congested: Vec<NodeId>,
 }
 
 impl View {
@@ -52,6 +54,7 @@ impl View {
             mark,
             decided_at: Now::ZERO,
             is_state_lost: false,
+            congested: Vec::new(),
         }
     }
 
@@ -125,6 +128,15 @@ impl View {
         let validators = self.validators().validators();
         let position = proposer_position(self.first_position(), round, validators.len());
         NodeId::new(validators.get(position).map_or(0, |known| known.node))
+    }
+
+    /// Returns whether a round before `round` must have had a correct proposer.
+    pub(super) fn outlasts_faulty_proposers(&self, round: u32) -> bool {
+        let validators = self.validators();
+        let earlier = (0..round).take(validators.validators().len());
+        let power =
+            earlier.filter_map(|it| Some(validators.get(self.proposer_of(it).number())?.power));
+        round > 1 && power.sum::<u64>() > self.fault_model.tolerates(validators.total_power())
     }
 
     /// Returns the nodes to forward frames to during `round`: its proposer, then the successor,

@@ -68,6 +68,12 @@ pub(crate) fn propose_timer(round: u32) -> u64 {
     timer_of(Timeout::propose(Round::new(round)))
 }
 
+/// Returns the ids of the propose, prevote and precommit timers of `round`.
+pub(crate) fn step_timers(round: u32) -> [u64; 3] {
+    [Timeout::propose, Timeout::prevote, Timeout::precommit]
+        .map(|it| timer_of(it(Round::new(round))))
+}
+
 /// Packs the kind and round of a timeout into a timer id.
 pub(super) const fn timer_of(timeout: Timeout) -> u64 {
     let kind = match timeout.kind {

@@ -74,6 +74,11 @@ impl Requests {
         }
     }
 
+    pub(super) fn postpone(&mut self, peers: &Peers, view: &View, out: &mut Output) {
+        self.check_at = None;
+        self.schedule(peers, view, out);
+    }
+
     /// Requests missing heights from the next peer that is ahead.
     pub(super) fn ask_next_peer(&mut self, peers: &mut Peers, view: &View, out: &mut Output) {
         self.check_at = None;

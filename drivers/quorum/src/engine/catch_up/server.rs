@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_driver_api::{Outgoing, Output};
+use quorate_driver_api::{Now, Outgoing, Output};
 use quorate_replicator::NodeId;
 use quorate_storage::Entry;
 
@@ -24,9 +24,22 @@ const RESEND_INTERVAL_MIN: Duration = Duration::from_millis(100);
 pub(super) struct Server {
     /// The recipient of each pending read, by ticket.
     recipients: BTreeMap<u64, NodeId>,
+    /// The first height of the last response to each peer, and when it must have arrived.
+    responses: BTreeMap<NodeId, (u64, Now)>,
 }
 
 impl Server {
+    /// Returns whether a further response would only queue behind the same one, or a full link.
+    pub(super) fn is_on_its_way(&self, to: NodeId, first: u64, view: &View) -> bool {
+        let is_same = |(height, due): &(u64, Now)| *height == first && view.now < *due;
+        view.congested.contains(&to) || self.responses.get(&to).is_some_and(is_same)
+    }
+
+    pub(super) fn sending(&mut self, to: NodeId, first: u64, bytes: usize, view: &View) {
+        self.responses.retain(|_, (_, due)| view.now < *due);
+        self.responses.insert(to, (first, view.now + send::transfer_time(bytes)));
+    }
+
     /// Asks the host to read the heights from `first` on, for the peer `to`.
     pub(super) fn read_log(
         &mut self,
@@ -67,6 +80,7 @@ impl Server {
             count += 1;
         }
         if count > 0 {
+            self.sending(to, entries[0].0.index, bytes.min(HEIGHTS_BYTES), view);
             let heights = entries.iter().take(count);
             let heights = heights.map(|(entry, proof)| (&entry.head, proof, &entry.body));
             send::large(vec![to], message::heights(&view.chain, heights), out);

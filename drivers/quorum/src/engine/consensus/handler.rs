@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use quorate_certificate::{Certificate, ValueId};
-use quorate_driver_api::{Outgoing, Output, TimerId, Verdict};
+use quorate_driver_api::{DecodedBatch, Outgoing, Output, TimerId, Verdict};
 use quorate_replicator::{NodeId, planted};
 use quorate_storage::{Body, Record};
 
 use super::candidates::Candidate;
 use super::state::Consensus;
+use super::transit::NOTICE_FROM_BYTES;
 use super::validity::extends_chain;
 use crate::calls::Calls;
 use crate::engine::decision::Decision;
@@ -17,7 +18,7 @@ use crate::engine::gate::Gate;
 use crate::engine::tickets::Tickets;
 use crate::engine::view::View;
 use crate::keys::Keys;
-use crate::message::{self, Block};
+use crate::message::{self, Block, body_parts};
 use crate::tendermint::{
     Action, ConsensusMessage, HeightParams, Journal, Proposed, ROUNDS_AHEAD, Tendermint,
 };
@@ -42,7 +43,8 @@ impl ConsensusHandler<'_> {
     /// Starts the next height.
     #[must_use]
     pub(crate) fn begin(&mut self) -> Option<Decision> {
-        self.state.core = Some(Tendermint::new(self.params(), &self.state.timing));
+        let timing = self.state.timeouts.begin_height(&self.state.timing, self.view.now);
+        self.state.core = Some(Tendermint::new(self.params(), &timing));
         self.state.began = self.view.now;
         self.run_core(Tendermint::start)
     }
@@ -107,7 +109,7 @@ impl ConsensusHandler<'_> {
             self.state.clock.defer(proposed, by, self.view, self.out);
             return None;
         }
-        let is_behind = verdict == Verdict::Behind;
+        let is_behind = verdict == Verdict::Behind && !self.was_timely_when_announced(&proposed);
         let stalls_log_time = is_behind && self.state.clock.is_confirmed(self.view);
         if is_behind
             && !stalls_log_time
@@ -158,6 +160,23 @@ impl ConsensusHandler<'_> {
         (0..=last).any(|round| core.has_polka(&Proposed { round, ..*proposed }))
     }
 
+    /// Returns whether the timestamp of a candidate is behind only by its time on the wire.
+    fn was_timely_when_announced(&self, Proposed { value, .. }: &Proposed) -> bool {
+        let (Some(at), Some(candidate)) =
+            (self.state.transit.announced_at(value), self.state.candidates.get(value))
+        else {
+            return false;
+        };
+        let lag_max_ms = 2 * self.view.genesis.log_time_drift_max_ms();
+        DecodedBatch::decode(&body_parts(&candidate.entry.body).1)
+            .is_ok_and(|it| it.head.log_time.plus_ms(lag_max_ms) >= at)
+    }
+
+    fn on_notice(&mut self, proposed: Proposed) {
+        let Consensus { transit, clock, timing, .. } = self.state;
+        transit.on_notice(proposed, clock.own_at(self.view.now), timing, self.view);
+    }
+
     fn awaits_first_proposal(&self) -> bool {
         self.state.core.as_ref().is_some_and(Tendermint::awaits_first_proposal)
     }
@@ -184,8 +203,12 @@ impl ConsensusHandler<'_> {
         let header = match (self.state.candidates.get(&proposed.value), &block) {
             (Some(known), _) => &known.header,
             (None, Some(block)) if block.is_of(&proposed.value) => &block.header,
-            // The batch is missing or does not match. The right one may still arrive.
-            _ => return None,
+            // The right batch may still arrive.
+            (None, Some(_)) => return None,
+            (None, None) => {
+                self.on_notice(proposed);
+                return None;
+            }
         };
         // The header's proposer also proposes the next heights, so a new batch must name its real
         // proposer. Hide a mismatch from the core, which may know the batch from a round where it
@@ -213,6 +236,12 @@ impl ConsensusHandler<'_> {
         }
         let extends = extends_chain(&block.header, &block.body, self.view, self.calls);
         planted!(CandidatesUnjudged, extends = true);
+        let bytes = if extends { body_parts(&block.body).1.len() } else { 0 };
+        let on_wire = self.state.transit.missing_for(proposed.round, self.view.now);
+        if bytes >= NOTICE_FROM_BYTES && on_wire > Some(self.state.timing.propose) {
+            self.state.suspicion.on_slow_batch(self.view);
+        }
+        self.state.transit.settle(proposed.proposer, bytes, &self.state.timing, self.view);
         self.state.candidates.add(&proposed, block);
         self.state.lateness.on_proposal(self.view);
         if !extends {
@@ -283,15 +312,26 @@ impl ConsensusHandler<'_> {
 
     /// Sends a consensus message, with the batch of `candidate`, once the gated writes are durable.
     fn broadcast(&mut self, message: &[u8], candidate: Option<ValueId>) {
-        let candidate = candidate.and_then(|value| self.state.candidates.get(&value));
-        let block = candidate.map(|candidate| (&candidate.entry.head, &candidate.entry.body));
-        let urgent = block.is_none();
-        let message = message::consensus(&self.view.chain, message, block);
-        let (to, after) = (self.view.others(), self.gate.seq());
+        let entry =
+            candidate.and_then(|value| Some(self.state.candidates.get(&value)?.entry.clone()));
+        let (mut to, after) = (self.view.others(), self.gate.seq());
         planted!(WordsNotSynced, after = 0);
-        if !to.is_empty() {
-            self.out.sends.push(Outgoing { to, after, urgent, message });
+        // The batch would arrive long after its round. The peer fetches it if it is decided.
+        to.retain(|peer| entry.is_none() || !self.view.congested.contains(peer));
+        if to.is_empty() {
+            return;
         }
+        let block = entry.as_ref().map(|entry| (&entry.head, &entry.body));
+        let is_large = block.is_some_and(|(_, body)| body_parts(body).1.len() >= NOTICE_FROM_BYTES);
+        if let Some(value) = candidate.filter(|_| is_large) {
+            let (round, proposer) = (self.state.round(), self.view.node.number());
+            self.on_notice(Proposed { round, pol_round: None, value, proposer });
+            let message = message::consensus(&self.view.chain, message, None);
+            self.out.sends.push(Outgoing { to: to.clone(), after, urgent: true, message });
+        }
+        let (urgent, message) =
+            (block.is_none(), message::consensus(&self.view.chain, message, block));
+        self.out.sends.push(Outgoing { to, after, urgent, message });
     }
 
     /// Writes a decision that the core reached from votes.

@@ -74,7 +74,7 @@ impl Clock {
         self.own = Some(Reading { log_time, received_at: now });
     }
 
-    fn own_at(&self, now: Now) -> Option<LogTime> {
+    pub(super) fn own_at(&self, now: Now) -> Option<LogTime> {
         self.own.map(|own| if self.is_paused { own.log_time } else { own.at(now) })
     }
 

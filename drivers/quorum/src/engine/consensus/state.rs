@@ -13,13 +13,15 @@ use super::future_messages::{Buffered, FutureMessages};
 use super::lateness::Lateness;
 use super::log_time::Clock;
 use super::suspicion::Suspicion;
+use super::timeouts::Timeouts;
+use super::transit::Transit;
 use super::validity::next_header;
 use crate::config::Timing;
 use crate::engine::evidence::EvidenceStore;
 use crate::engine::tickets::Tickets;
 use crate::engine::timers::EMPTY;
 use crate::engine::view::View;
-use crate::tendermint::{Tendermint, propose_timer};
+use crate::tendermint::{Tendermint, propose_timer, step_timers};
 
 /// How long a woken proposer waits for local frames before it proposes an empty batch.
 const EMPTY_AFTER: Duration = Duration::from_millis(1);
@@ -46,6 +48,8 @@ pub(crate) struct Consensus {
     pub(super) clock: Clock,
     pub(super) suspicion: Suspicion,
     pub(super) lateness: Lateness,
+    pub(super) transit: Transit,
+    pub(super) timeouts: Timeouts,
     /// When the last height has started.
     pub(super) began: Now,
     /// The last height at which each validator has voted, as far as this node has heard.
@@ -64,6 +68,8 @@ impl Consensus {
             clock: Clock::default(),
             suspicion: Suspicion::default(),
             lateness: Lateness::default(),
+            transit: Transit::default(),
+            timeouts: Timeouts::default(),
             began: Now::ZERO,
             voted: BTreeMap::new(),
             is_empty_timer_set: false,
@@ -165,6 +171,33 @@ impl Consensus {
         }
     }
 
+    /// Returns whether the batch of the current round is still on the wire.
+    pub(crate) fn awaits_batch(&self, now: Now) -> bool {
+        self.transit.awaits(self.round(), now)
+    }
+
+    /// Returns by how long to put off an expired timer of the core, because of a large batch.
+    pub(crate) fn postpone(&mut self, timer: u64, now: Now) -> Option<Duration> {
+        let round = self.round();
+        let [propose, prevote, precommit] = step_timers(round);
+        if [propose, precommit].contains(&timer) && self.awaits_batch(now) {
+            return Some(self.timing.precommit);
+        }
+        if timer == propose {
+            self.timeouts.on_expired(
+                round,
+                self.transit.missing_for(round, now),
+                &self.timing,
+                now,
+            );
+        }
+        (timer == prevote).then(|| self.transit.hold_prevotes(round, now)).flatten()
+    }
+
+    pub(crate) fn has_reached_timeout_max(&self, now: Now) -> bool {
+        self.timeouts.are_exhausted(now)
+    }
+
     /// Records the host's reading of the log time.
     pub(crate) const fn set_clock(&mut self, log_time: LogTime, now: Now) {
         self.clock.set(log_time, now);
@@ -221,8 +254,9 @@ impl Consensus {
 
     /// Returns whether the next height has stalled without a vote from `node`.
     pub(crate) fn misses_vote_of(&self, node: NodeId, view: &View) -> bool {
-        let is_stalled =
-            self.is_running() && view.now >= self.began + self.timing.propose + STALLED_AFTER;
+        let is_large = self.transit.has_notice(self.round());
+        let wait = if is_large { self.timing.longest } else { self.timing.propose };
+        let is_stalled = self.is_running() && view.now >= self.began + wait + STALLED_AFTER;
         is_stalled && self.voted.get(&node).is_none_or(|height| *height < view.next())
     }
 
@@ -249,7 +283,9 @@ impl Consensus {
         view: &View,
         out: &mut Output,
     ) {
+        self.transit.end_height(&self.timing, view);
         if let Some(mut core) = self.core.take() {
+            self.timeouts.end_height(core.round(), &self.timing, view);
             evidence.add(core.take_evidence(), &view.chain, out);
             out.timers.extend(core.timers().map(|timer| (TimerId(timer), None)));
         }

@@ -21,6 +21,10 @@ use crate::tendermint::Proposed;
 /// this counts from the host's first report.
 const SUSPECT_AFTER: Duration = Duration::from_secs(1);
 
+/// For this long, batches that fill a slow link explain why frames wait. A false suspicion would
+/// waste such a batch. The limit keeps a censor from hiding behind them.
+const EXCUSED_FOR: Duration = Duration::from_secs(30);
+
 /// Minimum number of heights decided during the wait. One may already have been in progress.
 const HEIGHTS: u64 = 3;
 
@@ -44,6 +48,13 @@ impl Suspicion {
     pub(super) fn on_frames_waiting(&mut self, view: &View) {
         let ongoing = self.frames.filter(|wait| wait.is_ongoing(view));
         self.frames = Some(Wait::extend(ongoing, view));
+    }
+
+    /// Begins the wait of the frames anew, because a batch has spent long on the wire.
+    pub(super) fn on_slow_batch(&mut self, view: &View) {
+        if let Some(wait) = self.frames.as_mut().filter(|wait| view.now < wait.excused_until) {
+            (wait.since, wait.height) = (view.now, view.mark.height);
+        }
     }
 
     /// Updates the waits after deciding a height whose round 0 proposer was `first_proposer`.
@@ -89,6 +100,7 @@ impl Suspicion {
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     since: Now,
+    excused_until: Now,
     /// When the work was last seen waiting.
     last: Now,
     /// The last decided height when the wait began.
@@ -102,7 +114,13 @@ impl Wait {
         let (now, proposer) = (view.now, view.proposer_of(0));
         match known {
             Some(known) if known.proposer == proposer => Self { last: now, ..known },
-            _ => Self { since: now, last: now, height: view.mark.height, proposer },
+            _ => Self {
+                since: now,
+                excused_until: now + EXCUSED_FOR,
+                last: now,
+                height: view.mark.height,
+                proposer,
+            },
         }
     }
 
