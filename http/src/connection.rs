@@ -187,10 +187,18 @@ async fn distrust(accepted: &Accepted) -> String {
     }
 }
 
+/// How many unsent bytes the kernel takes. It otherwise takes megabytes, and asks for more so
+/// rarely that a steady reader looks stalled.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 64 << 10;
+
 /// Performs the TLS handshake, if the server has TLS.
 async fn open(stream: TcpStream, acceptor: &Acceptor) -> io::Result<(Box<dyn Socket>, Handshake)> {
     let stall_timeout = acceptor.client_timeout;
     stream.set_nodelay(true)?;
+    // A sandbox may lack this option.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     let Some(tls) = acceptor.credentials.tls() else {
         return Ok((Box::new(StallGuard::new(stream, stall_timeout)), Handshake::Anonymous));
     };

@@ -18,6 +18,9 @@ const MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// Pause before each check for a lost majority. Most commands finish before the first.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A node that has missed a first check may only be slow, so it gets the time of a handshake.
+const SECOND_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The value of `--within`, if given.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Within(Option<Duration>);
@@ -71,7 +74,9 @@ impl Within {
         sleep(at_least).await;
         loop {
             sleep(CHECK_INTERVAL).await;
-            if let Some(missing) = missing_voters(client).await {
+            if missing_voters(client, STATUS_TIMEOUT).await.is_some()
+                && let Some(missing) = missing_voters(client, SECOND_CHECK_TIMEOUT).await
+            {
                 let missing: Vec<_> = missing.iter().map(NodeId::to_string).collect();
                 return format!(
                     "too few members are reachable (no answer from {}): {}; --within waits longer",
@@ -84,8 +89,8 @@ impl Within {
 }
 
 /// Returns the voters that do not answer, if the others are no majority.
-async fn missing_voters(client: &Client) -> Option<Vec<NodeId>> {
-    let statuses = client.statuses(STATUS_TIMEOUT).await;
+async fn missing_voters(client: &Client, within: Duration) -> Option<Vec<NodeId>> {
+    let statuses = client.statuses(within).await;
     // A node may reach members that this client cannot reach.
     if statuses.iter().any(|(_, status)| status.as_ref().is_ok_and(is_serving)) {
         return None;

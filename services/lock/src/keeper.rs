@@ -136,21 +136,22 @@ impl Keeper {
         let mut next = sent_at + pause;
         loop {
             sleep_until(next).await;
-            let sent_at = Instant::now();
-            if sent_at >= *until.borrow() {
+            let end = *until.borrow();
+            // A late answer to the first request counts. It may be lost, so others follow.
+            let (sent_at, is_renewed) = tokio::select! {
+                biased;
+                Some(answer) = self.renew_until(subject, end, Duration::MAX) => answer,
+                Some(answer) = async {
+                    sleep(self.request_timeout()).await;
+                    self.renew_until(subject, end, self.request_timeout()).await
+                } => answer,
+                else => return,
+            };
+            if !is_renewed {
+                until.send_replace(sent_at);
                 return;
             }
-            next = match self.renew_once(subject).await {
-                Some(true) => sent_at + pause,
-                Some(false) => {
-                    until.send_replace(sent_at);
-                    return;
-                }
-                None => {
-                    sleep(RETRY_DELAY).await;
-                    continue;
-                }
-            };
+            next = sent_at + pause;
             let is_held = until.send_if_modified(|until| {
                 // Once a guard may have reported the lock as lost, it must stay lost.
                 let is_held = Instant::now() < *until;
@@ -165,21 +166,40 @@ impl Keeper {
         }
     }
 
+    /// Repeats a renewal until it is answered. Returns when it was sent, and whether the subject is
+    /// still held.
+    async fn renew_until(
+        &self,
+        subject: Subject<'_>,
+        end: Instant,
+        timeout: Duration,
+    ) -> Option<(Instant, bool)> {
+        loop {
+            let sent_at = Some(Instant::now()).filter(|now| *now < end)?;
+            match self.renew_once(subject, timeout.min(end - sent_at)).await {
+                Some(is_held) => return Some((sent_at, is_held)),
+                None => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
     /// Returns whether the subject is still held, or `None` if the request failed.
-    async fn renew_once(&self, subject: Subject<'_>) -> Option<bool> {
+    async fn renew_once(&self, subject: Subject<'_>, within: Duration) -> Option<bool> {
         match subject {
             // The lease extends the lock. A read is enough to notice a forced release.
             Subject::Lock { name, token, .. } if self.lease.is_some() => {
-                let options = ReadOptions::default().within(self.request_timeout());
+                let options = ReadOptions::default().within(within);
                 let holder: Option<(String, u64)> =
                     self.kv.ask(&self.shard, protocol::HOLDER, &name, options).await.ok()?;
                 Some(holder.is_some_and(|(_, present)| present == token))
             }
             Subject::Lock { name, token, .. } => {
-                self.call(protocol::RENEW, &(name, token, self.ttl_ms())).await.ok()
+                let body = (name, token, self.ttl_ms());
+                Some(self.kv.call(&self.shard, protocol::RENEW, &body, within).await.ok()?.answer)
             }
             Subject::Lease { id } => {
-                let ttl_ms: Option<u64> = self.call(protocol::KEEP_ALIVE, &id).await.ok()?;
+                let ttl_ms: Option<u64> =
+                    self.kv.call(&self.shard, protocol::KEEP_ALIVE, &id, within).await.ok()?.answer;
                 Some(ttl_ms.is_some())
             }
         }

@@ -48,8 +48,10 @@ impl<'a, B: Serialize + Sync> Request<'a, B> {
         &mut self,
         deadline: Instant,
     ) -> Result<T, LockError> {
+        let mut within = REQUEST_TIMEOUT;
         loop {
-            let error = match self.send().await {
+            let began = Instant::now();
+            let error = match self.send(within).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -59,16 +61,18 @@ impl<'a, B: Serialize + Sync> Request<'a, B> {
             if is_final {
                 return Err(LockError::of_last_request(error, self.may_commit));
             }
+            // The cluster may be slow, and an attempt that begins anew cannot use a late answer.
+            within = (2 * began.elapsed()).min(deadline - Instant::now()).max(REQUEST_TIMEOUT);
             sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn send<T: DeserializeOwned>(&mut self) -> Result<T, KvError> {
+    async fn send<T: DeserializeOwned>(&mut self, within: Duration) -> Result<T, KvError> {
         let answered = match self.attempt.take() {
-            Some(attempt) => self.kv.resume_call(attempt, REQUEST_TIMEOUT).await,
+            Some(attempt) => self.kv.resume_call(attempt, within).await,
             None => {
                 self.sent_at = Instant::now();
-                self.kv.call(self.shard, self.kind, &self.body, REQUEST_TIMEOUT).await
+                self.kv.call(self.shard, self.kind, &self.body, within).await
             }
         };
         Ok(answered?.answer)

@@ -9,7 +9,7 @@ use quorate::{
 };
 use tokio::time::Instant;
 
-use super::retry::{ATTEMPT_TIMEOUT, BACKOFF};
+use super::retry::{BACKOFF, chunk_timeout};
 use crate::exit::Failure;
 
 /// Frames that are proposed together, in the order of their serials.
@@ -50,7 +50,7 @@ impl Chunk {
         within: Duration,
     ) -> Result<ChunkResult, Failure> {
         let begun = Instant::now();
-        let Self { frames, keys, .. } = self;
+        let Self { frames, keys, bytes, .. } = self;
         let mut outcomes: Vec<Option<Outcome>> = frames.iter().map(|_| None).collect();
         let mut timeouts = 0;
         let mut backoff = BACKOFF;
@@ -72,7 +72,7 @@ impl Chunk {
                 retry_until = Instant::now() + within;
             };
             let waiting_for =
-                match replicator.propose_many(offered, within.min(ATTEMPT_TIMEOUT)).await {
+                match replicator.propose_many(offered, within.min(chunk_timeout(bytes))).await {
                     Ok(decisions) => {
                         let before = timeouts;
                         for (at, decision) in open.into_iter().zip(decisions) {

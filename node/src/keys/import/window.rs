@@ -1,6 +1,7 @@
 //! Limits how much of an import is in flight or unsettled.
 
 use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
 
 use quorate::ShardKey;
 use quorate::limits::{FRAME_BYTES_MAX, SESSION_UNSETTLED_MAX};
@@ -16,9 +17,12 @@ const CHUNK_FRAMES: usize = WINDOW_FRAMES / 4;
 /// Maximum payload bytes per chunk. One frame of the largest size always fits.
 pub(super) const CHUNK_BYTES: usize = FRAME_BYTES_MAX;
 
-/// Maximum payload bytes in flight or unsettled. A slow link must carry this much within
-/// [`ATTEMPT_TIMEOUT`](super::retry::ATTEMPT_TIMEOUT), or every attempt would time out.
+/// Maximum payload bytes in flight or unsettled.
 pub(super) const WINDOW_BYTES: usize = 16 << 20;
+
+/// The same, unless the last chunk was answered within [`FAST`].
+const SLOW_WINDOW_BYTES: usize = 4 << 20;
+const FAST: Duration = Duration::from_secs(1);
 
 /// Frames that are in flight, or answered and not yet settled.
 #[derive(Debug, Default)]
@@ -27,6 +31,7 @@ pub(super) struct Window {
     chunks: BTreeMap<u64, InFlightChunk>,
     frames: usize,
     bytes: usize,
+    is_fast: bool,
     pub(super) keys: HashSet<(ShardKey, String)>,
 }
 
@@ -42,8 +47,9 @@ impl Window {
     /// Returns the maximum frames of the next chunk. Returns `None` until a full chunk fits,
     /// because many small chunks are inefficient.
     pub(super) fn capacity(&self) -> Option<usize> {
+        let bytes_max = if self.is_fast { WINDOW_BYTES } else { SLOW_WINDOW_BYTES };
         let has_capacity =
-            self.frames + CHUNK_FRAMES <= WINDOW_FRAMES && self.bytes + CHUNK_BYTES <= WINDOW_BYTES;
+            self.frames + CHUNK_FRAMES <= WINDOW_FRAMES && self.bytes + CHUNK_BYTES <= bytes_max;
         has_capacity.then_some(CHUNK_FRAMES)
     }
 
@@ -64,6 +70,7 @@ impl Window {
     pub(super) fn answered(&mut self, answered: &ChunkResult) {
         let (first, _) = answered.outcomes.first().expect("no chunk is empty");
         self.chunks.get_mut(first).expect("the chunk is in the window").is_answered = true;
+        self.is_fast = answered.outcomes.iter().all(|(_, outcome)| outcome.took < FAST);
         for key in &answered.keys {
             self.keys.remove(key);
         }
@@ -94,6 +101,6 @@ mod tests {
             let chunk = Chunk { frames: vec![frame], bytes: CHUNK_BYTES, ..Chunk::default() };
             window.sent(&chunk);
         }
-        assert_eq!(window.bytes, WINDOW_BYTES);
+        assert_eq!(window.bytes, SLOW_WINDOW_BYTES);
     }
 }
