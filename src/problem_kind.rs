@@ -198,9 +198,13 @@ impl ProblemKind {
                  check the free inodes and the owner of the files."
             }
             (Self::DataDamaged, Remedy::Export) => {
-                "Keep the node running: too few peers have confirmed a copy, so the state may be \
-                 only in memory. Start those that are down. If this lasts, save the keys with \
-                 `quorate export`, and import them into a new cluster."
+                "Keep the node running: the state may be only in its memory. Start any peers that \
+                 are down. If this lasts, save the keys for a new cluster with `quorate export`, \
+                 or without a quorum with `quorate kv list --local`."
+            }
+            (Self::DataDamaged, Remedy::Replace) => {
+                "The log is damaged too, but the peers do not need this node. Restart it. If it \
+                 does not start, see \"Replace a node\" in docs/operating.md."
             }
             (Self::DiskSpaceLow, Remedy::RemoveSetAside) => {
                 "Move them to another volume, or enlarge this one. Deleting them is safe if the \
@@ -255,8 +259,8 @@ impl ProblemKind {
                  drop the subscription, and start another."
             }
             Self::DataDamaged => {
-                "Keep the node and its peers running: it mends that by itself. An embedding \
-                 program must open its node again when its metrics say `needs_restart`."
+                "Keep the node and its peers running while it checks and mends its files. An \
+                 embedding program must open it again when its metrics say `needs_restart`."
             }
             Self::DamageMended => {
                 "Check the disk, and replace it if this repeats. You can delete `damaged-N` in the \

@@ -10,7 +10,7 @@ mod effects;
 mod peers;
 mod shutdown;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,8 +74,8 @@ pub(crate) struct Rounds {
     pub(crate) backlog: Backlog,
     /// Whether the disk is full, as last reported to the cores.
     pub(crate) full: bool,
-    /// Whether the disk is stalled, as last reported to the cores.
-    pub(crate) is_stalled: bool,
+    /// The groups that this node should not lead, as last reported to the cores.
+    pub(crate) unfit_to_lead: BTreeSet<usize>,
     /// `None` if retained log must stay even on a full disk.
     pub(crate) reclaimer: Option<Reclaimer>,
     pub(crate) evidence: EvidenceLog,

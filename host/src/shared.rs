@@ -52,6 +52,8 @@ pub(crate) struct StatusCache {
     pub(crate) fault: Option<String>,
     pub(crate) closing: bool,
     pub(crate) full: bool,
+    /// The groups that have a damaged checkpoint, and so cannot send a snapshot.
+    pub(crate) damaged: BTreeSet<usize>,
     pub(crate) stall: Option<StallDetector>,
     /// A task that runs until the node is closed, unless its runtime ends before.
     runtime_probe: Option<JoinHandle<()>>,
@@ -78,6 +80,7 @@ impl Shared {
             fault: None,
             closing: false,
             full: false,
+            damaged: BTreeSet::new(),
             stall: None,
             runtime_probe: None,
             metrics,

@@ -1,6 +1,6 @@
 //! Starts a node: its stores, its cores and its threads.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
@@ -227,7 +227,7 @@ pub(crate) fn start(
         has_new_members: false,
         leaders: config.leaders_together.then(|| Leaders::new(env.node)),
         full: false,
-        is_stalled: false,
+        unfit_to_lead: BTreeSet::new(),
         reclaimer: config.trim_on_low_space.then(Reclaimer::default),
         evidence: EvidenceLog::default(),
         meter: Meter::new(Arc::clone(&shared), Arc::clone(&env.clock)),

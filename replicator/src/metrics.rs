@@ -77,6 +77,8 @@ pub struct DamageMetrics {
 pub enum Remedy {
     /// Restart the node. Its peers have the state, but may decide nothing until it is back.
     Restart,
+    /// Replace the node. Its log is damaged too, and its peers have a quorum without it.
+    Replace,
     /// Make room for a new checkpoint, and keep the node running.
     FreeSpace,
     /// Save the data before the node stops, because no other source of the state is known.

@@ -164,8 +164,6 @@ impl Episode<'_, '_> {
         let metrics = |it: &Cluster<'_>| it.running[&id].replicator.metrics().damage;
         let scrubs = metrics(self.cluster).scrubs + 2;
         self.injury.inflict(&self.disk());
-        // A write or a snapshot that meets a damaged checkpoint stops its group.
-        self.cluster.doomed = Some(id).filter(|_| target == Target::Checkpoint);
         // A validator drops its last entry only after the next write.
         self.cluster.is_idle &= self.cluster.driver != Driver::Quorum
             || !matches!(target, Target::Log | Target::LogEnd);

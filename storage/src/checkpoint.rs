@@ -107,7 +107,15 @@ impl CheckpointStore {
         mode: CheckpointMode,
         cache_bytes: usize,
     ) -> Result<Self, CheckpointError> {
-        let paths = Paths::new(group);
+        Self::open_at(disk, Paths::new(group), mode, cache_bytes)
+    }
+
+    fn open_at(
+        disk: Arc<dyn Disk>,
+        paths: Paths,
+        mode: CheckpointMode,
+        cache_bytes: usize,
+    ) -> Result<Self, CheckpointError> {
         let mut current = Current { database: None, latest: None };
         if exists(&*disk, &paths.file)? {
             if mode == CheckpointMode::Create {

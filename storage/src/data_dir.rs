@@ -23,6 +23,7 @@ mod manifest;
 mod mending;
 mod remains;
 mod restore;
+mod returning;
 mod room;
 mod scrubber;
 mod switch;

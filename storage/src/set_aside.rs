@@ -45,6 +45,13 @@ fn rename_in_place(root: &dyn Disk, path: &str) -> io::Result<()> {
     root.sync_dir(dir)
 }
 
+/// Returns the earlier files of `path` that have stayed in its directory.
+pub(crate) fn renamed_in_place(root: &dyn Disk, path: &str) -> io::Result<Vec<String>> {
+    let (dir, name) = path.rsplit_once('/').expect("the log and the checkpoints have directories");
+    let is_earlier = |it: &String| it.starts_with(PREFIX) && it.ends_with(&format!(".{name}"));
+    Ok(root.list(dir)?.into_iter().filter(is_earlier).map(|it| format!("{dir}/{it}")).collect())
+}
+
 fn remove_empty_parents(root: &dyn Disk, path: &str) {
     // The call fails for a directory that has files, or was never created.
     path.rmatch_indices('/').for_each(|(at, _)| drop(root.remove_dir(&path[..at])));

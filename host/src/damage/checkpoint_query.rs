@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   query:   "intact?" | the damaged groups, each as u32 LE | nonce, 16 bytes
-//!   answer:  "intact!" | nonce
+//!   answer:  "intact!" | those of them that the peer cannot supply | nonce
 //! ```
 //!
 //! The same cause can damage the checkpoints of all nodes at once. A peer therefore answers only
@@ -27,8 +27,9 @@ pub(crate) struct CheckpointQuery {
     nonce: Option<[u8; 16]>,
     /// The groups that the nonce asks about.
     damaged: BTreeSet<Group>,
-    /// The peers that have answered, each with the rest of that answer's lifetime.
-    confirmed: BTreeMap<NodeId, u8>,
+    /// The peers that have answered, each with the rest of that answer's lifetime, and the groups
+    /// that it has excepted.
+    confirmed: BTreeMap<NodeId, (u8, BTreeSet<Group>)>,
     /// For each asking peer: its nonce, and the value that `scrubs` must reach before this node
     /// answers.
     asked: BTreeMap<NodeId, ([u8; 16], u64)>,
@@ -48,12 +49,13 @@ impl CheckpointQuery {
                     // checkpoints before this query.
                     self.asked.insert(from, (*nonce, self.scrubs + 2));
                 }
-                let groups = groups.as_chunks().0.iter().take(GROUPS_MAX as usize);
-                self.unanswered
-                    .insert(from, groups.map(|it| Group::new(u32::from_le_bytes(*it))).collect());
+                self.unanswered.insert(from, decode(groups));
             }
-            Some((ANSWER, nonce)) if self.nonce == Some(*nonce) => {
-                self.confirmed.insert(from, ANSWER_LIFETIME);
+            Some((head, nonce))
+                if self.nonce == Some(*nonce)
+                    && let Some(groups) = head.strip_prefix(ANSWER) =>
+            {
+                self.confirmed.insert(from, (ANSWER_LIFETIME, decode(groups)));
             }
             _ => {}
         }
@@ -65,19 +67,18 @@ impl CheckpointQuery {
             self.stop_asking();
             self.damaged.clone_from(damaged);
         }
-        self.confirmed.values_mut().for_each(|lifetime| *lifetime -= 1);
-        self.confirmed.retain(|_, lifetime| *lifetime > 0);
+        self.confirmed.values_mut().for_each(|(lifetime, _)| *lifetime -= 1);
+        self.confirmed.retain(|_, (lifetime, _)| *lifetime > 0);
         self.nonce = self.nonce.or_else(|| Some(SessionId::random().ok()?.bytes()));
-        let groups = Vec::from_iter(damaged.iter().flat_map(|it| it.number().to_le_bytes()));
-        Some([QUERY, &groups, &self.nonce?].concat().into())
+        Some(encode(QUERY, damaged, &self.nonce?))
     }
 
     pub(super) fn stop_asking(&mut self) {
         (self.nonce, self.confirmed) = Default::default();
     }
 
-    pub(super) fn is_confirmed_by(&self, peer: NodeId) -> bool {
-        self.confirmed.contains_key(&peer)
+    pub(super) fn is_confirmed_by(&self, peer: NodeId, group: Group) -> bool {
+        self.confirmed.get(&peer).is_some_and(|(_, excepted)| !excepted.contains(&group))
     }
 
     pub(super) const fn scrub_ended(&mut self) {
@@ -88,15 +89,25 @@ impl CheckpointQuery {
         self.asked.values().any(|(_, scrubs)| *scrubs > self.scrubs)
     }
 
-    /// Returns the answers to the queries that name only groups that this node `can_supply`.
+    /// Returns the answers that are due. Release 0.1.3 ignores one that excepts a group.
     pub(super) fn answers(&mut self, can_supply: impl Fn(Group) -> bool) -> Vec<(NodeId, Bytes)> {
-        let answer = |(peer, groups): (_, BTreeSet<_>)| {
+        let answer = |(peer, mut groups): (_, BTreeSet<_>)| {
             let (nonce, scrubs) = self.asked.get(&peer)?;
-            (*scrubs <= self.scrubs && groups.into_iter().all(&can_supply))
-                .then(|| (peer, [ANSWER, nonce].concat().into()))
+            groups.retain(|it| !can_supply(*it));
+            (*scrubs <= self.scrubs).then(|| (peer, encode(ANSWER, &groups, nonce)))
         };
         std::mem::take(&mut self.unanswered).into_iter().filter_map(answer).collect()
     }
+}
+
+fn encode(kind: &[u8], groups: &BTreeSet<Group>, nonce: &[u8; 16]) -> Bytes {
+    let groups = Vec::from_iter(groups.iter().flat_map(|it| it.number().to_le_bytes()));
+    [kind, &groups, nonce].concat().into()
+}
+
+fn decode(groups: &[u8]) -> BTreeSet<Group> {
+    let numbers = groups.as_chunks().0.iter().take(GROUPS_MAX as usize);
+    numbers.map(|it| Group::new(u32::from_le_bytes(*it))).collect()
 }
 
 #[cfg(test)]
@@ -105,22 +116,24 @@ mod tests {
 
     #[test]
     fn answer_needs_a_whole_later_scrub_and_expires() {
-        let own = BTreeSet::from([Group::new(0)]);
+        let [intact, damaged] = [0, 1].map(Group::new);
+        let own = BTreeSet::from([intact, damaged]);
         let voters = [1, 2, 3].map(NodeId::new);
         let (mut asker, mut peer) = <(CheckpointQuery, CheckpointQuery)>::default();
         for is_confirmed in [false, false, true] {
             peer.receive(voters[0], &asker.ask(&own).unwrap());
-            peer.answers(|_| true).iter().for_each(|(_, answer)| asker.receive(voters[1], answer));
+            peer.answers(|it| it == intact)
+                .iter()
+                .for_each(|(_, answer)| asker.receive(voters[1], answer));
             assert_eq!(
-                (asker.is_confirmed_by(voters[1]), peer.wants_scrub()),
+                (asker.is_confirmed_by(voters[1], intact), peer.wants_scrub()),
                 (is_confirmed, !is_confirmed)
             );
             peer.scrub_ended();
         }
-        assert!(!asker.is_confirmed_by(voters[2]));
-        peer.receive(voters[0], &asker.ask(&own).unwrap());
-        assert_eq!(peer.answers(|it| !own.contains(&it)), [], "the peer has the same damage");
+        assert!(!asker.is_confirmed_by(voters[2], intact));
+        assert!(!asker.is_confirmed_by(voters[1], damaged));
         (0..ANSWER_LIFETIME).for_each(|_| drop(asker.ask(&own)));
-        assert!(!asker.is_confirmed_by(voters[1]));
+        assert!(!asker.is_confirmed_by(voters[1], intact));
     }
 }

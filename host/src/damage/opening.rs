@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_engine::{OpenDatabase, Stores};
+use quorate_engine::{GroupStores, OpenDatabase, Stores};
 use quorate_replicator::{Env, GroupId, OpenError};
 use quorate_storage::{
     DamagedCheckpoint, DataDir, DataDirError, DataMode, Disk, Examination, Identity, LogConfig,
@@ -26,8 +26,8 @@ pub(crate) struct Mender<'a> {
 }
 
 impl Mender<'_> {
-    /// Opens the stores. Mending reads all files a second time, so it runs only if opening fails or
-    /// the `DAMAGE` marker exists. The findings are written to the marker.
+    /// Opens the stores. Mending reads all files a second time, so it runs only if opening fails, a
+    /// state is missing, or the `DAMAGE` marker exists. The findings are written to the marker.
     pub(crate) fn open(
         &self,
         mut open: impl FnMut() -> Result<Opened, OpenError>,
@@ -37,7 +37,9 @@ impl Mender<'_> {
             marker::add(&*self.disk, &check(&opened.0)?);
             Ok(opened)
         });
-        if checked.is_ok() && !is_marked {
+        let lacks_state =
+            |it: &GroupStores| it.checkpoints.latest().is_some_and(|it| it.position.is_empty());
+        if !is_marked && checked.as_ref().is_ok_and(|it| !it.0.groups.iter().any(lacks_state)) {
             return checked;
         }
         let failure = checked.err();

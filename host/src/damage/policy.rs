@@ -11,6 +11,8 @@ use quorate_storage::DamagedCheckpoint;
 pub(super) enum Finding {
     /// The checkpoint of a group.
     Checkpoint(LogStart),
+    /// Only the use of a checkpoint: a read has failed, but the file has since proved intact.
+    Access,
     /// Perhaps a vote or an acknowledged entry. A running node has those in memory.
     Votes,
 }
@@ -44,6 +46,8 @@ pub(super) struct Facts {
     /// Whether the node serves the state from its memory.
     pub(super) is_running: bool,
     pub(super) has_database: bool,
+    /// Whether a running node has yet to read all its files since the finding.
+    pub(super) awaits_scrub: bool,
     /// Whether a running node is still mending its log.
     pub(super) is_log_damaged: bool,
     /// Whether a running node could not store a new checkpoint beside the damaged one.
@@ -58,10 +62,12 @@ pub(super) enum Action {
     ReplaceCheckpoint,
     /// Keep serving, and let the operator choose the time of the interruption.
     AdviseRestart,
-    /// Keep serving. A start may be unable to prove that the log has lost nothing.
-    MendLogFirst,
+    /// Keep serving. A start needs the log, which may be damaged too.
+    AwaitScrub,
     /// Keep serving until there is room.
     AwaitRoom,
+    /// Keep serving. A start may be unable to prove that the log has lost nothing.
+    AdviseReplacement,
     /// Keep serving, because the state may exist nowhere else.
     AdviseExport,
     /// Give up all data, and join as an empty node.
@@ -73,16 +79,20 @@ pub(super) enum Action {
 }
 
 pub(super) fn decide(finding: Finding, facts: Facts) -> Action {
-    let Facts { is_running, has_database, is_log_damaged, lacks_room, peers } = facts;
+    let Facts { is_running, has_database, awaits_scrub, is_log_damaged, lacks_room, peers } = facts;
     let has_own_source = match finding {
-        Finding::Checkpoint(log) => has_database || log == LogStart::FirstEntry && !is_log_damaged,
+        Finding::Checkpoint(log) => has_database || log == LogStart::FirstEntry,
+        Finding::Access => true,
         Finding::Votes => false,
     };
     if is_running {
         return match peers {
-            Peers::NoSource | Peers::Unconfirmed if !has_own_source => Action::AdviseExport,
+            Peers::NoSource if !has_own_source => Action::AdviseExport,
+            _ if awaits_scrub => Action::AwaitScrub,
+            Peers::HaveQuorum if is_log_damaged => Action::AdviseReplacement,
+            _ if is_log_damaged => Action::AdviseExport,
+            Peers::Unconfirmed if !has_own_source => Action::AdviseExport,
             _ if lacks_room => Action::AwaitRoom,
-            _ if is_log_damaged => Action::MendLogFirst,
             Peers::HaveState if !has_own_source => Action::AdviseRestart,
             _ => Action::ReplaceCheckpoint,
         };
@@ -149,6 +159,7 @@ mod tests {
         let running = Facts { is_running: true, ..stopped };
         let full = Facts { lacks_room: true, ..running };
         let mending = Facts { is_log_damaged: true, ..running };
+        let unread = Facts { awaits_scrub: true, ..running };
         let database = |facts| Facts { has_database: true, ..facts };
         let columns = [Peers::NoSource, Peers::Unconfirmed, Peers::HaveState, Peers::HaveQuorum];
         let rejoin = [Refuse, AwaitQuorum, AwaitQuorum, JoinAgain];
@@ -158,8 +169,11 @@ mod tests {
             (known, database(running), [replace; 4]),
             (whole, full, [AwaitRoom; 4]),
             (known, full, [export, export, AwaitRoom, AwaitRoom]),
-            (whole, mending, [export, export, MendLogFirst, MendLogFirst]),
-            (known, database(mending), [MendLogFirst; 4]),
+            (whole, mending, [export, export, export, AdviseReplacement]),
+            (known, database(mending), [export, export, export, AdviseReplacement]),
+            (whole, unread, [AwaitScrub; 4]),
+            (known, unread, [export, AwaitScrub, AwaitScrub, AwaitScrub]),
+            (Finding::Access, running, [replace; 4]),
             (whole, stopped, [replace; 4]),
             (known, stopped, [Refuse, replace, replace, replace]),
             (unknown, stopped, rejoin),

@@ -60,6 +60,8 @@ pub(crate) struct Scrub {
     forget_at: Duration,
     /// A failure in the previous scrub, and one in the running scrub.
     failures: [Option<String>; 2],
+    /// The number of scrubs at which all files have been read since a checkpoint was found damaged.
+    scrubs_due: u64,
     holds_log: bool,
     /// The log's count of written bytes at the last two updates of the inventory.
     written: [u64; 2],
@@ -90,6 +92,7 @@ impl Scrub {
             step_at: interval,
             forget_at: Duration::ZERO,
             failures: [None, None],
+            scrubs_due: 0,
             holds_log: false,
             written: [0; 2],
             metrics: DamageMetrics::default(),
@@ -136,7 +139,14 @@ impl Scrub {
         let mut found = self.scrubber.findings();
         if !found.checkpoints.is_empty() && !found.new.is_empty() {
             marker::write(&*self.root, &found.new);
+            // The running scrub may have read the log already.
+            self.scrubs_due = self.metrics.scrubs + 2;
         }
+        if self.metrics.scrubs < self.scrubs_due {
+            self.step_at = self.step_at.min(now);
+        }
+        self.shared.status_cache().damaged =
+            found.checkpoints.iter().map(|it| it.number() as usize).collect();
         self.report(now, std::mem::take(&mut found.new));
         let lacks_state = self.shared.status_cache().lacks_state();
         let has_state = found.checkpoints.is_empty() && !lacks_state;
@@ -149,6 +159,7 @@ impl Scrub {
         self.metrics.remedy = match action {
             Some(Action::AdviseRestart) => Some(Remedy::Restart),
             Some(Action::AwaitRoom) => Some(Remedy::FreeSpace),
+            Some(Action::AdviseReplacement) => Some(Remedy::Replace),
             Some(Action::AdviseExport) => Some(Remedy::Export),
             _ => self.is_blocked_by_set_aside().then_some(Remedy::RemoveSetAside),
         };
@@ -223,6 +234,7 @@ impl Scrub {
             || is_recorded && self.scrubber.room_after_replacement() >= Some(free_bytes_min);
         let lacks_room = !found.checkpoints.is_empty() && !has_room();
         let (is_log_damaged, mut action, mut needs_log) = (found.log.is_some(), None, false);
+        let awaits_scrub = self.metrics.scrubs < self.scrubs_due || self.failures[0].is_some();
         for group in &found.checkpoints {
             let status = self.shared.status_cache().group(group.number() as usize)?;
             let log = if status.log_first <= 1 {
@@ -231,12 +243,27 @@ impl Scrub {
                 LogStart::KnownCheckpoint
             };
             let peers = self.peers(status);
-            let facts = Facts { is_running: true, has_database, is_log_damaged, lacks_room, peers };
-            action = action.max(Some(decide(Finding::Checkpoint(log), facts)));
+            let facts = Facts {
+                is_running: true,
+                has_database,
+                awaits_scrub,
+                is_log_damaged,
+                lacks_room,
+                peers,
+            };
+            let finding = if found.intact.contains(group) {
+                Finding::Access
+            } else {
+                Finding::Checkpoint(log)
+            };
+            action = action.max(Some(decide(finding, facts)));
             needs_log |= log == LogStart::FirstEntry && !has_database && peers < Peers::HaveQuorum;
         }
-        let holds_log =
-            needs_log && matches!(action, Some(Action::ReplaceCheckpoint | Action::AwaitRoom));
+        let holds_log = needs_log
+            && matches!(
+                action,
+                Some(Action::ReplaceCheckpoint | Action::AwaitScrub | Action::AwaitRoom)
+            );
         match (std::mem::replace(&mut self.holds_log, holds_log), holds_log) {
             (false, true) => _ = self.shared.log_holds.fetch_add(1, Ordering::SeqCst),
             (true, false) => _ = self.shared.log_holds.fetch_sub(1, Ordering::SeqCst),
@@ -245,13 +272,16 @@ impl Scrub {
         action
     }
 
-    fn peers(&self, GroupStatus { voting, members, .. }: GroupStatus) -> Peers {
-        if !self.sources.gets_snapshots {
+    fn peers(&self, GroupStatus { group, voting, members, .. }: GroupStatus) -> Peers {
+        let is_alone = self.transport.as_ref().is_none_or(|it| members == [it.local_id()]);
+        if is_alone || !self.sources.gets_snapshots {
             return Peers::NoSource;
         }
         let voting = voting.unwrap_or_else(|| Voting::majority(&members));
         let query = self.shared.checkpoint_query();
-        Peers::weigh(&voting, self.sources.may_peers_lie, |peer| query.is_confirmed_by(peer))
+        Peers::weigh(&voting, self.sources.may_peers_lie, |peer| {
+            query.is_confirmed_by(peer, Group::new(group.number()))
+        })
     }
 }
 

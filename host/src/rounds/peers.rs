@@ -77,13 +77,18 @@ impl Rounds {
         }
     }
 
-    /// Gives up the leadership of all groups when the disk stalls. Also transfers groups to the
-    /// leader of the first group, if leaders are kept together.
+    /// Gives up the leadership when the disk stalls, or a checkpoint is damaged. Also transfers
+    /// groups to the leader of the first group, if leaders are kept together.
     fn move_leaders(&mut self, now: Duration, is_stalled: bool) {
-        if std::mem::replace(&mut self.is_stalled, is_stalled) != is_stalled {
-            self.schedule.wake_all();
-            self.groups.iter_mut().for_each(|slot| slot.core.storage_stalled(is_stalled));
+        let unfit = match is_stalled {
+            true => (0..self.groups.len()).collect(),
+            false => self.shared.status_cache().damaged.clone(),
+        };
+        for group in unfit.symmetric_difference(&self.unfit_to_lead) {
+            self.groups[*group].core.storage_stalled(unfit.contains(group));
+            self.schedule.wake(*group);
         }
+        self.unfit_to_lead = unfit;
         for (group, to) in self.leaders.iter_mut().flat_map(|leaders| leaders.take_due(now)) {
             self.groups[group].core.pass_leadership(to);
             self.schedule.wake(group);

@@ -35,7 +35,7 @@ pub enum SnapshotReport {
         /// The note from the sender's engine.
         head: Bytes,
     },
-    /// The checkpoint to be sent is unreadable or corrupt. The group must stop.
+    /// The disk has failed under the checkpoint to be sent. The group must stop.
     Unreadable {
         /// The index of the checkpoint.
         index: Index,

@@ -158,15 +158,18 @@ async fn plan(
     shared.blocking(work).await?.map_err(|error| report_read_error(shared, of, &error))
 }
 
-/// Returns the message for a read error. A faulty file is also reported to the group, which would
-/// otherwise retry forever.
+/// Returns the message for a read error. A failing disk is also reported to the group, which then
+/// stops. Damage is left to the scrub, because memory may have the only copy of the state.
 fn report_read_error(
     shared: &Shared,
     (group, index): (GroupId, Index),
     error: &SnapshotError,
 ) -> String {
     let cause = error.to_string();
-    if let SnapshotError::Store(CheckpointError::Faulted { .. }) = error {
+    let store = shared.group(group).and_then(|side| side.store());
+    if let SnapshotError::Store(CheckpointError::Faulted { .. }) = error
+        && store.is_ok_and(|it| it.damage().is_none())
+    {
         shared.notify(group, SnapshotReport::Unreadable { index, cause: cause.clone() });
     }
     cause

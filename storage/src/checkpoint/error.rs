@@ -76,7 +76,8 @@ pub enum CheckpointError {
     /// A read or write failed, and the store no longer writes. The next open finds the last
     /// complete checkpoint.
     #[error(
-        "the checkpoint stopped when it could not {cause}; check the disk and restart the node"
+        "the checkpoint stopped when it could not {cause}; check the disk and restart the node \
+         unless its status has the problem data_damaged, whose advice applies then"
     )]
     Faulted {
         /// The first failure.

@@ -30,17 +30,27 @@ pub(crate) struct CheckpointScan {
     tables: Vec<PairReader>,
     first_error: Arc<FirstError>,
     path: String,
-    /// Keeps the store from reusing the pages of the pairs.
-    _pin: Pin,
+    /// Keeps the store from reusing the pages of the pairs, unless it has stopped writing.
+    pin: Option<Pin>,
 }
 
 impl CheckpointStore {
     /// Opens the checkpoint of a stopped node for reading, and checks all of it.
     pub(crate) fn examine(disk: Arc<dyn Disk>, group: Group) -> Result<Self, CheckpointError> {
-        if exists(&*disk, &checkpoint_path(group))? {
-            check_file(&*disk, &checkpoint_path(group), CACHE_BYTES, &PageSums::default())?;
+        Self::examine_file(disk, group, &checkpoint_path(group))
+    }
+
+    /// Like [`examine`](Self::examine), for a file at another path.
+    pub(crate) fn examine_file(
+        disk: Arc<dyn Disk>,
+        group: Group,
+        path: &str,
+    ) -> Result<Self, CheckpointError> {
+        if exists(&*disk, path)? {
+            check_file(&*disk, path, CACHE_BYTES, &PageSums::default())?;
         }
-        let store = Self::open(disk, group, CheckpointMode::ReadOnly, CACHE_BYTES)?;
+        let paths = Paths { file: path.into(), ..Paths::new(group) };
+        let store = Self::open_at(disk, paths, CheckpointMode::ReadOnly, CACHE_BYTES)?;
         let scan = store.scan().map_err(|error| store.damage().unwrap_or(error))?;
         if let Some(mut scan) = scan {
             while scan.step()? {}
@@ -72,7 +82,9 @@ impl CheckpointStore {
         }
         let (disk, path) = (&*self.disk, &self.paths.file);
         let file = disk.open(path, OpenMode::Read).inspect(|file| file.evict_cache());
-        if file.and_then(|it| it.len()).is_ok_and(|len| len <= PAGE_CHECK_BYTES_MAX) {
+        let has_stopped = self.first_error.check().is_err();
+        if has_stopped || file.and_then(|it| it.len()).is_ok_and(|len| len <= PAGE_CHECK_BYTES_MAX)
+        {
             check_file(disk, path, CACHE_BYTES, &PageSums::default())?;
         }
         let stored = open_checkpoint(
@@ -87,16 +99,22 @@ impl CheckpointStore {
             let what = "it does not hold the last checkpoint".into();
             return Err(CheckpointError::Damaged { path: path.clone(), what });
         }
-        let Some((latest, pin)) = stored.latest.zip(self.pin()?) else { return Ok(None) };
+        let Some(latest) = stored.latest else { return Ok(None) };
+        let pin = if has_stopped { None } else { self.pin()? };
         let first_error = Arc::<FirstError>::default();
         let second = Pin::new(database, latest, path, Arc::clone(&first_error))
             .map_err(|error| damage(&first_error, path).unwrap_or(error))?;
         let tables = vec![PairReader::machine(&second), PairReader::host(&second)];
-        Ok(Some(CheckpointScan { tables, first_error, path: path.clone(), _pin: pin }))
+        Ok(Some(CheckpointScan { tables, first_error, path: path.clone(), pin }))
     }
 }
 
 impl CheckpointScan {
+    /// Returns whether the store had stopped when this scan began, which then checks all pages.
+    pub(crate) const fn is_after_stop(&self) -> bool {
+        self.pin.is_none()
+    }
+
     /// Reads some pairs, and returns whether more remain.
     pub(crate) fn step(&mut self) -> Result<bool, CheckpointError> {
         for table in &mut self.tables {

@@ -35,6 +35,8 @@ pub struct Examination<'a> {
     /// `None` if the directory has never had a log.
     log: Option<ExaminedLog>,
     checkpoints: Vec<DamagedCheckpoint>,
+    /// The paths of intact checkpoints that were set aside, and that no snapshot has replaced.
+    returning: Vec<(Group, String)>,
 }
 
 /// A damaged or missing checkpoint, with what is left of its group.
@@ -120,9 +122,9 @@ impl DataDir {
     /// [Damage](DataDirError::damage) that may have destroyed a vote or an entry, or a disk error.
     pub fn examine<'a>(&'a self, config: &'a LogConfig) -> Result<Examination<'a>, DataDirError> {
         self.compare_small_files(Check::Report)?;
-        let (coverage, mut checkpoints) = (self.coverage()?, Vec::new());
+        let (coverage, mut checkpoints, mut returning) = (self.coverage()?, Vec::new(), Vec::new());
         if !self.manifest.has_log {
-            return Ok(Examination { directory: self, config, log: None, checkpoints });
+            return Ok(Examination { directory: self, config, log: None, checkpoints, returning });
         }
         let groups = || (0..self.identity().groups).map(Group::new);
         let outline = |group: Group| coverage.checkpoints.get(&group.number());
@@ -138,6 +140,11 @@ impl DataDir {
         let mut log = ExaminedLog::new(&*self.data, config, opening, &coverage.log)?;
         self.check_log_end(log.durable_lsn())?;
         for (group, store) in groups().zip(stores) {
+            let record = store.as_ref().ok().and_then(CheckpointStore::latest);
+            if let Some(record) = record.filter(|it| it.position.is_empty()) {
+                let found = self.find_set_aside(group, &record).map_err(disk_error("list it"))?;
+                returning.extend(found.map(|path| (group, path)));
+            }
             checkpoints.extend(DamagedCheckpoint::find(
                 group,
                 store,
@@ -145,7 +152,7 @@ impl DataDir {
                 log.take(group),
             )?);
         }
-        Ok(Examination { directory: self, config, log: Some(log), checkpoints })
+        Ok(Examination { directory: self, config, log: Some(log), checkpoints, returning })
     }
 
     fn check_log_end(&self, last: u64) -> Result<(), DataDirError> {
@@ -201,13 +208,17 @@ impl Examination<'_> {
     ///
     /// The directory is read-only, the disk has no room, or it fails.
     pub fn mend(self) -> Result<Vec<String>, DataDirError> {
-        let Self { directory, config, log, checkpoints } = self;
+        let Self { directory, config, log, checkpoints, returning } = self;
         if directory.mode == DataMode::ReadOnly {
             return Err(DataDirError::ReadOnly);
         }
         let (mut findings, mut coverage) = (directory.check_small_files()?, directory.coverage()?);
         if let Some(log) = log {
             findings.extend(log.mend(directory.disk(), config.clone(), directory.set_aside())?);
+        }
+        for (group, path) in returning {
+            directory.take_back(group, &path).map_err(disk_error("take a checkpoint back"))?;
+            findings.push(format!("{path} was unreadable only for a while, and is in use again"));
         }
         if checkpoints.is_empty() {
             return Ok(findings);

@@ -27,6 +27,7 @@ pub struct Scrubber {
     /// The rest of the running scrub, the next task last.
     tasks: Vec<Task>,
     damaged_checkpoints: BTreeMap<Group, FileId>,
+    intact: BTreeSet<Group>,
     unreported: Vec<String>,
 }
 
@@ -53,6 +54,8 @@ pub struct Findings {
     pub log: Option<BTreeMap<Group, Index>>,
     /// The groups whose checkpoints need a snapshot, or [`DataDir::mend`].
     pub checkpoints: BTreeSet<Group>,
+    /// Those of them whose stores have stopped, but whose files have since proved intact.
+    pub intact: BTreeSet<Group>,
 }
 
 impl Scrubber {
@@ -72,6 +75,7 @@ impl Scrubber {
             recorded: None,
             tasks: Vec::new(),
             damaged_checkpoints: BTreeMap::new(),
+            intact: BTreeSet::new(),
             unreported: Vec::new(),
         }
     }
@@ -160,7 +164,6 @@ impl Scrubber {
             }
             Task::Segment(segment) => self.log.scan(&*self.data, segment)?.map(Task::Blocks),
             Task::Blocks(mut scan) => self.log.step(&mut scan)?.then_some(Task::Blocks(scan)),
-            Task::Checkpoint(group) if self.store(group).damage().is_some() => None,
             Task::Checkpoint(group) => {
                 match (self.store(group).file_id(), self.store(group).scan()) {
                     (file, Ok(scan)) => scan.map(|scan| Task::Pairs(group, file, scan)),
@@ -172,7 +175,10 @@ impl Scrubber {
                 Ok(true) => Some(Task::Pairs(group, file, scan)),
                 Ok(false) => {
                     // The fault of an earlier read may have passed.
-                    self.damaged_checkpoints.remove(&group);
+                    match self.store(group).damage() {
+                        None => drop(self.damaged_checkpoints.remove(&group)),
+                        Some(_) => self.intact.extend(scan.is_after_stop().then_some(group)),
+                    }
                     None
                 }
                 // After a full disk, the store has opened its file again, without the pin.
@@ -202,6 +208,7 @@ impl Scrubber {
             new: self.unreported.drain(..).chain(self.log.take_findings()).collect(),
             log: self.log.unreadable(),
             checkpoints: self.damaged_checkpoints.keys().copied().collect(),
+            intact: self.intact.clone(),
         }
     }
 
@@ -243,6 +250,7 @@ impl Scrubber {
         file: FileId,
         error: CheckpointError,
     ) -> Result<(), DataDirError> {
+        self.intact.remove(&group);
         if !error.is_damage() {
             return Err(error.into());
         }

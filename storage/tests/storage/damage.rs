@@ -430,3 +430,32 @@ fn start_installs_a_snapshot_for_which_the_log_was_trimmed() {
         assert_eq!(store.latest().unwrap().index, installed);
     }
 }
+
+#[test]
+fn checkpoint_that_is_intact_again_returns_unless_the_node_has_joined_again() {
+    for has_joined_again in [false, true] {
+        let (disk, mut node) = filled();
+        node.write(Record::Trim { below: 5 }).unwrap();
+        let (disk, (path, at)) = (disk.fork(Keep::None), find(&disk, "checkpoint", "<value>"));
+        disk.flip_bits(&path, at, 1);
+        assert_eq!([mend(&disk, true), mend(&disk, true)].map(|it| it.unwrap().len()), [1, 0]);
+        disk.flip_bits(&format!("damaged-1/{path}"), at, 1);
+        if has_joined_again {
+            disk.create_dir_all("damaged-2").unwrap();
+            replace_file(&disk, "damaged-2/MANIFEST", b"").unwrap();
+        }
+        mend(&disk, true).unwrap();
+        let meta = Node::open(&disk).unwrap().checkpoints.latest().unwrap();
+        assert_eq!(meta.position.is_empty(), has_joined_again);
+    }
+}
+
+#[test]
+fn scrub_tells_whether_the_file_of_a_stopped_store_is_intact() {
+    let (disk, mut node) = filled();
+    node.checkpoints.pin().unwrap().unwrap().damaged();
+    assert_eq!(node.scrub().intact, [GROUP].into());
+    flip(&disk, "checkpoint", "<value>");
+    let found = node.scrub();
+    assert_eq!((found.checkpoints, found.intact), ([GROUP].into(), [].into()));
+}

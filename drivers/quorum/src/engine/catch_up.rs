@@ -113,7 +113,7 @@ impl CatchUp {
     ) {
         let peer = self.peers.entry(from);
         peer.height = peer.height.max(Some(height - 1));
-        if height > view.next() {
+        if height > view.first_wanted() {
             self.schedule_request(view, out);
         }
     }
