@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::disk::open_if_exists;
+use crate::disk::{list_if_exists, open_if_exists};
 use crate::{Disk, OpenMode};
 
 /// Stored; must not change.
@@ -49,7 +49,11 @@ fn rename_in_place(root: &dyn Disk, path: &str) -> io::Result<()> {
 pub(crate) fn renamed_in_place(root: &dyn Disk, path: &str) -> io::Result<Vec<String>> {
     let (dir, name) = path.rsplit_once('/').expect("the log and the checkpoints have directories");
     let is_earlier = |it: &String| it.starts_with(PREFIX) && it.ends_with(&format!(".{name}"));
-    Ok(root.list(dir)?.into_iter().filter(is_earlier).map(|it| format!("{dir}/{it}")).collect())
+    Ok(list_if_exists(root, dir)?
+        .into_iter()
+        .filter(is_earlier)
+        .map(|it| format!("{dir}/{it}"))
+        .collect())
 }
 
 fn remove_empty_parents(root: &dyn Disk, path: &str) {

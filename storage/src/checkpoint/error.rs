@@ -76,8 +76,7 @@ pub enum CheckpointError {
     /// A read or write failed, and the store no longer writes. The next open finds the last
     /// complete checkpoint.
     #[error(
-        "the checkpoint stopped when it could not {cause}; check the disk and restart the node \
-         unless its status has the problem data_damaged, whose advice applies then"
+        "the checkpoint stopped when it could not {cause}; check the disk, and `quorate status`"
     )]
     Faulted {
         /// The first failure.

@@ -139,17 +139,22 @@ impl DataDir {
         };
         let mut log = ExaminedLog::new(&*self.data, config, opening, &coverage.log)?;
         self.check_log_end(log.durable_lsn())?;
-        for (group, store) in groups().zip(stores) {
-            let record = store.as_ref().ok().and_then(CheckpointStore::latest);
-            if let Some(record) = record.filter(|it| it.position.is_empty()) {
-                let found = self.find_set_aside(group, &record).map_err(disk_error("list it"))?;
-                returning.extend(found.map(|path| (group, path)));
+        for (group, mut store) in groups().zip(stores) {
+            let (last, recovered) = log.take(group);
+            if store.as_ref().is_ok_and(|it| it.latest().is_none_or(|it| it.position.is_empty()))
+                && let Some(index) =
+                    outline(group).map(|it| it.index.max(recovered.first.saturating_sub(1)))
+                && let Some((path, intact)) =
+                    self.find_set_aside(group, index).map_err(disk_error("list it"))?
+            {
+                returning.push((group, path));
+                store = Ok(intact);
             }
             checkpoints.extend(DamagedCheckpoint::find(
                 group,
                 store,
                 outline(group),
-                log.take(group),
+                (last, recovered),
             )?);
         }
         Ok(Examination { directory: self, config, log: Some(log), checkpoints, returning })

@@ -9,15 +9,15 @@ use super::DataDir;
 use super::manifest::MANIFEST;
 use crate::checkpoint::checkpoint_path;
 use crate::set_aside::{self, parent};
-use crate::{CHECKPOINT_DIR, CheckpointMeta, CheckpointStore, Group};
+use crate::{CHECKPOINT_DIR, CheckpointStore, Group, Index};
 
 impl DataDir {
-    /// Returns the path of an intact file for the checkpoint of which only `record` is left.
+    /// Returns an intact file that has the checkpoint at `index` or a later one, with its path.
     pub(super) fn find_set_aside(
         &self,
         group: Group,
-        record: &CheckpointMeta,
-    ) -> io::Result<Option<String>> {
+        index: Index,
+    ) -> io::Result<Option<(String, CheckpointStore)>> {
         let path = self.set_aside().data + &checkpoint_path(group);
         let mut candidates = set_aside::renamed_in_place(&*self.disk, &path)?;
         for dir in set_aside::list(&*self.disk)?.iter().rev() {
@@ -27,14 +27,16 @@ impl DataDir {
             }
             candidates.push(format!("{dir}/{path}"));
         }
-        Ok(candidates.into_iter().find(|path| {
-            let found = CheckpointStore::examine_file(Arc::clone(&self.disk), group, path);
-            let latest = found.ok().and_then(|it| it.latest()).filter(|it| !it.position.is_empty());
-            latest.is_some_and(|it| (it.index, it.state) == (record.index, record.state))
+        Ok(candidates.into_iter().find_map(|path| {
+            let store = CheckpointStore::examine_file(Arc::clone(&self.disk), group, &path).ok()?;
+            let fits =
+                store.latest().is_some_and(|it| it.index >= index && !it.position.is_empty());
+            fits.then_some((path, store))
         }))
     }
 
     pub(super) fn take_back(&self, group: Group, path: &str) -> io::Result<()> {
+        self.data.create_dir_all(CHECKPOINT_DIR)?;
         self.disk.rename(path, &(self.set_aside().data + &checkpoint_path(group)))?;
         self.data.sync_dir(CHECKPOINT_DIR)?;
         self.disk.sync_dir(parent(path))
