@@ -352,6 +352,7 @@ impl<C: Responders> HostCore<C> {
         if !self.can_advance() || self.condition().awaits_snapshot() {
             return false;
         }
+        self.pool.pace.set_peers(self.status.has_others());
         self.batcher.allowance = self.integrity.allowance(&self.state);
         let Self { batcher, engine, log, pool, reads, state, clock, .. } = self;
         batcher.durable(now, log.durable(), engine);

@@ -39,6 +39,12 @@ pub(crate) fn frame(serial: u32) -> HashedFrame {
     Frame::new(id, ShardKey::new("org", "ns").unwrap(), "payload").into()
 }
 
+/// Returns a frame with half a megabyte, in another session than [`frame`].
+pub(crate) fn large_frame(serial: u32) -> HashedFrame {
+    let id = FrameId { session: SessionId::new([2; 16]), serial: serial.into() };
+    Frame::new(id, frame(serial).frame.shard, vec![0; 500_000]).into()
+}
+
 pub(crate) fn serials(frames: &[Pending]) -> Vec<u64> {
     frames.iter().map(|pending| pending.frame().id.serial).collect()
 }

@@ -266,7 +266,14 @@ mod tests {
     use crate::testing::{config, frame, state_at};
 
     fn forward(admission: &Admission, load: Load) -> Result<usize, Refusal> {
-        admission.admit_forwarded(vec![frame(1).frame], load, &state_at(0)).map(|it| it.len())
+        let state = state_at(0);
+        let head = quorate_driver_api::BatchHead {
+            log_time: state.log_time(),
+            witness: state.history_hash(),
+        };
+        admission
+            .admit_forwarded(DecodedBatch { head, frames: vec![frame(1).frame] }, load, &state)
+            .map(|it| it.len())
     }
 
     #[test]

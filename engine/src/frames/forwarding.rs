@@ -326,7 +326,7 @@ mod tests {
 
     use super::*;
     use crate::calls::completion::ResponderId;
-    use crate::testing::{config, node, pool_with};
+    use crate::testing::{LATER, config, large_frame, node, pool_with};
 
     /// Returns the forwards that are sent at `ms`, and whether they stall.
     fn send(
@@ -376,13 +376,41 @@ mod tests {
     }
 
     #[test]
+    fn large_frame_is_sent_again_only_if_a_probe_shows_its_loss() {
+        for is_lost in [false, true] {
+            let (mut sender, mut receiver) =
+                (Forwarder::new(&config(), 0), Forwarder::new(&config(), 1));
+            let (mut pool, mut held, mut sent) = (Pool::default(), Pool::default(), 0);
+            pool.add_one(large_frame(1), ResponderId(1), LATER);
+            for ms in (0..5000).step_by(500) {
+                for (_, forward) in send(&mut sender, &mut pool, ms, &[2]).0 {
+                    sent += forward.batch.len() / 500_000;
+                    let (now, intake) =
+                        (Duration::from_millis(ms), (Intake::Propose, RequestTag::default()));
+                    if (ms > 0 || !is_lost)
+                        && let Some(answer) =
+                            receiver.receive(now, node(1), &forward, intake, &mut held, |_, _| {
+                                Ok(Vec::new())
+                            })
+                        && let Packet::Refused(refused) = answer.packet
+                    {
+                        sender.refused(now, node(2), refused, &mut pool, &mut Vec::new());
+                    }
+                }
+            }
+            assert_eq!(sent, 1 + usize::from(is_lost));
+        }
+    }
+
+    #[test]
     fn refusal_closes_the_stream_until_it_starts_over() {
         let (mut sent, _) = send(&mut Forwarder::new(&config(), 0), &mut pool_with(1..=1), 0, &[2]);
         let (_, forward) = sent.remove(0);
         let (mut receiver, mut pool) = (Forwarder::new(&config(), 0), Pool::default());
         let is_accepted = |number| {
             let forward = Forward { number, ..forward.clone() };
-            let admit = |frames: Vec<Frame>, _| Ok(frames.into_iter().map(Into::into).collect());
+            let admit =
+                |batch: DecodedBatch, _| Ok(batch.frames.into_iter().map(Into::into).collect());
             let intake = (Intake::Hold, RequestTag::default());
             receiver.receive(Now::ZERO, node(3), &forward, intake, &mut pool, admit).is_none()
         };

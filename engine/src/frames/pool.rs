@@ -619,7 +619,7 @@ impl Pool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{LATER, frame, node, placed, pool_with, serials};
+    use crate::testing::{LATER, frame, large_frame, node, placed, pool_with, serials};
 
     #[test]
     fn batch_that_loses_its_index_is_offered_again_before_newer_frames() {
@@ -629,6 +629,42 @@ mod tests {
         pool.add_one(frame(3), ResponderId(3), LATER);
         assert!(pool.deliver(placed(1, 2)).is_none());
         assert_eq!(serials(&pool.take_batch(|_, _| false)), [1, 2, 3]);
+    }
+
+    #[test]
+    fn small_write_passes_a_backlog_unless_it_belongs_to_the_same_call() {
+        let mut pool = Pool::default();
+        pool.pace.set_peers(true);
+        pool.add_one(large_frame(10), ResponderId(10), LATER);
+        pool.add_one(frame(1), ResponderId(1), LATER);
+        pool.add_many(vec![large_frame(11), frame(2)], ResponderId(11), LATER);
+        pool.add_one(frame(3), ResponderId(3), LATER);
+        let batches = [(); 3].map(|()| serials(&pool.take_batch(|_, _| false)));
+        assert_eq!(batches, [vec![1, 10], vec![11], vec![2, 3]]);
+    }
+
+    #[test]
+    fn retry_is_answered_by_the_placed_frame_or_takes_its_place() {
+        for is_decided in [true, false] {
+            let (mut pool, mut completed) = (pool_with(1..=1), Vec::new());
+            let first = pool.take_batch(|_, _| false);
+            pool.place(placed(1, 1), LogTime::ZERO, first);
+            pool.expire(LATER, &mut Vec::new());
+            pool.add_one(frame(1), ResponderId(7), 2 * LATER);
+            let mut retry = pool.take_batch(|_, _| false);
+            pool.skip_repeats(&mut retry);
+            assert!(retry.is_empty());
+            if let Some((_, frames)) = pool.deliver(placed(1, if is_decided { 1 } else { 2 })) {
+                pool.answer(
+                    frames[0].waiter,
+                    frame(1).content(),
+                    Ok(Decision::Undecided),
+                    &mut completed,
+                );
+            }
+            let offered = pool.take_batch(|_, _| false).len();
+            assert_eq!((completed.len(), offered), if is_decided { (1, 0) } else { (0, 1) });
+        }
     }
 
     #[test]

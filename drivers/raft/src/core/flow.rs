@@ -120,3 +120,35 @@ impl Core {
         Some(append)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use quorate_storage::Body;
+
+    use crate::config::RaftConfig;
+    use crate::core::fixture::Cluster;
+
+    #[test]
+    fn heartbeats_add_no_entries_to_a_full_window_or_a_probe_but_reveal_their_loss() {
+        for is_probed in [false, true] {
+            let config = RaftConfig { inflight_bytes: 1 << 20, ..RaftConfig::default() };
+            let (mut cluster, entries) = (Cluster::elected_with(3, &config), Cell::new(0));
+            if is_probed {
+                cluster.core(1).raw.report_unreachable(2);
+            }
+            for _ in 0..5 {
+                cluster.core(1).propose(Body::Frames(vec![0; 1 << 20].into()));
+                cluster.core(1).raw.ping();
+                cluster.stabilize_without(|it| {
+                    entries.set(entries.get() + usize::from(it.to == 2) * it.entries.len());
+                    it.to == 2 && it.get_msg_type() == super::MessageType::MsgAppend
+                });
+            }
+            assert_eq!(entries.get(), usize::from(!is_probed));
+            cluster.heartbeat();
+            assert_eq!(cluster.core(2).last_index(), cluster.core(1).last_index());
+        }
+    }
+}

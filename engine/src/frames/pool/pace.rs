@@ -19,6 +19,7 @@ const WINDOW: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Pace {
+    has_peers: bool,
     bytes: usize,
     /// How long the decision of a small batch takes if it waits for no other.
     latency: Duration,
@@ -34,11 +35,19 @@ pub(super) struct Sample {
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { bytes: BYTES_AT_FIRST, latency: Duration::ZERO }
+        Self { has_peers: false, bytes: BATCH_BYTES_MAX, latency: Duration::ZERO }
     }
 }
 
 impl Pace {
+    /// A group without peers has no links, and always fills its batches.
+    #[inline]
+    pub(crate) const fn set_peers(&mut self, has_peers: bool) {
+        if std::mem::replace(&mut self.has_peers, has_peers) != has_peers {
+            self.bytes = if has_peers { BYTES_AT_FIRST } else { BATCH_BYTES_MAX };
+        }
+    }
+
     /// Returns the size from which a batch or forward is full.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
@@ -60,7 +69,7 @@ impl Pace {
             if is_alone {
                 self.latency = took.min(QUEUE_TIME);
             }
-        } else if queued > 2 * QUEUE_TIME {
+        } else if queued > 2 * QUEUE_TIME && self.has_peers {
             self.bytes = BYTES_MIN.max(self.bytes / 2);
         } else if queued < QUEUE_TIME && bytes >= self.bytes {
             self.bytes = BATCH_BYTES_MAX.min(2 * self.bytes);
@@ -75,6 +84,7 @@ mod tests {
     #[test]
     fn size_follows_the_rate_of_the_link_and_not_its_latency() {
         let mut pace = Pace::default();
+        pace.set_peers(true);
         for (latency_ms, bytes_per_ms, expected) in
             [(0, 100, BYTES_MIN), (400, 10_000, BATCH_BYTES_MAX), (0, 1000, 256 << 10)]
         {

@@ -178,3 +178,11 @@ async fn unconfirmed_intent_is_restored_and_expires() {
     harness.pass(60_000);
     assert_eq!((harness.rows(), harness.holder()), (1, Some(("ann".into(), 1))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn renewals_whose_answers_take_three_seconds_keep_the_lock() {
+    let [(locks, link)] = clients();
+    let guard = locks.acquire(&shard(), "a", ann().ttl(10 * TTL)).await.unwrap();
+    link.set(Delivery::Answered(3 * TTL));
+    assert!(timeout(LONG, guard.lost()).await.is_err());
+}

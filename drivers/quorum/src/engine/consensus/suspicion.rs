@@ -183,7 +183,13 @@ mod tests {
             let (view, proposer) = (&mut voter.engine.view, NodeId::new(1));
             (view.mark.height, view.applied.0, view.now) = (HEIGHTS, HEIGHTS, SUSPECT_AFTER);
             let header = Header { state_index: HEIGHTS, ..header_after(&view.mark) };
-            let wait = Wait { since: Now::ZERO, last: view.now, height: 0, proposer };
+            let wait = Wait {
+                excused_until: Now::ZERO,
+                since: Now::ZERO,
+                last: view.now,
+                height: 0,
+                proposer,
+            };
             voter.engine.consensus.suspicion.frames = Some(wait);
             for round in rounds {
                 voter.receive_proposal((*round, None), &header);
