@@ -62,7 +62,9 @@ impl<'a, B: Serialize + Sync> Request<'a, B> {
                 return Err(LockError::of_last_request(error, self.may_commit));
             }
             // The cluster may be slow, and an attempt that begins anew cannot use a late answer.
-            within = (2 * began.elapsed()).min(deadline - Instant::now()).max(REQUEST_TIMEOUT);
+            if !self.resumes {
+                within = (2 * began.elapsed()).min(deadline - Instant::now()).max(REQUEST_TIMEOUT);
+            }
             sleep(RETRY_DELAY).await;
         }
     }
