@@ -114,7 +114,7 @@ mod tests {
         assert!(default.check().is_ok());
         let wrong = [
             QuorumConfig { propose_timeout: Duration::ZERO, ..default.clone() },
-            QuorumConfig { prevote_timeout: Duration::from_secs(4), ..default.clone() },
+            QuorumConfig { prevote_timeout: Duration::from_secs(11), ..default.clone() },
             QuorumConfig { timeout_max: Duration::from_secs(61), ..default },
         ];
         for config in wrong {

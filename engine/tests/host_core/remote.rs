@@ -342,10 +342,7 @@ fn frames_of_another_group_are_neither_taken_nor_voted_for() {
     harness.turn();
     for (number, group, verdict) in [(0, 0, Verdict::Valid), (1, 1, Verdict::Invalid)] {
         let batch = batch(&[of(group)]);
-        assert_eq!(
-            check_candidate(&script, &mut harness, Body::Frames(batch.clone())),
-            Some(verdict)
-        );
+        assert_eq!(check_candidate(&script, &mut harness, of_frames(&[of(group)])), Some(verdict));
         harness.sent.clear();
         harness.forward(THREE, 7, number, batch);
         let refused = if group == 0 { vec![] } else { vec![Refusal::Gap] };

@@ -357,7 +357,7 @@ fn corrupt_checkpoint_is_not_sent() {
     // Locate a value, whose bytes redb does not verify when it reads them.
     let value = file.windows(3000).position(|bytes| bytes == [2; 3000]).unwrap() as u64;
     let assert_reported = |error: SnapshotError, store: &CheckpointStore| {
-        assert!(error.to_string().contains("do not match its digests"), "{error}");
+        assert!(error.to_string().contains("has changed on the disk"), "{error}");
         // The store must fault, because later checkpoints would build on the corrupt one.
         assert!(matches!(store.pin(), Err(CheckpointError::Faulted { .. })));
     };

@@ -142,8 +142,9 @@ mod tests {
                 cluster.core(1).propose(Body::Frames(vec![0; 1 << 20].into()));
                 cluster.core(1).raw.ping();
                 cluster.stabilize_without(|it| {
-                    entries.set(entries.get() + usize::from(it.to == 2) * it.entries.len());
-                    it.to == 2 && it.get_msg_type() == super::MessageType::MsgAppend
+                    let is_lost = it.to == 2 && it.get_msg_type() == super::MessageType::MsgAppend;
+                    entries.set(entries.get() + usize::from(is_lost) * it.entries.len());
+                    is_lost
                 });
             }
             assert_eq!(entries.get(), usize::from(!is_probed));
