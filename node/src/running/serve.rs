@@ -357,7 +357,7 @@ impl StatusLog {
         status
     }
 
-    /// Logs when a problem begins, gets other advice, and ends. Its message may change every second.
+    /// Logs when a problem begins, gets other advice, and ends. Its message may change often.
     fn log_problems(&mut self, problems: &[Problem]) {
         for Problem { kind, message, advice, .. } in problems {
             if self.problems.get(kind) != Some(advice) {

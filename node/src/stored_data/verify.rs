@@ -12,9 +12,9 @@ use crate::nodes::{open, stored};
 use crate::plug_ins;
 use crate::terminal::output::print_as;
 
-const WITHOUT_INVENTORY: &str = "not checked: whether files or the last writes are missing, because \
-    the directory has no valid inventory; a restore, an older release or an incomplete copy leaves \
-    none, and the next start writes one";
+const WITHOUT_INVENTORY: &str = "not checked: whether files or the last writes are missing, \
+    because the directory has no valid inventory; a restore, an older release or an incomplete \
+    copy leaves none, and the next start writes one";
 
 pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<Exit, Failure> {
     if config.node.durability == Durability::Memory {

@@ -62,10 +62,14 @@ impl Node {
                 "R1: write sequence numbers increase by one, but {} follows {written}",
                 write.seq
             )),
-            Record::Trim { below } if below > trim_below && !self.staged.contains_key(&(below - 1)) => self.violation(format_args!(
-                "R6: an engine trims only what a checkpoint allows (below {trim_below}), but it \
-                 trimmed below {below}"
-            )),
+            Record::Trim { below }
+                if below > trim_below && !self.staged.contains_key(&(below - 1)) =>
+            {
+                self.violation(format_args!(
+                    "R6: an engine trims only what a checkpoint allows (below {trim_below}), but \
+                     it trimmed below {below}"
+                ))
+            }
             Record::Reset { index } if !self.staged.contains_key(&index) => {
                 self.violation(format_args!(
                     "R5: a reset follows a staged snapshot, but none at {index} is staged"
