@@ -78,7 +78,7 @@ pub(crate) struct Core {
     proposals: Proposals,
     commit_notices: CommitNotices,
     fetches: Fetches,
-    flow: flow::Flow,
+    flow: progress::Flow,
     incoming: IncomingSnapshots,
     outgoing: OutgoingSnapshots,
     /// The members as of `delivered`.
@@ -220,7 +220,7 @@ impl Core {
             read_requests: 0,
             removed_at: None,
             stepped_down_for_disk: false,
-            flow: flow::Flow::default(),
+            flow: progress::Flow::default(),
             is_state_lost: false,
             postponed_ticks: 0,
             successor: None,

@@ -3,8 +3,6 @@
 //! At each heartbeat, `raft` repeats its probe, or sends one append beyond a full window, in case a
 //! message was lost. That alone can fill a slow link. An empty append reveals a loss just as well.
 
-use std::collections::BTreeSet;
-
 use quorate_replicator::NodeId;
 use raft::eraftpb::{Message, MessageType};
 use raft::{Inflights, ProgressState};
@@ -15,14 +13,6 @@ use crate::membership::RaftId;
 
 /// A probe carries its entries only up to this size.
 const PROBE_BYTES_MAX: usize = 16 << 10;
-
-#[derive(Debug, Default)]
-pub(super) struct Flow {
-    /// The members whose appends wait in the host.
-    congested: BTreeSet<RaftId>,
-    /// The followers whose last probe was sent without its entries.
-    probed_empty: BTreeSet<RaftId>,
-}
 
 impl Core {
     pub(crate) fn set_congested(&mut self, node: NodeId, is_congested: bool) {

@@ -1,5 +1,7 @@
 //! A follower's replication progress, as the leader sees it.
 
+use std::collections::BTreeSet;
+
 use quorate_storage::Index;
 use raft::{ProgressState, Raft, StateRole};
 
@@ -9,6 +11,15 @@ use crate::membership::RaftId;
 /// A follower has caught up when its lag is within both limits: about one turn's worth of entries.
 const CAUGHT_UP_ENTRIES: u64 = 64;
 pub(super) const CAUGHT_UP_BYTES: u64 = 1 << 20;
+
+/// The followers from which the leader withholds entries.
+#[derive(Debug, Default)]
+pub(super) struct Flow {
+    /// The members whose appends wait in the host.
+    pub(super) congested: BTreeSet<RaftId>,
+    /// The followers whose last probe was sent without its entries.
+    pub(super) probed_empty: BTreeSet<RaftId>,
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Progress {
