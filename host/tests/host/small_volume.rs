@@ -1,5 +1,6 @@
 //! Nodes on volumes that are smaller than the log they should retain.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_certificate::FaultModel;
@@ -169,7 +170,7 @@ async fn node_names_set_aside_files_that_take_its_room_and_goes_on_without_them(
         (SEGMENT_BYTES, 1 << 20);
     volume.create_dir_all("damaged-1").unwrap();
     volume.open("damaged-1/old", OpenMode::Create).unwrap().set_len(5 * SEGMENT_BYTES).unwrap();
-    cluster.set_disk(N1, volume.clone());
+    cluster.set_disk(N1, Arc::<Volume>::clone(&volume));
     let node = cluster.start(N1).await.unwrap();
     let state = || (node.health(), node.metrics().damage.remedy);
     until("the advice", LONG, state, |it| it.1 == Some(Remedy::RemoveSetAside)).await;

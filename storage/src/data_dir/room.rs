@@ -18,13 +18,15 @@ pub(super) fn check_files(disk: &dyn Disk, dir: &str, count: u32) -> io::Result<
     let paths = || (0..count).map(|number| in_data(dir, &format!("room-{number}.tmp")));
     disk.create_dir_all(dir)?;
     let created = paths().try_for_each(|path| disk.open(&path, OpenMode::Create).map(drop));
-    created.and(paths().try_for_each(|path| remove_if_exists(disk, &path)))
+    let removed = paths().try_for_each(|path| remove_if_exists(disk, &path));
+    created.and(removed)
 }
 
 /// Checks that a file can move from `dir` into the root, which needs a common file system.
 pub(super) fn check_move(disk: &dyn Disk, dir: &str) -> io::Result<()> {
     let (from, to) = (in_data(dir, "move.tmp"), "move.tmp");
     let moved = disk.open(&from, OpenMode::Create).and_then(|_| disk.rename(&from, to));
-    moved.and([&from, to].into_iter().try_for_each(|path| remove_if_exists(disk, path)))?;
+    let removed = [&from, to].into_iter().try_for_each(|path| remove_if_exists(disk, path));
+    moved.and(removed)?;
     disk.sync_dir(dir)
 }
