@@ -129,6 +129,8 @@ impl Forwarder {
             pool.refuse_idle(&ProposeError::NotLeader { leader: to.first().copied() }, completed);
             return false;
         }
+        // With fewer bytes outstanding, a retransmission may be due already.
+        self.outgoing.set_bytes(pool.forwarded_bytes());
         let has_moved = pool.take_moved();
         let is_stuck = self.outgoing.is_stuck(pool.oldest_forward(), has_moved, now);
         if is_stuck || self.outgoing.to().first() != to.first() {
