@@ -183,7 +183,10 @@ impl Stores {
         let floor = |(group, store): (&Group, &CheckpointStore)| {
             let (latest, database) = (store.latest(), databases.get(group.number() as usize));
             let has_state = latest.is_some() || database.is_some_and(|it| it.is_beyond(0));
-            let floor = database.map(|it| it.floor(store)).or_else(|| Some(latest?.index));
+            // A node that has lost its state has no snapshot to send. A lagging peer with a state
+            // can only catch up from the log.
+            let covered = latest.filter(|meta| !meta.position.is_empty()).map(|meta| meta.index);
+            let floor = database.map(|it| it.floor(store)).or(covered);
             Some((*group, floor.filter(|_| has_state)?))
         };
         let floors = match mode {

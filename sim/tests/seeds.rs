@@ -219,7 +219,8 @@ fn whole_nodes_reach_each_case_and_repeat_their_trace() {
 #[test]
 fn damaged_nodes_reach_each_case_and_repeat_their_trace() {
     let mut reached = Coverage::default();
-    for seed in 0..12 {
+    // In the last run, the only node with a state lags behind the lost checkpoints.
+    for seed in (0..12).chain([200_090]) {
         let name = format!("damage, seed {seed}");
         reached.add(&run_whole_nodes(&name, |trace| run_damage(Driver::Raft, seed, trace)));
     }
