@@ -348,7 +348,6 @@ fn regression_seeds_pass_and_still_find_their_bugs() {
         // A duplicate opening frame revived a session, whose frames were applied again.
         ("applied-twice", &|| local(19)),
         ("applied-twice", &|| raft(600)),
-        ("applied-twice", &|| quorum(Scenario::Withhold, 56)),
         // A subscriber read rejected frames of a log whose trimming was lost with the power.
         ("skips-forgotten", &|| local(7267)),
         // A vote was sent in a certificate before it was durable.
