@@ -276,6 +276,7 @@ impl Engine for QuorumEngine {
 // Routing of timers and messages.
 impl QuorumEngine {
     fn on_timer(&mut self, timer: TimerId, out: &mut Output) {
+        self.consensus.probe(&self.view, out);
         match timer {
             timers::EMPTY => {
                 self.consensus.on_empty_timer();
@@ -349,6 +350,9 @@ impl QuorumEngine {
             }
             PeerMessage::Ask { from: first } => self.on_ask(from, first, out),
             PeerMessage::Heights(heights) => self.on_heights(from, heights, out),
+            PeerMessage::Probe { height, round, asks } => {
+                self.consensus.on_probe(from, (height, round, asks), view, out);
+            }
             PeerMessage::Compare => self.catch_up.on_compare(from, view, log, out),
             PeerMessage::Attestation { index, signature } => {
                 self.catch_up.on_attestation(from, (index, signature), view, log, keys, out);

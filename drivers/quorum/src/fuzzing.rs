@@ -34,6 +34,7 @@ pub fn said(chain: &ChainId, message: &Message) -> Option<Message> {
         PeerMessage::Welcome { incarnation, since, answer } => {
             message::welcome(chain, (&incarnation, since), answer)
         }
+        PeerMessage::Probe { height, round, asks } => message::probe(chain, height, round, asks),
         PeerMessage::Compare => message::compare(chain),
         PeerMessage::Attestation { index, signature } => message::attest(chain, index, &signature),
         PeerMessage::Time { log_time, asks } => {

@@ -38,6 +38,7 @@ const APPROVALS: u8 = 10;
 const COMPARE: u8 = 11;
 const ATTESTATION: u8 = 12;
 const TIME: u8 = 13;
+const PROBE: u8 = 14;
 
 /// The height that a node asks for to get a snapshot. Every log begins after it.
 pub(crate) const SNAPSHOT: u64 = 0;
@@ -76,6 +77,8 @@ pub(crate) enum PeerMessage {
     Attestation { index: u64, signature: Signature },
     /// The sender's log time. If `asks` is set, the receiver replies with its own.
     Time { log_time: u64, asks: bool },
+    /// Asks a proposer about an announced batch. The reply travels behind that batch.
+    Probe { height: u64, round: u32, asks: bool },
     /// A change proposal, with approvals by validators of `epoch`.
     Approvals { epoch: u64, change_proposal: Bytes, approvals: Vec<(u64, Signature)> },
 }
@@ -241,6 +244,12 @@ pub(crate) fn time(chain: &ChainId, log_time: LogTime, asks: bool) -> Message {
     plain(to)
 }
 
+pub(crate) fn probe(chain: &ChainId, height: u64, round: u32, asks: bool) -> Message {
+    let mut to = begin(chain, PROBE);
+    to.u64(height).u32(round).bool(asks);
+    plain(to)
+}
+
 pub(crate) fn hello(chain: &ChainId, incarnation: &[u8; 16], since: u64) -> Message {
     let mut to = begin(chain, HELLO);
     to.raw(incarnation).u64(since);
@@ -309,6 +318,7 @@ impl PeerMessage {
             CLAIM => Self::Claim { nonce: from.u64()?, height: from.u64()? },
             HELLO => Self::Hello { incarnation: from.array()?, since: from.u64()? },
             TIME => Self::Time { log_time: from.u64()?, asks: from.bool()? },
+            PROBE => Self::Probe { height: from.u64()?, round: from.u32()?, asks: from.bool()? },
             COMPARE => Self::Compare,
             ATTESTATION => {
                 Self::Attestation { index: from.u64()?, signature: signature::read(&mut from)? }

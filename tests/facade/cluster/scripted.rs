@@ -200,6 +200,22 @@ async fn runtime_with_several_threads_is_refused() {
     assert!(error.to_string().contains("start_paused"), "{error}");
 }
 
+/// Each remaining node is needed, so one that waited for a lost batch would hold up all.
+#[tokio::test(start_paused = true)]
+async fn large_batch_that_is_lost_is_not_awaited() {
+    for &(driver, size) in CLUSTERS {
+        let mut cluster = Cluster::builder(driver, size).seed(1).start().await.unwrap();
+        cluster.crash(NodeId::new(1)).await;
+        cluster.leader().await.unwrap();
+        cluster.hub().set_faults(&LinkFaults::none().delay(MS..=9 * MS).loss(0.05)).unwrap();
+        let options = PutOptions::default().within(8 * SECOND);
+        for node in (0..15).flat_map(|_| cluster.nodes()) {
+            let put = node.kv().put(&shard(), b"k", &[0; 20 << 10], options.clone()).await;
+            assert_eq!(put.err().map(|it| it.kind()), None, "{driver}");
+        }
+    }
+}
+
 /// Runs load through lost messages, a crash, a snapshot and a partition, and describes the run.
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn story(driver: &str, size: u64, seed: u64) -> Vec<String> {

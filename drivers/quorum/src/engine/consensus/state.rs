@@ -176,6 +176,21 @@ impl Consensus {
         self.transit.awaits(self.round(), now)
     }
 
+    /// Asks the proposer whether a batch that this node awaits is lost.
+    pub(crate) fn probe(&mut self, view: &View, out: &mut Output) {
+        self.transit.probe(self.round(), &self.timing, view, out);
+    }
+
+    pub(crate) fn on_probe(
+        &mut self,
+        from: NodeId,
+        probe: (u64, u32, bool),
+        view: &View,
+        out: &mut Output,
+    ) {
+        self.transit.on_probe(from, probe, &self.timing, view, out);
+    }
+
     /// Returns by how long to put off an expired timer of the core, because of a large batch.
     pub(crate) fn postpone(&mut self, timer: u64, now: Now) -> Option<Duration> {
         let round = self.round();

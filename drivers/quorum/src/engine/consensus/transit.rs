@@ -3,6 +3,8 @@
 //! ```text
 //!   proposer --- notice: the signed proposal alone, urgent ---> validator holds its timeouts
 //!            === the proposal with its batch ================> validator votes
+//!            <-- probe, while the batch is missing ----------
+//!            === reply, behind the batch ====================> the batch is lost: the wait ends
 //! ```
 //!
 //! A validator waits up to `timeout_max` while the proposer is alive. Time that the size of the
@@ -13,12 +15,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_certificate::ValueId;
-use quorate_driver_api::Now;
-use quorate_replicator::LogTime;
+use quorate_driver_api::{Now, Output};
+use quorate_replicator::{LogTime, NodeId};
 
 use crate::config::Timing;
-use crate::engine::send::transfer_time;
+use crate::engine::send::{self, transfer_time};
 use crate::engine::view::View;
+use crate::message;
 use crate::tendermint::Proposed;
 
 /// A proposer sends a notice ahead of a batch of at least this size.
@@ -43,7 +46,8 @@ struct Notice {
     clock: Option<LogTime>,
     /// The end of the wait.
     until: Now,
-    has_arrived: bool,
+    probed_at: Now,
+    is_settled: bool,
     has_held_prevotes: bool,
 }
 
@@ -64,26 +68,63 @@ impl Transit {
         let debt = self.debts.get(&proposer).map(|end| end.saturating_sub(now) / DEBT_FACTOR);
         // If correct proposers fail too, the links are slower than the debts assume.
         let debt = debt.filter(|_| !view.outlasts_faulty_proposers(round)).unwrap_or_default();
-        let (until, has_arrived) =
+        let (until, is_settled) =
             (now + timing.longest.saturating_sub(debt), proposer == view.node.number());
         self.notices.insert(
             proposer,
-            Notice { proposed, at: now, clock, until, has_arrived, has_held_prevotes: false },
+            Notice {
+                proposed,
+                at: now,
+                clock,
+                until,
+                probed_at: now,
+                is_settled,
+                has_held_prevotes: false,
+            },
         );
     }
 
     /// Ends the wait for a proposer that has sent a batch of this size, and adds to its debt.
     pub(super) fn settle(&mut self, proposer: u64, bytes: usize, timing: &Timing, view: &View) {
-        let Some(notice) = self.notices.get_mut(&proposer).filter(|it| !it.has_arrived) else {
+        let Some(notice) = self.notices.get_mut(&proposer).filter(|it| !it.is_settled) else {
             return;
         };
-        notice.has_arrived = true;
+        notice.is_settled = true;
         let peers = view.validators().validators().len() - 1;
         let explained = notice.at + timing.propose + transfer_time(bytes * peers);
         let excess = view.now.min(notice.until).saturating_sub(explained);
         let end = self.debts.entry(proposer).or_default();
         *end = (view.now.max(*end) + excess * DEBT_FACTOR)
             .min(view.now + timing.longest * DEBT_FACTOR);
+    }
+
+    /// Asks the proposer of `round` about a batch that is still missing, at intervals.
+    pub(super) fn probe(&mut self, round: u32, timing: &Timing, view: &View, out: &mut Output) {
+        if self.awaits(round, view.now)
+            && let Some(notice) = self.notices.values_mut().find(|it| it.proposed.round == round)
+            && view.now >= notice.probed_at + timing.rebroadcast
+        {
+            notice.probed_at = view.now;
+            let to = vec![NodeId::new(notice.proposed.proposer)];
+            send::urgent(to, message::probe(&view.chain, view.next(), round, true), out);
+        }
+    }
+
+    /// Handles a probe, or the reply to one.
+    pub(super) fn on_probe(
+        &mut self,
+        from: NodeId,
+        (height, round, asks): (u64, u32, bool),
+        timing: &Timing,
+        view: &View,
+        out: &mut Output,
+    ) {
+        let is_sender = |it: &Notice| it.proposed.proposer == from.number();
+        if asks && !view.congested.contains(&from) {
+            send::large(vec![from], message::probe(&view.chain, height, round, false), out);
+        } else if !asks && height == view.next() && self.of_round(round).is_some_and(is_sender) {
+            self.settle(from.number(), 0, timing, view);
+        }
     }
 
     fn of_round(&self, round: u32) -> Option<&Notice> {
@@ -96,12 +137,12 @@ impl Transit {
 
     /// Returns whether this node still waits for the batch of `round`.
     pub(super) fn awaits(&self, round: u32, now: Now) -> bool {
-        self.of_round(round).is_some_and(|it| !it.has_arrived && now < it.until)
+        self.of_round(round).is_some_and(|it| !it.is_settled && now < it.until)
     }
 
     /// Returns for how long the batch of `round` has been missing.
     pub(super) fn missing_for(&self, round: u32, now: Now) -> Option<Duration> {
-        Some(now - self.of_round(round).filter(|it| !it.has_arrived)?.at)
+        Some(now - self.of_round(round).filter(|it| !it.is_settled)?.at)
     }
 
     /// Returns how much longer to wait for prevotes, once in a round. Other validators may get the
