@@ -17,9 +17,11 @@ mod mistakes;
 mod moves;
 mod paused_time;
 mod real_types;
+mod route;
 mod runner;
 #[cfg(feature = "local")]
 mod scripted;
+mod slow_readers;
 mod stopped;
 mod subscribers;
 mod time;

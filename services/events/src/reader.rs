@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replicator::{Consistency, ErrorKind, InFlight, ShardKey, into_error};
+use quorate_replicator::{Consistency, ErrorKind, InFlight, ReadError, ShardKey, into_error};
 use quorate_shard::Refusal;
 use quorate_shard::kv::{KvError, KvReadError, Sleep, WaitingQuery};
 use tokio::time::Instant;
@@ -20,6 +20,10 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How often a poll makes its node confirm that it is up to date. The polls in between need no read
 /// barrier.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A poll that times out doubles the next timeout up to this, because its page may have been too
+/// large for the link. The end of the feed ends that.
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) const SLEEP: Sleep = |time| Box::pin(tokio::time::sleep(time));
 
@@ -100,6 +104,8 @@ pub(crate) struct Reader {
     /// Whether the next poll should not wait: the previous one ended before the end of the feed, or
     /// failed. A node with too many waiting queries still answers such a poll.
     is_behind: bool,
+    /// Replaces the timeout of the store if it is longer.
+    timeout: Duration,
     poll: InFlight<Poll, Result<(Feed, u64), KvReadError>>,
 }
 
@@ -116,7 +122,16 @@ struct Poll {
 impl Reader {
     pub(crate) fn new(store: EventStore, shard: ShardKey, filter: Filter) -> Self {
         let (check_at, poll) = (Instant::now(), InFlight::default());
-        Self { store, shard, filter, since: 0, check_at, is_behind: true, poll }
+        Self {
+            store,
+            shard,
+            filter,
+            since: 0,
+            check_at,
+            is_behind: true,
+            timeout: Duration::ZERO,
+            poll,
+        }
     }
 
     /// Returns the events after `after` in the given partitions, and waits if there are none.
@@ -130,13 +145,14 @@ impl Reader {
     ) -> Result<Feed, KvReadError> {
         let now = Instant::now();
         let until = if self.is_behind { now } else { until.max(now) };
+        let timeout = self.timeout.max(self.store.reads().within);
         let fits =
             |it: &Poll| (it.after, it.partitions) == (after, partitions) && it.until <= until;
         if !self.poll.key().is_some_and(fits) {
             let is_check = now >= self.check_at;
             let level =
                 if is_check { Consistency::Bounded(CHECK_INTERVAL) } else { Consistency::Local };
-            let (store, shard) = (self.store.clone(), self.shard.clone());
+            let (store, shard) = (self.store.clone().within(timeout), self.shard.clone());
             let request = self.request(after, partitions);
             let poll = Poll { after, partitions, began: now, until, is_check };
             self.poll.start(poll, async move {
@@ -144,6 +160,13 @@ impl Reader {
             });
         }
         let (Poll { began, is_check, .. }, answer) = self.poll.finish().await;
+        match &answer {
+            Err(KvReadError::Read(ReadError::Timeout)) => {
+                self.timeout = TIMEOUT_MAX.min(timeout.saturating_mul(2))
+            }
+            Ok((feed, _)) if !feed.more => self.timeout = Duration::ZERO,
+            _ => {}
+        }
         let (feed, revision) =
             answer.inspect_err(|_| (self.check_at, self.is_behind) = (began, true))?;
         if is_check {

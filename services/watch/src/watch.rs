@@ -23,6 +23,10 @@ const CHECK: Consistency = Consistency::Bounded(Duration::from_secs(1));
 /// How long a check may take. This covers an election with the default timeouts.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A request that times out doubles the next timeout up to this, because its page may have been
+/// too large for the link. An empty page ends that.
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
+
 /// The timer of long polls in a tokio runtime.
 pub fn sleep(time: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>> {
     Box::pin(tokio::time::sleep(time))
@@ -45,6 +49,7 @@ pub struct Watch {
     events: VecDeque<WatchEvent>,
     /// The request in flight, which outlives a cancelled call.
     request: Option<Request>,
+    timeout: Duration,
     /// When the next check is due.
     check_at: Instant,
     /// Whether the watch sends no request before that check.
@@ -97,6 +102,7 @@ impl Watch {
             fetched: cursor,
             events: VecDeque::new(),
             request: None,
+            timeout: CHECK_TIMEOUT,
             check_at: now,
             is_paused: false,
             lagging_at: now,
@@ -160,9 +166,9 @@ impl Watch {
     fn next_request(&self) -> Request {
         let wait = self.check_at.saturating_duration_since(Instant::now());
         if wait.is_zero() {
-            return self.check(ReadOptions::default().consistency(CHECK).within(CHECK_TIMEOUT));
+            return self.check(ReadOptions::default().consistency(CHECK).within(self.timeout));
         }
-        self.request(wait, ReadOptions::local().within(CHECK_TIMEOUT))
+        self.request(wait, ReadOptions::local().within(self.timeout))
     }
 
     fn check(&self, options: ReadOptions) -> Request {
@@ -185,6 +191,9 @@ impl Watch {
             }
             _ => return Err(KvReadError::Answer { problem: "unknown kind of page".into() }.into()),
         };
+        if changes.is_empty() {
+            self.timeout = CHECK_TIMEOUT;
+        }
         let (now, is_complete) = (Instant::now(), next > revision);
         if !is_complete && self.lagging_at <= now {
             let seen = match (self.fetched.revision(), changes.first()) {
@@ -216,6 +225,9 @@ impl Watch {
     fn recover(&mut self, cause: ReadError, is_check: bool) -> Result<(), WatchError> {
         if cause.kind() != ErrorKind::Unavailable {
             return Err(WatchError::Read(cause.into()));
+        }
+        if cause == ReadError::Timeout {
+            self.timeout = TIMEOUT_MAX.min(2 * self.timeout);
         }
         if is_check {
             self.check_at = Instant::now() + self.interval;
