@@ -12,6 +12,7 @@ use quorate_storage::{Body, Index};
 use crate::input::Input;
 use crate::inspector::Inspector;
 use crate::output::{Output, Placed};
+use crate::retained_log::RetainedLog;
 use crate::status::EngineStatus;
 
 /// Monotonic time, which engines only compare and subtract. It is neither wall time nor log time,
@@ -73,6 +74,13 @@ pub trait Engine: fmt::Debug + Send {
     /// MiB. The default does nothing.
     fn set_congested(&mut self, node: NodeId, is_congested: bool) {
         let _ = (node, is_congested);
+    }
+
+    /// Describes the log up to the checkpoint, right after the engine was opened from one.
+    /// [`Opening::log`](crate::Opening::log) omits those entries, but the engine can fetch them for
+    /// a peer. The default does nothing.
+    fn set_retained_log(&mut self, log: RetainedLog<'_>) {
+        let _ = log;
     }
 
     /// Returns how long the host may hold back a small batch, so that more frames share it.

@@ -59,6 +59,7 @@ mod inspector;
 mod message;
 mod output;
 mod protocol_version;
+mod retained_log;
 mod status;
 
 pub use batch::{BatchError, BatchHead, DecodedBatch, HISTORY_ADVICE, HistoryHash, StateHash};
@@ -71,4 +72,5 @@ pub use inspector::Inspector;
 pub use message::Message;
 pub use output::{Deliver, Delivery, LogWrite, Outgoing, Output, Placed, ReadAnswer};
 pub use protocol_version::ProtocolVersion;
+pub use retained_log::RetainedLog;
 pub use status::EngineStatus;

@@ -45,7 +45,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_certificate::{FaultModel, ValueId};
 use quorate_driver_api::{
-    Demand, Engine, EngineStatus, Input, Inspector, Message, Now, Output, Placed, TimerId,
+    Demand, Engine, EngineStatus, Input, Inspector, Message, Now, Output, Placed, RetainedLog,
+    TimerId,
 };
 use quorate_replicator::{DecidedBatch, LogTime, NodeId, Voting, planted};
 use quorate_storage::{Body, Index, Record, Tag};
@@ -156,6 +157,13 @@ impl Engine for QuorumEngine {
         let index = self.view.next();
         let value = self.propose_body(batch, out)?;
         Ok(Placed { index, tag: Tag(value) })
+    }
+
+    fn set_retained_log(&mut self, log: RetainedLog<'_>) {
+        // Only a single validator can change its outcomes. Others may be unable to attest a snapshot.
+        let was_alone =
+            self.view.genesis.validators().validators().len() == 1 || self.view.others().is_empty();
+        self.catch_up.is_log_outdated = log.may_be_outdated && was_alone;
     }
 
     fn set_congested(&mut self, node: NodeId, is_congested: bool) {

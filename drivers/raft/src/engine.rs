@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_driver_api::codec::Reader;
 use quorate_driver_api::{
-    Admin, Demand, Engine, EngineStatus, Input, Message, Now, Opening, Output, Placed,
+    Admin, Demand, Engine, EngineStatus, Input, Message, Now, Opening, Output, Placed, RetainedLog,
 };
 use quorate_replicator::{Membership, NodeId, planted};
 use quorate_storage::{Body, Index};
@@ -408,6 +408,12 @@ impl Engine for RaftEngine {
         self.is_settled = false;
         if let Some(core) = self.participation.core_mut() {
             core.set_forwarded(batch.index, node);
+        }
+    }
+
+    fn set_retained_log(&mut self, log: RetainedLog<'_>) {
+        if let Some(core) = self.participation.core_mut() {
+            core.set_retained_log(log);
         }
     }
 

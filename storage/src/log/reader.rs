@@ -91,6 +91,11 @@ impl LogReader {
         }
     }
 
+    /// Returns the tag of the entry that [`read`](Self::read) would return, without reading the disk.
+    pub fn tag(&self, group: Group, index: Index) -> Option<crate::Tag> {
+        Some(self.find(group, index).ok()??.tag)
+    }
+
     fn find(&self, group: Group, index: Index) -> Result<Option<Found>, LogError> {
         let state = self.shared.state();
         let Some(log) = state.groups.get(&group) else {

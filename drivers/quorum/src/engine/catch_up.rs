@@ -51,6 +51,8 @@ pub(super) struct CatchUp {
     requests: Requests,
     server: Server,
     snapshots: Snapshots,
+    /// Whether a node without any height must get a snapshot, although the log begins at height 1.
+    pub(super) is_log_outdated: bool,
 }
 
 /// Tracking of peers and their heights.
@@ -230,7 +232,7 @@ impl CatchUp {
         } else if let Some(last) = log.last().filter(|(entry, _)| entry.index == first) {
             self.server.sending(from, first, body_parts(&last.0.body).1.len(), view);
             server::send_last(from, last, gate, &mut self.peers, view, out);
-        } else if first < log.first() {
+        } else if first < log.first() || first == 1 && self.is_log_outdated {
             self.snapshots.request(from, log.checkpoint(), &mut self.peers, view, out);
         } else {
             self.server.read_log(from, first, view, tickets, out);

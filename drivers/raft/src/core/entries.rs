@@ -17,7 +17,7 @@ pub(super) fn tag(term: u64) -> Tag {
     tag
 }
 
-fn term_of_tag(found: Tag) -> Option<u64> {
+pub(super) fn term_of_tag(found: Tag) -> Option<u64> {
     let (term, _) = found.0.split_first_chunk().expect("a tag has 32 bytes");
     let term = u64::from_be_bytes(*term);
     (tag(term) == found && term > 0).then_some(term)

@@ -1,16 +1,27 @@
 //! Which entries stay on disk and in memory: checkpoints, trimming and cache eviction.
 
-use quorate_driver_api::Output;
+use quorate_driver_api::{Output, RetainedLog};
 use quorate_replicator::NodeId;
 use quorate_storage::{Index, Record};
 use raft::SnapshotStatus;
 
 use super::conf::conf_state;
+use super::entries::term_of_tag;
 use super::progress::{CAUGHT_UP_BYTES, Progress, ReplicationState};
 use super::{BACKLOG_BYTES_MAX, Core};
 use crate::membership::{Mark, RaftId};
 
 impl Core {
+    /// Lets followers get the entries that the checkpoint covers.
+    pub(crate) fn set_retained_log(&mut self, log: RetainedLog<'_>) {
+        let store = self.raw.mut_store();
+        store.extend_back(self.log_first, |index| term_of_tag((log.tag_at)(index)?));
+        if log.may_be_outdated {
+            // A follower with an empty log then lacks a trimmed entry.
+            store.trim(1);
+        }
+    }
+
     /// Records a stored checkpoint, and trims the log below `trim_below`. A bounded part is
     /// retained for lagging followers.
     pub(crate) fn on_checkpoint(

@@ -35,6 +35,8 @@ pub(super) struct Store {
     bytes_before_cache: u64,
     /// The cumulative bytes at some entries after the base, to estimate the size of uncached ones.
     samples: VecDeque<(Index, u64)>,
+    /// The sizes of earlier entries are unknown, so they are no part of any tail.
+    sized_from: Index,
     /// Entries fetched for a follower, held while they are sent.
     fetched: Vec<Entry>,
     /// Ranges that `raft` has asked to fetch.
@@ -62,6 +64,7 @@ impl Store {
             cache: VecDeque::new(),
             bytes_before_cache: 0,
             samples: VecDeque::new(),
+            sized_from: 0,
             fetched: Vec::new(),
             fetch_requests: RefCell::default(),
             checkpoint,
@@ -76,6 +79,30 @@ impl Store {
             if first.index == 1 { ((0, 0), 0) } else { ((first.index, first.term), first.index) };
         covered.retain(|entry| entry.index > self.last);
         self.append(covered);
+    }
+
+    /// Moves the base back over the entries that the disk has from `first` on. As in
+    /// [`prepend`](Self::prepend), the oldest one becomes the base unless it has index 1.
+    pub(super) fn extend_back(&mut self, first: Index, term_at: impl Fn(Index) -> Option<u64>) {
+        self.sized_from = self.first();
+        while let (index, term) = self.base
+            && index >= first.max(1)
+            && term_at(index) == Some(term)
+        {
+            // A binary search finds the first entry of this term.
+            let (mut low, mut start) = (first.max(1), index);
+            while low < start {
+                let middle = low.midpoint(start);
+                if term_at(middle) == Some(term) { start = middle } else { low = middle + 1 }
+            }
+            self.terms.push_front((start, term));
+            let before = if start == 1 { Some(0) } else { term_at(start - 1) };
+            let Some(before) = before.filter(|before| *before < term) else {
+                self.base = (start, term);
+                return;
+            };
+            self.base = (start - 1, before);
+        }
     }
 
     const fn first(&self) -> Index {
@@ -147,7 +174,7 @@ impl Store {
         let older = self.samples.partition_point(|(_, up_to)| total - up_to > bytes);
         match older.checked_sub(1) {
             Some(position) => self.samples[position].0 + 1,
-            None => self.first(),
+            None => self.first().max(self.sized_from),
         }
     }
 
