@@ -31,7 +31,10 @@ pub struct NodeBuilder {
     transports: Transports,
     transport: Option<Arc<dyn Transport>>,
     clock: Arc<dyn Clock>,
-    shards: ShardsBuilder,
+    /// `None` stands for the standard services.
+    shards: Option<ShardsBuilder>,
+    #[cfg(feature = "hosted")]
+    other_outcomes: Option<String>,
     /// Each registers one type, whichever `shards` are set later.
     types: Vec<fn(ShardsBuilder) -> ShardsBuilder>,
 }
@@ -45,7 +48,9 @@ impl NodeBuilder {
             transports: builtin::transports(),
             transport: None,
             clock: Arc::new(MonotonicClock::new()),
-            shards: builtin::shards(),
+            shards: None,
+            #[cfg(feature = "hosted")]
+            other_outcomes: None,
             types: Vec::new(),
             config,
         }
@@ -100,7 +105,7 @@ impl NodeBuilder {
     /// rules.
     #[must_use]
     pub fn shards(mut self, shards: ShardsBuilder) -> Self {
-        self.shards = shards;
+        self.shards = Some(shards);
         self
     }
 
@@ -110,6 +115,20 @@ impl NodeBuilder {
     #[must_use]
     pub fn register<T: Replicated>(mut self) -> Self {
         self.types.push(ShardsBuilder::register::<T>);
+        self
+    }
+
+    /// Lets a single node go on although this program gives its last commands other outcomes.
+    ///
+    /// `difference` is the text that the failed start has named. [`open`](Self::open) then copies
+    /// the data directory, and continues in a new timeline, which holds effects. It changes nothing
+    /// if there is another difference, or none.
+    ///
+    /// With custom shards or a custom machine, pass the text to [`builtin::switch_with`] instead.
+    #[cfg(feature = "hosted")]
+    #[must_use]
+    pub fn accept_other_outcomes(mut self, difference: &str) -> Self {
+        self.other_outcomes = Some(difference.into());
         self
     }
 
@@ -145,7 +164,18 @@ impl NodeBuilder {
     ///
     /// See [`Node::open`].
     pub async fn open(mut self) -> Result<Node, NodeError> {
-        let shards = with_verifier(std::mem::replace(&mut self.shards, Shards::builder()));
+        #[cfg(feature = "hosted")]
+        if let Some(difference) = self.other_outcomes.take_if(|_| self.shards.is_none()) {
+            let Self { config, drivers, types, .. } = &self;
+            crate::other_outcomes::accept(
+                config.clone(),
+                drivers.clone(),
+                types.clone(),
+                difference,
+            )
+            .await?;
+        }
+        let shards = with_verifier(self.shards.take().unwrap_or_else(builtin::shards));
         let shards = self.types.iter().fold(shards, |shards, register| register(shards));
         let shards = cold::configure(shards, &self.config);
         let (machine, shards) = shards.history_bytes(self.config.retain.history_bytes).build();
@@ -220,6 +250,13 @@ impl NodeBuilder {
         shards: Option<&Shards>,
         reports: Arc<Reports>,
     ) -> Result<Opened, NodeError> {
+        #[cfg(feature = "hosted")]
+        if self.other_outcomes.is_some() {
+            let problem = "`accept_other_outcomes` cannot create custom shards or machines; call \
+                           `builtin::switch_with` with the options `accept_other_outcomes` and \
+                           `allow_same_driver`";
+            return Err(OpenError::Config { problem: problem.into() }.into());
+        }
         let Self { mut config, drivers, registry, transports, transport, clock, .. } = self;
         config.follow_secret();
         config.check()?;

@@ -10,8 +10,8 @@ use quorate_replicator::{
     Role, Transport, join_unordered,
 };
 
-/// Total timeout for closing locks and transferring leadership. A healthy cluster needs only a few
-/// round trips.
+/// Total timeout for closing locks, and for the transfers or the checkpoint. A healthy cluster
+/// needs only a few round trips.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The part of that timeout for locks, so that a guard that is never dropped leaves time for the
@@ -35,6 +35,7 @@ pub(crate) async fn close(
     transport: Option<&dyn Transport>,
     locks: Option<&Locks>,
     clock: &dyn Clock,
+    makes_checkpoint: bool,
 ) -> Result<CloseReport, CloseError> {
     let deadline = clock.now().saturating_add(PREPARE_TIMEOUT);
     let mut if_cancelled = CloseOnDrop(Some(replicator));
@@ -47,6 +48,12 @@ pub(crate) async fn close(
         Some(transport) => hand_over(replicator, transport, clock, deadline).await,
         None => BTreeMap::new(),
     };
+    if makes_checkpoint
+        && let Err(AdminError::Unfinished { reason }) =
+            replicator.checkpoint(deadline.saturating_sub(clock.now())).await
+    {
+        tracing::warn!("the next start may replay commands, because {reason}");
+    }
     if_cancelled.0 = None;
     replicator.close().await?;
     Ok(CloseReport { transfers })

@@ -140,6 +140,8 @@ mod measurement;
 mod network;
 mod node;
 mod note_file;
+#[cfg(feature = "hosted")]
+mod other_outcomes;
 mod preflight;
 mod problem_kind;
 mod problems;

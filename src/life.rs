@@ -176,7 +176,11 @@ impl Life {
     fn handle(&self, event: Event) {
         // The lock keeps an older stage from being published after a newer one.
         let mut stages = self.stages();
-        self.cycle.enter(stages.handle(event));
+        let stage = stages.handle(event);
+        if stage == Stage::Removed && self.cycle.stage() != stage {
+            tracing::warn!("this node was removed from its cluster, and serves nothing; stop it");
+        }
+        self.cycle.enter(stage);
     }
 
     fn observe(&self) -> Option<Observation> {

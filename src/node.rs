@@ -340,7 +340,6 @@ impl<S: ?Sized> Node<S> {
     /// migrated values. A cluster serves the old versions until all members have the new ones.
     pub(crate) async fn upgrade_types_if_alone(&self) {
         let is_outdated = |it: &TypeStatus| !it.is_current && it.active_version.is_some();
-        let is_alone = |it: &GroupStatus| it.members.len() + it.learners.len() == 1;
         if let Some(activator) = &self.activator
             && self.problems.shards.iter().flat_map(Shards::types).any(|it| is_outdated(&it))
             && self.replicator.status().groups.iter().all(is_alone)
@@ -595,9 +594,9 @@ impl<S: ?Sized> Node<S> {
     /// Shuts the node down and releases its data directory. It may be called again.
     ///
     /// The node first [closes its locks](Locks::close), and transfers the groups that it leads to
-    /// other voters. Together these steps take at most two seconds. It then waits for a running
-    /// call of the state machine, and for a second for a checkpoint in progress. It starts no
-    /// [checkpoint](Self::checkpoint).
+    /// other voters. A single node with types or a database makes a [checkpoint](Self::checkpoint)
+    /// instead. Together these steps take at most two seconds. It then waits for a running call of
+    /// the state machine, and for a second for a checkpoint in progress.
     ///
     /// # Errors
     ///
@@ -623,14 +622,28 @@ impl<S: ?Sized> Node<S> {
     pub async fn close_with_report(&self) -> Result<CloseReport, CloseError> {
         let Self { replicator, transport, locks, clock, cooler, activator, .. } = self;
         activator.iter().for_each(Activator::stop);
-        let report =
-            close::close(&**replicator, transport.as_deref(), locks.as_ref(), &**clock).await;
+        let makes_checkpoint = activator.is_some() && {
+            let status = replicator.status();
+            status.durability == Durability::Disk && status.groups.iter().all(is_alone)
+        };
+        let report = close::close(
+            &**replicator,
+            transport.as_deref(),
+            locks.as_ref(),
+            &**clock,
+            makes_checkpoint,
+        )
+        .await;
         self.tasks.stop();
         if let Some(cooler) = cooler {
             cooler.stop();
         }
         report
     }
+}
+
+const fn is_alone(group: &GroupStatus) -> bool {
+    group.members.len() + group.learners.len() == 1
 }
 
 impl<S: ?Sized> Drop for Node<S> {

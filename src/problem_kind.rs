@@ -83,6 +83,8 @@ pub enum ProblemKind {
     EtcdImportUnfinished,
     /// A round of the validators has failed in the last minute, although it had `timeout_max`.
     RoundsTooSlow,
+    /// The program neither reads nor writes a field that a checkpoint has stored.
+    FieldsDropped,
 }
 
 impl ProblemKind {
@@ -126,6 +128,7 @@ impl ProblemKind {
         Self::ClientsStalled,
         Self::EtcdImportUnfinished,
         Self::RoundsTooSlow,
+        Self::FieldsDropped,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -169,6 +172,7 @@ impl ProblemKind {
             Self::EtcdImportUnfinished => "etcd_import_unfinished",
             Self::ClientsStalled => "clients_stalled",
             Self::RoundsTooSlow => "rounds_too_slow",
+            Self::FieldsDropped => "fields_dropped",
         }
     }
 
@@ -322,6 +326,11 @@ impl ProblemKind {
             Self::ValidatorsDiffer => {
                 "Let the operators approve the last change again. Until then, keep the old \
                  validators and keys."
+            }
+            Self::FieldsDropped => {
+                "If the field was renamed, upgrade no further node, and keep the old name as \
+                 `#[serde(alias = \"…\")]`. The old values are in `kept-*` in the data directory; \
+                 see docs/mistakes.md. Otherwise delete that copy, and restart the node later."
             }
             Self::RoundsTooSlow => {
                 "Check the links of the validators. Write smaller values, or raise \

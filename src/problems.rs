@@ -105,6 +105,7 @@ impl Problems {
             shards.and_then(|it| Some((ProblemKind::ValueOverLimit, it.oversized_values()?))),
             shards.and_then(|it| Some((ProblemKind::EffectsWaiting, it.waiting_effects()?))),
             shards.and_then(|it| Some((ProblemKind::EncodingUnstable, it.unstable_encoding()?))),
+            shards.and_then(|it| Some((ProblemKind::FieldsDropped, it.dropped_fields()?))),
             status.groups.iter().find_map(|it| Some((ProblemKind::GroupHalted, it.halt.clone()?))),
             status.groups.iter().find_map(|it| {
                 Some((

@@ -50,6 +50,9 @@ pub struct RestoreOptions {
     pub drivers: Drivers,
     /// `None` selects the standard state machine.
     pub machine: Option<MachineFactory>,
+    /// The text with which an earlier attempt has named a difference from the recorded outcomes. The
+    /// restored state then has the outcomes of this program.
+    pub accept_other_outcomes: Option<String>,
 }
 
 impl Default for RestoreOptions {
@@ -59,6 +62,7 @@ impl Default for RestoreOptions {
             keep_identity: false,
             drivers: builtin::drivers(),
             machine: None,
+            accept_other_outcomes: None,
         }
     }
 }
@@ -119,16 +123,17 @@ impl Repository {
         let (head, count) = (backup.head.clone(), chunks.len());
         // The filter ends the later log, so the restore applies all of it.
         let until = moment.as_ref().map(|_| vec![LogTime::from_ms(u64::MAX); head.groups.len()]);
-        let RestoreOptions { drivers, machine, .. } = options.clone();
+        let RestoreOptions { drivers, machine, accept_other_outcomes, .. } = options.clone();
         let restore = tokio::task::spawn_blocking(move || {
             // The count distinguishes the last chunk from a failed or cancelled transfer.
             let ended = || OpenError::Corrupt { problem: "the transfer ended early".into() };
             let chunks = &mut (0..count).map(|_| receiver.blocking_recv().ok_or_else(ended));
             let input = RestoreInput { head: &head, chunks, until: until.as_deref() };
-            drivers.restore(&config, input, &|group| match &machine {
+            let machine = |group| match &machine {
                 Some(machine) => machine(group),
                 None => Box::new(builtin::offline_shards(&config).build().0),
-            })
+            };
+            drivers.restore_accepting(&config, input, &machine, accept_other_outcomes.as_deref())
         });
         let transferred = self.send_chunks(chunks, moment, sender).await;
         let restored = restore.await;

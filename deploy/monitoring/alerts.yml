@@ -97,6 +97,13 @@ groups:
           summary: "The nodes of {{ $labels.job }} cannot rely on the encoding of a type."
           description: "The status names the field. Correct the program."
 
+      - alert: QuorateFieldsDropped
+        expr: max by (job) (quorate_problem{kind="fields_dropped"}) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The program of {{ $labels.job }} drops a stored field."
+          description: "The status names it. If it was renamed, stop the upgrade."
+
       - alert: QuorateValidatorEquivocated
         expr: max by (job) (quorate_problem{kind="validator_equivocated"}) == 1
         for: 1m

@@ -251,6 +251,8 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="encoding_unstable"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="fields_dropped"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="validator_equivocated"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="rounds_too_slow"}'
@@ -273,6 +275,7 @@ tests:
           - { labels: '{alertname="QuorateStateDiffers"}', value: 1 }
           - { labels: '{alertname="QuorateValueNotStorable"}', value: 1 }
           - { labels: '{alertname="QuorateEncodingUnstable"}', value: 1 }
+          - { labels: '{alertname="QuorateFieldsDropped"}', value: 1 }
           - { labels: '{alertname="QuorateValidatorEquivocated"}', value: 1 }
           - { labels: '{alertname="QuorateRoundsTooSlow"}', value: 1 }
           - { labels: '{alertname="QuorateValidatorsDiffer"}', value: 1 }

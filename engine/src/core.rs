@@ -24,6 +24,7 @@
 
 mod backup;
 mod duties;
+mod edits;
 mod inheritance;
 mod jobs;
 mod mistakes;
@@ -40,6 +41,7 @@ use quorate_storage::{Entry, Seq};
 use tracing::trace_span;
 
 pub use self::duties::Duties;
+use self::edits::Edits;
 use crate::admin::{Administration, Command};
 use crate::calls::admission::Admission;
 use crate::calls::reads::Reads;
@@ -97,6 +99,8 @@ pub struct HostCore<C: Responders> {
     /// Two [`Duties`] that the shell has not taken yet.
     wants_approval: bool,
     wants_rewind: bool,
+    /// Prepares for a later program with other code, and guards against this one.
+    edits: Option<Edits>,
     /// The kind of the fault that the shell reports with [`fail`](Self::fail).
     shell_fault: FaultKind,
     /// Estimates log time.
@@ -189,6 +193,9 @@ impl<C: Responders> HostCore<C> {
             // Trim the skipped step from the log. A replay, a new member or a restored backup would
             // otherwise run it again.
             self.checkpoints.schedule.reclaim_through(index);
+        }
+        if self.edits.is_some() {
+            self.follow_application();
         }
         self.checkpoint(now, effects);
         self.seal(effects);
@@ -321,7 +328,7 @@ impl<C: Responders> HostCore<C> {
         }
         if !has_diverged {
             self.react(Event::Failed(FaultKind::Other, cause), effects);
-        } else if self.state.forked_at.is_none() {
+        } else if !self.state.depart(self.state.applied(), self.checkpoints.mark()) {
             self.react(Event::Diverged(cause), effects);
         }
     }

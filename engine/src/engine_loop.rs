@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_driver_api::{
-    Deliver, Delivery, Engine, Input, Message, Now, Outgoing, Output, Placed, Verdict,
+    Deliver, Delivery, Engine, Input, Message, Now, Outgoing, Output, Placed, RetainedLog, Verdict,
 };
 use quorate_replicator::NodeId;
 use quorate_replicator::limits::MESSAGE_BYTES_MAX;
@@ -84,6 +84,10 @@ impl EngineLoop {
     /// Queues a call of [`Engine::peer_gone`]. A message from `node` cancels the queued call.
     pub(crate) fn queue_hint(&mut self, node: NodeId) {
         self.hints.push(node);
+    }
+
+    pub(crate) fn set_retained_log(&mut self, log: RetainedLog<'_>) {
+        self.engine.set_retained_log(log);
     }
 
     pub(crate) fn queue_congestion(&mut self, node: NodeId, is_congested: bool) {

@@ -13,7 +13,7 @@ pub mod engine {
     pub use quorate_driver_api::{
         Admin, Checkpointed, Deliver, Delivery, Demand, Engine, EngineDriver, EngineStatus,
         Founding, Inherited, Input, Inspector, LogWrite, Message, Now, Opening, Outgoing, Output,
-        Placed, ReadAnswer, ReadId, StateHash, TimerId, Verdict,
+        Placed, ReadAnswer, ReadId, RetainedLog, StateHash, TimerId, Verdict,
     };
 }
 
@@ -87,6 +87,7 @@ pub use snapshot::{
 };
 pub use start::{Start, StoredCheckpoint};
 pub use state::checkpoint_position;
+pub use state::other_outcomes::OtherOutcomes;
 pub use state::sessions::SessionLimits;
 pub use stores::{GroupStores, Stores, StoresConfig};
 pub use subscriptions::output::{Chunk, SubscriptionEndReason, SubscriptionId};

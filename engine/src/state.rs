@@ -9,6 +9,7 @@ mod in_timeline;
 mod loan;
 pub(crate) mod omissions;
 mod origin;
+pub(crate) mod other_outcomes;
 pub(crate) mod sessions;
 mod skipping;
 
@@ -92,6 +93,7 @@ pub(crate) struct GroupState {
     pub(crate) skipped_steps: Vec<Skip>,
     /// The index from which a recovery departs from the history hashes that the log records.
     pub(crate) forked_at: Option<Index>,
+    pub(crate) departure: other_outcomes::Departure,
 }
 
 /// The result of applying a batch.
@@ -210,6 +212,7 @@ impl GroupState {
             witnessed: 0,
             skipped_steps: Vec::new(),
             forked_at: None,
+            departure: Default::default(),
             group,
             protocol: ProtocolVersion::V1,
             epoch,
@@ -262,7 +265,10 @@ impl GroupState {
         self.omissions = omissions;
         self.doubt_voids();
         let position = self.position_of(index, u32::MAX);
-        self.application().into_iter().for_each(|it| it.restored_at(position));
+        if let Some(application) = self.application() {
+            application.restored_at(position);
+            application.restored_under(protocol.number());
+        }
         Ok(own.log)
     }
 
@@ -647,10 +653,8 @@ impl GroupState {
             Some(hash) if hash == witness.history => {
                 self.witnessed = self.witnessed.max(witness.index)
             }
-            Some(_) if self.forked_at.is_none_or(|index| witness.index < index) => {
-                return false;
-            }
-            _ => {}
+            Some(_) => return self.depart(witness.index, &witness.history),
+            None => {}
         }
         true
     }

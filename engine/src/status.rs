@@ -111,6 +111,11 @@ impl Status {
             && members.iter().chain(learners).any(|it| *it == self.node)
     }
 
+    /// Returns whether this node is the only member.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.engine.members == [self.node] && self.engine.learners.is_empty()
+    }
+
     pub(crate) const fn count_decided(&mut self, accepted: u64, rejected: u64) {
         self.accepted += accepted;
         self.rejected += rejected;

@@ -131,8 +131,25 @@ impl<D: EngineDriver> Hosted<D> {
         machine: MakeMachine<'_>,
         input: RestoreInput<'_>,
     ) -> Result<RestoreReport, OpenError> {
+        self.restore_accepting(config, env, machine, input, None)
+    }
+
+    /// Like [`restore`](Self::restore), with the consent of
+    /// [`SwitchOptions::accept_other_outcomes`].
+    ///
+    /// # Errors
+    ///
+    /// As `restore`.
+    pub fn restore_accepting(
+        &self,
+        config: &D::Config,
+        env: &Env,
+        machine: MakeMachine<'_>,
+        input: RestoreInput<'_>,
+        other_outcomes: Option<&str>,
+    ) -> Result<RestoreReport, OpenError> {
         let driver = &Configured { driver: &self.driver, config };
-        Offline { driver, config: &self.config, env, machine }.restore(input)
+        Offline { driver, config: &self.config, env, machine }.restore(input, other_outcomes)
     }
 }
 

@@ -4,7 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_engine::{GroupStores, HandOver, HostCore, Note, RecoveredCheckpoint, ReplayReplica};
+use quorate_engine::{
+    GroupStores, HandOver, HostCore, Note, OtherOutcomes, RecoveredCheckpoint, ReplayReplica,
+};
 use quorate_replicator::{GroupId, OpenError, Position};
 use quorate_storage::{DataDir, Group, LogReader};
 
@@ -19,6 +21,12 @@ enum Newest {
     Stored(Box<ReplayReplica>),
 }
 
+pub(crate) struct Forked {
+    pub(crate) groups: Vec<HandOver>,
+    /// The first difference of each group. The operator must accept all of them.
+    pub(crate) other_outcomes: Vec<OtherOutcomes>,
+}
+
 impl Offline<'_> {
     /// Replays the whole log, without the panicking steps at `skip`, and hands all groups over.
     /// `damage` says why the log may be incomplete.
@@ -30,7 +38,7 @@ impl Offline<'_> {
         mut groups: Vec<GroupStores>,
         mut notes: BTreeMap<GroupId, Note>,
         skip: &[Position],
-    ) -> Result<Vec<HandOver>, OpenError> {
+    ) -> Result<Forked, OpenError> {
         let is_empty = |(number, stored): (u32, &GroupStores)| {
             stored.checkpoints.latest().is_none() && log.last(Group::new(number)) == 0
         };
@@ -65,6 +73,7 @@ impl Offline<'_> {
                 let skipped = &mut notes.entry(group).or_default().skipped;
                 let mut core = self.begin(group, machine, stored, directory, Vec::new())?;
                 core.leave_out(skipped.clone(), forked_at.get(&group).copied());
+                core.tolerate_other_outcomes();
                 if let Err(error) = turn(&mut core) {
                     let culprit = core
                         .culprit()
@@ -80,6 +89,10 @@ impl Offline<'_> {
             break states;
         };
         check_all_used(&unused)?;
+        let found = Vec::from_iter(states.iter().filter_map(|state| match state {
+            Newest::Replayed(core) => core.other_outcomes().cloned(),
+            Newest::Stored(_) => None,
+        }));
         let timeline = self.timeline_fork()?(match &states[0] {
             Newest::Replayed(core) => core.status().timeline,
             Newest::Stored(replica) => replica.timeline(),
@@ -96,7 +109,7 @@ impl Offline<'_> {
                 left.missing = Some(format!("the batches after index {kept}, because {damage}"));
             }
         }
-        Ok(forked)
+        Ok(Forked { groups: forked, other_outcomes: found })
     }
 }
 

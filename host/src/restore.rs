@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_engine::{
-    HISTORY_ADVICE, HandOver, RecoveredCheckpoint, ReplayReplica, chunk_entries, chunk_pairs,
-    entry_log_time,
+    HandOver, RecoveredCheckpoint, ReplayReplica, chunk_entries, chunk_pairs, entry_log_time,
 };
 use quorate_replicator::{
     BackupCheckpoint, BackupChunk, BackupGroup, BackupHead, BackupPart, ClusterId, Durability,
@@ -24,6 +23,7 @@ use quorate_storage::{
     Identity, RealDisk,
 };
 
+use crate::consent;
 use crate::databases::open_copy;
 use crate::offline::{Offline, corrupt, unreplayable};
 use crate::switch::SwitchError;
@@ -72,12 +72,16 @@ type Chunks<'a> = Peekable<&'a mut dyn Iterator<Item = Result<BackupChunk, OpenE
 
 impl Offline<'_> {
     /// See [`Hosted::restore`](crate::Hosted::restore).
-    pub(crate) fn restore(&self, input: RestoreInput<'_>) -> Result<RestoreReport, OpenError> {
+    pub(crate) fn restore(
+        &self,
+        input: RestoreInput<'_>,
+        accepted: Option<&str>,
+    ) -> Result<RestoreReport, OpenError> {
         let identity = self.restored_identity(input.head)?;
         let disk = Arc::new(RealDisk::new(&self.env.data_dir));
         let lock = DataDir::lock_empty(disk, &identity, self.random()?);
         let lock = lock.map_err(|error| self.unusable(&error))?;
-        match self.fill(lock.pending(), input) {
+        match self.fill(lock.pending(), input, accepted) {
             Ok((filled, groups)) => {
                 lock.commit(filled).map_err(|error| self.unusable(&error))?;
                 let (cluster, node) = (ClusterId::new(identity.cluster), self.env.node);
@@ -131,8 +135,9 @@ impl Offline<'_> {
         &self,
         directory: DataDir,
         RestoreInput { head, chunks, until }: RestoreInput<'_>,
+        accepted: Option<&str>,
     ) -> Result<(DataDir, Vec<GroupRestored>), OpenError> {
-        let mut chunks = chunks.peekable();
+        let (mut chunks, mut found) = (chunks.peekable(), Vec::new());
         let (mut left, mut restored) = (Vec::<HandOver>::new(), Vec::new());
         let mut machines = self.machines(true)?.peekable();
         let router = machines.peek().and_then(|first| first.router());
@@ -146,6 +151,7 @@ impl Offline<'_> {
                 self.load_checkpoint(&directory, group, machine, backup, &mut chunks)?;
             let until = until.and_then(|times| times.get(group.number() as usize).copied());
             replay(&mut replica, group, backup, until, &mut chunks)?;
+            found.extend(replica.other_outcomes().cloned());
             restored
                 .push(GroupRestored { position: replica.position(), history: replica.history() });
             // A sibling that forks would take the groups that are still empty for torn ones.
@@ -154,6 +160,7 @@ impl Offline<'_> {
         if let Some(chunk) = chunks.next().transpose()? {
             return Err(corrupt(format!("the backup has {chunk:?} out of order")));
         }
+        consent::check(&found, accepted)?;
         // Each group stops at a moment by its own clock, which can tear a move. Another moment
         // avoids that, whereas the fork must settle the torn moves of a local backup.
         if let Some(shard) =
@@ -240,13 +247,11 @@ fn replay(
     chunks: &mut Chunks<'_>,
 ) -> Result<(), OpenError> {
     let end = backup.position.index;
-    let is_at_end = |replica: &ReplayReplica| {
-        replica.position().index == end && replica.history() == backup.history
-    };
     let incomplete = |replica: &ReplayReplica| {
         corrupt(format!("{group}: the log after index {} is missing", replica.position().index))
     };
-    let mut is_verified = is_at_end(replica);
+    let mut is_verified = replica.position().index == end && replica.history() == backup.history;
+    replica.tolerate_other_outcomes();
     while let Some(chunk) = next_chunk(chunks, group, |part| part > BackupPart::Host)? {
         for entry in chunk_entries(chunk)? {
             if entry.index <= replica.position().index {
@@ -262,7 +267,10 @@ fn replay(
                 return Err(incomplete(replica));
             }
             replica.advance(&entry).map_err(|cause| unreplayable(format!("{group}: {cause}")))?;
-            is_verified |= is_at_end(replica);
+            if entry.index == end {
+                replica.compare_history(backup.history);
+                is_verified = true;
+            }
         }
     }
     if is_verified {
@@ -271,9 +279,8 @@ fn replay(
     if replica.position().index < end {
         return Err(incomplete(replica));
     }
-    Err(unreplayable(format!(
-        "the history of {group} at index {end} differs from the one that the backup records: \
-         {HISTORY_ADVICE}"
+    Err(corrupt(format!(
+        "the checkpoint of {group} does not have the history that the backup records"
     )))
 }
 

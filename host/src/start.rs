@@ -5,12 +5,13 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::Arc;
 
+use quorate_engine::engine::RetainedLog;
 use quorate_engine::{Backlog, RecoveredCheckpoint, Stamp, Start};
 use quorate_replicator::{
     Capabilities, Capability, Durability, Env, GroupId, GroupStatus, OpenError, Replicator,
-    StateMachine, Timeline, Transport,
+    StateMachine, Stateless, Timeline, Transport,
 };
-use quorate_storage::Scrubber;
+use quorate_storage::{Group, Scrubber};
 use tokio::runtime::Handle;
 
 use crate::added_groups::AddedGroups;
@@ -44,7 +45,7 @@ use crate::snapshots::{OnSnapshot, Snapshots, SnapshotsConfig};
 use crate::spreads::Spreads;
 use crate::watchdog::Watchdog;
 use crate::workers::CloseDeadline;
-use crate::{HostConfig, lockstep, workers};
+use crate::{HostConfig, dropped_fields, lockstep, workers};
 
 /// Opens the data directory, recovers its state, and starts the threads.
 pub(crate) fn start(
@@ -61,8 +62,10 @@ pub(crate) fn start(
     let routing = Routing::new(machine.router(), config)?;
     files::check(config)?;
     let name = machine.name();
+    let may_be_outdated = name != Stateless.name();
     let mut machines = machines(machine, config.all_groups())?;
     let has_databases = machines[0].own_disk().is_some();
+    let has_types = !has_databases && machines[0].application().is_some();
     // The databases of a node in memory are temporary.
     let are_durable = has_databases && env.durability == Durability::Disk;
     let owners = if are_durable { &mut machines[..] } else { &mut [] };
@@ -126,6 +129,8 @@ pub(crate) fn start(
             marker::write(&*opened.directory.root(), &[]);
         }
         let mut core = core?;
+        let tag_at = &|index| reader.tag(Group::new(group.number()), index);
+        core.set_retained_log(RetainedLog { tag_at, may_be_outdated });
         core.enable_jobs();
         if !inbox.is_lockstep() {
             core.set_build(*crate::build_id::BUILD);
@@ -136,6 +141,10 @@ pub(crate) fn start(
         slots.push(GroupSlot::new(core));
         stores.push(Arc::new(stored.checkpoints));
     }
+    if has_types {
+        dropped_fields::check(&mut slots, &*opened.directory.root())?;
+    }
+    let keep = Box::new(opened.directory.checkpoint_keeper());
     let now = env.clock.now();
     let statuses: Vec<_> = slots.iter().map(|slot| slot.core.status()).collect();
     if let Some(transport) = &env.transport {
@@ -187,7 +196,7 @@ pub(crate) fn start(
         let (inbox, deadline) = (Arc::clone(&inbox), close_deadline.clone());
         let snapshots = snapshots.clone();
         let started =
-            workers::checkpoints(stores, has_databases, snapshots, reader, inbox, deadline);
+            workers::checkpoints(stores, has_databases, snapshots, reader, inbox, deadline, keep);
         writer = Some(started.map_err(thread_failed)?);
     }
     let inspectors: Vec<_> = slots.iter().map(|slot| slot.core.inspector()).collect();

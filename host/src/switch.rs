@@ -36,10 +36,10 @@ use crate::damage::marker;
 use crate::damage::opening::open_error;
 use crate::databases::open_stopped;
 use crate::files::Purpose;
-use crate::generated_key;
 use crate::notes::Notes;
 use crate::offline::{Offline, turn, unreplayable};
 use crate::recovery::check_all_used;
+use crate::{consent, generated_key};
 
 /// The identity of a data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,6 +109,16 @@ pub struct SwitchOptions {
     /// were acknowledged.
     #[doc(hidden)]
     pub skip: Vec<Position>,
+    /// The text with which an error has named a difference from the recorded outcomes. The data then
+    /// continues with the outcomes of this program, in a new timeline. A member of a cluster also
+    /// needs `from_this_replica`.
+    pub accept_other_outcomes: Option<String>,
+}
+
+impl SwitchOptions {
+    const fn forks(&self) -> bool {
+        self.from_this_replica || self.accept_other_outcomes.is_some()
+    }
 }
 
 /// The result of a driver switch.
@@ -227,14 +237,32 @@ pub enum SwitchError {
         /// The path of the backup.
         backup: String,
     },
+    /// The replay has found another difference than the accepted ones.
+    #[error(transparent)]
+    NotAccepted(OpenError),
+    /// There are no other outcomes to accept.
+    #[error(
+        "this program reproduces the recorded outcomes, so nothing was changed; start the node"
+    )]
+    SameOutcomes,
+    /// Other outcomes were accepted for one member of a cluster.
+    #[error(
+        "nothing was changed, because this node has other members; run the earlier program, or \
+         `quorate repair` on this node; if no node can go on, stop all, and also pass `--survivor \
+         NODE --accept-data-loss` to `quorate recover`, which leaves validators with driver local"
+    )]
+    HasOtherMembers,
 }
 
 impl SwitchError {
     /// Returns what the error means for the caller.
     pub fn kind(&self) -> ErrorKind {
         match self {
-            Self::Open(error) => error.kind(),
-            Self::Unsure { .. } | Self::Same { .. } => ErrorKind::Conflict,
+            Self::Open(error) | Self::NotAccepted(error) => error.kind(),
+            Self::Unsure { .. }
+            | Self::Same { .. }
+            | Self::SameOutcomes
+            | Self::HasOtherMembers => ErrorKind::Conflict,
             Self::InMemory | Self::Backup { .. } => ErrorKind::Invalid,
             Self::Write { .. } | Self::Differs { .. } => ErrorKind::Fault,
             Self::InForce { .. } => ErrorKind::OutcomeUnknown,
@@ -285,8 +313,28 @@ impl Offline<'_> {
         };
         stored.iter_mut().try_for_each(|stored| stored.verify().map(drop))?;
         let notes = Notes::of(&directory).all(self.config.all_groups())?;
-        let groups = match options.from_this_replica {
-            true => self.fork(&directory, &log.reader(), damage, stored, notes, &options.skip)?,
+        let groups = match options.forks() {
+            true => {
+                let mut forked =
+                    self.fork(&directory, &log.reader(), damage, stored, notes, &options.skip)?;
+                if !options.from_this_replica {
+                    if forked.other_outcomes.is_empty() {
+                        return Err(SwitchError::SameOutcomes);
+                    }
+                    if forked.groups.iter().any(|it| !it.left_behind.is_empty()) {
+                        return Err(SwitchError::HasOtherMembers);
+                    }
+                    forked.groups.iter_mut().for_each(|it| it.missing = None);
+                }
+                let accepted = options.accept_other_outcomes.as_deref();
+                consent::check(&forked.other_outcomes, accepted).map_err(
+                    |error| match accepted {
+                        Some(_) => SwitchError::NotAccepted(error),
+                        None => error.into(),
+                    },
+                )?;
+                forked.groups
+            }
             false => {
                 check_all_used(&options.skip)?;
                 self.hand_over(&directory, stored, notes)?
@@ -328,7 +376,7 @@ impl Offline<'_> {
         if from == self.driver.name() && !options.allow_same_driver {
             return Err(SwitchError::Same { directory: name, driver: from.into() });
         }
-        let backup = Backup::begin(&self.env.data_dir, options.backup)?;
+        let backup = Backup::begin(&self.env.data_dir, options.backup.clone())?;
         let bytes = directory.bytes().unwrap_or(0);
         let space = SpaceNeeded {
             directory: name.clone(),
@@ -342,7 +390,7 @@ impl Offline<'_> {
                 directory.copy_to(&RealDisk::new(&backup.path)).map_err(io::Error::other)
             })
             .map_err(|error| space.failed("copy the data directory", &error))
-            .and_then(|_| self.build(&directory, groups, options.from_this_replica, &space))
+            .and_then(|_| self.build(&directory, groups, options.forks(), &space))
             .and_then(|built| agrees().map(|()| built));
         let (begun, groups) = match built {
             Ok(built) => built,

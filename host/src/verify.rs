@@ -47,6 +47,9 @@ pub struct VerifyReport {
     /// Whether the directory has a valid inventory. Without one, lost files and a lost end of the
     /// log go unnoticed.
     pub has_inventory: bool,
+    /// Why this program does not reproduce the batches up to the checkpoint, although they are
+    /// intact. An edit of a type or a database causes that. A start does not replay these batches.
+    pub outdated_log: Option<String>,
 }
 
 /// Reads and decodes every log entry. Returns the entries and the number of frames in them.
@@ -115,7 +118,7 @@ impl Offline<'_> {
         });
         let from_checkpoint = |log| self.replay(group, incarnation, stored.checkpoint()?, log);
         let status = from_checkpoint(recovered.clone())?;
-        if let Some(whole) = whole {
+        let compare = |whole: Recovered| {
             let mut from = status.clone();
             let mut alone = self.replay(group, incarnation, None, whole.clone())?;
             if alone.applied != from.applied {
@@ -132,7 +135,16 @@ impl Offline<'_> {
                     from.applied
                 )));
             }
-        }
+            Ok(())
+        };
+        let outdated_log = match whole.map(compare) {
+            Some(Err(OpenError::Replay { problem }))
+                if (self.machine)(group).application().is_some() =>
+            {
+                Some(problem)
+            }
+            compared => compared.transpose().map(|_| None)?,
+        };
         Ok(VerifyReport {
             group,
             log_first,
@@ -143,7 +155,8 @@ impl Offline<'_> {
             checkpoint_digest: summary.machine.digest,
             applied: status.applied,
             history: status.history,
-            from_genesis,
+            from_genesis: from_genesis && outdated_log.is_none(),
+            outdated_log,
             sessions: status.sessions,
             members: status.members,
             learners: status.learners,
@@ -165,6 +178,7 @@ impl Offline<'_> {
         log: Recovered,
     ) -> Result<GroupStatus, OpenError> {
         let mut machine = (self.machine)(group);
+        let has_application = machine.application().is_some();
         let mut checkpoint = open_copy(group, &mut *machine, checkpoint)?;
         let start = Start {
             members: self.env.members.clone(),
@@ -178,9 +192,11 @@ impl Offline<'_> {
         let mut core = self.driver.replay(config, start)?;
         let mut effects = Effects::default();
         while core.turn(Duration::ZERO, &mut effects) {}
-        match core.faulted() {
-            Some(cause) => Err(unreplayable(cause)),
-            None => Ok(core.status()),
+        match (core.faulted(), core.other_outcomes()) {
+            // The start of the node names the way out, if it meets this difference at all.
+            (Some(_), Some(other)) if has_application => Err(unreplayable(other)),
+            (Some(cause), _) => Err(unreplayable(cause)),
+            (None, _) => Ok(core.status()),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Worker threads for slow file I/O. Each runs one job at a time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::fmt::{self, Debug, Display};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -104,6 +104,8 @@ impl<J: Send + 'static> Worker<J> {
 pub(crate) enum CheckpointWork {
     /// Store a checkpoint, with the content of a database if it is an export.
     Store(usize, CheckpointJob, Option<Export>, Option<Review>),
+    /// Copy the newest checkpoint. No other is stored until that has succeeded.
+    Keep(usize),
     /// Provide the newest checkpoint for a core that rewinds.
     Rewind(usize),
     /// Read the whole newest checkpoint, expected at this index, and report its seal.
@@ -111,6 +113,9 @@ pub(crate) enum CheckpointWork {
     /// Replace the newest checkpoint with a staged snapshot.
     Install(usize, Index),
 }
+
+/// See [`DataDir::checkpoint_keeper`](quorate_storage::DataDir::checkpoint_keeper).
+type Keep = Box<dyn Fn(Group, Index) -> std::io::Result<()> + Send>;
 
 /// Starts the thread that stores checkpoints and installs snapshots.
 pub(crate) fn checkpoints(
@@ -120,6 +125,7 @@ pub(crate) fn checkpoints(
     reader: LogReader,
     inbox: Arc<Inbox<Command>>,
     deadline: CloseDeadline,
+    keep: Keep,
 ) -> std::io::Result<Worker<CheckpointWork>> {
     let peak_pairs = stores.iter().map(|store| pairs_of(store)).collect();
     let waiting = BTreeMap::new();
@@ -133,6 +139,8 @@ pub(crate) fn checkpoints(
         waiting,
         carried: BTreeMap::new(),
         peak_pairs,
+        keep,
+        unkept: BTreeSet::new(),
     };
     if checkpoints.inbox.is_lockstep() {
         return Ok(Worker::Inline(Box::new(move |job| checkpoints.take(job))));
@@ -155,6 +163,9 @@ struct Checkpoints {
     carried: BTreeMap<usize, Carried>,
     /// The peak number of pairs of each group since the node started.
     peak_pairs: Vec<u64>,
+    keep: Keep,
+    /// The groups whose newest checkpoint must still be copied.
+    unkept: BTreeSet<usize>,
 }
 
 /// The backoff state for a full disk.
@@ -262,6 +273,10 @@ impl Checkpoints {
                 let sealed = if self.stores[group].damage().is_some() { Ok(None) } else { sealed };
                 self.report(group, ForGroup::Sealed(index, sealed));
             }
+            CheckpointWork::Keep(group) => {
+                self.unkept.insert(group);
+                self.is_kept(group);
+            }
             CheckpointWork::Rewind(group) => {
                 self.carried.remove(&group);
                 let pin = contained(|| self.stores[group].pin());
@@ -295,7 +310,25 @@ impl Checkpoints {
         }
     }
 
+    /// Copies the newest checkpoint if that is due. Returns whether another may replace it.
+    fn is_kept(&mut self, group: usize) -> bool {
+        if !self.unkept.contains(&group) {
+            return true;
+        }
+        let number = Group::new(u32::try_from(group).expect("a group index fits in u32"));
+        let kept = (self.keep)(number, self.stores[group].latest().map_or(0, |it| it.index));
+        if let Err(error) = &kept {
+            tracing::error!(
+                "g{group} stores no checkpoint until it can copy the last one: {error}"
+            );
+        }
+        kept.is_ok() && self.unkept.remove(&group)
+    }
+
     fn store(&mut self, group: usize, write: CheckpointWrite) {
+        if !self.is_kept(group) {
+            return drop(self.waiting.insert(group, write));
+        }
         let (store, is_abandoned) = (&self.stores[group], || self.deadline.has_passed());
         let attempt = || match self.has_databases {
             true => store_position(store, &write).map(|()| true),

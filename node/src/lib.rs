@@ -41,3 +41,7 @@ pub use quorate_backup;
 pub use quorate_etcd_gateway;
 #[cfg(feature = "http")]
 pub use quorate_http;
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/cli.md")]
+struct Manual;

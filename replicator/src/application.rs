@@ -3,6 +3,7 @@
 mod read_gate;
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
 pub use read_gate::{Applying, Read, ReadGate, Reading, RunningRead};
@@ -40,6 +41,27 @@ pub trait Application {
         let _ = position;
     }
 
+    /// Passes the protocol version of that checkpoint.
+    fn restored_under(&mut self, protocol: u8) {
+        let _ = protocol;
+    }
+
+    /// Returns what that checkpoint has, and the next one will lack.
+    fn dropped_fields(&self) -> Option<&DroppedFields> {
+        None
+    }
+
+    /// Returns whether a start from the last checkpoint would run steps of the application again.
+    fn would_replay(&self) -> bool {
+        false
+    }
+
+    /// Names the steps that have run in these recent batches, in a noun phrase.
+    fn steps_in(&self, batches: RangeInclusive<u64>) -> Option<String> {
+        let _ = batches;
+        None
+    }
+
     /// Returns the gate that the application's reads must enter, if such reads can block `apply`.
     fn read_gate(&self) -> Option<Arc<ReadGate>> {
         None
@@ -54,6 +76,15 @@ pub enum Step {
     Frame(u32),
     /// The deadline or the migration of a value, under a name that the machine chooses.
     Value(String),
+}
+
+/// Stored fields with content, which this program neither reads nor writes.
+#[derive(Clone, Debug)]
+pub struct DroppedFields {
+    /// A sentence that names the fields and their types.
+    pub description: String,
+    /// Whether each of these types has a newer version than in the checkpoint.
+    pub has_new_version: bool,
 }
 
 /// A step that has panicked.

@@ -4,11 +4,12 @@ pub(crate) mod guards;
 mod slow_work;
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
 
-use quorate_replicator::application::{Application, Culprit, ReadGate, Review};
+use quorate_replicator::application::{Application, Culprit, DroppedFields, ReadGate, Review};
 use quorate_replicator::planted;
 use quorate_replicator::{
     Batch, BatchFrame, CheckpointPairs, CheckpointReader, Frame, GroupId, LogTime, Moved, Outcomes,
@@ -461,7 +462,7 @@ impl StateMachine for ShardMachine {
                 return Err(Refusal::UnknownKind { kind }.to_string());
             }
             Ok((_, kind, body)) if TYPE_KINDS.contains(&kind) => {
-                return self.extensions.types.check_known(&self.core.types.group, kind, body);
+                return self.extensions.types.check_known(&self.core.types, kind, body);
             }
             Err(_) if is_step(&frame.payload) || is_removal(&frame.payload) => return Ok(()),
             Err(unknown @ Refusal::UnknownKind { .. }) => return Err(unknown.to_string()),
@@ -631,6 +632,22 @@ impl Application for ShardMachine {
 
     fn restored_at(&mut self, position: Position) {
         self.world.set_position(position);
+    }
+
+    fn restored_under(&mut self, protocol: u8) {
+        self.core.types.restored_under = protocol;
+    }
+
+    fn dropped_fields(&self) -> Option<&DroppedFields> {
+        self.core.types.group.dropped.get()
+    }
+
+    fn would_replay(&self) -> bool {
+        self.core.types.has_changed_values()
+    }
+
+    fn steps_in(&self, batches: RangeInclusive<u64>) -> Option<String> {
+        self.core.types.recent.describe(batches, &self.extensions.types.0)
     }
 
     fn read_gate(&self) -> Option<Arc<ReadGate>> {

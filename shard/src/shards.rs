@@ -253,6 +253,11 @@ impl Shards {
         self.worlds().iter().find_map(|world| world.types.unstable.get().cloned())
     }
 
+    /// Describes the fields of a restored checkpoint that this program neither reads nor writes.
+    pub fn dropped_fields(&self) -> Option<String> {
+        self.worlds().iter().find_map(|world| Some(world.types.dropped.get()?.description.clone()))
+    }
+
     /// Describes an outbox whose effects are held or stuck.
     #[doc(hidden)]
     pub fn waiting_effects(&self) -> Option<String> {

@@ -65,6 +65,7 @@ pub(super) trait Entry: Send + Sync {
         config: &Config,
         machine: MakeMachine<'_>,
         input: RestoreInput<'_>,
+        accepted: Option<&str>,
     ) -> Result<RestoreReport, NodeError>;
 }
 
@@ -143,8 +144,15 @@ impl<D: EngineDriver> Entry for Factory<D> {
         config: &Config,
         machine: MakeMachine<'_>,
         input: RestoreInput<'_>,
+        accepted: Option<&str>,
     ) -> Result<RestoreReport, NodeError> {
-        Ok(self.hosted(config).restore(&Self::table(config)?, &env(config), machine, input)?)
+        Ok(self.hosted(config).restore_accepting(
+            &Self::table(config)?,
+            &env(config),
+            machine,
+            input,
+            accepted,
+        )?)
     }
 }
 

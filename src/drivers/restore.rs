@@ -23,6 +23,21 @@ impl Drivers {
         input: RestoreInput<'_>,
         machine: MakeMachine<'_>,
     ) -> Result<RestoreReport, NodeError> {
+        self.restore_accepting(config, input, machine, None)
+    }
+
+    /// Like [`restore`](Self::restore), and accepts the other outcomes that its error has named.
+    ///
+    /// # Errors
+    ///
+    /// As `restore`.
+    pub fn restore_accepting(
+        &self,
+        config: &Config,
+        input: RestoreInput<'_>,
+        machine: MakeMachine<'_>,
+        other_outcomes: Option<&str>,
+    ) -> Result<RestoreReport, NodeError> {
         self.checked_registry(config)?;
         self.check_take_over(&config.driver.kind)?;
         let mut config = config.clone();
@@ -32,6 +47,6 @@ impl Drivers {
             let random = SessionId::random().map_err(NodeError::Random)?;
             config.node.cluster = ClusterId::new(random.bytes()).to_string();
         }
-        self.entry(&config.driver.kind).restore(&config, machine, input)
+        self.entry(&config.driver.kind).restore(&config, machine, input, other_outcomes)
     }
 }

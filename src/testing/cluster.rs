@@ -64,7 +64,7 @@ pub struct Cluster {
 
 #[derive(Debug)]
 struct Running {
-    node: Node,
+    node: Arc<Node>,
     transport: Arc<MemoryTransport>,
 }
 
@@ -185,13 +185,25 @@ impl Cluster {
     /// The node has crashed, or is not in the cluster.
     #[track_caller]
     pub fn node(&self, id: NodeId) -> &Node {
+        self.running(id)
+    }
+
+    /// Like [`node`](Self::node), for code that keeps the node, such as the state of a server. Get
+    /// it again after a restart.
+    #[track_caller]
+    pub fn shared_node(&self, id: NodeId) -> Arc<Node> {
+        Arc::clone(self.running(id))
+    }
+
+    #[track_caller]
+    fn running(&self, id: NodeId) -> &Arc<Node> {
         let Some(running) = self.running.get(&id) else { panic!("{id} is not running") };
         &running.node
     }
 
     /// Returns the running nodes, in the order of their ids.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.running.values().map(|running| &running.node)
+        self.running.values().map(|running| &*running.node)
     }
 
     /// Waits until a node leads group 0 and reaches a quorum.
@@ -263,7 +275,7 @@ impl Cluster {
         let builder = self.recipe.builder(id, self.disk(id))?;
         let node =
             builder.transport((self.recipe.transport)(Arc::clone(&transport) as _)).open().await?;
-        self.running.insert(id, Running { node, transport });
+        self.running.insert(id, Running { node: Arc::new(node), transport });
         Ok(())
     }
 

@@ -4,6 +4,8 @@ mod access;
 mod cancelled;
 mod close;
 mod conformance;
+#[cfg(feature = "local")]
+mod edits;
 mod effects;
 mod election;
 mod encodings;

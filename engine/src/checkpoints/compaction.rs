@@ -14,6 +14,8 @@
 //!    the log writes. The size of the state is replicated, too.
 //! 3. An idle group has a checkpoint at its last index.
 //! 4. A requested checkpoint is at an index of its own. It moves none of the boundaries.
+//! 5. An *eager* schedule takes one soon after the group falls idle, so that an edited program has
+//!    no old command to replay.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -41,6 +43,12 @@ const ENTRY_BYTES: u64 = 256;
 /// The log between two checkpoints is at least this many times as large as the state.
 const LOG_PER_STATE: u64 = 8;
 
+/// An eager checkpoint begins when the group has been idle for this long.
+const EAGER_AFTER: Duration = Duration::from_millis(250);
+
+/// It also waits for this many times the duration of the last checkpoint, which bounds its cost.
+const EAGER_PAUSE_FACTOR: u32 = 50;
+
 #[derive(Debug)]
 pub(crate) struct Compaction {
     policy: CheckpointPolicy,
@@ -52,6 +60,9 @@ pub(crate) struct Compaction {
     /// The checkpoint that is being stored.
     running: Option<Running>,
     begun_at: Now,
+    /// The duration of the last checkpoint.
+    took: Duration,
+    pub(crate) is_eager: bool,
     applied_at: Now,
     /// The weight applied since the last checkpoint began, and whether it included frames.
     weight_since: u64,
@@ -160,6 +171,8 @@ impl Compaction {
             stored,
             running: None,
             begun_at: now,
+            took: Duration::ZERO,
+            is_eager: false,
             applied_at: now,
             weight_since: 0,
             frames_since: false,
@@ -273,8 +286,15 @@ impl Compaction {
     /// an unused group has no checkpoint file.
     #[inline]
     pub(crate) fn wake_at(&self, applied: Index) -> Option<Now> {
-        (self.running.is_none() && applied > self.stored && self.frames_since)
-            .then(|| self.applied_at.max(self.begun_at).saturating_add(self.policy.interval))
+        (self.running.is_none() && applied > self.stored && self.frames_since).then(|| {
+            let usual = self.applied_at.max(self.begun_at).saturating_add(self.policy.interval);
+            if !self.is_eager {
+                return usual;
+            }
+            let paid_at =
+                self.begun_at.saturating_add(self.took.saturating_mul(EAGER_PAUSE_FACTOR));
+            usual.min(paid_at.max(self.applied_at + EAGER_AFTER))
+        })
     }
 
     /// Records the start of a checkpoint.
@@ -290,7 +310,7 @@ impl Compaction {
     pub(crate) fn finish(&mut self, index: Index, now: Now) -> (Running, Index) {
         let running = self.running.take().expect("a checkpoint is running");
         assert_eq!(running.index, index, "finished a checkpoint that was not in progress");
-        self.stored = index;
+        (self.stored, self.took) = (index, now.saturating_sub(self.begun_at));
         // A node that cannot keep up takes every second or fourth checkpoint, as do all equally
         // slow nodes.
         self.step = power_of_two(self.weight_since.max(self.policy.log_bytes));
@@ -303,6 +323,7 @@ impl Compaction {
     /// else makes a checkpoint due.
     pub(crate) fn abandon(&mut self) {
         (self.running, self.is_at_step, self.requested) = (None, false, 0);
+        self.took = self.policy.interval;
         // Until the next batch, the engine's request for a seal starts no new checkpoint.
         self.is_wanted_in_vain = true;
     }

@@ -25,6 +25,9 @@ pub struct Duties {
     pub reads_approval: bool,
     /// Whether to call `HostCore::rewind`, and to drop the pairs of a rejected checkpoint.
     pub rewinds: bool,
+    /// Whether to copy the newest checkpoint before another one replaces it, because it has fields
+    /// that this program drops.
+    pub keeps_checkpoint: bool,
     /// A job to run. Report its result with `HostCore::job_finished`.
     pub job: Option<MachineJob>,
     /// The export that belongs to [`Effects::checkpoint`].
@@ -53,6 +56,10 @@ impl<C: Responders> HostCore<C> {
             note: note.map(|note| Box::new(note.clone())),
             reads_approval: std::mem::take(&mut self.wants_approval),
             rewinds: std::mem::take(&mut self.wants_rewind),
+            keeps_checkpoint: self
+                .edits
+                .as_mut()
+                .is_some_and(|it| std::mem::take(&mut it.wants_copy)),
             job: self.next_job(),
             export: checkpoint.and_then(|_| self.jobs.export.take()),
             review: checkpoint.and_then(|_| self.integrity.review()),

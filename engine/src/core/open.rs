@@ -109,7 +109,8 @@ impl<C: Responders> HostCore<C> {
         if let Some(reading) = clock.reading(now) {
             engine.queue(reading);
         }
-        Ok(Self {
+        let mut core = Self {
+            edits: state.application().map(|_| Default::default()),
             forwarder: Forwarder::new(&config, seed),
             batcher: Batcher::new(&config),
             admission: Admission::new(config),
@@ -131,6 +132,8 @@ impl<C: Responders> HostCore<C> {
             admin: Administration::new(node, seed),
             status,
             meter: Meter::default(),
-        })
+        };
+        core.keep_checkpoint_if_fields_drop();
+        Ok(core)
     }
 }

@@ -10,6 +10,7 @@ use super::condition::{Change, Dispute};
 use super::{Condition, FaultKind, Integrity, PeerMessage, Replica};
 use crate::frames::batcher::Allowance;
 use crate::state::GroupState;
+use crate::state::other_outcomes::OtherOutcomes;
 use crate::status::Status;
 
 /// Calls wait this long for the report that ends a dispute. After that, it counts as a tie.
@@ -44,6 +45,10 @@ impl Integrity {
             },
             must_advance: self.comparison.target().is_some(),
         }
+    }
+
+    pub(crate) fn last_confirmed(&self) -> Index {
+        self.confirmation.confirmed().index
     }
 
     /// Returns why the values cannot be compared on demand under the version `protocol`.
@@ -165,21 +170,32 @@ impl Integrity {
             if !self.note.differs {
                 self.change_note().differs = true;
             }
-            self.change(Change::Tie(format!(
-                "the histories of {} differ, and none has a majority: {hashes}; start the other \
+            let tie = format!(
+                "the histories of {} differ, and none has a majority: {hashes}{}; start the other \
                  voters, or stop the node that is wrong, and run `quorate repair` on it",
-                self.group
-            )));
+                self.group, state.departure.after_suspects
+            );
+            if self.condition.tie().is_none() {
+                tracing::error!(target: "quorate::fault", "{} serves nothing: {tie}", status.node);
+            }
+            self.change(Change::Tie(tie));
         }
     }
 
     /// Stops the replica, because its history differs from the recorded one.
     pub(super) fn diverged(&mut self, cause: String, Replica { state, status, .. }: Replica<'_>) {
         if self.keeps_notes && status.has_others() {
-            self.step_aside(state.applied(), self.with_consequences(&cause, state));
-        } else {
-            self.fail(FaultKind::Diverged, cause);
+            return self.step_aside(state.applied(), self.with_consequences(&cause, state));
         }
+        let way_out = state.departure.first.as_ref().filter(|_| status.is_alone()).map(|other| {
+            let (id, consequences) = (other.id(), OtherOutcomes::CONSEQUENCES);
+            format!(
+                "{other}: {HISTORY_ADVICE}. Or go on with the outcomes of this program: \
+                 `NodeBuilder::accept_other_outcomes(\"{id}\")` or `quorate recover \
+                 --accept-other-outcomes {id}` copies the data first. {consequences}"
+            )
+        });
+        self.fail(FaultKind::Diverged, way_out.unwrap_or(cause));
     }
 
     /// Stops the replica, and keeps a restart from serving the state at `index`.
@@ -195,8 +211,9 @@ impl Integrity {
         let first = self.confirmation.confirmed().index.max(state.witnessed()) + 1;
         let (first, last) = (state.position_of(first, 0), state.applied());
         format!(
-            "{cause}. Its answers from {first} to the end of batch {last} may have been wrong; \
-             {REPAIR}"
+            "{cause}. Its answers from {first} to the end of batch {last} may have been wrong{}; \
+             {REPAIR}",
+            state.departure.after_suspects
         )
     }
 }

@@ -1,6 +1,6 @@
 //! The state of a group without an engine, which applies stored batches.
 
-use quorate_driver_api::{BatchDecoder, DecodedBatch, ProtocolVersion, StateHash};
+use quorate_driver_api::{BatchDecoder, DecodedBatch, HistoryHash, ProtocolVersion, StateHash};
 use quorate_replicator::{
     Commit, Decision, Frame, FrameRole, GroupId, LogTime, NodeId, Position, Rejection, Reply,
     RestoreError, StateMachine, Timeline,
@@ -15,6 +15,7 @@ use crate::hand_over::{self, HandOver, HandOverError};
 use crate::panics::{catch_panic, panic_at};
 use crate::start::StoredCheckpoint;
 use crate::state::apply::apply;
+use crate::state::other_outcomes::OtherOutcomes;
 use crate::state::sessions::SessionLimits;
 use crate::state::{FIRST_EPOCH, GroupState};
 
@@ -64,6 +65,21 @@ impl ReplayReplica {
     /// Returns the timeline of the state.
     pub const fn timeline(&self) -> Timeline {
         self.state.timeline()
+    }
+
+    /// Lets [`advance`](Self::advance) go on when the history differs from the recorded one.
+    pub const fn tolerate_other_outcomes(&mut self) {
+        self.state.departure.is_tolerated = true;
+    }
+
+    /// Compares the history with a hash that was recorded for the last applied index.
+    pub fn compare_history(&mut self, history: StateHash) {
+        self.state.check_witness(&HistoryHash { index: self.applied(), history });
+    }
+
+    /// Returns where the history has first differed from the recorded one.
+    pub const fn other_outcomes(&self) -> Option<&OtherOutcomes> {
+        self.state.departure.first.as_ref()
     }
 
     /// Applies the next entry as a node does.

@@ -30,7 +30,7 @@ pub(crate) enum ApplyError {
     Unreadable { index: Index, error: BatchError },
     #[error(
         "index {index} contains a frame that this version does not support: {reason}; upgrade \
-         this node to continue"
+         this node to continue, or undo the edit after which it cannot read the frame"
     )]
     Unsupported { index: Index, reason: String },
     #[error("{0}")]

@@ -84,6 +84,9 @@ impl Rounds {
         for fetch in slot.effects.fetches.drain(..) {
             self.fetches.submit((group, fetch));
         }
+        if let (true, Some(worker)) = (duties.keeps_checkpoint, &mut self.checkpoints) {
+            worker.submit(CheckpointWork::Keep(group));
+        }
         // Store before installing: a checkpoint from this turn is older than the snapshot.
         if let (Some(job), Some(worker)) = (slot.effects.checkpoint.take(), &mut self.checkpoints) {
             worker.submit(CheckpointWork::Store(group, job, duties.export, duties.review));

@@ -185,7 +185,10 @@ fn as_text(
     if let Some(group) = groups.first() {
         lines.push(format!("positions    continue in epoch {}{compared}", group.position.epoch));
     }
-    if options.from_this_replica {
+    if options.accept_other_outcomes.is_some() {
+        lines.push(format!("effects      held until `{} type release-effects`", program::name()));
+    }
+    if options.from_this_replica || options.accept_other_outcomes.is_some() {
         lines.push(
             "timeline     new: revisions and fencing tokens jump, and backups need a new location"
                 .into(),
@@ -207,7 +210,10 @@ fn as_text(
             left.join(", ")
         ));
     }
-    lines.push(next(config, to));
+    lines.push(match from == to && !options.from_this_replica {
+        true => "next         start the node".into(),
+        false => next(config, to),
+    });
     lines.join("\n")
 }
 

@@ -1,4 +1,4 @@
-//! `quorate recover`: continues from one node after the loss of a quorum.
+//! `quorate recover`: continues from one node after the loss of a quorum, or with other outcomes.
 
 use quorate::builtin::{self, DataDirInfo, SwitchOptions};
 use quorate::{Config, Tolerance};
@@ -23,26 +23,32 @@ pub(crate) fn run(
     let info = info.ok_or_else(|| {
         Failure::data(format!("{directory} has no data; pass the survivor's --config"))
     })?;
-    if info.node != survivor {
+    if let Some(survivor) = survivor.filter(|it| *it != info.node) {
         return Err(Failure::usage(format!(
             "{directory} belongs to {}, and not to {survivor}; run this command on {survivor}, \
              with its --config",
             info.node
         )));
     }
-    if plug_ins::tolerance(&info.driver) == Some(Tolerance::SingleNode) && !info.is_damaged {
+    let is_whole =
+        plug_ins::tolerance(&info.driver) == Some(Tolerance::SingleNode) && !info.is_damaged;
+    if is_whole && arguments.accept_other_outcomes.is_none() {
         return Err(Failure::usage(format!(
             "{directory} has driver {}, which needs no quorum; start the node",
             info.driver
         )));
     }
-    let to = next_driver(&info.driver);
-    warn(&info);
-    if !arguments.accept_data_loss {
-        return Err(Failure::usage("nothing was changed; to recover, add --accept-data-loss"));
+    let may_lose_data = survivor.is_some() && !is_whole;
+    if may_lose_data {
+        warn(&info);
+        if !arguments.accept_data_loss {
+            return Err(Failure::usage("nothing was changed; to recover, add --accept-data-loss"));
+        }
     }
+    let to = if may_lose_data { next_driver(&info.driver) } else { &info.driver };
     let mut options = SwitchOptions::default();
-    (options.from_this_replica, options.allow_same_driver) = (true, true);
+    (options.from_this_replica, options.allow_same_driver) = (may_lose_data, true);
+    options.accept_other_outcomes.clone_from(&arguments.accept_other_outcomes);
     options.backup.clone_from(&arguments.backup);
     let (machine, clock) = arguments.jump.machine(machine)?;
     let switched =

@@ -26,7 +26,8 @@ pub(crate) async fn run(
     arguments: &RestoreArgs,
     output: Output,
 ) -> Result<Exit, Failure> {
-    let RestoreArgs { url, id, at, keep_identity, revoked, jump } = arguments;
+    let RestoreArgs { url, id, at, keep_identity, revoked, accept_other_outcomes, jump } =
+        arguments;
     let (machine, clock) = jump.machine(machine)?;
     let read = |file: &std::path::Path| {
         revoked::parse(file, &std::fs::read_to_string(file).map_err(|it| Failure::file(file, &it))?)
@@ -36,6 +37,7 @@ pub(crate) async fn run(
     options.point =
         id.map(RestorePoint::Backup).or_else(|| at.map(RestorePoint::Moment)).unwrap_or_default();
     options.keep_identity = *keep_identity;
+    options.accept_other_outcomes.clone_from(accept_other_outcomes);
     options.drivers = plug_ins::drivers().clone();
     options.machine = Some(Arc::new(machine.offline(&config)));
     let repository = Repository::open(url).map_err(failure)?;

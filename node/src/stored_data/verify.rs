@@ -33,6 +33,14 @@ pub(crate) fn run(config: &Config, machine: &Machine, output: Output) -> Result<
         },
         || {
             let mut parts = Vec::from_iter(reports.iter().map(as_text));
+            parts.extend(reports.iter().filter_map(|it| {
+                Some(format!(
+                    "edited       this program does not reproduce the log of {} below its \
+                     checkpoint, which a start does not need: {}",
+                    it.group,
+                    it.outdated_log.as_ref()?
+                ))
+            }));
             parts.extend((!has_inventory).then(|| WITHOUT_INVENTORY.into()));
             format!("all stored data is intact\n{}", parts.join("\n"))
         },
@@ -51,6 +59,7 @@ fn as_json(report: &VerifyReport) -> Value {
         "applied": report.applied,
         "history": hex(&report.history),
         "sessions": report.sessions,
+        "outdated_log": report.outdated_log,
     })
 }
 

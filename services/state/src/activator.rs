@@ -156,6 +156,10 @@ async fn settle(
     let peers = group.peers.iter().map(|peer| peer.node);
     let members: BTreeSet<_> =
         group.members.iter().chain(&group.learners).copied().chain(peers).collect();
+    if !members.contains(&node) {
+        // Two future validators would keep erasing each other's announcements.
+        return Ok(Progress::Waiting);
+    }
     // Waiting needs no barrier, which would keep idle groups awake. The end needs one, because this
     // node may have announced another program since the state that it has.
     for consistency in [Consistency::Local, Consistency::Linearizable] {

@@ -11,6 +11,7 @@ mod commands;
 mod effects;
 mod place;
 mod retries;
+mod since;
 mod state;
 mod types;
 mod untyped;

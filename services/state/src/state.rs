@@ -1,5 +1,6 @@
 //! The handle of one value.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use serde_bytes::{ByteBuf, Bytes as ByteString};
 use crate::commands::{Commands, Select, cursor_after};
 use crate::place::Place;
 use crate::retries::in_time;
+use crate::since::ActiveVersion;
 use crate::untyped::Untyped;
 
 /// The value of the type `T` in one namespace, on a node or through a client.
@@ -23,25 +25,38 @@ use crate::untyped::Untyped;
 /// number of tasks can share or clone a handle.
 pub struct State<T> {
     untyped: Untyped,
+    active: ActiveVersion,
     of: PhantomData<fn() -> T>,
 }
 
 impl<T: Replicated> State<T> {
     /// Creates a handle that uses the session and the rights of `kv`.
     pub fn new(kv: Kv, namespace: &ShardKey) -> Self {
-        Self { untyped: Untyped::new(kv, namespace, T::NAME), of: PhantomData }
+        Self {
+            untyped: Untyped::new(kv, namespace, T::NAME),
+            active: ActiveVersion::default(),
+            of: PhantomData,
+        }
     }
 
     /// Returns a handle whose calls give up after `within`. The default is ten seconds.
     #[must_use]
     pub fn within(&self, within: Duration) -> Self {
-        Self { untyped: self.untyped.clone().within(within), of: PhantomData }
+        Self {
+            untyped: self.untyped.clone().within(within),
+            active: self.active.clone(),
+            of: PhantomData,
+        }
     }
 
     /// Returns a handle whose reads and queries have this consistency. The default is linearizable.
     #[must_use]
     pub fn consistency(&self, consistency: Consistency) -> Self {
-        Self { untyped: self.untyped.clone().consistency(consistency), of: PhantomData }
+        Self {
+            untyped: self.untyped.clone().consistency(consistency),
+            active: self.active.clone(),
+            of: PhantomData,
+        }
     }
 
     /// Returns a handle for one command that is applied at most once for `key`, such as the number
@@ -83,8 +98,14 @@ impl<T: Replicated> State<T> {
     /// Dropping the future leaves the outcome unknown. A command [with a key](Self::with_key)
     /// can then be repeated.
     pub async fn propose(&self, command: T::Command) -> Result<T::Reply, Error> {
-        let command = wire::Request::of(&command)?;
-        wire::decode(&self.untyped.propose(command).await?).map_err(wire::reply_lost)
+        let (since, command) = (T::since(&command), wire::Request::of(&command)?);
+        let mut untyped = Cow::Borrowed(&self.untyped);
+        if !self.active.has_reached(since) {
+            let Untyped { kv, namespace, options, .. } = &self.untyped;
+            let wait = self.active.wait::<T>(since, (kv, namespace), options.within);
+            untyped.to_mut().options.within = Box::pin(wait).await?;
+        }
+        wire::decode(&untyped.propose(command).await?).map_err(wire::reply_lost)
     }
 
     /// Continues the [proposal](Self::propose) that has failed with `error`, under the same id.
@@ -277,7 +298,7 @@ pub(crate) fn decode_answer<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Err
 
 impl<T> Clone for State<T> {
     fn clone(&self) -> Self {
-        Self { untyped: self.untyped.clone(), of: PhantomData }
+        Self { untyped: self.untyped.clone(), active: self.active.clone(), of: PhantomData }
     }
 }
 

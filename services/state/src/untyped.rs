@@ -285,8 +285,19 @@ fn reply_of(written: Result<Option<ByteBuf>, KvError>) -> Result<Vec<u8>, Error>
     match written {
         Ok(reply) => reply.map(ByteBuf::into_vec).ok_or_else(wire::reply_too_large),
         Err(error) if error.kind() == ErrorKind::ReplyLost => Err(wire::reply_lost(error)),
+        Err(KvError::Session(error @ SessionError::Propose(ProposeError::TooLarge { .. }))) => {
+            Err(KvError::Session(with_size_hint(error)).into())
+        }
         Err(error) => Err(not_active(&error).map(not_active_error).unwrap_or_else(|| error.into())),
     }
+}
+
+/// Names the usual cause of a command that is larger than its author expects.
+pub(crate) fn with_size_hint(mut error: SessionError) -> SessionError {
+    if let SessionError::Propose(ProposeError::TooLarge { what, .. }) = &mut error {
+        *what += " (a `Vec<u8>` takes up to twice as many as `quorate::Bytes`)";
+    }
+    error
 }
 
 /// Returns the error of a command that its group has not accepted in time.

@@ -98,7 +98,7 @@ impl Guards {
     /// As [`StateMachine::knows`]. The caller checks that a command can be decoded.
     pub fn knows(&self, frame: &Frame) -> Result<(), String> {
         let Ok(Some(command)) = self.command_in(frame) else { return self.machine.knows(frame) };
-        crate::state::hidden_fields::check(self.own(), &self.machine.core.types.group, command)
+        crate::state::hidden_fields::check(self.own(), &self.machine.core.types, command)
     }
 
     /// As [`StateMachine::validate`].
@@ -196,6 +196,11 @@ impl Guards {
     /// Returns the checkpoint pairs of the guards that may have changed since the last call.
     pub fn take_changes(&mut self) -> Option<CheckpointPairs> {
         std::mem::take(&mut self.has_changed).then(|| self.machine.begin_checkpoint())
+    }
+
+    /// As [`Application::restored_under`].
+    pub fn restored_under(&mut self, protocol: u8) {
+        self.machine.restored_under(protocol);
     }
 
     /// As [`StateMachine::restore`], also after a panic of a command.

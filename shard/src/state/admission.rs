@@ -78,6 +78,13 @@ pub(crate) fn check_command(
 /// part of the command that they may not know.
 fn check_others(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), String> {
     let (catalog, unknown) = (types.catalog(), Schema::default());
+    let version = catalog.version(own.name);
+    if version < own.version()
+        && let Ok(since) = (own.since)(command)
+        && since > version
+    {
+        return Err(format!("the additions of version {since}"));
+    }
     let is_newer =
         catalog.active.get(own.name).is_some_and(|it| it.version < own.definition.version);
     let active = match catalog.shape(own.name) {

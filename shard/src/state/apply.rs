@@ -68,6 +68,7 @@ impl<'a> TypeOperation<'a> {
     }
 
     fn manage(self, kind: u16, body: &[u8], answer: &mut Vec<u8>) -> Result<(), Refusal> {
+        // `knows` has checked whether a definition may have commands that this program lacks.
         match kind {
             REMOVE => self.remove(decode_body::<(_,)>(body)?.0, answer),
             ANNOUNCE => {
@@ -81,7 +82,7 @@ impl<'a> TypeOperation<'a> {
             }
             ACTIVATE => {
                 let (name, definition): (_, Definition) = decode_body(body)?;
-                if let Err(problem) = self.registry.check(name, &definition, None) {
+                if let Err(problem) = self.registry.check(name, &definition, None, true) {
                     // A refusal would differ from the result on the other nodes.
                     panic!("{problem}");
                 }
@@ -107,7 +108,7 @@ impl<'a> TypeOperation<'a> {
                 let (name, definition, shape) = wire::read_definition(body)?;
                 // Panic instead of refusing, because a refusal would differ from the result on
                 // other nodes.
-                let own = self.registry.check(name, &definition, Some(&shape));
+                let own = self.registry.check(name, &definition, Some(&shape), true);
                 let own = own.unwrap_or_else(|problem| panic!("{problem}"));
                 self.core.types.defined.push((own.name, definition, shape));
                 self.changed_catalog(body, answer)
@@ -150,6 +151,7 @@ impl<'a> TypeOperation<'a> {
         let is_new = self.state.values.get(own.name).is_none();
         let value = (self.shard.key().clone(), own.name);
         let task = effect.map_or(Task::Command(self.position.slot), Task::Completion);
+        self.core.types.recent.add(self.position.index, own.name, Some(command));
         let runs = self.core.types.steps.begin(task, value);
         let applied = self.run(Some((own.name, &circumstances)), is_new, answer, |context| {
             match effect {

@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
 use bytes::Bytes;
+use quorate_replicator::application::DroppedFields;
 use quorate_replicator::{NodeId, ShardKey, TimelineId};
 use serde::{Deserialize, Serialize};
 
@@ -149,6 +150,11 @@ impl Catalog {
         self.announced.values().filter_map(|types| types.get(name)).any(|it| it.version != active)
     }
 
+    /// Returns whether the last announcement has named a single member.
+    pub(super) fn is_alone(&self) -> bool {
+        self.announced.len() == 1
+    }
+
     /// Returns the shape of the active version of a type, if the group has recorded it.
     pub(super) fn shape(&self, name: &str) -> Option<&Shape> {
         let version = self.active.get(name)?.version;
@@ -191,6 +197,8 @@ pub(crate) struct GroupTypes {
     /// Describes the first unstable encoding that was found. It is never cleared, because only a
     /// change of the program can fix it.
     pub(crate) unstable: OnceLock<String>,
+    /// What the restored checkpoint has, and this program drops.
+    pub(crate) dropped: OnceLock<DroppedFields>,
 }
 
 /// The outboxes that have effects, each with when this node last saw it advance.

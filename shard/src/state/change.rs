@@ -59,6 +59,7 @@ pub(super) fn deadline(key: &[u8], context: &mut ShardContext<'_>) {
     let version = core.types.group.catalog().active[name].version;
     let circumstances = Context::new(shard.key().clone(), core.types.before_batch, now);
     let circumstances = circumstances.with_version(version).of_type(name, core.protocol);
+    core.types.recent.add(core.types.before_batch.index + 1, name, None);
     held.value.handle_deadline(&circumstances);
     changed(key, |next| if next > now { next } else { now.plus_ms(DEADLINE_PAUSE_MS) }, context);
     outbox::store(name, &circumstances, context);
@@ -78,6 +79,7 @@ pub(super) fn migration(
         let held = state.values.get_mut(name.as_bytes()).expect("the namespace has this value");
         let circumstances =
             Context::new(shard.key().clone(), position, now).of_type(name, core.protocol);
+        core.types.recent.add(position.index, name, None);
         held.value.migrate(from, to, circumstances.clone());
         changed(name.as_bytes(), |deadline| deadline, context);
         outbox::store(name, &circumstances, context);

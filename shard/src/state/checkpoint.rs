@@ -10,6 +10,7 @@ use super::catalog::{Catalog, Definition, GroupTypes, Shape, ValueId};
 use super::encoding::{Encoding, TRIALS_FROM_PROTOCOL};
 use super::guard::{catching, on_deep_stack};
 use super::image::Sketch;
+use super::recent_steps::RecentSteps;
 use super::steps::Steps;
 use super::stored::{self, Stored};
 use crate::checkpoint::layout;
@@ -23,6 +24,9 @@ pub(crate) struct TypesState {
     /// The position that precedes the frames of the current batch.
     pub(crate) before_batch: Position,
     pub(crate) steps: Steps,
+    pub(crate) recent: RecentSteps,
+    /// The protocol version of the restored checkpoint, or 0.
+    pub(crate) restored_under: u8,
     /// The encoding of the marked values in checkpoints.
     pub(super) marked: Encoding,
     /// The types that become active at the end of the current batch.
@@ -44,6 +48,8 @@ impl TypesState {
             group: Arc::default(),
             before_batch: Position::origin(GroupId::new(0)),
             steps: Steps::default(),
+            recent: RecentSteps::default(),
+            restored_under: 0,
             marked: Encoding::Guessed,
             defined: Vec::new(),
             changed: BTreeMap::new(),
@@ -80,6 +86,11 @@ impl TypesState {
     /// Returns whether the next checkpoint encodes a value, whose size is unknown until then.
     pub(crate) fn has_changed_values(&self) -> bool {
         !self.changed.is_empty()
+    }
+
+    /// Returns whether the group has reached protocol version 6.
+    pub(super) fn has_trials(&self) -> bool {
+        self.marked == Encoding::Marked || self.restored_under >= TRIALS_FROM_PROTOCOL
     }
 
     /// Returns whether a type becomes active at the end of the current batch.

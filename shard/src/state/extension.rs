@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 
 use super::catalog::{Definition, GroupTypes};
+use super::checkpoint::TypesState;
 use super::registry::Registry;
 use super::row::{self, TABLE};
 use super::wire::{
@@ -23,10 +24,11 @@ impl TypesExtension {
     /// Checks that this program can apply an operation as the other members do.
     pub(crate) fn check_known(
         &self,
-        types: &GroupTypes,
+        types: &TypesState,
         kind: u16,
         body: &[u8],
     ) -> Result<(), String> {
+        let is_alone = || types.group.catalog().is_alone();
         // A malformed body is malformed in every version, and is refused when it is applied.
         match kind {
             COMMAND | COMPLETE_EFFECT => {
@@ -41,10 +43,10 @@ impl TypesExtension {
                 hidden_fields::check(own, types, command)
             }
             ACTIVATE => decode_body(body).map_or(Ok(()), |(name, it): (_, Definition)| {
-                self.0.check(name, &it, None).map(drop)
+                self.0.check(name, &it, None, is_alone()).map(drop)
             }),
             DEFINE => wire::read_definition(body).map_or(Ok(()), |(name, it, shape)| {
-                self.0.check(name, &it, Some(&shape)).map(drop)
+                self.0.check(name, &it, Some(&shape), is_alone()).map(drop)
             }),
             _ => Ok(()),
         }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_replicator::msgpack::{Form, Outline};
 
-use super::catalog::GroupTypes;
+use super::checkpoint::TypesState;
 use super::encoding::Encoding;
 use super::fields::{Fields, TRIALS_MAX, is_blank};
 use super::registry::Type;
@@ -15,12 +15,13 @@ use super::request::LACKS_FIELD;
 
 /// Checks a command that this program can decode. A command that a node with the same program has
 /// admitted always passes.
-pub(crate) fn check(own: &Type, types: &GroupTypes, command: &[u8]) -> Result<(), String> {
-    if !own.hides_fields || Encoding::of(command) == Encoding::Plain {
+pub(crate) fn check(own: &Type, types: &TypesState, command: &[u8]) -> Result<(), String> {
+    // Programs before protocol version 6 have admitted such commands, and their logs must replay.
+    if !own.hides_fields || !types.has_trials() || Encoding::of(command) == Encoding::Plain {
         return Ok(());
     }
     // A later version may drop a field on purpose, and admits a new one only with its default.
-    let catalog = types.catalog();
+    let catalog = types.group.catalog();
     if own.version() > catalog.version(own.name) || catalog.is_mixed(own.name) {
         return Ok(());
     }

@@ -11,15 +11,17 @@
 mod entries;
 
 use std::any::{Any, TypeId};
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use quorate_replicator::msgpack::{MARK, split_at_extensions};
+use quorate_replicator::msgpack::{MARK, recording_ignored, split_at_extensions};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::catalog::short_hash;
+use super::dropped_fields;
 use super::encoding::draft::Draft;
 use super::encoding::findings::Findings;
 use super::encoding::tree::Tree;
@@ -232,16 +234,31 @@ impl fmt::Debug for Image {
     }
 }
 
-/// Decodes a value from its pairs, and returns it with its image. `marked` is the encoding of the
-/// checkpoint's marked values.
+/// Decodes a value from its pairs, and returns it with its image and its
+/// [dropped fields](dropped_fields). `marked` is the encoding of the checkpoint's marked values.
 pub(super) fn restore<T: Serialize + DeserializeOwned>(
     pairs: &Arc<Pairs>,
     marked: Encoding,
-) -> Result<(T, Image), String> {
+) -> Result<(T, Image, Vec<String>), String> {
     let fields = fields_of(pairs);
-    let value = decode(&fields, pairs)?;
     let encoding = if Encoding::of(&fields) == Encoding::Plain { Encoding::Plain } else { marked };
-    Sketch::of(&value, encoding)?.finish().map(|image| (value, image))
+    let whole = joined(&fields, pairs)?;
+    let (value, ignored) = recording_ignored(|| decode_joined::<T>(&whole, pairs));
+    let value = value?;
+    let image = Sketch::of(&value, encoding)?.finish()?;
+    if ignored.is_empty() {
+        return Ok((value, image, Vec::new()));
+    }
+    let again = image.pairs()?;
+    let written = joined(&image.fields, &again)?;
+    let dropped = dropped_fields::find(&parts(&whole, pairs), &ignored, &parts(&written, &again));
+    Ok((value, image, dropped))
+}
+
+/// Returns all that [`decode_joined`] reads.
+fn parts<'a>(whole: &'a [u8], pairs: &'a Pairs) -> Vec<&'a [u8]> {
+    let entries = pairs.range(pair_key(1, &[])..).map(|(_, entry)| &entry[..]);
+    entries.filter(|_| Encoding::of(whole) == Encoding::Plain).chain([whole]).collect()
 }
 
 fn fields_of(pairs: &Pairs) -> Vec<u8> {
@@ -249,11 +266,22 @@ fn fields_of(pairs: &Pairs) -> Vec<u8> {
 }
 
 fn decode<T: DeserializeOwned>(fields: &[u8], entries: &Arc<Pairs>) -> Result<T, String> {
+    decode_joined(&joined(fields, entries)?, entries)
+}
+
+/// Returns marked fields with their entries, and plain ones as they are.
+fn joined<'a>(fields: &'a [u8], entries: &Pairs) -> Result<Cow<'a, [u8]>, String> {
     match Encoding::of(fields) {
-        Encoding::Plain => {
-            stored_map::restoring(entries, || decode_nested(fields, STORED_DEPTH_MAX))
-        }
-        _ => decode_nested(&with_entries(fields, entries)?, STORED_DEPTH_MAX),
+        Encoding::Plain => Ok(fields.into()),
+        _ => with_entries(fields, entries).map(Cow::from),
+    }
+}
+
+fn decode_joined<T: DeserializeOwned>(whole: &[u8], entries: &Arc<Pairs>) -> Result<T, String> {
+    let decode = || decode_nested(whole, STORED_DEPTH_MAX);
+    match Encoding::of(whole) {
+        Encoding::Plain => stored_map::restoring(entries, decode),
+        _ => decode(),
     }
 }
 

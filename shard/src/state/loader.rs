@@ -6,6 +6,7 @@ use quorate_replicator::{RestoreError, ShardKey};
 
 use super::catalog::{Catalog, describe};
 use super::checkpoint::TypesState;
+use super::dropped_fields::Collected;
 use super::encoding::Encoding;
 use super::guard::on_deep_stack;
 use super::outbox;
@@ -27,11 +28,18 @@ pub(crate) struct ValueLoader<'a> {
     /// The values that are not decoded yet. The last may be incomplete.
     pending: Vec<(Arc<Shard>, &'a Type, Pairs)>,
     pending_bytes: usize,
+    dropped: Collected,
 }
 
 impl<'a> ValueLoader<'a> {
     pub(crate) fn new(registry: &'a Registry) -> Self {
-        Self { registry, types: TypesState::new(), pending: Vec::new(), pending_bytes: 0 }
+        Self {
+            registry,
+            types: TypesState::new(),
+            pending: Vec::new(),
+            pending_bytes: 0,
+            dropped: Collected::default(),
+        }
     }
 
     pub(crate) fn catalog(&mut self, value: &[u8]) -> Result<(), RestoreError> {
@@ -41,7 +49,9 @@ impl<'a> ValueLoader<'a> {
             )
         })?;
         for (name, active) in &catalog.active {
-            self.registry.check(name, active, catalog.shape(name)).map_err(RestoreError::new)?;
+            self.registry
+                .check(name, active, catalog.shape(name), catalog.is_alone())
+                .map_err(RestoreError::new)?;
         }
         if catalog.shapes.has_tried_values {
             self.types.marked = Encoding::Marked;
@@ -90,7 +100,8 @@ impl<'a> ValueLoader<'a> {
                 "this program cannot decode {value}: {problem}; {ADD_DEFAULTS}"
             ))
         };
-        let (value, image) = (own.restore)(&pairs, self.types.marked).map_err(unreadable)?;
+        let (value, image, dropped) =
+            (own.restore)(&pairs, self.types.marked).map_err(unreadable)?;
         let mut state = shard.state.write().unwrap_or_else(PoisonError::into_inner);
         let row = state.cold.is_none().then(|| state.row(TABLE, own.name.as_bytes())).flatten();
         if !row.is_some_and(|row| row::is_valid(row.view())) || state.values.get(id.1).is_some() {
@@ -98,6 +109,7 @@ impl<'a> ValueLoader<'a> {
         }
         state.values.insert(own.name, value, image.encoding());
         let TypesState { group, stored, corrections, .. } = &mut self.types;
+        self.dropped.add(own.name, own.version() > group.catalog().version(own.name), dropped);
         outbox::list(group, own.name, shard.key(), ShardView { state: &state });
         group.with_usage(own.name, |usage| usage.values += 1);
         let mut stored = stored.lock().unwrap_or_else(PoisonError::into_inner);
@@ -118,6 +130,10 @@ impl<'a> ValueLoader<'a> {
             {
                 return Err(damaged("value", shard.key()));
             }
+        }
+        if let Some(dropped) = self.dropped.finish() {
+            tracing::warn!("{}", dropped.description);
+            self.types.group.dropped.get_or_init(|| dropped);
         }
         Ok(self.types)
     }

@@ -24,7 +24,7 @@ use crate::limits::{COMMANDS_MAX, DEFAULT_BYTES_MAX, TYPE_NAME_BYTES_MAX, TYPES_
 pub(super) const ADD_DEFAULTS: &str = "if another version of the program has stored it, give new \
     fields a `#[serde(default)]`, and keep the names and types of the others";
 
-type Restore = fn(&Arc<Pairs>, Encoding) -> Result<(Box<dyn Value>, Image), String>;
+type Restore = fn(&Arc<Pairs>, Encoding) -> Result<(Box<dyn Value>, Image, Vec<String>), String>;
 
 /// Decodes a default, or returns that of this program.
 type Create = fn(Option<&[u8]>) -> Result<Box<dyn Value>, String>;
@@ -52,6 +52,7 @@ pub(crate) struct Type {
     create: Create,
     pub(super) restore: Restore,
     pub(super) check_command: fn(&[u8]) -> Result<(), String>,
+    pub(super) since: fn(&[u8]) -> Result<u32, String>,
     pub(super) answer: Answer,
 }
 
@@ -92,9 +93,10 @@ impl Type {
             },
             restore: |pairs, marked| {
                 image::restore::<T>(pairs, marked)
-                    .map(|(value, image)| (Box::new(value) as _, image))
+                    .map(|(value, image, dropped)| (Box::new(value) as _, image, dropped))
             },
             check_command: |command| decode_request::<T::Command>(command).map(drop),
+            since: |command| decode_request(command).map(|it| T::since(&it)),
             answer: Box::new(move |value, name, query, is_compared| {
                 let value = (value as &dyn Any).downcast_ref().expect("a name has one type");
                 Some(answers.get(name)?(value, query, is_compared))
@@ -189,18 +191,27 @@ impl Registry {
     }
 
     /// Checks that this program has everything that a group with this active definition needs.
+    ///
+    /// A new version may drop a command if the group `is_alone`. The definition still lists that
+    /// command afterwards, but the shape does not.
     pub(super) fn check(
         &self,
         name: &str,
         active: &Definition,
         shape: Option<&Shape>,
+        is_alone: bool,
     ) -> Result<&Type, String> {
         let own = self.get(name)?;
         let Definition { version, commands } = &own.definition;
         // A later version may drop a field on purpose.
         let same_version = shape.filter(|shape| shape.version == *version);
         let field = same_version.and_then(|shape| own.shape.commands.lacks(&shape.commands));
-        let lacks = match (active.commands.difference(commands).next(), field) {
+        let is_newer = *version > active.version;
+        let is_needed = |command: &&String| {
+            let is_dropped = |shape: &Shape| shape.commands.lacks_variant(command);
+            !(shape.is_some_and(is_dropped) || is_newer && is_alone && is_dropped(&own.shape))
+        };
+        let lacks = match (active.commands.difference(commands).find(is_needed), field) {
             _ if *version < active.version => format!("version {}", active.version),
             (Some(command), _) => format!("the command `{command:.64}`"),
             (None, Some(field)) => format!("`{field:.64}` in the commands"),
@@ -214,10 +225,18 @@ impl Registry {
                 });
             }
         };
-        Err(format!(
-            "the group uses {lacks} of type `{name}`, which this program lacks; run the newest \
-             version of the program"
-        ))
+        let advice = match (is_newer, is_alone) {
+            _ if *version < active.version => "run the newest version of the program",
+            (true, true) => "keep `Command` an ordinary enum",
+            (true, false) => "keep it, because other members of a cluster may still send it",
+            (false, true) => {
+                "keep it, or its name as `#[serde(alias = \"…\")]`; to drop it, raise `VERSION`"
+            }
+            (false, false) => {
+                "run a program that has it, or that has its name as `#[serde(alias = \"…\")]`"
+            }
+        };
+        Err(format!("the group uses {lacks} of type `{name}`, which this program lacks; {advice}"))
     }
 }
 

@@ -51,6 +51,16 @@ pub trait Replicated: Default + Serialize + DeserializeOwned + Send + Sync + 'st
     /// Applies a command, exactly once and in the same order on every node.
     fn apply(&mut self, command: Self::Command, context: &Context) -> Self::Reply;
 
+    /// Returns the [`VERSION`](Self::VERSION) that has introduced the variants and fields which
+    /// this command uses. The command waits until its group has switched to that version.
+    ///
+    /// Implement it for what nodes cannot see by themselves: a new part within `flatten`, or within
+    /// a tagged or untagged enum.
+    fn since(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
+    }
+
     /// Returns when [`on_deadline`](Self::on_deadline) is to be called. The node asks after every
     /// change, so this must be cheap.
     fn next_deadline(&self) -> Option<LogTime> {

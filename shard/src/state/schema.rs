@@ -128,6 +128,11 @@ impl Schema {
         }
     }
 
+    /// Returns whether the type is known to be an enum without this variant.
+    pub(super) fn lacks_variant(&self, name: &str) -> bool {
+        matches!(self.node(0), Node::Enum(variants) if !variants.contains_key(name))
+    }
+
     /// Returns a field or variant of `other` that this schema is known to lack.
     pub(super) fn lacks<'a>(&'a self, other: &'a Self) -> Option<&'a str> {
         let (mut seen, mut pending) = (BTreeSet::new(), vec![(0, 0)]);

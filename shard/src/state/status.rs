@@ -39,6 +39,9 @@ pub struct TypeStatus {
     /// Absent in the status of a node of release c047a83a.
     #[serde(default)]
     pub(super) shape: Option<ShapeStatus>,
+    /// The active commands that this program has dropped.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) dropped_commands: Vec<String>,
 }
 
 /// The shape that a type has in this node's program.
@@ -96,6 +99,7 @@ pub(crate) fn of_group(
         let (shape, hash) = (catalog.shape(own.name), own.shape.hash);
         let same_shape =
             catalog.shapes.announced.iter().filter(|(_, it)| it.get(own.name) == Some(&hash));
+        let dropped = active.iter().flat_map(|it| it.commands.difference(&own.definition.commands));
         let mut status = TypeStatus {
             shape: Some(ShapeStatus {
                 hash,
@@ -114,6 +118,7 @@ pub(crate) fn of_group(
             values: usage.values,
             stored_bytes: usage.stored_bytes,
             is_database,
+            dropped_commands: dropped.cloned().collect(),
             definition: own.definition.clone(),
             announced: announced.map(|(node, it)| (*node, it.get(own.name).copied())).collect(),
         };

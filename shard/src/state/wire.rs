@@ -111,7 +111,10 @@ pub fn shape_announcement(node: NodeId, types: &[TypeStatus]) -> impl Serialize 
 
 /// Like [`activation_of`], but the group also records the type's shape, and migrates its values.
 pub fn definition_of(status: &TypeStatus) -> impl Serialize {
-    (&status.name, &status.definition, status.shape.as_ref().map(|shape| &shape.encoded))
+    // A group records a shape only if the definition lists all commands that it has ever had.
+    let mut definition = status.definition.clone();
+    definition.commands.extend(status.dropped_commands.iter().cloned());
+    (&status.name, definition, status.shape.as_ref().map(|shape| &shape.encoded))
 }
 
 /// Returns the operation with the [`definition_of`] `T`.

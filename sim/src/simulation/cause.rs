@@ -40,7 +40,7 @@ impl Cause {
             ),
             Self::Unstable => (
                 "a hash table or a lock that the encoding cannot handle",
-                "change the field that the problem names; see \"Encoding\" in docs/state.md",
+                "change the field that the problem names; see docs/encoding.md",
             ),
             Self::Unstorable => (
                 "a value that a checkpoint would not restore as it is",
@@ -61,12 +61,13 @@ impl Cause {
             ),
             Self::ChangedRule => (
                 "a rule or a reply that has changed without a new `VERSION`",
-                "raise `VERSION`, and keep the old behaviour while `context.version()` is below it",
+                "raise `VERSION`, and keep the old behaviour while `context.version()` is below \
+                 it; return it from `since` for a command with a new tagged or flattened part",
             ),
             Self::ChangedForm => (
                 "a value or a command that the other program cannot decode",
-                "give new fields a `#[serde(default)]`, rename nothing, and put a new variant \
-                 within a tagged or untagged enum into a new command",
+                "give new fields a `#[serde(default)]`, rename nothing, and declare a new \
+                 variant of a tagged or untagged enum with `since`",
             ),
             Self::Generator => {
                 ("the generator of commands", "see the location of the panic, printed above")

@@ -10,8 +10,8 @@ use crate::services::types::Generator;
 use crate::services::types::step::Simulated;
 use crate::services::types::view::View;
 
-/// Returns a command for a value of this program, and its description.
-type Draw = Box<dyn Fn(&mut Rng, &Shards, &ShardKey) -> (Request, String)>;
+/// Returns a command for a value of this program, the version that it needs, and its description.
+type Draw = Box<dyn Fn(&mut Rng, &Shards, &ShardKey) -> (Request, u32, String)>;
 
 pub(super) struct Program {
     pub(super) label: &'static str,
@@ -36,7 +36,7 @@ impl Program {
                 let command = command.expect("it is in memory");
                 let request =
                     Request::of(&command).unwrap_or_else(|error| panic!("{command:?}: {error}"));
-                (request, format!("{command:?}"))
+                (request, T::since(&command), format!("{command:?}"))
             }),
             view: |shards, namespace| {
                 shards.read_value(namespace, View::of::<T>).expect("it is in memory")

@@ -116,8 +116,12 @@ impl<'a> Run<'a> {
 
     fn propose(&mut self, namespace: &ShardKey) -> Result<(), Fault> {
         let [client, node] = [(); 2].map(|()| &self.replicas[self.rng.usize(..REPLICAS)]);
-        let (mut command, description) =
+        let (mut command, since, description) =
             (client.program.draw)(&mut self.rng, &client.shards, namespace);
+        if node.shards.types().iter().all(|it| it.active_version < Some(since)) {
+            self.coverage.count("commands refused until the activation");
+            return Ok(());
+        }
         loop {
             let body = (client.program.type_name, Bytes::copy_from_slice(command.bytes()));
             let (frame, machine) =

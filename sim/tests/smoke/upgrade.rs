@@ -251,23 +251,35 @@ impl Replicated for OldPayments {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Payments(u64);
+struct Payments<const SINCE: u32>(u64);
 
-impl Replicated for Payments {
+impl<const SINCE: u32> Replicated for Payments<SINCE> {
     const NAME: &str = "payments";
     const VERSION: u32 = 2;
     type Command = Payment;
     type Reply = ();
+
+    fn since(payment: &Payment) -> u32 {
+        if matches!(payment, Payment::Card) { SINCE } else { 1 }
+    }
 
     fn apply(&mut self, payment: Payment, _: &Context) {
         self.0 += u64::from(!matches!(payment, Payment::Other));
     }
 }
 
+fn new_variant<const SINCE: u32>() -> Simulation<Payments<SINCE>> {
+    let simulation =
+        Simulation::new(|_, _| Payment::Card).upgrade_from::<OldPayments>(|_, _| OldPayment::Cash);
+    simulation.driver(Driver::Local).seeds(0..3)
+}
+
 #[test]
-fn new_variant_that_the_old_program_takes_for_another_is_found() {
-    let simulation = Simulation::<Payments>::new(|_, _| Payment::Card)
-        .upgrade_from::<OldPayments>(|_, _| OldPayment::Cash);
-    let report = simulation.driver(Driver::Local).seeds(0..3).try_run().unwrap_err().to_string();
-    assert!(report.contains("a node that was upgraded later"), "{report}");
+fn new_variant_that_the_old_program_takes_for_another_needs_a_declaration() {
+    let report = new_variant::<1>().try_run().unwrap_err().to_string();
+    assert!(
+        report.contains("a node that was upgraded later") && report.contains("`since`"),
+        "{report}"
+    );
+    new_variant::<2>().run();
 }

@@ -141,7 +141,8 @@ pub enum DataDirError {
     /// The state belongs to another state machine, or to one with additional components.
     #[error(
         "the data directory belongs to state machine `{found}`, but this program has `{wanted}`: \
-         use the program that wrote it to open it, verify it or switch its driver"
+         use the program that wrote it to open it, verify it or switch its driver; \
+         `quorate_node::App` gives a program those commands, see \"Your own program\" in docs/cli.md"
     )]
     OtherMachine {
         /// The state machine in the manifest.

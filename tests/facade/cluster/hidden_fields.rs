@@ -20,6 +20,10 @@ struct Sale<P> {
 
 trait Price: Serialize + DeserializeOwned + Send + Sync + 'static {
     fn due(self) -> u64;
+
+    fn since(&self) -> u32 {
+        1
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -79,6 +83,10 @@ impl<P: Price, const V: u32> Replicated for Till<P, V> {
     const VERSION: u32 = V;
     type Command = Sale<P>;
     type Reply = ();
+
+    fn since(sale: &Sale<P>) -> u32 {
+        sale.price.since()
+    }
 
     fn apply(&mut self, Sale { price }: Sale<P>, _: &Context) {
         self.0 += price.due();
@@ -185,4 +193,55 @@ async fn new_version_may_drop_a_field() {
     for node in upgrade.cluster.nodes() {
         assert_eq!(total::<Gross, 2>(node).await, 9);
     }
+}
+
+/// Only its declaration shows that an amount of zero has a new meaning.
+#[derive(Serialize, Deserialize)]
+struct Declared {
+    amount: u64,
+}
+
+impl Price for Declared {
+    fn due(self) -> u64 {
+        self.amount.max(1)
+    }
+
+    fn since(&self) -> u32 {
+        1 + u32::from(self.amount == 0)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_and_node_hold_a_declared_command_until_its_version_is_active() {
+    let mut upgrade = Upgrade::new::<Till<Gross, 1>, Till<Declared, 2>>("raft", 3).await;
+    upgrade.upgrade(2).await;
+    upgrade.lead(2).await;
+    let [old, new] = nodes(&upgrade.cluster);
+    sell::<_, 2>(old, Declared { amount: 9 }).await.unwrap();
+    let early = [
+        sell::<_, 2>(old, Declared { amount: 0 }).await,
+        sell::<_, 1>(new, Gross { amount: 0 }).await,
+    ];
+    assert_eq!(early.map(|it| it.unwrap_err().kind()), [ErrorKind::Unavailable; 2]);
+    upgrade.upgrade(1).await;
+    upgrade.upgrade(3).await;
+    let [first] = nodes(&upgrade.cluster);
+    sell::<_, 2>(first, Declared { amount: 0 }).await.unwrap();
+    assert_eq!(total::<Declared, 2>(first).await, 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn log_before_protocol_6_replays_without_a_field() {
+    let has_started = AtomicBool::new(false);
+    let builder = Cluster::builder("raft", 1).shards(move |_, shards| {
+        match has_started.swap(true, Ordering::Relaxed) {
+            true => shards.register::<Till<Gross, 1>>(),
+            false => shards.register::<Till<Discounted, 1>>(),
+        }
+    });
+    let (mut cluster, id) =
+        (start(builder.configure(|it| it.node.protocol_max = 5)).await, NodeId::new(1));
+    sell::<_, 1>(cluster.node(id), Discounted { amount: 9, discount: 1 }).await.unwrap();
+    cluster.restart(id).await.unwrap();
+    assert_eq!(total::<Gross, 1>(cluster.node(id)).await, 9);
 }

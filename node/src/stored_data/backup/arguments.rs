@@ -29,10 +29,11 @@ init-cluster --from` grows. Writes after the backup are lost. A new timeline beg
 and fencing tokens jump, and further backups need a new location.";
 
 pub(crate) const RECOVER_HELP: &str = "\
-Example:
+Examples:
+  quorate recover --accept-other-outcomes g0/7/5be1a3c0      a single node, after an edit
   quorate recover --config n1/node.toml --survivor n1 --accept-data-loss
 
-Use this only if the disks of a majority are lost for good. Stop all nodes, and choose the one \
+Name a survivor only if the disks of a majority are lost for good. Stop all nodes, and choose the one \
 that has applied most. The command first copies the data directory, as `driver switch` does. A \
 new timeline begins: revisions and fencing tokens jump, and further backups need a new location.";
 
@@ -96,6 +97,9 @@ pub(crate) struct RestoreArgs {
     /// Refuse the keys in this revoked.txt of the cluster directory from the first start on
     #[arg(long, value_name = "FILE", requires = "keep_identity")]
     pub(crate) revoked: Option<PathBuf>,
+    /// Go on although this program gives stored commands other outcomes; the error names the ID
+    #[arg(long, value_name = "ID")]
+    pub(crate) accept_other_outcomes: Option<String>,
     #[command(flatten)]
     pub(crate) jump: JumpArgs,
 }
@@ -108,15 +112,18 @@ fn parse_moment(text: &str) -> Result<SystemTime, String> {
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
     /// The node that continues alone; the data directory must belong to it
-    #[arg(long, value_name = "NODE")]
-    pub(crate) survivor: NodeId,
+    #[arg(long, value_name = "NODE", required_unless_present = "accept_other_outcomes")]
+    pub(crate) survivor: Option<NodeId>,
     /// Confirm the recovery; without this, the command only explains its consequences
-    #[arg(long)]
+    #[arg(long, requires = "survivor")]
     pub(crate) accept_data_loss: bool,
     /// New or empty directory for the copy of the data [default: the data directory's path with
     /// .before-switch-1 appended]
     #[arg(long, value_name = "DIR")]
     pub(crate) backup: Option<PathBuf>,
+    /// Go on although this program gives stored commands other outcomes; the error names the ID
+    #[arg(long, value_name = "ID")]
+    pub(crate) accept_other_outcomes: Option<String>,
     #[command(flatten)]
     pub(crate) jump: JumpArgs,
 }

@@ -72,6 +72,16 @@ pub trait Database: Send + 'static {
     /// Applies a command in the open transaction, and begins one if none is open.
     fn apply(&mut self, command: Self::Command, context: &Context) -> Result<Self::Reply>;
 
+    /// Returns the [`VERSION`](Self::VERSION) that has introduced the variants and fields which
+    /// this command uses. The command waits until its group has switched to that version.
+    ///
+    /// Implement it for what nodes cannot see by themselves: a new part within `flatten`, or within
+    /// a tagged or untagged enum.
+    fn since(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
+    }
+
     /// Stores or removes `records`, in order, in the open transaction or a new one, and commits it.
     ///
     /// Queries must see the commit when this returns, but it need not be durable.

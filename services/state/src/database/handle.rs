@@ -18,13 +18,15 @@ use quorate_shard::{Kv, envelope};
 use serde_bytes::ByteBuf;
 
 use super::contract::Database;
+use super::outline::Outline;
 use super::queries::{Queries, TOO_SLOW};
 use super::wire::{WITH_POSITION, body, payload};
 use crate::adapter::Adapter;
 use crate::commands::{Commands, cursor_after};
 use crate::retries::{DEFAULT_TIMEOUT, Retries, retry_read};
+use crate::since::ActiveVersion;
 use crate::state::decode_answer;
-use crate::untyped::{Untyped, not_active_error};
+use crate::untyped::{Untyped, not_active_error, with_size_hint};
 
 /// How the handles of a node or a client reach the databases.
 #[derive(Debug)]
@@ -46,6 +48,7 @@ pub struct Handle<D> {
     namespace: ShardKey,
     options: ReadOptions,
     key: Option<Arc<str>>,
+    active: ActiveVersion,
     of: PhantomData<fn() -> D>,
 }
 
@@ -53,7 +56,14 @@ impl<D: Database> Handle<D> {
     #[doc(hidden)]
     pub fn new(link: Option<Arc<Link>>, namespace: &ShardKey) -> Self {
         let options = ReadOptions::default().within(DEFAULT_TIMEOUT);
-        Self { link, namespace: namespace.clone(), options, key: None, of: PhantomData }
+        Self {
+            link,
+            namespace: namespace.clone(),
+            options,
+            key: None,
+            active: ActiveVersion::default(),
+            of: PhantomData,
+        }
     }
 
     /// Returns a handle whose calls give up after `within`. The default is ten seconds.
@@ -95,14 +105,18 @@ impl<D: Database> Handle<D> {
     /// Dropping the future leaves the outcome unknown. A command [with a key](Self::with_key)
     /// can then be repeated.
     pub async fn propose(&self, command: D::Command) -> Result<D::Reply, Error> {
+        let (since, mut within) = (D::since(&command), self.options.within);
         let (kv, mut command) = (&self.link()?.kv, Request::of(&command)?);
+        if !self.active.has_reached(since) {
+            within = Box::pin(self.active.wait::<Outline<D>>(since, (kv, &self.namespace), within))
+                .await?;
+        }
         if self.key.is_some() {
-            let mut keyed =
-                Untyped::new(kv.clone(), &self.namespace, D::NAME).within(self.options.within);
+            let mut keyed = Untyped::new(kv.clone(), &self.namespace, D::NAME).within(within);
             keyed.key.clone_from(&self.key);
             return decode(&keyed.propose_as(command, &payload::<D>).await?).map_err(reply_lost);
         }
-        let (mut retries, mut within) = (Retries::new(self.options.within), self.options.within);
+        let mut retries = Retries::new(within);
         let mut adapter = self.adapter(ReadOptions::default().within(within))?;
         loop {
             let attempt = kv.session().begin(&self.namespace, payload::<D>(command.bytes()), None);
@@ -156,7 +170,7 @@ impl<D: Database> Handle<D> {
             match adapter.adapt_unresolved(&error, codec, body::<D>, payload::<D>).await {
                 Some(adapted) => attempt = adapted,
                 None if error.is_transient() => {}
-                None => return Err(error.into()),
+                None => return Err(with_size_hint(error).into()),
             }
             within = retries.pause().await.ok_or(error)?;
         };
@@ -266,7 +280,7 @@ impl<D: Database> Handle<D> {
 impl<D> Clone for Handle<D> {
     fn clone(&self) -> Self {
         let (link, namespace, key) = (self.link.clone(), self.namespace.clone(), self.key.clone());
-        Self { link, namespace, key, ..*self }
+        Self { link, namespace, key, active: self.active.clone(), ..*self }
     }
 }
 

@@ -174,6 +174,14 @@ impl<D: Database> Application for Machine<D> {
         Some(Culprit { step: Step::Frame(slot), description })
     }
 
+    fn restored_under(&mut self, protocol: u8) {
+        self.guards.guards.restored_under(protocol);
+    }
+
+    fn steps_in(&self, _: std::ops::RangeInclusive<u64>) -> Option<String> {
+        Some(format!("a command of database `{}`", D::NAME))
+    }
+
     fn restored_at(&mut self, position: Position) {
         self.set_committed(Some(position));
     }

@@ -25,6 +25,10 @@ impl<D: Database> Replicated for Outline<D> {
     type Command = D::Command;
     type Reply = ();
 
+    fn since(command: &D::Command) -> u32 {
+        D::since(command)
+    }
+
     fn apply(&mut self, _: D::Command, _: &Context) {
         unreachable!("the guards pass each command to the database")
     }

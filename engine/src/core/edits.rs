@@ -1,0 +1,70 @@
+//! The core's part in letting the code of an application change between two starts.
+
+use quorate_driver_api::RetainedLog;
+use quorate_replicator::application::DroppedFields;
+
+use super::HostCore;
+use crate::calls::responders::Responders;
+use crate::state::other_outcomes::OtherOutcomes;
+
+/// Exists if the state machine has types or a database.
+#[derive(Debug, Default)]
+pub(super) struct Edits {
+    /// Whether the shell was asked to keep a checkpoint. That happens once, because the snapshots
+    /// of another program could otherwise fill the disk.
+    has_kept_checkpoint: bool,
+    /// Whether the shell has not taken that duty yet.
+    pub(super) wants_copy: bool,
+}
+
+impl<C: Responders> HostCore<C> {
+    /// See [`Engine::set_retained_log`](quorate_driver_api::Engine::set_retained_log). Call this
+    /// before the first turn.
+    pub fn set_retained_log(&mut self, log: RetainedLog<'_>) {
+        if !self.condition().awaits_snapshot() && self.state.applied() > 0 {
+            self.engine.set_retained_log(log);
+        }
+    }
+
+    /// For a replay without peers: goes on when the history differs from the recorded one.
+    pub const fn tolerate_other_outcomes(&mut self) {
+        self.state.departure.is_tolerated = true;
+    }
+
+    /// Returns where the history has first differed from the recorded one.
+    pub const fn other_outcomes(&self) -> Option<&OtherOutcomes> {
+        self.state.departure.first.as_ref()
+    }
+
+    /// Returns the fields of the restored checkpoint that this program drops.
+    pub fn dropped_fields(&mut self) -> Option<&DroppedFields> {
+        self.state.application()?.dropped_fields()
+    }
+
+    /// Returns whether this node is the only member.
+    pub fn is_alone(&self) -> bool {
+        let status = self.engine.get().status();
+        status.members == [self.status.node] && status.learners.is_empty()
+    }
+
+    /// Runs in each turn, before a checkpoint can begin.
+    pub(super) fn follow_application(&mut self) {
+        let Some(application) = self.state.application() else { return };
+        let is_stored = !self.log.is_volatile();
+        self.checkpoints.schedule.is_eager =
+            is_stored && self.status.is_alone() && application.would_replay();
+        if !self.condition().is_serving() {
+            self.state.suspect(self.integrity.last_confirmed(), self.state.applied());
+        }
+    }
+
+    /// Runs after a checkpoint or a snapshot was restored.
+    pub(super) fn keep_checkpoint_if_fields_drop(&mut self) {
+        if !self.log.is_volatile()
+            && self.dropped_fields().is_some()
+            && let Some(edits) = &mut self.edits
+        {
+            edits.wants_copy |= !std::mem::replace(&mut edits.has_kept_checkpoint, true);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Edits in a cluster, and on a node that becomes one.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use quorate::NodeId;
+use quorate::state::Replicated;
+use quorate::testing::Cluster;
+use tokio::time::sleep;
+
+use super::{Edited, Mail, One, Renamed, Users, add_users, addresses, drops_fields};
+use crate::cluster::{MINUTE, add, start};
+
+const FIRST: NodeId = NodeId::new(1);
+
+/// Returns a cluster with three users, whose nodes run `New` from their next start on.
+async fn before_edit<New: Replicated>(driver: &str, size: u64) -> Cluster {
+    let is_edited = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&is_edited);
+    let cluster =
+        start(Cluster::builder(driver, size).shards(move |_, shards| match flag.load(Relaxed) {
+            true => shards.register::<New>(),
+            false => shards.register::<Users>(),
+        }))
+        .await;
+    add_users(cluster.node(FIRST), 3).await;
+    is_edited.store(true, Relaxed);
+    cluster
+}
+
+async fn restart(cluster: &mut Cluster, id: NodeId) {
+    cluster.restart(id).await.unwrap();
+    cluster.node(id).ready(MINUTE).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_node_survives_a_crash_and_an_edit_and_then_grows() {
+    for driver in ["raft", "quorum"] {
+        let mut cluster = before_edit::<Edited<1>>(driver, 1).await;
+        sleep(Duration::from_secs(1)).await;
+        restart(&mut cluster, FIRST).await;
+        for _ in 0..2 {
+            let new = cluster.join().await.unwrap();
+            if driver == "raft" {
+                add(cluster.node(FIRST), cluster.node(new)).await;
+            }
+            // A future validator follows the chain before it is added.
+            sleep(MINUTE).await;
+            let [first, new] = [FIRST, new].map(|it| cluster.shared_node(it).status());
+            assert_eq!(first.groups[0].history, new.groups[0].history, "{first:?}\n{new:?}");
+        }
+        assert_eq!(addresses::<1>(cluster.node(FIRST)).await, 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_must_keep_a_command() {
+    let mut cluster = before_edit::<Users<Mail, One, 2>>("raft", 3).await;
+    sleep(MINUTE).await;
+    let refusal = cluster.restart(FIRST).await.unwrap_err().to_string();
+    assert!(refusal.contains("`Unused`") && refusal.contains("keep it"), "{refusal}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn member_names_a_dropped_field_of_its_checkpoint_or_of_a_snapshot() {
+    let mut cluster = before_edit::<Users<Renamed>>("raft", 3).await;
+    sleep(MINUTE).await;
+    restart(&mut cluster, FIRST).await;
+    cluster.node(FIRST).replicator().transfer(crate::cluster::GROUP, FIRST, MINUTE).await.unwrap();
+    let new = cluster.join().await.unwrap();
+    add(cluster.node(FIRST), cluster.node(new)).await;
+    assert_eq!(Vec::from_iter(cluster.nodes().map(drops_fields)), [true, false, false, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn returning_member_gets_the_log_of_several_terms_from_a_restarted_leader() {
+    let mut cluster = before_edit::<Users>("raft", 3).await;
+    cluster.crash(FIRST).await;
+    for id in [2, 3, 2, 3].map(NodeId::new) {
+        add_users(cluster.node(id), 3).await;
+        sleep(MINUTE).await;
+        restart(&mut cluster, id).await;
+    }
+    restart(&mut cluster, FIRST).await;
+    let node = cluster.node(FIRST);
+    assert_eq!((addresses::<0>(node).await, node.metrics().snapshots_installed), (15, 0));
+}
