@@ -16,6 +16,12 @@ use super::report::SnapshotReport;
 /// The size of the write queue: enough to keep the disk busy while more data arrives.
 pub(super) const QUEUE_BYTES: usize = 4 << 20;
 
+/// A transfer that has run for this long is not replaced while it keeps up its rate.
+const PROMISING_AFTER: Duration = Duration::from_secs(3);
+
+/// That rate must end it within this many turns, so that nobody can trickle for ever.
+const TURNS_MAX: u32 = 20;
+
 /// The state of a group's incoming snapshot.
 #[derive(Default)]
 pub(super) enum Incoming {
@@ -171,7 +177,15 @@ impl Receiving {
     pub(super) fn can_be_replaced(&self, index: Index, shortest: Duration) -> bool {
         let is_newer = index > self.offered.index;
         let turn = if is_newer { self.turn } else { self.turn.max(shortest) };
-        !self.is_live() || self.begun.elapsed() >= turn
+        !self.is_live() || self.begun.elapsed() >= turn && !self.is_promising(shortest)
+    }
+
+    /// Returns whether the transfer has run for a while, at a rate that ends it in a few turns.
+    fn is_promising(&self, shortest: Duration) -> bool {
+        let (elapsed, allowed) =
+            (self.begun.elapsed(), self.turn.max(shortest).saturating_mul(TURNS_MAX));
+        let done = self.taken.load(Ordering::Acquire) as f64 / self.offered.bytes as f64;
+        elapsed >= PROMISING_AFTER && done > elapsed.div_duration_f64(allowed)
     }
 
     /// Queues a job, unless the attempt has failed or was superseded.

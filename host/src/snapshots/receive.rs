@@ -155,6 +155,20 @@ mod tests {
     use crate::SnapshotsConfig;
     use crate::snapshots::testing::{GROUP, meta_at, one_group};
 
+    #[tokio::test(start_paused = true)]
+    async fn only_a_transfer_that_trickles_gives_way() {
+        let permit = Arc::new(tokio::sync::Semaphore::new(1)).try_acquire_owned().unwrap();
+        let offered = Offered { from: NodeId::new(2), id: 1, index: 7, bytes: 100 };
+        let (receiving, _jobs) = Receiving::new(offered, Default::default(), permit);
+        receiving.attempt(Default::default());
+        receiving.taken.store(50, std::sync::atomic::Ordering::Release);
+        let turn = SnapshotsConfig::default().turn;
+        for (turns, gives_way) in [(2, false), (9, true)] {
+            tokio::time::advance(turn * turns).await;
+            assert_eq!(receiving.can_be_replaced(8, turn), gives_way);
+        }
+    }
+
     /// The replacement may be complete by then, and the log may already start after it.
     #[tokio::test]
     async fn late_writer_does_not_clear_the_stage() {
