@@ -76,6 +76,8 @@ pub(crate) struct Rounds {
     pub(crate) full: bool,
     /// The groups that this node should not lead, as last reported to the cores.
     pub(crate) unfit_to_lead: BTreeSet<usize>,
+    /// The groups that had large writes after their last turn.
+    pub(crate) large_writers: BTreeSet<usize>,
     /// `None` if retained log must stay even on a full disk.
     pub(crate) reclaimer: Option<Reclaimer>,
     pub(crate) evidence: EvidenceLog,
@@ -181,10 +183,18 @@ impl Rounds {
 
     /// Runs a turn of the group, and returns how many calls it answered.
     fn turn(&mut self, now: Duration, group: usize) -> usize {
+        let shares_links = self.groups.len() > 1 && self.network.is_some();
         let slot = &mut self.groups[group];
         slot.core.set_calendar(self.clock.calendar().into());
         let id = slot.core.position().group;
+        if !self.large_writers.is_empty() {
+            self.large_writers.remove(&group);
+        }
+        slot.core.share_links(self.large_writers.len());
         let mut again = slot.core.turn(now, &mut slot.effects);
+        if shares_links && slot.core.has_large_writes() {
+            self.large_writers.insert(group);
+        }
         let duties = slot.core.take_duties(&slot.effects);
         if duties.reads_approval {
             let approval = self.notes.approval(id);

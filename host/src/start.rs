@@ -236,6 +236,7 @@ pub(crate) fn start(
         has_new_members: false,
         leaders: config.leaders_together.then(|| Leaders::new(env.node)),
         full: false,
+        large_writers: BTreeSet::new(),
         unfit_to_lead: BTreeSet::new(),
         reclaimer: config.trim_on_low_space.then(Reclaimer::default),
         evidence: EvidenceLog::default(),

@@ -461,9 +461,16 @@ mod tests {
             );
             let stores = vec![Arc::new(open.unwrap())];
             let inbox = Arc::new(Inbox::new(1, Placement::new(false)));
-            let mut worker =
-                checkpoints(stores, false, None, log.reader(), inbox, CloseDeadline::default())
-                    .unwrap();
+            let mut worker = checkpoints(
+                stores,
+                false,
+                None,
+                log.reader(),
+                inbox,
+                CloseDeadline::default(),
+                Box::new(|_, _| Ok(())),
+            )
+            .unwrap();
             let pair = move |number: u32| Pair {
                 key: Bytes::copy_from_slice(&number.to_be_bytes()),
                 value: (number < kept).then(|| Bytes::from(vec![7; 8 << 10])),

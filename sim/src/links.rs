@@ -36,6 +36,10 @@ enum Case {
     Forwarded,
     /// They send each call to all validators.
     Confirmed,
+    /// Eight writers use eight or so groups at once. Under `quorum`, they send to all validators.
+    Groups {
+        are_confirmed: bool,
+    },
     /// Only the link to one follower is slow.
     SlowFollower,
     /// One message in a hundred is lost without a word.
@@ -64,18 +68,41 @@ impl Plan {
     fn draw(driver: Driver, seed: u64) -> Self {
         use Case::*;
         let cases: &[_] = match driver {
-            Driver::Quorum => {
-                &[Direct, Impatient, Forwarded, Confirmed, Lossy, Censor, Trickler, Withholder]
-            }
-            _ => &[Direct, Impatient, Forwarded, SlowFollower, Lossy],
+            Driver::Quorum => &[
+                Direct,
+                Impatient,
+                Forwarded,
+                Confirmed,
+                Lossy,
+                Censor,
+                Trickler,
+                Withholder,
+                Groups { are_confirmed: true },
+            ],
+            _ => &[
+                Direct,
+                Impatient,
+                Forwarded,
+                SlowFollower,
+                Lossy,
+                Groups { are_confirmed: false },
+            ],
         };
         let (mut rng, case) = (Rng::with_seed(seed), cases[seed as usize % cases.len()]);
-        let (writers, calls) = if case == SlowFollower { (8, 5) } else { (rng.u8(1..=4), 2) };
+        let (writers, calls) = match case {
+            SlowFollower => (8, 5),
+            Groups { .. } => (8, 1),
+            _ => (rng.u8(1..=4), 2),
+        };
         Self {
             case,
             rate: [10, 20, 50][rng.usize(..3)] * MB / 8,
             delay: Duration::from_millis([1, 40][rng.usize(..2)]),
-            groups: if case == SlowFollower && rng.bool() { 6 } else { 1 },
+            groups: match case {
+                SlowFollower if rng.bool() => 6,
+                Groups { .. } => 16,
+                _ => 1,
+            },
             writers,
             calls,
             frames_per_call: [1, 100][rng.usize(..2)],
@@ -90,7 +117,8 @@ impl Plan {
     const fn entries(self) -> &'static [usize] {
         match self.case {
             Case::Direct | Case::Impatient | Case::SlowFollower => &[0],
-            Case::Confirmed => &[0, 1, 2, 3],
+            Case::Groups { are_confirmed: false } => &[0],
+            Case::Confirmed | Case::Groups { .. } => &[0, 1, 2, 3],
             _ => &[1],
         }
     }
@@ -215,12 +243,20 @@ impl Measured {
         let (waited_max, took_max) = match plan.case {
             _ if plan.has_faults() => (WAIT_AMONG_FAULTS, 2 * PATIENCE),
             Case::SlowFollower => (Duration::from_secs(1), Duration::from_secs(5)),
+            Case::Groups { .. } => (9 * transfer + 8 * plan.delay, 12 * transfer),
             _ => (
                 4 * transfer + 8 * plan.delay,
                 3 * transfer * plan.writers.into() * plan.calls as u32,
             ),
         };
-        let is_wasteful = !plan.has_faults() && (self.sent > 1.3 || self.logged > 1.05);
+        // A retry that arrives just after its decision goes through the log once more.
+        let late =
+            f64::from(plan.case == Case::Impatient) / f64::from(plan.writers) / plan.calls as f64;
+        // A batch that exceeds `timeout_max` behind those of other groups is proposed again.
+        let is_late = plan.case == Case::Groups { are_confirmed: true }
+            && 8 * transfer > Duration::from_secs(10);
+        let sent_max = if is_late { 3.0 } else { 1.3 + late };
+        let is_wasteful = !plan.has_faults() && (self.sent > sent_max || self.logged > 1.05 + late);
         match self.waited > waited_max || self.took > took_max || is_wasteful {
             true => violation(format!("too slow, or too many bytes: {self:.2?} for {plan:?}")),
             false => Ok(()),

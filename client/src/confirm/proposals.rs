@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use quorate_replicator::{Decision, Frame, FrameRole, NodeId, Proof, ProposeError};
+use quorate_replicator::{Backoff, Decision, Frame, FrameRole, NodeId, Proof, ProposeError};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
@@ -24,6 +24,9 @@ use crate::trust::Decisions;
 /// How long confirmed accepts wait for their proofs. A lying node could otherwise stall the call by
 /// delaying the check of its proof.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The pauses after a node has refused a call. Each retry sends all frames again.
+const RETRIES: Backoff = Backoff::new(RETRY_PAUSE, Duration::from_secs(4));
 
 /// The decisions that one node reports for the frames of a call.
 type Report = (Arc<Link>, Vec<Decision>);
@@ -67,6 +70,7 @@ impl Validators {
             FuturesUnordered::from_iter(self.listed.iter().map(|node| ask(*node, Duration::ZERO)));
         let (frames, mut reports, mut errors) =
             (request.proven_frames(), Vec::new(), BTreeMap::new());
+        let mut pauses = BTreeMap::new();
         while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
             let (body, link) = match answer {
                 Ok(answer) => answer,
@@ -94,7 +98,7 @@ impl Validators {
                             Err(error)
                         };
                     }
-                    asked.push(ask(link.node, RETRY_PAUSE));
+                    asked.push(ask(link.node, pauses.entry(link.node).or_insert(RETRIES).pause()));
                 }
                 Err(malformed) => {
                     tracing::warn!(node = %link.node, "cannot decode the answer: {malformed}")

@@ -299,6 +299,7 @@ impl QuorumEngine {
                 self.catch_up.postpone_request(&self.view, out);
             }
             timers::SYNC => self.catch_up.request_heights(&self.view, out),
+            timers::STATUS => {}
             timers::HANDSHAKE => self.run_handshake(out),
             timers::EARLY => self.consensus.recheck_early(&mut self.tickets, out),
             timers::APPROVE => self.change_handler(out).on_timer(),
@@ -309,6 +310,9 @@ impl QuorumEngine {
                 out.timers.push((timer, Some(wait)));
             }
             TimerId(timer) => self.run_consensus(out, |consensus| consensus.on_timeout(timer)),
+        }
+        if self.consensus.has_reached_timeout_max(self.view.now) {
+            out.timers.push((timers::STATUS, Some(Duration::from_secs(1))));
         }
     }
 

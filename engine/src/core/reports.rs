@@ -82,6 +82,7 @@ impl<C: Responders> HostCore<C> {
     pub fn input(&mut self, input: Input) {
         if !self.is_stopped() {
             if let Input::Peer { node, alive } = input {
+                self.forwarder.set_up(node, alive);
                 self.notify(Event::Peer { node, is_up: alive });
             }
             match input {
@@ -107,6 +108,16 @@ impl<C: Responders> HostCore<C> {
         if !self.is_stopped() {
             self.engine.queue_congestion(node, is_congested);
         }
+    }
+
+    /// Returns whether the undecided frames would take noticeable time on a slow link.
+    pub fn has_large_writes(&self) -> bool {
+        self.pool.has_large_writes()
+    }
+
+    /// Reports how many other groups of the node [have large writes](Self::has_large_writes).
+    pub const fn share_links(&mut self, other_groups: usize) {
+        self.pool.pace.rivals = other_groups;
     }
 
     /// Queues the transport's hint that the process of `node` has died.

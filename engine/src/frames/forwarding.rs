@@ -76,6 +76,8 @@ pub(crate) struct Forwarder {
     copies_after: Duration,
     /// The index that this node applies next.
     pub(crate) next_index: Index,
+    /// The peers that are known to be down.
+    down: Vec<NodeId>,
     outgoing: Outgoing,
     incoming: Incoming,
     encoder: BatchEncoder,
@@ -88,10 +90,16 @@ impl Forwarder {
             is_enabled: config.forward,
             copies_after: config.witness_after,
             next_index: 0,
+            down: Vec::new(),
             outgoing: Outgoing::new(seed),
             incoming: Incoming::default(),
             encoder: BatchEncoder::default(),
         }
+    }
+
+    pub(crate) fn set_up(&mut self, node: NodeId, is_up: bool) {
+        self.down.retain(|it| *it != node);
+        self.down.extend((!is_up).then_some(node));
     }
 
     /// Returns whether [`send`](Self::send) has frames to look after.
@@ -110,7 +118,7 @@ impl Forwarder {
         sends: &mut Vec<Sent>,
         completed: &mut Vec<Completion>,
     ) -> bool {
-        let to = match demand {
+        let mut to = match demand {
             // Locally placed frames may be offered again, and later frames must not overtake them.
             Demand::At(_) if pool.placed() > 0 => return false,
             Demand::At(to) if !to.is_empty() => to,
@@ -130,9 +138,17 @@ impl Forwarder {
             return false;
         }
         // With fewer bytes outstanding, a retransmission may be due already.
-        self.outgoing.set_bytes(pool.forwarded_bytes());
+        self.outgoing.set_bytes(pool.forwarded_bytes(), pool.pace.rivals);
         let has_moved = pool.take_moved();
         let is_stuck = self.outgoing.is_stuck(pool.oldest_forward(), has_moved, now);
+        // Rounds fail when many groups fill the links. Following each proposer would keep them full.
+        if pool.pace.rivals > 0
+            && let Some(kept) =
+                self.outgoing.second_recipient(now).filter(|it| !self.down.contains(it))
+            && let Some(position) = to.iter().position(|it| *it == kept)
+        {
+            to.swap(0, position);
+        }
         if is_stuck || self.outgoing.to().first() != to.first() {
             pool.take_back();
             // Send to the first node only. The others get copies if the stream stalls.
@@ -147,7 +163,7 @@ impl Forwarder {
         }
         // Start the timeout of the forwards that were just sent.
         self.outgoing.is_stuck(pool.oldest_forward(), false, now);
-        self.outgoing.set_bytes(pool.forwarded_bytes());
+        self.outgoing.set_bytes(pool.forwarded_bytes(), pool.pace.rivals);
         let probe = self.outgoing.probe(now);
         if let Some((stream, number)) = probe {
             let (batch, within) = (self.encoder.encode(&head(0), [].iter()), Duration::ZERO);

@@ -20,7 +20,7 @@ mod calls;
 mod copies;
 mod forwards;
 mod load;
-mod pace;
+pub(super) mod pace;
 mod pending;
 mod repeats;
 mod turns;
@@ -102,6 +102,10 @@ impl Pool {
     #[inline]
     pub(crate) fn load(&self, from: Option<NodeId>) -> Load {
         self.waiters.loads.of(from)
+    }
+
+    pub(crate) fn has_large_writes(&self) -> bool {
+        self.waiters.loads.bytes() > pace::SMALL_BYTES
     }
 
     /// Returns whether there are frames to offer.

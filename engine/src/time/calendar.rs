@@ -61,8 +61,9 @@ impl Calendar {
         }
         if now >= self.undated_until {
             tracing::warn!(
-                "the date of batch {index} is {} s from this node's clock; if this repeats, \
-                 synchronise the validators' clocks, which a restore to a moment needs",
+                "the date of batch {index} is {} s from this node's clock; if this repeats \
+                 while the links have room, synchronise the validators' clocks, which a restore \
+                 to a moment needs",
                 skew_ms / 1000
             );
         }

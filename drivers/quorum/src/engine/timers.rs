@@ -22,3 +22,6 @@ pub(super) const APPROVE: TimerId = TimerId(FIRST + 4);
 
 /// Fires to recheck candidates whose timestamp was too far ahead.
 pub(super) const EARLY: TimerId = TimerId(FIRST + 5);
+
+/// Fires so that the status of an idle group stops reporting slow rounds.
+pub(super) const STATUS: TimerId = TimerId(FIRST + 6);

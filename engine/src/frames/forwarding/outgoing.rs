@@ -7,6 +7,7 @@ use quorate_driver_api::Now;
 use quorate_replicator::NodeId;
 use quorate_replicator::planted;
 
+use crate::frames::pool::pace::SMALL_BYTES;
 use crate::peers::request_tag::RequestTag;
 use crate::time::deadline::sooner;
 
@@ -18,9 +19,6 @@ const RESENDS_DOUBLED_MAX: u32 = 3;
 
 /// Frames do not count as stalled while links of this rate may still be carrying them.
 const BYTES_PER_MS_MIN: usize = 128;
-
-/// Frames up to this size take no noticeable time on such a link.
-const SMALL_BYTES: usize = 16 << 10;
 
 /// Pause after a refusal, cut short if the proposer changes. Doubles with each further refusal for
 /// lack of capacity.
@@ -48,6 +46,8 @@ pub(super) struct Outgoing {
     probed_at: Now,
     /// Retransmissions since the last progress.
     resends: u32,
+    /// Whether the outstanding frames have already followed a change of the proposer.
+    is_redirected: bool,
     /// How long the outstanding frames may need on the links.
     transfer_time: Duration,
     /// When half the time of the most urgent outstanding forward has passed.
@@ -83,6 +83,7 @@ impl Outgoing {
             stuck_since: None,
             probed_at: Now::ZERO,
             resends: 0,
+            is_redirected: false,
             transfer_time: Duration::ZERO,
             half_time: Now::MAX,
             is_reported: false,
@@ -99,7 +100,7 @@ impl Outgoing {
     pub(super) fn restart(&mut self, to: Vec<NodeId>, witness_after: Option<Duration>, now: Now) {
         if to != self.to {
             (self.refusals, self.pause_until) = (0, now);
-            self.resends = 0;
+            (self.resends, self.is_redirected) = (0, !self.sent.is_empty());
         }
         (self.witness_after, self.held_since, self.copies_sent_at) = (witness_after, now, None);
         (self.half_time, self.is_reported) = (Now::MAX, false);
@@ -108,6 +109,12 @@ impl Outgoing {
         self.first = 0;
         self.sent.clear();
         self.stuck_since = None;
+    }
+
+    /// Returns the recipient, if the frames have changed it once, and may still be on their way.
+    pub(super) fn second_recipient(&self, now: Now) -> Option<NodeId> {
+        let arrival = self.half_time.min(self.held_since + self.transfer_time);
+        self.to.first().copied().filter(|_| self.is_redirected && now < arrival)
     }
 
     /// Returns the recipients.
@@ -172,7 +179,7 @@ impl Outgoing {
         }
         if has_moved {
             (self.refusals, self.stuck_since) = (0, None);
-            (self.resends, self.half_time) = (0, Now::MAX);
+            (self.resends, self.half_time, self.is_redirected) = (0, Now::MAX, false);
         }
         if self.stuck_since.is_none() && oldest.is_some() {
             (self.stuck_since, self.probed_at) = (Some(now), now);
@@ -194,9 +201,9 @@ impl Outgoing {
         PROBE_INTERVAL * (1 << self.resends) + 2 * self.transfer_time
     }
 
-    /// Records the size of the outstanding frames.
-    pub(super) const fn set_bytes(&mut self, bytes: usize) {
-        let ms = bytes.saturating_sub(SMALL_BYTES) / BYTES_PER_MS_MIN;
+    /// Records the size of the outstanding frames, and how many other groups share the links.
+    pub(super) const fn set_bytes(&mut self, bytes: usize, rivals: usize) {
+        let ms = bytes.saturating_sub(SMALL_BYTES).saturating_mul(rivals + 1) / BYTES_PER_MS_MIN;
         self.transfer_time = Duration::from_millis(ms as u64);
     }
 

@@ -8,6 +8,9 @@ use std::time::Duration;
 use quorate_driver_api::Now;
 use quorate_replicator::limits::BATCH_BYTES_MAX;
 
+/// Frames up to this size take no noticeable time on a slow link.
+pub(crate) const SMALL_BYTES: usize = 16 << 10;
+
 const BYTES_MIN: usize = 64 << 10;
 const BYTES_AT_FIRST: usize = 256 << 10;
 
@@ -21,6 +24,8 @@ const WINDOW: usize = 4;
 pub(crate) struct Pace {
     has_peers: bool,
     bytes: usize,
+    /// How many other groups of the node have large writes, and so share its links.
+    pub(crate) rivals: usize,
     /// How long the decision of a small batch takes if it waits for no other.
     latency: Duration,
 }
@@ -35,7 +40,7 @@ pub(super) struct Sample {
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { has_peers: false, bytes: BATCH_BYTES_MAX, latency: Duration::ZERO }
+        Self { has_peers: false, bytes: BATCH_BYTES_MAX, rivals: 0, latency: Duration::ZERO }
     }
 }
 
@@ -49,12 +54,15 @@ impl Pace {
     }
 
     /// Returns the size from which a batch or forward is full.
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
+    pub(super) fn bytes(&self) -> usize {
+        match self.rivals > 0 && self.is_limited() {
+            true => SMALL_BYTES.max(self.bytes / (self.rivals + 1)),
+            false => self.bytes,
+        }
     }
 
-    pub(crate) const fn window_bytes(&self) -> usize {
-        WINDOW * self.bytes
+    pub(crate) fn window_bytes(&self) -> usize {
+        WINDOW * self.bytes()
     }
 
     pub(super) const fn is_limited(&self) -> bool {
@@ -64,14 +72,14 @@ impl Pace {
     pub(super) fn decided(&mut self, Sample { since, bytes, is_alone }: Sample, now: Now) {
         let took = now.saturating_sub(since);
         let queued = took.saturating_sub(2 * self.latency);
-        if bytes < BYTES_MIN {
+        if bytes < BYTES_MIN.min(self.bytes()) {
             // It can still have waited for an election, or for the batches of other nodes.
             if is_alone {
                 self.latency = took.min(QUEUE_TIME);
             }
         } else if queued > 2 * QUEUE_TIME && self.has_peers {
             self.bytes = BYTES_MIN.max(self.bytes / 2);
-        } else if queued < QUEUE_TIME && bytes >= self.bytes {
+        } else if queued < QUEUE_TIME && bytes >= self.bytes() {
             self.bytes = BATCH_BYTES_MAX.min(2 * self.bytes);
         }
     }
