@@ -178,7 +178,10 @@ impl Life {
         let mut stages = self.stages();
         let stage = stages.handle(event);
         if stage == Stage::Removed && self.cycle.stage() != stage {
-            tracing::warn!("this node was removed from its cluster, and serves nothing; stop it");
+            tracing::warn!(
+                "this node was removed from its cluster; stop it once the removal has succeeded, \
+                 or empty its data directory to join again"
+            );
         }
         self.cycle.enter(stage);
     }

@@ -33,7 +33,9 @@ pub(crate) async fn accept(
             );
         }
         Err(NodeError::Switch(SwitchError::SameOutcomes | SwitchError::InMemory)) => {}
-        Err(error @ NodeError::Switch(_)) => return Err(error),
+        Err(NodeError::Switch(error)) if !matches!(error, SwitchError::HasOtherMembers) => {
+            return Err(error.into());
+        }
         Err(error) => tracing::warn!("accepted no other outcomes: {error}"),
     }
     Ok(())

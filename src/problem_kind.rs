@@ -329,8 +329,8 @@ impl ProblemKind {
             }
             Self::FieldsDropped => {
                 "If the field was renamed, upgrade no further node, and keep the old name as \
-                 `#[serde(alias = \"…\")]`. The old values are in `kept-*` in the data directory; \
-                 see docs/mistakes.md. Otherwise delete that copy, and restart the node later."
+                 `#[serde(alias = \"…\")]`. In a cluster, then stop this node, and run `quorate \
+                 repair --group` on it. The old values are in `kept-*` in the data directory."
             }
             Self::RoundsTooSlow => {
                 "Check the links of the validators. Write smaller values, or raise \

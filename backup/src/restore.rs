@@ -50,8 +50,8 @@ pub struct RestoreOptions {
     pub drivers: Drivers,
     /// `None` selects the standard state machine.
     pub machine: Option<MachineFactory>,
-    /// The text with which an earlier attempt has named a difference from the recorded outcomes. The
-    /// restored state then has the outcomes of this program.
+    /// The text with which an earlier attempt has named a difference from the recorded outcomes.
+    /// The restored state then has the outcomes of this program.
     pub accept_other_outcomes: Option<String>,
 }
 

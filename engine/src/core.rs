@@ -41,7 +41,6 @@ use quorate_storage::{Entry, Seq};
 use tracing::trace_span;
 
 pub use self::duties::Duties;
-use self::edits::Edits;
 use crate::admin::{Administration, Command};
 use crate::calls::admission::Admission;
 use crate::calls::reads::Reads;
@@ -99,8 +98,10 @@ pub struct HostCore<C: Responders> {
     /// Two [`Duties`] that the shell has not taken yet.
     wants_approval: bool,
     wants_rewind: bool,
-    /// Prepares for a later program with other code, and guards against this one.
-    edits: Option<Edits>,
+    /// The duty to keep a checkpoint, once it has arisen.
+    wants_copy: Option<bool>,
+    /// Whether the state machine has types or a database.
+    has_application: bool,
     /// The kind of the fault that the shell reports with [`fail`](Self::fail).
     shell_fault: FaultKind,
     /// Estimates log time.
@@ -194,7 +195,7 @@ impl<C: Responders> HostCore<C> {
             // otherwise run it again.
             self.checkpoints.schedule.reclaim_through(index);
         }
-        if self.edits.is_some() {
+        if self.has_application {
             self.follow_application();
         }
         self.checkpoint(now, effects);

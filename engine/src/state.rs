@@ -3,6 +3,7 @@
 
 pub(crate) mod apply;
 mod commit;
+mod departing;
 pub(crate) mod frame_outcome;
 pub(crate) mod history;
 mod in_timeline;

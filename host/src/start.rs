@@ -144,7 +144,9 @@ pub(crate) fn start(
     if has_types {
         dropped_fields::check(&mut slots, &*opened.directory.root())?;
     }
-    let keep = Box::new(opened.directory.checkpoint_keeper());
+    let keep = opened.directory.checkpoint_keeper();
+    // Under driver local, only a marked directory can be recovered.
+    let keep = Box::new(move |group, index| keep(group, index).map(|it| marker::write(&*it, &[])));
     let now = env.clock.now();
     let statuses: Vec<_> = slots.iter().map(|slot| slot.core.status()).collect();
     if let Some(transport) = &env.transport {

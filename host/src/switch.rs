@@ -109,9 +109,9 @@ pub struct SwitchOptions {
     /// were acknowledged.
     #[doc(hidden)]
     pub skip: Vec<Position>,
-    /// The text with which an error has named a difference from the recorded outcomes. The data then
-    /// continues with the outcomes of this program, in a new timeline. A member of a cluster also
-    /// needs `from_this_replica`.
+    /// The text with which an error has named a difference from the recorded outcomes. The data
+    /// then continues with the outcomes of this program, in a new timeline. A member of a cluster
+    /// also needs `from_this_replica`.
     pub accept_other_outcomes: Option<String>,
 }
 

@@ -36,7 +36,7 @@ enum Case {
     Forwarded,
     /// They send each call to all validators.
     Confirmed,
-    /// Eight writers use eight or so groups at once. Under `quorum`, they send to all validators.
+    /// Eight writers use several groups at once. Under `quorum`, they send to all validators.
     Groups {
         are_confirmed: bool,
     },

@@ -160,7 +160,8 @@ impl Engine for QuorumEngine {
     }
 
     fn set_retained_log(&mut self, log: RetainedLog<'_>) {
-        // Only a single validator can change its outcomes. Others may be unable to attest a snapshot.
+        // Only a single validator can change its outcomes. Others may be unable to attest a
+        // snapshot.
         let was_alone =
             self.view.genesis.validators().validators().len() == 1 || self.view.others().is_empty();
         self.catch_up.is_log_outdated = log.may_be_outdated && was_alone;

@@ -43,8 +43,10 @@ const ENTRY_BYTES: u64 = 256;
 /// The log between two checkpoints is at least this many times as large as the state.
 const LOG_PER_STATE: u64 = 8;
 
-/// An eager checkpoint begins when the group has been idle for this long.
+/// An eager checkpoint begins when the group has been idle for this long, and for this part of the
+/// interval.
 const EAGER_AFTER: Duration = Duration::from_millis(250);
+const EAGER_DIVISOR: u32 = 120;
 
 /// It also waits for this many times the duration of the last checkpoint, which bounds its cost.
 const EAGER_PAUSE_FACTOR: u32 = 50;
@@ -293,7 +295,8 @@ impl Compaction {
             }
             let paid_at =
                 self.begun_at.saturating_add(self.took.saturating_mul(EAGER_PAUSE_FACTOR));
-            usual.min(paid_at.max(self.applied_at + EAGER_AFTER))
+            let idle = EAGER_AFTER.max(self.policy.interval / EAGER_DIVISOR);
+            usual.min(paid_at.max(self.applied_at.saturating_add(idle)))
         })
     }
 

@@ -56,10 +56,7 @@ impl<C: Responders> HostCore<C> {
             note: note.map(|note| Box::new(note.clone())),
             reads_approval: std::mem::take(&mut self.wants_approval),
             rewinds: std::mem::take(&mut self.wants_rewind),
-            keeps_checkpoint: self
-                .edits
-                .as_mut()
-                .is_some_and(|it| std::mem::take(&mut it.wants_copy)),
+            keeps_checkpoint: self.wants_copy.as_mut().is_some_and(std::mem::take),
             job: self.next_job(),
             export: checkpoint.and_then(|_| self.jobs.export.take()),
             review: checkpoint.and_then(|_| self.integrity.review()),

@@ -7,16 +7,6 @@ use super::HostCore;
 use crate::calls::responders::Responders;
 use crate::state::other_outcomes::OtherOutcomes;
 
-/// Exists if the state machine has types or a database.
-#[derive(Debug, Default)]
-pub(super) struct Edits {
-    /// Whether the shell was asked to keep a checkpoint. That happens once, because the snapshots
-    /// of another program could otherwise fill the disk.
-    has_kept_checkpoint: bool,
-    /// Whether the shell has not taken that duty yet.
-    pub(super) wants_copy: bool,
-}
-
 impl<C: Responders> HostCore<C> {
     /// See [`Engine::set_retained_log`](quorate_driver_api::Engine::set_retained_log). Call this
     /// before the first turn.
@@ -58,13 +48,11 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// Runs after a checkpoint or a snapshot was restored.
+    /// Runs after a checkpoint or a snapshot was restored. It asks for one copy only, because the
+    /// snapshots of another program could otherwise fill the disk.
     pub(super) fn keep_checkpoint_if_fields_drop(&mut self) {
-        if !self.log.is_volatile()
-            && self.dropped_fields().is_some()
-            && let Some(edits) = &mut self.edits
-        {
-            edits.wants_copy |= !std::mem::replace(&mut edits.has_kept_checkpoint, true);
+        if !self.log.is_volatile() && self.dropped_fields().is_some() {
+            self.wants_copy.get_or_insert(true);
         }
     }
 }

@@ -110,7 +110,8 @@ impl<C: Responders> HostCore<C> {
             engine.queue(reading);
         }
         let mut core = Self {
-            edits: state.application().map(|_| Default::default()),
+            has_application: state.application().is_some(),
+            wants_copy: None,
             forwarder: Forwarder::new(&config, seed),
             batcher: Batcher::new(&config),
             admission: Admission::new(config),

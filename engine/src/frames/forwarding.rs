@@ -141,7 +141,8 @@ impl Forwarder {
         self.outgoing.set_bytes(pool.forwarded_bytes(), pool.pace.rivals);
         let has_moved = pool.take_moved();
         let is_stuck = self.outgoing.is_stuck(pool.oldest_forward(), has_moved, now);
-        // Rounds fail when many groups fill the links. Following each proposer would keep them full.
+        // Rounds fail when many groups fill the links. Following each proposer would keep them
+        // full.
         if pool.pace.rivals > 0
             && let Some(kept) =
                 self.outgoing.second_recipient(now).filter(|it| !self.down.contains(it))

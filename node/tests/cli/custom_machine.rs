@@ -262,12 +262,22 @@ async fn changed_program_restores_only_a_backup_from_after_the_checkpoint() {
     let session = node.session().unwrap();
 
     // No later batch records the hash of the only frame, unlike that of the first of two.
-    for _ in 0..2 {
+    for round in ["accepted-1", "accepted-2"] {
         count(&session, "").await;
         repository.backup(&**node.replicator(), &options).await.unwrap();
         let message = restore("changed", 10).await.unwrap_err().to_string();
         assert!(message.contains("changed program version"), "{message}");
         assert!(!message.contains("damaged"), "{message}");
+
+        let (config, mut consent) =
+            (small(Config::in_dir(place.path(round))), RestoreOptions::default());
+        consent.machine = Some(Arc::new(|_| Box::new(counter(10))));
+        let named = message.split([' ', '`']).find(|it| it.starts_with("g0/")).unwrap();
+        for id in ["g0/2/00000000", named] {
+            consent.accept_other_outcomes = Some(id.into());
+            assert_eq!(repository.restore(&config, &consent).await.is_ok(), id == named);
+        }
+        builtin::verify_with(&config, &|_| Box::new(counter(10))).unwrap();
     }
     let same = restore("same", 1).await.unwrap();
     builtin::verify_with(&same, &|_| Box::new(counter(1))).unwrap();

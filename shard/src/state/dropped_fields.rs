@@ -8,8 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_replicator::application::DroppedFields;
 use quorate_replicator::msgpack::Head;
-
-use super::fields::begins_blank;
+use rmp::Marker;
 
 /// How many fields a message names.
 const NAMED_MAX: usize = 8;
@@ -43,9 +42,15 @@ fn names<'a>(parts: &[&'a [u8]]) -> impl Iterator<Item = (&'a str, &'a [u8])> {
         })
     };
     parts.iter().copied().flat_map(heads).filter_map(|(head, rest)| match head {
-        Head::Text(name) if !begins_blank(rest) => Some((name, rest)),
+        Head::Text(name) if has_content(rest) => Some((name, rest)),
         _ => None,
     })
+}
+
+/// Zero and `false` are content, because the default of a renamed field may be another value.
+fn has_content(value: &[u8]) -> bool {
+    let empty = [Marker::Null, Marker::FixStr(0), Marker::FixArray(0), Marker::FixMap(0)];
+    value.first().is_some_and(|first| !empty.contains(&Marker::from_u8(*first)))
 }
 
 /// The dropped fields of all values in a checkpoint, each with whether its type has a new version.
@@ -69,5 +74,17 @@ impl Collected {
         let description =
             format!("this program neither reads nor writes the stored field {fields}");
         Some(DroppedFields { description, has_new_version })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn false_is_content_and_none_is_not() {
+        for (stored, dropped) in [(b"\x81\xa1a\xc2", vec!["a"]), (b"\x81\xa1a\xc0", vec![])] {
+            assert_eq!(find(&[stored], &[stored.as_ptr().addr() + 3].into(), &[]), dropped);
+        }
     }
 }

@@ -148,16 +148,11 @@ impl<'a> Fields<'a> {
 
 /// Returns whether a value is zero, false, absent or empty, and so is probably a default.
 pub(super) fn is_blank(value: &Outline<'_>) -> bool {
-    begins_blank(value.bytes)
-}
-
-/// Like [`is_blank`], for the first value in `bytes`.
-pub(super) fn begins_blank(bytes: &[u8]) -> bool {
     use rmp::Marker::{F32, F64, False, FixArray, FixMap, FixPos, FixStr, Null};
-    match bytes.first().copied().map(rmp::Marker::from_u8) {
+
+    match value.bytes.first().copied().map(rmp::Marker::from_u8) {
         Some(Null | False | FixPos(0) | FixStr(0) | FixArray(0) | FixMap(0)) => true,
-        Some(F32) => bytes[1..].starts_with(&[0; 4]),
-        Some(F64) => bytes[1..].starts_with(&[0; 8]),
+        Some(F32 | F64) => value.bytes[1..].iter().all(|byte| *byte == 0),
         _ => false,
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_driver_raft::fuzzing::is_hello;
+use quorate_engine::engine::RetainedLog;
 use quorate_engine::engine::{
     Deliver, Demand, Engine, EngineDriver, EngineStatus, Input, Inspector, Now, Opening, Output,
     Placed,
@@ -206,6 +207,10 @@ impl Engine for Watched {
 
     fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
         self.engine.forwarded_by(batch, node);
+    }
+
+    fn set_retained_log(&mut self, log: RetainedLog<'_>) {
+        self.engine.set_retained_log(log);
     }
 
     fn set_congested(&mut self, node: NodeId, is_congested: bool) {

@@ -142,7 +142,7 @@ pub enum DataDirError {
     #[error(
         "the data directory belongs to state machine `{found}`, but this program has `{wanted}`: \
          use the program that wrote it to open it, verify it or switch its driver; \
-         `quorate_node::App` gives a program those commands, see \"Your own program\" in docs/cli.md"
+         `quorate_node::App` gives a program those commands, see docs/cli.md"
     )]
     OtherMachine {
         /// The state machine in the manifest.

@@ -13,13 +13,16 @@ impl DataDir {
     /// Returns a function that copies the checkpoint of a group, which is at the given index, into
     /// `kept-GROUP-INDEX`, unless that is complete. No checkpoint may be written meanwhile.
     ///
-    /// The copy is a data directory without a log, from which a recovery can continue.
-    pub fn checkpoint_keeper(&self) -> impl Fn(Group, Index) -> io::Result<()> + Send + use<> {
+    /// It returns the copy: a data directory without a log, from which a recovery can continue.
+    pub fn checkpoint_keeper(
+        &self,
+    ) -> impl Fn(Group, Index) -> io::Result<Arc<dyn Disk>> + Send + use<> {
         let (root, data, data_path) = (self.root(), self.disk(), data_path(self.manifest.switched));
         move |group, index| {
             let kept = format!("kept-g{}-{index}", group.number());
+            let copy: Arc<dyn Disk> = Arc::new(SubdirDisk::new(Arc::clone(&root), kept.clone()));
             if list_if_exists(&*root, &kept)?.iter().any(|name| name == MANIFEST) {
-                return Ok(());
+                return Ok(copy);
             }
             let folder = format!("{kept}/{}", files::in_data(&data_path, CHECKPOINT_DIR));
             root.create_dir_all(&folder)?;
@@ -33,7 +36,7 @@ impl DataDir {
             // A part of a copy would only keep the disk full.
             copied.inspect_err(|_| drop(clear()))?;
             root.rename(&format!("{folder}/{MANIFEST}"), &format!("{kept}/{MANIFEST}"))?;
-            [&folder, &kept, ""].into_iter().try_for_each(|it| root.sync_dir(it))
+            [&folder, &kept, ""].into_iter().try_for_each(|it| root.sync_dir(it)).map(|()| copy)
         }
     }
 }

@@ -91,7 +91,8 @@ impl LogReader {
         }
     }
 
-    /// Returns the tag of the entry that [`read`](Self::read) would return, without reading the disk.
+    /// Returns the tag of the entry that [`read`](Self::read) would return, without reading the
+    /// disk.
     pub fn tag(&self, group: Group, index: Index) -> Option<crate::Tag> {
         Some(self.find(group, index).ok()??.tag)
     }

@@ -38,6 +38,38 @@ impl Subscriber for Errors {
     fn exit(&self, _: &span::Id) {}
 }
 
+fn record_errors() {
+    static ONCE: std::sync::Once = std::sync::Once::new();
+    ONCE.call_once(|| tracing::subscriber::set_global_default(Errors).unwrap());
+}
+
+/// Gives another reply on each node.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Dice;
+
+impl quorate::state::Replicated for Dice {
+    const NAME: &str = "dice";
+    type Command = ();
+    type Reply = u64;
+
+    fn apply(&mut self, (): (), _: &quorate::state::Context) -> u64 {
+        fastrand::u64(..)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_node_logs_a_tie_once_with_its_type() {
+    record_errors();
+    let cluster =
+        super::start(quorate::testing::Cluster::builder("raft", 3).register::<Dice>()).await;
+    let [node] = nodes(&cluster);
+    // The node may find the tie before it answers.
+    let _ = node.state::<Dice>(&shard()).propose(()).await;
+    tokio::time::sleep(MINUTE).await;
+    let is_tie = |line: &&String| line.contains("none has a majority") && line.contains("`dice`");
+    assert_eq!(LOG.lock().unwrap().iter().filter(is_tie).count(), 3);
+}
+
 /// Panics on all nodes but the first.
 #[derive(Debug)]
 struct Fragile(u64);
@@ -61,7 +93,7 @@ impl StateMachine for Fragile {
 
 #[tokio::test(start_paused = true)]
 async fn stopped_group_is_logged_and_named_by_its_peers() {
-    tracing::subscriber::set_global_default(Errors).unwrap();
+    record_errors();
     let hub = MemoryHub::new(1);
     let open = |id| builder(&hub, id).open_with(Fragile(id));
     let (one, _two, _three) = tokio::try_join!(open(1), open(2), open(3)).unwrap();

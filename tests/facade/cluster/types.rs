@@ -142,7 +142,10 @@ async fn mistakes_are_invalid_and_change_nothing() {
         (counter(&plain).read(|_| ()).await, "register it"),
         (one.state::<Counter<2>>(&shard()).within(MINUTE).read(|_| ()).await, "register it"),
         (counter(one).query(Unlisted).await, "Replicated::queries"),
-        (counter(one).propose(Command::Pad("x".repeat(2 << 20))).await.map(drop), "too large"),
+        (
+            counter(one).propose(Command::Pad("x".repeat(2 << 20))).await.map(drop),
+            "`quorate::Bytes`) is too large",
+        ),
         (one.types().activate("bank").await, "counter"),
     ] {
         let error = error.unwrap_err();

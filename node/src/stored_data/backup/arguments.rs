@@ -33,7 +33,7 @@ Examples:
   quorate recover --accept-other-outcomes g0/7/5be1a3c0      a single node, after an edit
   quorate recover --config n1/node.toml --survivor n1 --accept-data-loss
 
-Name a survivor only if the disks of a majority are lost for good. Stop all nodes, and choose the one \
+Name a survivor only if most disks are lost for good. Stop all nodes, and choose the one \
 that has applied most. The command first copies the data directory, as `driver switch` does. A \
 new timeline begins: revisions and fencing tokens jump, and further backups need a new location.";
 

@@ -20,6 +20,13 @@ fn serve(cluster: &Cluster, node: u64, mistake: &str) -> Process {
     Process::spawn(command)
 }
 
+/// Serves the only node, which makes no checkpoint when it falls idle.
+fn serve_without_checkpoints(cluster: &Cluster, mistake: &str) -> Process {
+    let mut command = cluster.serve_command(1);
+    command.env("MISTAKE", mistake).env("QUORATE_CHECKPOINT_INTERVAL", "24h");
+    Process::spawn(command)
+}
+
 /// Runs a command on the machine of a node.
 fn at(cluster: &Cluster, node: u64, line: &str) -> Ended {
     let mut command = cluster.place.bare();
@@ -147,15 +154,13 @@ fn deadline_that_panics_is_skipped_and_its_value_can_be_removed() {
 fn acknowledged_command_is_skipped_only_in_a_new_timeline() {
     let cluster = cluster(1, "raft");
     // After a checkpoint, the next start would not apply the commands again.
-    let mut correct = cluster.serve_command(1);
-    correct.env("QUORATE_CHECKPOINT_INTERVAL", "1h");
-    let node = Process::spawn(correct);
+    let node = serve_without_checkpoints(&cluster, "");
     for _ in 0..2 {
         cluster.ok(&TRAP);
         pay_ann(&cluster);
     }
     drop(node);
-    let mut nodes = [serve(&cluster, 1, "panic")];
+    let mut nodes = [serve_without_checkpoints(&cluster, "panic")];
     let skip = format!("skip {}", halted_at(&mut nodes));
     refused(&at(&cluster, 1, &skip), 1, &["may have completed", "--accept-data-loss"]);
     drop(nodes);
@@ -168,7 +173,7 @@ fn acknowledged_command_is_skipped_only_in_a_new_timeline() {
 #[test]
 fn no_member_joins_while_the_log_has_a_skipped_step() {
     let cluster = cluster(1, "raft");
-    let mut nodes = [serve(&cluster, 1, "panic")];
+    let mut nodes = [serve_without_checkpoints(&cluster, "panic")];
     cluster.ok(&["transfer", "mint", "unstorable", "1"]);
     cluster.run(&TRAP);
     skip(&cluster, 1, &halted_at(&mut nodes));

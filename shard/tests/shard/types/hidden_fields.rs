@@ -124,7 +124,8 @@ fn field_is_found_wherever_serde_hides_it() {
 
 #[test]
 fn database_finds_the_field_too() {
-    let (guards, _) = Guards::new::<Till<Flattened<Price>, 1>>("till", None);
+    let (mut guards, _) = Guards::new::<Till<Flattened<Price>, 1>>("till", None);
+    guards.restored_under(6);
     let knows = |command: Value| {
         let mut frame = frame(Value::Null);
         let command = Encoding::Marked.encode(&command).unwrap();

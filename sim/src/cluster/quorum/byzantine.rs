@@ -9,6 +9,7 @@ use quorate_certificate::{
     BodyKind, ChainId, Header, SigningKey, ValidatorSet, ValueId, body_hash,
 };
 use quorate_driver_quorum::simulation::{self, Ballot, Heard};
+use quorate_engine::engine::RetainedLog;
 use quorate_engine::engine::{
     Deliver, Demand, Engine, EngineStatus, Input, Inspector, Message, Now, Outgoing, Output, Placed,
 };
@@ -420,6 +421,10 @@ impl Engine for ByzantineEngine {
 
     fn forwarded_by(&mut self, batch: Placed, node: NodeId) {
         self.engine.forwarded_by(batch, node);
+    }
+
+    fn set_retained_log(&mut self, log: RetainedLog<'_>) {
+        self.engine.set_retained_log(log);
     }
 
     fn set_congested(&mut self, node: NodeId, is_congested: bool) {

@@ -151,6 +151,7 @@ async fn dropped_field_of_a_new_version_or_of_released_data_stays_in_a_copy() {
             node.close().await.unwrap();
         }
         [data.0.node.data_dir] = named(&data.0.node.data_dir, "kept-g0-").try_into().unwrap();
+        assert!(builtin::data_dir_info(&data.0.node.data_dir).unwrap().unwrap().is_damaged);
         let mut options = SwitchOptions::default();
         (options.from_this_replica, options.allow_same_driver) = (true, true);
         builtin::switch_with(&data.0, "local", &options, &machine::<Users>).unwrap();
