@@ -52,6 +52,7 @@ use crate::frames::batcher::Batcher;
 use crate::frames::candidate;
 use crate::frames::forwarding::Forwarder;
 use crate::frames::pool::Pool;
+use crate::frames::shared_links::SharedLinks;
 use crate::integrity::{Condition, Event, FaultKind, Integrity, Stopped, digesting};
 use crate::job::{Jobs, Work};
 use crate::log::progress::LogProgress;
@@ -144,6 +145,15 @@ impl<C: Responders> HostCore<C> {
         });
         self.responders.flush(&mut effects.answers);
         again
+    }
+
+    /// Runs a [turn](Self::turn) of a group whose links also serve other groups.
+    pub fn turn_on(&mut self, links: &mut SharedLinks, now: Now, effects: &mut Effects<C>) -> bool {
+        let group = self.position().group;
+        self.pool.share.rivals = links.rivals_of(group, now);
+        let needs_turn = self.turn(now, effects);
+        links.record(group, self.pool.take_usage(), now);
+        needs_turn
     }
 
     /// The order of a turn.

@@ -7,3 +7,4 @@ pub(crate) mod forwarding;
 pub(crate) mod hashed_frame;
 pub(crate) mod pool;
 pub(crate) mod preview;
+pub(crate) mod shared_links;

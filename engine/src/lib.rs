@@ -59,6 +59,7 @@ pub use deprecated::*;
 pub use effects::{CheckpointJob, Effects, Fetch, FetchFor, Fetched, Sent};
 pub use frames::content::PayloadHash;
 pub use frames::hashed_frame::HashedFrame;
+pub use frames::shared_links::SharedLinks;
 pub use hand_over::{HandOver, HandOverError, Inheritance};
 pub use integrity::FaultKind;
 #[doc(hidden)]

@@ -90,6 +90,7 @@ mod tests {
     use quorate_replicator::{Decision, LogTime};
 
     use super::*;
+    use crate::frames::shared_links::Lane;
     use crate::testing::{LATER, frame, placed, pool_with};
 
     const fn ms(millis: u64) -> Duration {
@@ -110,7 +111,7 @@ mod tests {
         for now in [ms(1), ms(2)] {
             assert_eq!(turn(&mut meter, now, &mut pool, 0), TurnTimes::default());
         }
-        let frames = pool.take_batch(|_, _| false);
+        let frames = pool.take_batch(Lane::Batches, |_, _| false);
         pool.place(placed(2, 0), LogTime::ZERO, frames);
         assert_eq!(turn(&mut meter, ms(4), &mut pool, 0).batch, Some(ms(3)));
         assert_eq!(turn(&mut meter, ms(5), &mut pool, 1).commit, None, "an earlier batch");
@@ -124,7 +125,7 @@ mod tests {
     fn forward_is_timed_only_if_it_is_decided() {
         for is_decided in [true, false] {
             let (mut meter, mut pool) = (Meter::default(), pool_with(1..=1));
-            let frames = pool.take_batch(|_, _| false);
+            let frames = pool.take_batch(Lane::Batches, |_, _| false);
             pool.forward(frames);
             assert_eq!(turn(&mut meter, ms(1), &mut pool, 1).forward, None);
             if is_decided {

@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_engine::{Backlog, Fetch, catch_panic};
+use quorate_engine::{Backlog, Fetch, SharedLinks, catch_panic};
 use quorate_replicator::{Clock, NodeId};
 
 use crate::added_groups::AddedGroups;
@@ -76,8 +76,7 @@ pub(crate) struct Rounds {
     pub(crate) full: bool,
     /// The groups that this node should not lead, as last reported to the cores.
     pub(crate) unfit_to_lead: BTreeSet<usize>,
-    /// The groups that had large writes after their last turn.
-    pub(crate) large_writers: BTreeSet<usize>,
+    pub(crate) links: SharedLinks,
     /// `None` if retained log must stay even on a full disk.
     pub(crate) reclaimer: Option<Reclaimer>,
     pub(crate) evidence: EvidenceLog,
@@ -187,13 +186,12 @@ impl Rounds {
         let slot = &mut self.groups[group];
         slot.core.set_calendar(self.clock.calendar().into());
         let id = slot.core.position().group;
-        if !self.large_writers.is_empty() {
-            self.large_writers.remove(&group);
-        }
-        slot.core.share_links(self.large_writers.len());
-        let mut again = slot.core.turn(now, &mut slot.effects);
-        if shares_links && slot.core.has_large_writes() {
-            self.large_writers.insert(group);
+        let mut again = match shares_links {
+            true => slot.core.turn_on(&mut self.links, now, &mut slot.effects),
+            false => slot.core.turn(now, &mut slot.effects),
+        };
+        while let Some(due) = self.links.pop_due() {
+            self.schedule.wake(due.number() as usize);
         }
         let duties = slot.core.take_duties(&slot.effects);
         if duties.reads_approval {

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use quorate_engine::engine::RetainedLog;
-use quorate_engine::{Backlog, RecoveredCheckpoint, Stamp, Start};
+use quorate_engine::{Backlog, RecoveredCheckpoint, SharedLinks, Stamp, Start};
 use quorate_replicator::{
     Capabilities, Capability, Durability, Env, GroupId, GroupStatus, OpenError, Replicator,
     StateMachine, Stateless, Timeline, Transport,
@@ -238,7 +238,7 @@ pub(crate) fn start(
         has_new_members: false,
         leaders: config.leaders_together.then(|| Leaders::new(env.node)),
         full: false,
-        large_writers: BTreeSet::new(),
+        links: SharedLinks::default(),
         unfit_to_lead: BTreeSet::new(),
         reclaimer: config.trim_on_low_space.then(Reclaimer::default),
         evidence: EvidenceLog::default(),

@@ -18,7 +18,6 @@ use crate::lockstep::in_paused_time;
 use crate::simulation::Driver;
 use crate::violation::{Checked, Violation, violation};
 
-/// The size of each large call.
 const MB: usize = 1_000_000;
 
 /// The pause between two small writes.
@@ -36,10 +35,10 @@ enum Case {
     Forwarded,
     /// They send each call to all validators.
     Confirmed,
-    /// Eight writers use several groups at once. Under `quorum`, they send to all validators.
-    Groups {
-        are_confirmed: bool,
-    },
+    /// Many writers use 16 groups at once, through the nodes at these positions.
+    Groups(&'static [usize]),
+    /// Like `Groups`, but each writer uses one node, and all nodes have writers.
+    Scattered,
     /// Only the link to one follower is slow.
     SlowFollower,
     /// One message in a hundred is lost without a word.
@@ -61,6 +60,7 @@ struct Plan {
     groups: u32,
     writers: u8,
     calls: usize,
+    call_bytes: usize,
     frames_per_call: usize,
 }
 
@@ -77,7 +77,9 @@ impl Plan {
                 Censor,
                 Trickler,
                 Withholder,
-                Groups { are_confirmed: true },
+                Groups(&[0, 1, 2, 3]),
+                Groups(&[1]),
+                Scattered,
             ],
             _ => &[
                 Direct,
@@ -85,14 +87,16 @@ impl Plan {
                 Forwarded,
                 SlowFollower,
                 Lossy,
-                Groups { are_confirmed: false },
+                Groups(&[0]),
+                Groups(&[1]),
+                Scattered,
             ],
         };
         let (mut rng, case) = (Rng::with_seed(seed), cases[seed as usize % cases.len()]);
-        let (writers, calls) = match case {
-            SlowFollower => (8, 5),
-            Groups { .. } => (8, 1),
-            _ => (rng.u8(1..=4), 2),
+        let (writers, calls, call_bytes) = match case {
+            SlowFollower => (8, 5, MB),
+            Groups(_) | Scattered => [(8, 1, MB), (40, 3, MB / 10)][rng.usize(..2)],
+            _ => (rng.u8(1..=4), 2, MB),
         };
         Self {
             case,
@@ -100,11 +104,12 @@ impl Plan {
             delay: Duration::from_millis([1, 40][rng.usize(..2)]),
             groups: match case {
                 SlowFollower if rng.bool() => 6,
-                Groups { .. } => 16,
+                Groups(_) | Scattered => 16,
                 _ => 1,
             },
             writers,
             calls,
+            call_bytes,
             frames_per_call: [1, 100][rng.usize(..2)],
         }
     }
@@ -113,13 +118,18 @@ impl Plan {
         matches!(self.case, Case::Lossy | Case::Censor | Case::Trickler | Case::Withholder)
     }
 
-    /// Returns the positions of the nodes that get each call. The proposer has position 0.
-    const fn entries(self) -> &'static [usize] {
+    const fn bytes(self) -> usize {
+        self.writers as usize * self.calls * self.call_bytes
+    }
+
+    /// Returns the positions of the nodes that get the calls of a writer. The proposer has 0.
+    fn entries(self, writer: usize, nodes: usize) -> Vec<usize> {
         match self.case {
-            Case::Direct | Case::Impatient | Case::SlowFollower => &[0],
-            Case::Groups { are_confirmed: false } => &[0],
-            Case::Confirmed | Case::Groups { .. } => &[0, 1, 2, 3],
-            _ => &[1],
+            Case::Direct | Case::Impatient | Case::SlowFollower => vec![0],
+            Case::Confirmed => Vec::from_iter(0..nodes),
+            Case::Groups(entries) => entries.to_vec(),
+            Case::Scattered => vec![writer % nodes],
+            _ => vec![1],
         }
     }
 }
@@ -141,7 +151,7 @@ pub fn run_links(
         let faults = LinkFaults::none().delay(plan.delay..=plan.delay).loss(loss);
         hub.set_faults(&faults).expect("the faults are valid");
         let mut sites = sites::start(driver, &hub, plan.groups, plan.rate).await;
-        let measured = measure(plan, &mut sites).await;
+        let measured = measure(plan, seed, &mut sites).await;
         for site in &sites {
             site.node.close().await.or_else(|error| violation(error.to_string()))?;
         }
@@ -164,7 +174,7 @@ struct Measured {
     waited: Duration,
 }
 
-async fn measure(plan: Plan, sites: &mut [Site]) -> Checked<Measured> {
+async fn measure(plan: Plan, seed: u64, sites: &mut [Site]) -> Checked<Measured> {
     // The leaders of all groups move to one node.
     sleep(Duration::from_secs(8)).await;
     Writer::open(&sites[0], 100).await?;
@@ -177,25 +187,27 @@ async fn measure(plan: Plan, sites: &mut [Site]) -> Checked<Measured> {
     }
     shape(plan, sites);
     let (began, mut large, mut waited) = (Instant::now(), JoinSet::new(), Duration::ZERO);
-    for (writer, entry) in
-        writers.iter().flat_map(|it| plan.entries().iter().map(move |at| (it, *at)))
-    {
-        let mut writer = writer.clone();
+    let mut entries = Vec::from_iter((0..writers.len()).flat_map(|writer| {
+        plan.entries(writer, sites.len()).into_iter().map(move |entry| (writer, entry))
+    }));
+    // Each node gets the calls in another order.
+    Rng::with_seed(seed).shuffle(&mut entries);
+    for &(writer, entry) in &entries {
+        let mut writer = writers[writer].clone();
         writer.node = sites[entry].clone().node;
         if plan.case == Case::Impatient {
             writer.timeout = Duration::from_secs(1);
         }
         large.spawn(async move {
             for _ in 0..plan.calls {
-                writer.write(plan.frames_per_call, MB / plan.frames_per_call).await?;
+                writer.write(plan.frames_per_call, plan.call_bytes / plan.frames_per_call).await?;
             }
             Ok(began.elapsed())
         });
     }
     let logged =
         |site: &Site| site.node.metrics().groups.iter().map(|it| it.bytes).sum::<u64>() as f64;
-    let (proposed, mut took) =
-        ((usize::from(plan.writers) * plan.calls * MB) as f64, Duration::ZERO);
+    let (proposed, mut took) = (plan.bytes() as f64, Duration::ZERO);
     while !large.is_empty() || sites[1..].iter().any(|site| logged(site) < proposed) {
         if began.elapsed() > 2 * PATIENCE {
             return violation("a node never catches up");
@@ -209,9 +221,10 @@ async fn measure(plan: Plan, sites: &mut [Site]) -> Checked<Measured> {
     // Repeated messages may still be queued.
     sleep(Duration::from_secs(10)).await;
     let sent = sites.iter().map(|site| site.uplink.state().sent_bytes).sum::<usize>() as f64;
-    let hops = sites.len() - 1 + plan.entries().iter().filter(|at| **at > 0).count();
+    let forwards = entries.iter().filter(|(_, entry)| *entry > 0).count();
+    let hops = (sites.len() - 1) as f64 + forwards as f64 / f64::from(plan.writers);
     Ok(Measured {
-        sent: sent / proposed / hops as f64,
+        sent: sent / proposed / hops,
         logged: logged(&sites[2]) / proposed,
         took,
         waited,
@@ -243,20 +256,13 @@ impl Measured {
         let (waited_max, took_max) = match plan.case {
             _ if plan.has_faults() => (WAIT_AMONG_FAULTS, 2 * PATIENCE),
             Case::SlowFollower => (Duration::from_secs(1), Duration::from_secs(5)),
-            Case::Groups { .. } => (9 * transfer + 8 * plan.delay, 12 * transfer),
-            _ => (
-                4 * transfer + 8 * plan.delay,
-                3 * transfer * plan.writers.into() * plan.calls as u32,
-            ),
+            _ => (4 * transfer + 8 * plan.delay, 3 * transfer * (plan.bytes() / MB) as u32),
         };
         // A retry that arrives just after its decision goes through the log once more.
         let late =
             f64::from(plan.case == Case::Impatient) / f64::from(plan.writers) / plan.calls as f64;
-        // A batch that exceeds `timeout_max` behind those of other groups is proposed again.
-        let is_late = plan.case == Case::Groups { are_confirmed: true }
-            && 8 * transfer > Duration::from_secs(10);
-        let sent_max = if is_late { 3.0 } else { 1.3 + late };
-        let is_wasteful = !plan.has_faults() && (self.sent > sent_max || self.logged > 1.05 + late);
+        let is_wasteful =
+            !plan.has_faults() && (self.sent > 1.3 + late || self.logged > 1.05 + late);
         match self.waited > waited_max || self.took > took_max || is_wasteful {
             true => violation(format!("too slow, or too many bytes: {self:.2?} for {plan:?}")),
             false => Ok(()),

@@ -82,7 +82,6 @@ impl<C: Responders> HostCore<C> {
     pub fn input(&mut self, input: Input) {
         if !self.is_stopped() {
             if let Input::Peer { node, alive } = input {
-                self.forwarder.set_up(node, alive);
                 self.notify(Event::Peer { node, is_up: alive });
             }
             match input {
@@ -90,6 +89,11 @@ impl<C: Responders> HostCore<C> {
                 Input::Peer { alive: true, .. } => self.batcher.upgrade.peer_up(),
                 Input::Peer { node, alive: false } => self.batcher.upgrade.peer_down(node),
                 _ => {}
+            }
+            if let Input::Peer { node, alive: false } = input
+                && self.pool.share.rivals.groups > 0
+            {
+                self.report_forwards_to(node);
             }
             self.engine.queue(input);
         }
@@ -110,26 +114,20 @@ impl<C: Responders> HostCore<C> {
         }
     }
 
-    /// Returns whether the undecided frames would take noticeable time on a slow link.
-    pub fn has_large_writes(&self) -> bool {
-        self.pool.has_large_writes()
-    }
-
-    /// Reports how many other groups of the node [have large writes](Self::has_large_writes).
-    pub const fn share_links(&mut self, other_groups: usize) {
-        self.pool.pace.rivals = other_groups;
-    }
-
     /// Queues the transport's hint that the process of `node` has died.
     #[doc(hidden)]
     pub fn peer_gone(&mut self, node: NodeId) {
         if !self.is_stopped() {
             self.engine.queue_hint(node);
-            // Notify the engine that forwarded frames wait for the dead proposer. An idle engine
-            // would otherwise notice only after a timeout.
-            if self.status.proposer() == Some(node) && self.pool.oldest_forward().is_some() {
-                self.engine.queue(Input::Waiting);
-            }
+            self.report_forwards_to(node);
+        }
+    }
+
+    /// Notifies the engine if forwarded frames wait for a dead proposer. An idle engine would
+    /// otherwise notice only after a timeout.
+    fn report_forwards_to(&mut self, dead: NodeId) {
+        if self.status.proposer() == Some(dead) && self.pool.oldest_forward().is_some() {
+            self.engine.queue(Input::Waiting);
         }
     }
 

@@ -20,6 +20,7 @@ use crate::config::CoreConfig;
 use crate::engine_loop::EngineLoop;
 use crate::frames::pool::{Pending, Pool, local_calls};
 use crate::frames::preview::Preview;
+use crate::frames::shared_links::Lane;
 use crate::peers::upgrade::Upgrade;
 use crate::state::GroupState;
 use crate::state::history::RECENT_MAX;
@@ -215,7 +216,9 @@ impl Batcher {
         let since = *self.waiting_since.get_or_insert(now);
         if now >= since + WAITING_AFTER {
             self.waiting_since = Some(now);
-            engine.step(now, Input::Waiting);
+            if copies_wait || is_overdue || !pool.waits_for_links() {
+                engine.step(now, Input::Waiting);
+            }
         }
     }
 
@@ -258,7 +261,7 @@ impl Batcher {
 fn take_harmless(pool: &mut Pool, state: &GroupState) -> Vec<Pending> {
     let mut preview = Preview::new(state);
     loop {
-        let mut frames = pool.take_batch(|frame, is_copy| {
+        let mut frames = pool.take_batch(Lane::Batches, |frame, is_copy| {
             let is_opened = preview.pass(frame);
             (is_copy || is_opened) && preview.is_harmful(frame)
         });

@@ -38,6 +38,7 @@ use crate::config::CoreConfig;
 use crate::effects::Sent;
 use crate::frames::hashed_frame::HashedFrame;
 use crate::frames::pool::{Load, Pending, Pool};
+use crate::frames::shared_links::Lane;
 use crate::peers::request_tag::RequestTag;
 use crate::peers::wire::{Forward, Packet, Refusal, Refused};
 use incoming::{Incoming, Last};
@@ -76,8 +77,6 @@ pub(crate) struct Forwarder {
     copies_after: Duration,
     /// The index that this node applies next.
     pub(crate) next_index: Index,
-    /// The peers that are known to be down.
-    down: Vec<NodeId>,
     outgoing: Outgoing,
     incoming: Incoming,
     encoder: BatchEncoder,
@@ -90,16 +89,10 @@ impl Forwarder {
             is_enabled: config.forward,
             copies_after: config.witness_after,
             next_index: 0,
-            down: Vec::new(),
             outgoing: Outgoing::new(seed),
             incoming: Incoming::default(),
             encoder: BatchEncoder::default(),
         }
-    }
-
-    pub(crate) fn set_up(&mut self, node: NodeId, is_up: bool) {
-        self.down.retain(|it| *it != node);
-        self.down.extend((!is_up).then_some(node));
     }
 
     /// Returns whether [`send`](Self::send) has frames to look after.
@@ -118,7 +111,7 @@ impl Forwarder {
         sends: &mut Vec<Sent>,
         completed: &mut Vec<Completion>,
     ) -> bool {
-        let mut to = match demand {
+        let to = match demand {
             // Locally placed frames may be offered again, and later frames must not overtake them.
             Demand::At(_) if pool.placed() > 0 => return false,
             Demand::At(to) if !to.is_empty() => to,
@@ -138,18 +131,9 @@ impl Forwarder {
             return false;
         }
         // With fewer bytes outstanding, a retransmission may be due already.
-        self.outgoing.set_bytes(pool.forwarded_bytes(), pool.pace.rivals);
+        self.outgoing.set_bytes(pool.forwarded_bytes(), pool.share.rivals.groups);
         let has_moved = pool.take_moved();
         let is_stuck = self.outgoing.is_stuck(pool.oldest_forward(), has_moved, now);
-        // Rounds fail when many groups fill the links. Following each proposer would keep them
-        // full.
-        if pool.pace.rivals > 0
-            && let Some(kept) =
-                self.outgoing.second_recipient(now).filter(|it| !self.down.contains(it))
-            && let Some(position) = to.iter().position(|it| *it == kept)
-        {
-            to.swap(0, position);
-        }
         if is_stuck || self.outgoing.to().first() != to.first() {
             pool.take_back();
             // Send to the first node only. The others get copies if the stream stalls.
@@ -164,7 +148,7 @@ impl Forwarder {
         }
         // Start the timeout of the forwards that were just sent.
         self.outgoing.is_stuck(pool.oldest_forward(), false, now);
-        self.outgoing.set_bytes(pool.forwarded_bytes(), pool.pace.rivals);
+        self.outgoing.set_bytes(pool.forwarded_bytes(), pool.share.rivals.groups);
         let probe = self.outgoing.probe(now);
         if let Some((stream, number)) = probe {
             let (batch, within) = (self.encoder.encode(&head(0), [].iter()), Duration::ZERO);
@@ -177,7 +161,12 @@ impl Forwarder {
         if let Some(stream) = copy_stream {
             self.send_copies(now, stream, &to[1..], pool, sends);
         }
-        self.outgoing.take_report(now) || is_stuck || probe.is_some() || copy_stream.is_some()
+        // The proposer serves its groups in turn. Reports would let validators take it for a censor.
+        let is_excused = pool.share.rivals.groups > 0 && self.outgoing.is_in_time(now);
+        self.outgoing.take_report(now)
+            || is_stuck
+            || probe.is_some() && !is_excused
+            || copy_stream.is_some()
     }
 
     fn fill_window(&mut self, now: Now, pool: &mut Pool, sends: &mut Vec<Sent>) {
@@ -185,7 +174,10 @@ impl Forwarder {
             && self.outgoing.may_send(now)
             && pool.forwarded_bytes() < pool.pace.window_bytes().min(WINDOW_BYTES)
         {
-            let frames = pool.take_batch(|_, _| false);
+            let frames = pool.take_batch(Lane::Forwards, |_, _| false);
+            if frames.is_empty() {
+                break;
+            }
             let Some(deadline) = pool.deadline(&frames) else { continue };
             let batch =
                 self.encoder.encode(&head(self.next_index), frames.iter().map(Pending::frame));

@@ -23,6 +23,7 @@ mod load;
 pub(super) mod pace;
 mod pending;
 mod repeats;
+mod share;
 mod turns;
 mod waiters;
 
@@ -38,10 +39,12 @@ use tracing::{Level, enabled, trace};
 use crate::calls::completion::{Completion, ResponderId};
 use crate::frames::content::Content;
 use crate::frames::hashed_frame::{HashedFrame, cost};
+use crate::frames::shared_links::{Lane, Usage};
 use copies::Copies;
 use forwards::Forwards;
-use pace::{Pace, Sample};
+use pace::{Pace, SMALL_BYTES, Sample};
 use pending::Waiter;
+use share::Share;
 use waiters::Waiters;
 
 pub(crate) use calls::CallId;
@@ -61,6 +64,7 @@ pub(crate) struct Pool {
     /// Until this many further batches are placed, a caller that has timed out may try again.
     batches_with_retries: u8,
     pub(crate) pace: Pace,
+    pub(crate) share: Share,
     sample: Option<(Dispatch, Sample)>,
     /// The size of the last batch that was taken.
     taken_bytes: usize,
@@ -104,8 +108,33 @@ impl Pool {
         self.waiters.loads.of(from)
     }
 
-    pub(crate) fn has_large_writes(&self) -> bool {
-        self.waiters.loads.bytes() > pace::SMALL_BYTES
+    fn undecided_bytes(&self, lane: Lane) -> usize {
+        match lane {
+            Lane::Batches => self.placed.iter().map(|it| it.bytes).sum(),
+            Lane::Forwards => self.forwarded_bytes(),
+        }
+    }
+
+    /// Returns what has become of the large writes since the last call.
+    pub(crate) fn take_usage(&mut self) -> [Usage; 2] {
+        let has_more = self.share.has_waited && self.has_idle_at_least(usize::MAX, SMALL_BYTES);
+        self.share.has_waited = has_more;
+        self.share.lacked_room = self.share.usage.iter().any(|it| it.lacks_room);
+        [Lane::Batches, Lane::Forwards].map(|lane| {
+            let bytes = self.undecided_bytes(lane);
+            let undecided_bytes = if bytes < SMALL_BYTES { 0 } else { bytes };
+            Usage {
+                undecided_bytes,
+                has_more,
+                ..std::mem::take(&mut self.share.usage[lane as usize])
+            }
+        })
+    }
+
+    /// Returns whether the large writes of other groups explain why frames are idle.
+    pub(crate) fn waits_for_links(&self) -> bool {
+        self.share.rivals.groups > 0
+            && (self.share.lacked_room || self.forwarded_bytes() >= self.pace.window_bytes())
     }
 
     /// Returns whether there are frames to offer.
@@ -224,24 +253,31 @@ impl Pool {
     }
 
     /// Takes the frames of the next batch, in proposal order except for [`turns`]. The batch is
-    /// empty if no frame is wanted.
+    /// empty if no frame is wanted, or if all must [wait for other groups](share).
     ///
     /// `is_harmful` receives each frame and whether another node forwarded it. A harmful frame is
     /// dropped along with its run.
     pub(crate) fn take_batch(
         &mut self,
+        lane: Lane,
         mut is_harmful: impl FnMut(&Frame, bool) -> bool,
     ) -> Vec<Pending> {
         let full = self.pace.bytes();
-        if self.pace.is_limited() && self.has_backlog() && !self.is_large_next {
+        let mut admitted = match self.share.rivals.bytes[lane as usize] {
+            0 => usize::MAX,
+            _ => self.share.admit((lane, self.undecided_bytes(lane)), &mut self.idle, &self.pace),
+        };
+        let is_open = admitted == usize::MAX;
+        if is_open && self.pace.is_limited() && self.has_backlog() && !self.is_large_next {
             turns::promote_small(&mut self.idle, full / 2);
         }
         self.is_large_next = false;
         let mut batch = Vec::new();
         // The first `chosen` idle frames belong to the batch. Frames are large, so they move last.
         let (mut chosen, mut bytes, mut runs) = (0, 0, 0);
-        while let Some(next) = self.idle.get(chosen) {
+        while let Some(next) = self.idle.get(chosen).filter(|_| admitted > 0) {
             let length = next.frame().run().min(self.idle.len() - chosen);
+            admitted = admitted.saturating_sub(length);
             let signed = usize::from(next.frame().signed.is_some());
             let rest = || (chosen + 1..chosen + length).map(|position| &self.idle[position]);
             let cost = cost(next.frame()) + rest().map(|it| cost(it.frame())).sum::<usize>();
@@ -266,6 +302,7 @@ impl Pool {
             }
         }
         self.taken_bytes = bytes;
+        self.share.usage[lane as usize].has_sent |= bytes >= SMALL_BYTES;
         if chosen > 0 && chosen == self.idle.len() && batch.is_empty() {
             // The queue's buffer becomes the batch. The next batch is likely to be as large.
             return std::mem::replace(&mut self.idle, VecDeque::with_capacity(chosen)).into();
@@ -304,8 +341,7 @@ impl Pool {
 
     /// Returns whether a further batch would only lengthen the queue of a slow link.
     pub(crate) fn is_window_full(&self) -> bool {
-        self.pace.is_limited()
-            && self.placed.iter().map(|it| it.bytes).sum::<usize>() >= self.pace.window_bytes()
+        self.pace.is_limited() && self.undecided_bytes(Lane::Batches) >= self.pace.window_bytes()
     }
 
     /// Times the batch or forward that has just left, unless another is being timed.
@@ -315,9 +351,12 @@ impl Pool {
             Some(Dispatch::Forwarded(number)) => self.oldest_forward() == Some(number),
             _ => self.placed.len() == 1,
         };
+        let is_alone = is_alone && self.share.rivals.groups == 0;
+        let has_waited = bytes >= SMALL_BYTES && std::mem::take(&mut self.share.has_waited);
         // A large one says more about the link.
         if self.sample.is_none_or(|(_, timed)| bytes > 16 * timed.bytes) {
-            self.sample = self.dispatch.map(|it| (it, Sample { since: now, bytes, is_alone }));
+            self.sample =
+                self.dispatch.map(|it| (it, Sample { since: now, bytes, is_alone, has_waited }));
         }
     }
 
@@ -628,11 +667,11 @@ mod tests {
     #[test]
     fn batch_that_loses_its_index_is_offered_again_before_newer_frames() {
         let mut pool = pool_with(1..=2);
-        let frames = pool.take_batch(|_, _| false);
+        let frames = pool.take_batch(Lane::Batches, |_, _| false);
         pool.place(placed(1, 1), LogTime::ZERO, frames);
         pool.add_one(frame(3), ResponderId(3), LATER);
         assert!(pool.deliver(placed(1, 2)).is_none());
-        assert_eq!(serials(&pool.take_batch(|_, _| false)), [1, 2, 3]);
+        assert_eq!(serials(&pool.take_batch(Lane::Batches, |_, _| false)), [1, 2, 3]);
     }
 
     #[test]
@@ -643,7 +682,7 @@ mod tests {
         pool.add_one(frame(1), ResponderId(1), LATER);
         pool.add_many(vec![large_frame(11), frame(2)], ResponderId(11), LATER);
         pool.add_one(frame(3), ResponderId(3), LATER);
-        let batches = [(); 3].map(|()| serials(&pool.take_batch(|_, _| false)));
+        let batches = [(); 3].map(|()| serials(&pool.take_batch(Lane::Batches, |_, _| false)));
         assert_eq!(batches, [vec![1, 10], vec![11], vec![2, 3]]);
     }
 
@@ -651,11 +690,11 @@ mod tests {
     fn retry_is_answered_by_the_placed_frame_or_takes_its_place() {
         for is_decided in [true, false] {
             let (mut pool, mut completed) = (pool_with(1..=1), Vec::new());
-            let first = pool.take_batch(|_, _| false);
+            let first = pool.take_batch(Lane::Batches, |_, _| false);
             pool.place(placed(1, 1), LogTime::ZERO, first);
             pool.expire(LATER, &mut Vec::new());
             pool.add_one(frame(1), ResponderId(7), 2 * LATER);
-            let mut retry = pool.take_batch(|_, _| false);
+            let mut retry = pool.take_batch(Lane::Batches, |_, _| false);
             pool.skip_repeats(&mut retry);
             assert!(retry.is_empty());
             if let Some((_, frames)) = pool.deliver(placed(1, if is_decided { 1 } else { 2 })) {
@@ -666,7 +705,7 @@ mod tests {
                     &mut completed,
                 );
             }
-            let offered = pool.take_batch(|_, _| false).len();
+            let offered = pool.take_batch(Lane::Batches, |_, _| false).len();
             assert_eq!((completed.len(), offered), if is_decided { (1, 0) } else { (0, 1) });
         }
     }
@@ -674,7 +713,7 @@ mod tests {
     #[test]
     fn batch_keeps_its_order_around_dropped_frames() {
         let mut pool = pool_with(1..=6);
-        let batch = pool.take_batch(|frame, _| [1, 4].contains(&frame.id.serial));
+        let batch = pool.take_batch(Lane::Batches, |frame, _| [1, 4].contains(&frame.id.serial));
         assert_eq!((serials(&batch), pool.frames(), pool.has_idle()), (vec![2, 3, 5, 6], 4, false));
     }
 
@@ -682,15 +721,15 @@ mod tests {
     fn dropped_frames_leave_room_in_a_full_batch() {
         let last = BATCH_FRAMES_MAX as u32 + 2;
         let mut pool = pool_with(1..=last);
-        let batch = pool.take_batch(|frame, _| frame.id.serial == 2);
+        let batch = pool.take_batch(Lane::Batches, |frame, _| frame.id.serial == 2);
         assert_eq!(batch.len(), BATCH_FRAMES_MAX);
-        assert_eq!(serials(&pool.take_batch(|_, _| false)), [u64::from(last)]);
+        assert_eq!(serials(&pool.take_batch(Lane::Batches, |_, _| false)), [u64::from(last)]);
     }
 
     #[test]
     fn forward_ends_when_all_its_frames_are_answered() {
         let (mut pool, mut completed) = (pool_with(1..=2), Vec::new());
-        let frames = pool.take_batch(|_, _| false);
+        let frames = pool.take_batch(Lane::Batches, |_, _| false);
         let number = pool.forward(frames);
         for (serial, oldest) in [(2, Some(number)), (1, None)] {
             pool.answer_released(frame(serial).content(), &Ok(Decision::Undecided), &mut completed);

@@ -225,12 +225,13 @@ mod tests {
     use quorate_driver_api::HistoryHash;
 
     use super::*;
+    use crate::frames::shared_links::Lane;
     use crate::testing::{batch, entry, pool_with, state_at};
 
     #[test]
     fn forwarded_frame_is_answered_by_a_batch_with_a_matching_history() {
         let (mut state, mut pool, mut completed) = (state_at(1), pool_with(1..=1), Vec::new());
-        let frames = pool.take_batch(|_, _| false);
+        let frames = pool.take_batch(Lane::Batches, |_, _| false);
         pool.forward(frames);
         let decoder = &mut BatchDecoder::default();
 

@@ -46,8 +46,6 @@ pub(super) struct Outgoing {
     probed_at: Now,
     /// Retransmissions since the last progress.
     resends: u32,
-    /// Whether the outstanding frames have already followed a change of the proposer.
-    is_redirected: bool,
     /// How long the outstanding frames may need on the links.
     transfer_time: Duration,
     /// When half the time of the most urgent outstanding forward has passed.
@@ -83,7 +81,6 @@ impl Outgoing {
             stuck_since: None,
             probed_at: Now::ZERO,
             resends: 0,
-            is_redirected: false,
             transfer_time: Duration::ZERO,
             half_time: Now::MAX,
             is_reported: false,
@@ -100,7 +97,7 @@ impl Outgoing {
     pub(super) fn restart(&mut self, to: Vec<NodeId>, witness_after: Option<Duration>, now: Now) {
         if to != self.to {
             (self.refusals, self.pause_until) = (0, now);
-            (self.resends, self.is_redirected) = (0, !self.sent.is_empty());
+            self.resends = 0;
         }
         (self.witness_after, self.held_since, self.copies_sent_at) = (witness_after, now, None);
         (self.half_time, self.is_reported) = (Now::MAX, false);
@@ -111,10 +108,9 @@ impl Outgoing {
         self.stuck_since = None;
     }
 
-    /// Returns the recipient, if the frames have changed it once, and may still be on their way.
-    pub(super) fn second_recipient(&self, now: Now) -> Option<NodeId> {
-        let arrival = self.half_time.min(self.held_since + self.transfer_time);
-        self.to.first().copied().filter(|_| self.is_redirected && now < arrival)
+    /// Returns whether slow links can explain the current wait.
+    pub(super) fn is_in_time(&self, now: Now) -> bool {
+        now < self.half_time.min(self.held_since + self.transfer_time)
     }
 
     /// Returns the recipients.
@@ -179,7 +175,7 @@ impl Outgoing {
         }
         if has_moved {
             (self.refusals, self.stuck_since) = (0, None);
-            (self.resends, self.half_time, self.is_redirected) = (0, Now::MAX, false);
+            (self.resends, self.half_time) = (0, Now::MAX);
         }
         if self.stuck_since.is_none() && oldest.is_some() {
             (self.stuck_since, self.probed_at) = (Some(now), now);

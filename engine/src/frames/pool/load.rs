@@ -32,10 +32,6 @@ impl Loads {
         self.frames
     }
 
-    pub(super) fn bytes(&self) -> usize {
-        self.others.values().fold(self.local.bytes, |sum, it| sum + it.bytes)
-    }
-
     #[inline]
     pub(super) fn of(&self, from: Option<NodeId>) -> Load {
         match from {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_driver_api::Now;
 use quorate_replicator::limits::BATCH_BYTES_MAX;
 
-/// Frames up to this size take no noticeable time on a slow link.
+/// Frames below this size take no noticeable time on a slow link.
 pub(crate) const SMALL_BYTES: usize = 16 << 10;
 
 const BYTES_MIN: usize = 64 << 10;
@@ -24,8 +24,8 @@ const WINDOW: usize = 4;
 pub(crate) struct Pace {
     has_peers: bool,
     bytes: usize,
-    /// How many other groups of the node have large writes, and so share its links.
-    pub(crate) rivals: usize,
+    /// Whether the last large batch has spent [`QUEUE_TIME`] in queues.
+    is_slow: bool,
     /// How long the decision of a small batch takes if it waits for no other.
     latency: Duration,
 }
@@ -36,11 +36,13 @@ pub(super) struct Sample {
     pub(super) since: Now,
     pub(super) bytes: usize,
     pub(super) is_alone: bool,
+    /// Whether it has waited for room in the window, which other groups had filled.
+    pub(super) has_waited: bool,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { has_peers: false, bytes: BATCH_BYTES_MAX, rivals: 0, latency: Duration::ZERO }
+        Self { has_peers: false, bytes: BATCH_BYTES_MAX, is_slow: false, latency: Duration::ZERO }
     }
 }
 
@@ -54,32 +56,33 @@ impl Pace {
     }
 
     /// Returns the size from which a batch or forward is full.
-    pub(super) fn bytes(&self) -> usize {
-        match self.rivals > 0 && self.is_limited() {
-            true => SMALL_BYTES.max(self.bytes / (self.rivals + 1)),
-            false => self.bytes,
-        }
+    pub(super) const fn bytes(&self) -> usize {
+        self.bytes
     }
 
-    pub(crate) fn window_bytes(&self) -> usize {
-        WINDOW * self.bytes()
+    pub(crate) const fn window_bytes(&self) -> usize {
+        WINDOW * self.bytes
     }
 
     pub(super) const fn is_limited(&self) -> bool {
-        self.bytes < BATCH_BYTES_MAX
+        self.bytes < BATCH_BYTES_MAX || self.is_slow
     }
 
-    pub(super) fn decided(&mut self, Sample { since, bytes, is_alone }: Sample, now: Now) {
+    pub(super) fn decided(&mut self, sample: Sample, now: Now) {
+        let Sample { since, bytes, is_alone, has_waited } = sample;
         let took = now.saturating_sub(since);
         let queued = took.saturating_sub(2 * self.latency);
-        if bytes < BYTES_MIN.min(self.bytes()) {
+        if bytes < BYTES_MIN && !has_waited {
             // It can still have waited for an election, or for the batches of other nodes.
             if is_alone {
                 self.latency = took.min(QUEUE_TIME);
             }
-        } else if queued > 2 * QUEUE_TIME && self.has_peers {
+            return;
+        }
+        self.is_slow = queued >= QUEUE_TIME && self.has_peers;
+        if queued > 2 * QUEUE_TIME && self.has_peers {
             self.bytes = BYTES_MIN.max(self.bytes / 2);
-        } else if queued < QUEUE_TIME && bytes >= self.bytes() {
+        } else if queued < QUEUE_TIME && (bytes >= self.bytes || has_waited) {
             self.bytes = BATCH_BYTES_MAX.min(2 * self.bytes);
         }
     }
@@ -99,7 +102,10 @@ mod tests {
             for is_full in [false, true, true, true, true, true] {
                 let bytes = if is_full { pace.bytes() } else { 10 };
                 let took = Duration::from_millis(latency_ms + (bytes / bytes_per_ms) as u64);
-                pace.decided(Sample { since: Now::ZERO, bytes, is_alone: true }, took);
+                pace.decided(
+                    Sample { since: Now::ZERO, bytes, is_alone: true, has_waited: false },
+                    took,
+                );
             }
             assert_eq!(pace.bytes(), expected);
         }

@@ -316,22 +316,22 @@ impl ConsensusHandler<'_> {
             candidate.and_then(|value| Some(self.state.candidates.get(&value)?.entry.clone()));
         let (mut to, after) = (self.view.others(), self.gate.seq());
         planted!(WordsNotSynced, after = 0);
+        let block = entry.as_ref().map(|entry| (&entry.head, &entry.body));
+        let is_large = block.is_some_and(|(_, body)| body_parts(body).1.len() >= NOTICE_FROM_BYTES);
         // The batch would arrive long after its round. The peer fetches it if it is decided.
-        to.retain(|peer| entry.is_none() || !self.view.congested.contains(peer));
+        to.retain(|peer| !is_large || !self.view.congested.contains(peer));
         if to.is_empty() {
             return;
         }
-        let block = entry.as_ref().map(|entry| (&entry.head, &entry.body));
-        let is_large = block.is_some_and(|(_, body)| body_parts(body).1.len() >= NOTICE_FROM_BYTES);
         if let Some(value) = candidate.filter(|_| is_large) {
             let (round, proposer) = (self.state.round(), self.view.node.number());
             self.on_notice(Proposed { round, pol_round: None, value, proposer });
             let message = message::consensus(&self.view.chain, message, None);
             self.out.sends.push(Outgoing { to: to.clone(), after, urgent: true, message });
         }
-        let (urgent, message) =
-            (block.is_none(), message::consensus(&self.view.chain, message, block));
-        self.out.sends.push(Outgoing { to, after, urgent, message });
+        // A small batch has no notice, so it must not wait behind the batches of other groups.
+        let message = message::consensus(&self.view.chain, message, block);
+        self.out.sends.push(Outgoing { to, after, urgent: !is_large, message });
     }
 
     /// Writes a decision that the core reached from votes.
