@@ -83,8 +83,10 @@ pub enum ProblemKind {
     EtcdImportUnfinished,
     /// A round of the validators has failed in the last minute, although it had `timeout_max`.
     RoundsTooSlow,
-    /// The program neither reads nor writes a field that a checkpoint has stored.
+    /// The program neither reads nor writes a field of a checkpoint or of a command.
     FieldsDropped,
+    /// A single node has applied the commands of another build again.
+    CommandsReapplied,
 }
 
 impl ProblemKind {
@@ -129,6 +131,7 @@ impl ProblemKind {
         Self::EtcdImportUnfinished,
         Self::RoundsTooSlow,
         Self::FieldsDropped,
+        Self::CommandsReapplied,
     ];
 
     /// Returns the value of [`Problem::kind`]. Scripts and alerts match it, so it never changes.
@@ -173,6 +176,7 @@ impl ProblemKind {
             Self::ClientsStalled => "clients_stalled",
             Self::RoundsTooSlow => "rounds_too_slow",
             Self::FieldsDropped => "fields_dropped",
+            Self::CommandsReapplied => "commands_reapplied",
         }
     }
 
@@ -329,8 +333,14 @@ impl ProblemKind {
             }
             Self::FieldsDropped => {
                 "If the field was renamed, upgrade no further node, and keep the old name as \
-                 `#[serde(alias = \"…\")]`. In a cluster, then stop this node, and run `quorate \
-                 repair --group` on it. The old values are in `kept-*` in the data directory."
+                 `#[serde(alias = \"…\")]`. Then run `quorate repair --group` on a member, or see \
+                 docs/mistakes.md for the copy `kept-*` in the data directory. Otherwise delete \
+                 that copy, and restart the node later."
+            }
+            Self::CommandsReapplied => {
+                "If you have changed what an existing command does, stop the node, put the copy in \
+                 the place of its data directory, and start and close the earlier program first. \
+                 Otherwise delete the copy; a restart ends this problem."
             }
             Self::RoundsTooSlow => {
                 "Check the links of the validators. Write smaller values, or raise \

@@ -104,6 +104,13 @@ groups:
           summary: "The program of {{ $labels.job }} drops a stored field."
           description: "The status names it. If it was renamed, stop the upgrade."
 
+      - alert: QuorateCommandsReapplied
+        expr: max by (job) (quorate_problem{kind="commands_reapplied"}) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "The program of {{ $labels.job }} has replayed the commands of another build."
+          description: "A changed rule has changed their results. The status names a copy."
+
       - alert: QuorateValidatorEquivocated
         expr: max by (job) (quorate_problem{kind="validator_equivocated"}) == 1
         for: 1m

@@ -253,6 +253,8 @@ tests:
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="fields_dropped"}'
         values: 1x120
+      - series: 'quorate_problem{job="quorate",instance="n1",kind="commands_reapplied"}'
+        values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="validator_equivocated"}'
         values: 1x120
       - series: 'quorate_problem{job="quorate",instance="n1",kind="rounds_too_slow"}'
@@ -276,6 +278,7 @@ tests:
           - { labels: '{alertname="QuorateValueNotStorable"}', value: 1 }
           - { labels: '{alertname="QuorateEncodingUnstable"}', value: 1 }
           - { labels: '{alertname="QuorateFieldsDropped"}', value: 1 }
+          - { labels: '{alertname="QuorateCommandsReapplied"}', value: 1 }
           - { labels: '{alertname="QuorateValidatorEquivocated"}', value: 1 }
           - { labels: '{alertname="QuorateRoundsTooSlow"}', value: 1 }
           - { labels: '{alertname="QuorateValidatorsDiffer"}', value: 1 }

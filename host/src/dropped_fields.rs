@@ -1,11 +1,15 @@
-//! Keeps a single node from starting with a program that would lose stored fields by mistake.
+//! Guards the stored fields that a program drops: by refusing a start, or with a copy.
 
 use std::io;
+use std::sync::Arc;
 
 use quorate_replicator::{OpenError, RestoreError};
-use quorate_storage::{Disk, replace_file};
+use quorate_storage::{DataDir, Disk, replace_file};
 
+use crate::damage::marker;
 use crate::group_slot::GroupSlot;
+use crate::shared::Shared;
+use crate::workers::Keep;
 
 /// This empty file shows that a start has found no dropped field. Without it, a release that did
 /// not check may have run the same program, which must then keep starting.
@@ -37,4 +41,22 @@ pub(crate) fn check(slots: &mut [GroupSlot], root: &dyn Disk) -> Result<(), Open
         tracing::warn!("cannot write {CHECKED}, so a dropped field will not stop a start: {error}");
     }
     Ok(())
+}
+
+/// Returns the function that copies a checkpoint with dropped fields, and reports a failure.
+pub(crate) fn keeper(directory: &DataDir, shared: Arc<Shared>) -> Keep {
+    let keep = directory.checkpoint_keeper();
+    Box::new(move |group, index| {
+        // Under driver local, only a marked directory can be recovered.
+        let kept = keep(group, index).map(|copy| marker::write(&*copy, &[]));
+        let failure = kept.as_ref().err().map(|error| {
+            format!(
+                "g{} stores no checkpoint until it can copy the last one: {error}",
+                group.number()
+            )
+        });
+        shared.status_cache().metrics.checkpoint_copy_failure =
+            failure.inspect(|it| tracing::error!("{it}"));
+        kept
+    })
 }

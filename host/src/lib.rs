@@ -41,6 +41,7 @@ mod network;
 mod node;
 mod notes;
 mod offline;
+mod other_build;
 mod overflow;
 mod peer_notes;
 mod peer_reports;

@@ -32,6 +32,7 @@ use crate::meter::Meter;
 use crate::network::Network;
 use crate::node::HostNode;
 use crate::notes::Notes;
+use crate::other_build::{self, Replay};
 use crate::peer_reports::PeerReports;
 use crate::placement::Placement;
 use crate::reclaim::Reclaimer;
@@ -95,7 +96,7 @@ pub(crate) fn start(
     });
     let notes = Notes::of(&opened.directory);
     let mut noted = notes.for_start(config.all_groups())?;
-    let (mut slots, mut stores) = (Vec::new(), Vec::new());
+    let (mut slots, mut stores, mut replays) = (Vec::new(), Vec::new(), Vec::new());
     for ((number, mut stored), mut machine) in (0..).zip(opened.groups).zip(machines) {
         let group = GroupId::new(u32::try_from(number).expect("a group index fits in u32"));
         let mut note = noted.remove(&group).unwrap_or_default();
@@ -112,6 +113,11 @@ pub(crate) fn start(
             )?,
             None => open_copy(group, &mut *machine, stored.checkpoint()?)?,
         };
+        let (covered, log) =
+            (stored.checkpoints.latest().map_or(0, |it| it.index), &stored.recovered.entries);
+        replays.extend(
+            machine.application().filter(|_| has_types).map(|it| Replay::of(it, covered, log)),
+        );
         let start = Start {
             members: env.members.clone(),
             incarnation: opened.directory.store(),
@@ -144,15 +150,17 @@ pub(crate) fn start(
     if has_types {
         dropped_fields::check(&mut slots, &*opened.directory.root())?;
     }
-    let keep = opened.directory.checkpoint_keeper();
-    // Under driver local, only a marked directory can be recovered.
-    let keep = Box::new(move |group, index| keep(group, index).map(|it| marker::write(&*it, &[])));
+    let is_alone = slots.iter().all(|slot| slot.core.is_alone());
+    let reapplied = (has_types && env.durability == Durability::Disk && config.disk.is_none())
+        .then(|| other_build::check(&opened.directory, &env.data_dir, &replays, is_alone));
     let now = env.clock.now();
     let statuses: Vec<_> = slots.iter().map(|slot| slot.core.status()).collect();
     if let Some(transport) = &env.transport {
         forget_former_peers(&**transport, &statuses);
     }
     let shared = Arc::new(Shared::new(Arc::clone(&inbox), statuses, config.groups));
+    shared.status_cache().metrics.commands_reapplied = reapplied.flatten();
+    let keep = dropped_fields::keeper(&opened.directory, Arc::clone(&shared));
     let thread_failed = |error: io::Error| OpenError::Driver {
         driver: driver.name().into(),
         problem: format!("a thread could not be started: {error}"),

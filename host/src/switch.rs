@@ -38,7 +38,7 @@ use crate::databases::open_stopped;
 use crate::files::Purpose;
 use crate::notes::Notes;
 use crate::offline::{Offline, turn, unreplayable};
-use crate::recovery::check_all_used;
+use crate::recovery::{Forked, check_all_used};
 use crate::{consent, generated_key};
 
 /// The identity of a data directory.
@@ -118,6 +118,29 @@ pub struct SwitchOptions {
 impl SwitchOptions {
     const fn forks(&self) -> bool {
         self.from_this_replica || self.accept_other_outcomes.is_some()
+    }
+
+    /// Returns the groups, if these options accept all that their fork changes.
+    fn consent_to(
+        &self,
+        Forked { mut groups, other_outcomes }: Forked,
+    ) -> Result<Vec<HandOver>, SwitchError> {
+        if !self.from_this_replica {
+            if other_outcomes.is_empty() {
+                return Err(SwitchError::SameOutcomes);
+            }
+            if groups.iter().any(|it| !it.left_behind.is_empty()) {
+                return Err(SwitchError::HasOtherMembers);
+            }
+            groups.iter_mut().for_each(|it| it.missing = None);
+        }
+        match consent::check(&other_outcomes, self.accept_other_outcomes.as_deref()) {
+            Ok(()) => Ok(groups),
+            Err(error) if self.accept_other_outcomes.is_some() => {
+                Err(SwitchError::NotAccepted(error))
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
@@ -315,25 +338,9 @@ impl Offline<'_> {
         let notes = Notes::of(&directory).all(self.config.all_groups())?;
         let groups = match options.forks() {
             true => {
-                let mut forked =
+                let forked =
                     self.fork(&directory, &log.reader(), damage, stored, notes, &options.skip)?;
-                if !options.from_this_replica {
-                    if forked.other_outcomes.is_empty() {
-                        return Err(SwitchError::SameOutcomes);
-                    }
-                    if forked.groups.iter().any(|it| !it.left_behind.is_empty()) {
-                        return Err(SwitchError::HasOtherMembers);
-                    }
-                    forked.groups.iter_mut().for_each(|it| it.missing = None);
-                }
-                let accepted = options.accept_other_outcomes.as_deref();
-                consent::check(&forked.other_outcomes, accepted).map_err(
-                    |error| match accepted {
-                        Some(_) => SwitchError::NotAccepted(error),
-                        None => error.into(),
-                    },
-                )?;
-                forked.groups
+                options.consent_to(forked)?
             }
             false => {
                 check_all_used(&options.skip)?;

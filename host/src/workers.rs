@@ -115,7 +115,7 @@ pub(crate) enum CheckpointWork {
 }
 
 /// See [`DataDir::checkpoint_keeper`](quorate_storage::DataDir::checkpoint_keeper).
-type Keep = Box<dyn Fn(Group, Index) -> std::io::Result<()> + Send>;
+pub(crate) type Keep = Box<dyn Fn(Group, Index) -> std::io::Result<()> + Send>;
 
 /// Starts the thread that stores checkpoints and installs snapshots.
 pub(crate) fn checkpoints(
@@ -317,11 +317,6 @@ impl Checkpoints {
         }
         let number = Group::new(u32::try_from(group).expect("a group index fits in u32"));
         let kept = (self.keep)(number, self.stores[group].latest().map_or(0, |it| it.index));
-        if let Err(error) = &kept {
-            tracing::error!(
-                "g{group} stores no checkpoint until it can copy the last one: {error}"
-            );
-        }
         kept.is_ok() && self.unkept.remove(&group)
     }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 pub use read_gate::{Applying, Read, ReadGate, Reading, RunningRead};
 use serde::{Deserialize, Serialize};
 
-use crate::{Position, TimelineId};
+use crate::{Frame, Position, TimelineId};
 
 /// A state machine that runs code of the application.
 pub trait Application {
@@ -53,6 +53,12 @@ pub trait Application {
 
     /// Returns whether a start from the last checkpoint would run steps of the application again.
     fn would_replay(&self) -> bool {
+        false
+    }
+
+    /// Returns whether a frame has a command for the application's code.
+    fn is_command(&self, frame: &Frame) -> bool {
+        let _ = frame;
         false
     }
 

@@ -40,6 +40,11 @@ pub struct Metrics {
     pub snapshots_installed: u64,
     /// Whether the previous run ended without closing the log: by a crash, a kill or a power loss.
     pub recovered_from_crash: bool,
+    /// Present if a single node has applied the commands of another build again when it started.
+    /// The text names the copy of its data.
+    pub commands_reapplied: Option<String>,
+    /// Why the node cannot copy a checkpoint whose fields the program drops.
+    pub checkpoint_copy_failure: Option<String>,
     /// Each group, in the order of their ids.
     pub groups: Vec<GroupMetrics>,
     /// Each peer that has sent a message since the start.

@@ -646,6 +646,10 @@ impl Application for ShardMachine {
         self.core.types.has_changed_values()
     }
 
+    fn is_command(&self, frame: &Frame) -> bool {
+        is_command(access::operation_of(&frame.payload))
+    }
+
     fn steps_in(&self, batches: RangeInclusive<u64>) -> Option<String> {
         self.core.types.recent.describe(batches, &self.extensions.types.0)
     }

@@ -33,8 +33,7 @@ impl<C: Responders> HostCore<C> {
 
     /// Returns whether this node is the only member.
     pub fn is_alone(&self) -> bool {
-        let status = self.engine.get().status();
-        status.members == [self.status.node] && status.learners.is_empty()
+        self.status.is_alone()
     }
 
     /// Runs in each turn, before a checkpoint can begin.

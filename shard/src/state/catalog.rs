@@ -199,6 +199,8 @@ pub(crate) struct GroupTypes {
     pub(crate) unstable: OnceLock<String>,
     /// What the restored checkpoint has, and this program drops.
     pub(crate) dropped: OnceLock<DroppedFields>,
+    /// Describes the first field that this program has ignored in a command.
+    pub(crate) ignored: OnceLock<String>,
 }
 
 /// The outboxes that have effects, each with when this node last saw it advance.

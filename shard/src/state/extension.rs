@@ -10,7 +10,7 @@ use super::wire::{
     self, ACTIVATE, ANNOUNCE, ANNOUNCE_SHAPES, COMMAND, COMPLETE_EFFECT, DEFINE, DROP_EFFECT,
     EFFECTS_DONE, RELEASE_EFFECTS, REMOVE,
 };
-use super::{change, hidden_fields, outbox};
+use super::{change, hidden_fields, old_commands, outbox};
 use crate::access::Permission;
 use crate::envelope::{self, decode_body, write_body};
 use crate::{Awaited, Extension, Refusal, ShardContext, ShardView, Table};
@@ -34,7 +34,7 @@ impl TypesExtension {
             COMMAND | COMPLETE_EFFECT => {
                 let Some((name, command)) = wire::read_command(kind, body) else { return Ok(()) };
                 let own = self.0.get(name)?;
-                (own.check_command)(command).map_err(|problem| {
+                old_commands::check(own, &types.group, command).map_err(|problem| {
                     format!(
                         "the command cannot be decoded as one of type `{name}`: {problem:.160}; \
                          is it from another version of the program?"

@@ -32,6 +32,7 @@ mod inspector;
 pub(crate) mod loader;
 mod map;
 pub(crate) mod migration;
+mod old_commands;
 mod outbox;
 mod query;
 pub(crate) mod reads;

@@ -51,7 +51,7 @@ pub(crate) struct Type {
     migrations: Vec<u32>,
     create: Create,
     pub(super) restore: Restore,
-    pub(super) check_command: fn(&[u8]) -> Result<(), String>,
+    /// Decodes a command, and returns the version that has introduced it.
     pub(super) since: fn(&[u8]) -> Result<u32, String>,
     pub(super) answer: Answer,
 }
@@ -95,7 +95,6 @@ impl Type {
                 image::restore::<T>(pairs, marked)
                     .map(|(value, image, dropped)| (Box::new(value) as _, image, dropped))
             },
-            check_command: |command| decode_request::<T::Command>(command).map(drop),
             since: |command| decode_request(command).map(|it| T::since(&it)),
             answer: Box::new(move |value, name, query, is_compared| {
                 let value = (value as &dyn Any).downcast_ref().expect("a name has one type");

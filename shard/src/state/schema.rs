@@ -128,6 +128,10 @@ impl Schema {
         }
     }
 
+    pub(super) fn has_field(&self, name: &str) -> bool {
+        self.0.iter().any(|node| matches!(node, Node::Struct(fields) if fields.contains_key(name)))
+    }
+
     /// Returns whether the type is known to be an enum without this variant.
     pub(super) fn lacks_variant(&self, name: &str) -> bool {
         matches!(self.node(0), Node::Enum(variants) if !variants.contains_key(name))

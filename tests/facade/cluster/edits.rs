@@ -79,9 +79,10 @@ async fn addresses<const MARKED: usize>(node: &Node) -> usize {
     users.read(|it| it.all.values().filter(|user| user.mail.is_some()).count()).await.unwrap()
 }
 
+fn problem(node: &Node, kind: &str) -> Option<String> {
+    node.status().problems.into_iter().find(|it| it.kind == kind).map(|it| it.message)
+}
+
 fn drops_fields(node: &Node) -> bool {
-    node.status()
-        .problems
-        .iter()
-        .any(|it| it.kind == "fields_dropped" && it.message.contains("`mail`"))
+    problem(node, "fields_dropped").is_some_and(|it| it.contains("`mail`"))
 }

@@ -9,7 +9,9 @@ use quorate::testing::TokioClock;
 use quorate::{Config, Node, NodeBuilder, StateMachine, Timeline};
 use serde::{Deserialize, Serialize};
 
-use super::{Both, Edited, Mail, One, Renamed, Users, add_users, addresses, drops_fields};
+use super::{
+    Both, Edited, Mail, One, Renamed, Users, add_users, addresses, drops_fields, problem, shard,
+};
 
 const DRIVERS: [&str; 3] = ["local", "raft", "quorum"];
 
@@ -26,6 +28,18 @@ impl Data {
         add_users(&node, 3).await;
         if closes { node.close().await } else { node.replicator().close().await }.unwrap();
         data
+    }
+
+    /// Lets the next start take this executable for a new build.
+    fn rebuild(&self) {
+        std::fs::write(self.0.node.data_dir.join("BUILD"), "1 0").unwrap();
+    }
+
+    /// Opens and closes the node. Returns whether it has replayed commands of another build.
+    async fn reapplies<T: Replicated>(&self) -> bool {
+        let node = self.open::<T>().await;
+        let is_reported = problem(&node, "commands_reapplied").is_some();
+        node.close().await.map(|()| is_reported).unwrap()
     }
 
     fn builder<T: Replicated>(&self) -> NodeBuilder {
@@ -137,7 +151,7 @@ async fn renamed_field_needs_an_alias() {
 
 #[tokio::test(start_paused = true)]
 async fn dropped_field_of_a_new_version_or_of_released_data_stays_in_a_copy() {
-    for (driver, is_released) in [("local", false), ("raft", true)] {
+    for (driver, is_released) in [("local", false), ("raft", true), ("quorum", false)] {
         let mut data = Data::new(driver, true).await;
         if is_released {
             std::fs::remove_file(data.0.node.data_dir.join("FIELDS_CHECKED")).unwrap();
@@ -158,4 +172,54 @@ async fn dropped_field_of_a_new_version_or_of_released_data_stays_in_a_copy() {
         data.0.driver.kind = "local".into();
         assert_eq!(addresses::<0>(&data.open::<Users>().await).await, 3);
     }
+}
+
+/// A rule that changes only the value: new users have no address.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct NoMail {
+    mail: Option<String>,
+}
+
+#[tokio::test(start_paused = true)]
+async fn replay_by_another_build_is_reported_and_leaves_a_copy_with_the_old_results() {
+    for driver in DRIVERS {
+        assert!(!Data::new(driver, false).await.reapplies::<Users>().await, "the same build");
+        let mut data = Data::new(driver, false).await;
+        data.rebuild();
+        assert!(data.reapplies::<Users<NoMail>>().await, "{driver}");
+        assert!(!data.reapplies::<Users<NoMail>>().await, "{driver}");
+        [data.0.node.data_dir] = named(&data.0.node.data_dir, "kept-log-").try_into().unwrap();
+        assert_eq!(addresses::<0>(&data.open::<Users>().await).await, 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn checkpoint_that_is_rebuilt_from_the_log_of_another_build_is_reported() {
+    let data = Data::new("local", true).await;
+    data.rebuild();
+    assert!(!data.reapplies::<Users<NoMail>>().await);
+    std::fs::write(data.0.node.data_dir.join("checkpoint/g0.redb"), [7; 8192]).unwrap();
+    assert!(data.reapplies::<Users<NoMail>>().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn new_version_reports_a_field_with_content_that_it_ignores_in_a_command() {
+    for mail in [None, Mail::default().mail] {
+        let (data, has_content) = (Data::new("local", true).await, mail.is_some());
+        std::fs::remove_dir_all(&data.0.node.data_dir).unwrap();
+        let node = data.open::<Users<Mail, Mail>>().await;
+        node.state::<Users<Mail, Mail>>(&shard()).propose(Mail { mail }).await.unwrap();
+        node.replicator().close().await.unwrap();
+        assert_eq!(drops_fields(&data.open::<Users<Mail, Renamed, 2>>().await), has_content);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn recovery_without_a_consent_refuses_other_outcomes() {
+    let (data, mut options) = (Data::new("raft", false).await, SwitchOptions::default());
+    (options.from_this_replica, options.allow_same_driver) = (true, true);
+    let refusal =
+        builtin::switch_with(&data.0, "raft", &options, &machine::<Edited<1>>).unwrap_err();
+    assert!(refusal.to_string().contains("--accept-other-outcomes g0/"), "{refusal}");
+    assert_eq!(data.open::<Users>().await.status().groups[0].timeline, Timeline::FIRST);
 }
