@@ -20,6 +20,8 @@ pub(crate) enum Action {
     /// Broadcast a message once earlier writes are durable. A proposal names the candidate to
     /// attach.
     Broadcast(Bytes, Option<ValueId>),
+    /// Broadcast a proposal again. The listed validators have voted for it, so they have its batch.
+    Relay(Bytes, ValueId, Vec<u64>),
     /// A timer to set, or to cancel.
     Timer(u64, Option<Duration>),
     /// The height is decided.

@@ -255,12 +255,18 @@ impl Tendermint {
     /// height that ends in round 0. The core does the same, but only from its tenth round on.
     fn broadcast_lock(&mut self, actions: &mut Vec<Action>) {
         let Some((round, id)) = self.effects.take_lock_to_broadcast() else { return };
+        let mut voters = Vec::new();
         if let Some(polka) = self.state.polka_certificate(round, &id) {
+            voters.extend(polka.polka_signatures.iter().map(|it| it.address.0));
             actions.push(broadcast(&WireMessage::Polka(polka.clone())));
         }
         let proposal = self.state.driver.proposal_and_validity_for_round_and_value(round, id);
         if let Some((proposal, Validity::Valid)) = proposal {
-            actions.push(broadcast(&WireMessage::Proposal(proposal.clone())));
+            actions.push(Action::Relay(
+                WireMessage::Proposal(proposal.clone()).encode(),
+                id.0,
+                voters,
+            ));
         }
     }
 

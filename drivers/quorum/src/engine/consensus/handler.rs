@@ -295,7 +295,10 @@ impl ConsensusHandler<'_> {
                 Action::Note { note, is_own: false } => {
                     self.out.write(false, Record::Note { index, note });
                 }
-                Action::Broadcast(message, candidate) => self.broadcast(&message, candidate),
+                Action::Broadcast(message, candidate) => self.broadcast(&message, candidate, &[]),
+                Action::Relay(message, value, voters) => {
+                    self.broadcast(&message, Some(value), &voters)
+                }
                 Action::Timer(timer, after) => self.out.timers.push((TimerId(timer), after)),
                 Action::Decide { round, value, signatures } => {
                     match Certificate::new(index, round, value, signatures) {
@@ -311,7 +314,8 @@ impl ConsensusHandler<'_> {
     }
 
     /// Sends a consensus message, with the batch of `candidate`, once the gated writes are durable.
-    fn broadcast(&mut self, message: &[u8], candidate: Option<ValueId>) {
+    /// A large batch does not go to its `holders`.
+    fn broadcast(&mut self, message: &[u8], candidate: Option<ValueId>, holders: &[u64]) {
         let entry =
             candidate.and_then(|value| Some(self.state.candidates.get(&value)?.entry.clone()));
         let (mut to, after) = (self.view.others(), self.gate.seq());
@@ -320,6 +324,7 @@ impl ConsensusHandler<'_> {
         let is_large = block.is_some_and(|(_, body)| body_parts(body).1.len() >= NOTICE_FROM_BYTES);
         // The batch would arrive long after its round. The peer fetches it if it is decided.
         to.retain(|peer| !is_large || !self.view.congested.contains(peer));
+        to.retain(|peer| !is_large || !holders.contains(&peer.number()));
         if to.is_empty() {
             return;
         }
