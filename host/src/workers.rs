@@ -31,9 +31,6 @@ const DISK_FULL_BACKOFF: Backoff = Backoff::new(DISK_FULL_RETRY, Duration::from_
 /// The minimum gain in free space that triggers an early retry.
 const EARLY_RETRY_BYTES: u64 = 1 << 20;
 
-/// A closing node compacts only files with fewer pairs than this, to keep its downtime short.
-const COMPACT_PAIRS_MAX: u64 = 200_000;
-
 /// The stack size of a worker, which must suffice to encode the most deeply nested replicated
 /// value. Only the used part takes memory.
 const STACK_BYTES: usize = 32 << 20;
@@ -127,7 +124,6 @@ pub(crate) fn checkpoints(
     deadline: CloseDeadline,
     keep: Keep,
 ) -> std::io::Result<Worker<CheckpointWork>> {
-    let peak_pairs = stores.iter().map(|store| pairs_of(store)).collect();
     let waiting = BTreeMap::new();
     let mut checkpoints = Checkpoints {
         stores,
@@ -138,7 +134,6 @@ pub(crate) fn checkpoints(
         deadline,
         waiting,
         carried: BTreeMap::new(),
-        peak_pairs,
         keep,
         unkept: BTreeSet::new(),
     };
@@ -161,8 +156,6 @@ struct Checkpoints {
     waiting: BTreeMap<usize, CheckpointWrite>,
     /// The changes of rejected checkpoints, by group.
     carried: BTreeMap<usize, Carried>,
-    /// The peak number of pairs of each group since the node started.
-    peak_pairs: Vec<u64>,
     keep: Keep,
     /// The groups whose newest checkpoint must still be copied.
     unkept: BTreeSet<usize>,
@@ -214,7 +207,7 @@ impl Checkpoints {
                     }
                     check_at = Instant::now() + DISK_FULL_RETRY;
                 }
-                Err(RecvTimeoutError::Disconnected) => return self.compact_files(),
+                Err(RecvTimeoutError::Disconnected) => return,
             }
         }
     }
@@ -222,17 +215,6 @@ impl Checkpoints {
     /// Returns the free space on the disk, which all groups share.
     fn free_bytes(&self) -> Option<u64> {
         self.stores.first()?.free_bytes()
-    }
-
-    /// Compacts the files of groups whose state has shrunk a lot. Compaction needs exclusive access
-    /// to the file, so it runs at shutdown.
-    fn compact_files(&self) {
-        for (store, peak_pairs) in self.stores.iter().zip(&self.peak_pairs) {
-            if pairs_of(store) < (peak_pairs / 4).min(COMPACT_PAIRS_MAX) {
-                // The checkpoint stays intact even if compaction fails.
-                let _ = contained(|| store.compact());
-            }
-        }
     }
 
     fn take(&mut self, job: CheckpointWork) {
@@ -340,8 +322,12 @@ impl Checkpoints {
         match stored {
             Ok(false) => drop(self.waiting.insert(group, write)),
             Ok(true) => {
-                self.peak_pairs[group] = self.peak_pairs[group].max(pairs_of(&self.stores[group]));
                 self.report(group, ForGroup::Checkpointed(index, Ok(())));
+                if let Err(error) = contained(|| store.shrink(&is_abandoned)) {
+                    tracing::warn!(
+                        "g{group} keeps unused space until its next checkpoint: {error}"
+                    );
+                }
             }
             Err(cause) => self.report(group, ForGroup::Checkpointed(index, Err(cause))),
         }
@@ -350,12 +336,6 @@ impl Checkpoints {
     fn report(&self, group: usize, done: ForGroup) {
         self.inbox.report_to_thread(Command::Group(group, done));
     }
-}
-
-/// Returns the number of pairs in the newest checkpoint.
-fn pairs_of(store: &CheckpointStore) -> u64 {
-    let summary = store.summary();
-    summary.machine.pairs + summary.host.pairs
 }
 
 /// A log read, with the index of its group.
@@ -432,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn shrunken_checkpoint_file_is_compacted_at_shutdown() {
+    fn checkpoint_file_shrinks_with_its_state() {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1));
         let opening = Opening {
             store: [1; 16],

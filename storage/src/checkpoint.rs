@@ -28,12 +28,14 @@ mod pin;
 mod reader;
 mod scrub;
 mod seal;
+mod shrink;
 mod stage;
 mod summary;
 mod tables;
 
 use std::borrow::Borrow;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use backend::FileBackend;
@@ -88,6 +90,8 @@ pub struct CheckpointStore {
     first_error: Arc<FirstError>,
     // Held while a checkpoint is written, but not while one is read.
     writer: Mutex<()>,
+    /// The bytes of pairs that writes have removed since the file was last found well used.
+    freed_bytes: AtomicU64,
     /// The number of stages started.
     stages: Arc<Mutex<u64>>,
     // Held briefly, to access the newest checkpoint.
@@ -139,6 +143,8 @@ impl CheckpointStore {
             cache_bytes,
             first_error: Arc::default(),
             writer: Mutex::new(()),
+            // An earlier run may have removed any amount.
+            freed_bytes: AtomicU64::new(u64::MAX / 2),
             stages: Arc::default(),
             current: Mutex::new(current),
         })
@@ -147,6 +153,15 @@ impl CheckpointStore {
     /// Returns the metadata of the newest checkpoint, if there is one.
     pub fn latest(&self) -> Option<CheckpointMeta> {
         self.current().latest.as_ref().map(|(meta, _)| meta.clone())
+    }
+
+    /// Returns the size of a group's file.
+    ///
+    /// # Errors
+    ///
+    /// The file is missing, or the disk fails.
+    pub fn file_bytes(disk: &dyn Disk, group: Group) -> io::Result<u64> {
+        disk.open(&Paths::new(group).file, OpenMode::Read)?.len()
     }
 
     /// Returns the free space on the disk, if known.
@@ -201,8 +216,10 @@ impl CheckpointStore {
         let written = self.first_error.run("write a checkpoint", || {
             planted!(IndexBeforeData, tables::commit_meta(&database, meta, &summary)?);
             let transaction = begin_durable(&database)?;
-            put_pairs(&transaction, MACHINE, machine_pairs, &mut summary.machine, is_abandoned)?;
-            put_pairs(&transaction, HOST, host_pairs, &mut summary.host, is_abandoned)?;
+            let Summary { machine, host } = &mut summary;
+            let freed = put_pairs(&transaction, MACHINE, machine_pairs, machine, is_abandoned)?
+                + put_pairs(&transaction, HOST, host_pairs, host, is_abandoned)?;
+            self.freed_bytes.fetch_add(freed, Relaxed);
             if is_abandoned() {
                 transaction.abort()?;
                 return Ok(false);

@@ -150,6 +150,9 @@ impl StorageBackend for OverlayBackend {
                 let (now, rest) = std::mem::take(&mut out).split_at_mut(bytes);
                 match overlay.pages.get(&page) {
                     Some(page) => now.copy_from_slice(&page[from..from + bytes]),
+                    None if bytes == PAGE_BYTES && page < overlay.file_len / PAGE_BYTES as u64 => {
+                        self.file.read_at(page * PAGE_BYTES as u64, now)?;
+                    }
                     None => {
                         let page = self.page(page, overlay.file_len)?;
                         now.copy_from_slice(&page[from..from + bytes]);

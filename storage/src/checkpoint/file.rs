@@ -15,6 +15,9 @@ use super::tables::{META, META_KEY, create_tables};
 use crate::disk::{Fence, open_if_exists, remove_if_exists};
 use crate::{CHECKPOINT_DIR, Disk, DiskFile, Group, OpenMode};
 
+/// The progress that a repair by redb reports once all checksums have matched.
+const PROGRESS_AFTER_CHECKSUMS: f64 = 0.6;
+
 /// How a checkpoint file is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CheckpointMode {
@@ -96,7 +99,6 @@ pub(super) fn open_checked(
     let sums = &PageSums::default();
     let check = || check_file(disk, path, cache_bytes, sums);
     if mode == CheckpointMode::Create {
-        // A repair is no reason to refuse: the checksums match, but a failed commit leaked pages.
         check()?;
     }
     match open_checkpoint(disk, path, mode, cache_bytes, sums) {
@@ -106,15 +108,28 @@ pub(super) fn open_checked(
     }
 }
 
-/// Like [`check_pages`], and leaves a corrupt file as it is.
+/// Checks all pages against their checksums, in one pass, and leaves a corrupt file as it is.
 pub(super) fn check_file(
     disk: &dyn Disk,
     path: &str,
     cache_bytes: usize,
     sums: &PageSums,
-) -> Result<bool, CheckpointError> {
-    let open = || open_database(disk, path, CheckpointMode::ReadOnly, cache_bytes, sums);
-    check_pages(&mut catch_corruption(path, open)?, path)
+) -> Result<(), CheckpointError> {
+    let (file, fence) = Fence::around(sums.guard(open_file(disk, path, OpenMode::Read)?));
+    let overlay = OverlayBackend::new(file).map_err(CheckpointError::io(format!("open {path}")))?;
+    let mut builder = builder(cache_bytes);
+    // After the checksums, redb would read all pages again, only to rebuild its list of free ones.
+    builder.set_check_integrity_on_open(true).set_repair_callback(|session| {
+        if session.progress() >= PROGRESS_AFTER_CHECKSUMS {
+            session.abort();
+        }
+    });
+    match catch_corruption(path, || Ok(builder.create_with_backend(overlay)))? {
+        Ok(empty) => drop(Database::new(empty, sums.clone(), Some(fence))),
+        Err(redb::DatabaseError::RepairAborted) => {}
+        Err(error) => return Err(redb_error(error.into(), path)),
+    }
+    Ok(())
 }
 
 /// Checks all pages against their checksums. Returns `false` if redb had to repair the file.
@@ -149,11 +164,7 @@ pub(super) fn open_database(
         CheckpointMode::Create => OpenMode::Write,
         CheckpointMode::ReadOnly => OpenMode::Read,
     };
-    let file = disk.open(path, open_mode).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => CheckpointError::Missing { path: path.to_owned() },
-        _ => CheckpointError::io(format!("open {path}"))(error),
-    })?;
-    let file = sums.guard(file);
+    let file = sums.guard(open_file(disk, path, open_mode)?);
     let (opened, fence) = match mode {
         CheckpointMode::Create => {
             (builder(cache_bytes).create_with_backend(FileBackend::new(file)), None)
@@ -168,6 +179,17 @@ pub(super) fn open_database(
     opened
         .map(|it| Database::new(it, sums.clone(), fence))
         .map_err(|error| redb_error(error.into(), path))
+}
+
+fn open_file(
+    disk: &dyn Disk,
+    path: &str,
+    mode: OpenMode,
+) -> Result<Box<dyn DiskFile>, CheckpointError> {
+    disk.open(path, mode).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => CheckpointError::Missing { path: path.to_owned() },
+        _ => CheckpointError::io(format!("open {path}"))(error),
+    })
 }
 
 fn builder(cache_bytes: usize) -> Builder {

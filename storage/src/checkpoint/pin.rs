@@ -161,7 +161,7 @@ impl Pin {
         })
     }
 
-    fn read(
+    pub(super) fn read(
         &self,
         table: Table,
         from: Bound<&[u8]>,

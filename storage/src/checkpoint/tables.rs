@@ -1,7 +1,9 @@
 //! The tables of a checkpoint file, and the transactions that write them.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
-use redb::{Durability, TableDefinition, WriteTransaction};
+use redb::{Durability, ReadableTable as _, TableDefinition, WriteTransaction};
 
 use super::digest::Digest;
 use super::meta::{CheckpointMeta, encode_meta};
@@ -38,20 +40,20 @@ pub(super) fn create_tables(database: &redb::Database) -> Result<(), redb::Error
     Ok(transaction.commit()?)
 }
 
-/// Applies changes in key order, which is fastest for a B-tree, and updates the tally.
+/// Applies changes in key order, which is fastest for a B-tree, and updates the tally. Returns by
+/// how many bytes the replaced and removed pairs have shrunk.
 pub(super) fn put_pairs(
     transaction: &WriteTransaction,
     table: Pairs,
     changes: &Changes,
     tally: &mut Tally,
     is_abandoned: &dyn Fn() -> bool,
-) -> Result<(), redb::Error> {
-    let mut digest = Digest::from_bytes(tally.digest);
+) -> Result<u64, redb::Error> {
+    let (mut digest, mut freed) = (Digest::from_bytes(tally.digest), 0);
     let mut table = transaction.open_table(table)?;
-    for (key, value) in last_by_key(changes) {
-        if is_abandoned() {
-            break;
-        }
+    let last = table.last()?.map(|(key, _)| key.value().to_vec());
+    let mut changes = last_by_key(changes).into_iter().take_while(|_| !is_abandoned()).peekable();
+    while let Some((key, value)) = changes.next_if(|(key, _)| Some(&key[..]) <= last.as_deref()) {
         let old = match value {
             Some(value) => {
                 digest.add(key, value);
@@ -63,10 +65,21 @@ pub(super) fn put_pairs(
         if let Some(old) = old {
             digest.subtract(key, old.value());
             tally.pairs -= 1;
+            let bytes = old.value().len();
+            freed +=
+                value.as_ref().map_or(key.len() + bytes, |new| bytes.saturating_sub(new.len()));
         }
     }
+    // A cursor appends faster, and a snapshot consists of nothing else.
+    let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
+    for (key, value) in changes.filter_map(|(key, value)| Some((key, value.as_ref()?))) {
+        digest.add(key, value);
+        tally.pairs += 1;
+        end.insert_before(&key[..], &value[..])?;
+    }
+    end.close()?;
     tally.digest = digest.to_bytes();
-    Ok(())
+    Ok(freed as u64)
 }
 
 pub(super) fn put_meta(
