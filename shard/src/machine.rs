@@ -1,6 +1,7 @@
 //! The state machine: frames in, answers out.
 
 pub(crate) mod guards;
+mod slow_commands;
 mod slow_work;
 
 use std::fmt;
@@ -8,6 +9,7 @@ use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
+use std::time::Instant;
 
 use quorate_replicator::application::{Application, Culprit, DroppedFields, ReadGate, Review};
 use quorate_replicator::planted;
@@ -16,6 +18,7 @@ use quorate_replicator::{
     Position, RestoreError, Router, ShardKey, StateMachine, Timeline, TimelineId,
 };
 
+use self::slow_commands::SlowCommands;
 use crate::access::{self, AccessState, Admission, Permission, Totals, footprint};
 use crate::changes::retention::Retention;
 use crate::checkpoint::layout::{ACCESS_KEY, floor_pair};
@@ -61,6 +64,7 @@ pub struct ShardMachine {
     first_limits: Limits,
     extensions: Arc<Extensions>,
     totals: Totals,
+    slow_commands: SlowCommands,
     answer: AnswerBuffer,
     /// The readers to wake after the current batch.
     woken: Vec<Waker>,
@@ -89,6 +93,7 @@ impl ShardMachine {
             first_limits,
             extensions,
             totals,
+            slow_commands: SlowCommands::default(),
             answer,
             woken,
             restored_timeline: None,
@@ -438,6 +443,8 @@ const NOT_REGISTERED: &str = "rules of this version are not registered";
 
 impl StateMachine for ShardMachine {
     fn apply(&mut self, batch: &Batch<'_>, outcomes: &mut Outcomes) {
+        // Real time must not decide anything on a node in lockstep, which has no threads.
+        let began = self.world.read_gate.has_threads().then(Instant::now);
         self.begin_batch(batch, outcomes);
         let mut runs = batch.frames.chunk_by(|a, b| a.frame.shard == b.frame.shard).enumerate();
         while let Some((number, run)) = runs.next() {
@@ -450,6 +457,9 @@ impl StateMachine for ShardMachine {
             planted!(FencedWithinBatch, self.apply_fences(batch.log_time, outcomes));
         }
         self.end_batch(batch, outcomes);
+        if let Some(began) = began.filter(|_| self.core.types.recent.has(batch.index)) {
+            self.slow_commands.record(began.elapsed(), batch.frames.len());
+        }
     }
 
     fn knows(&self, frame: &Frame) -> Result<(), String> {
@@ -598,7 +608,9 @@ impl StateMachine for ShardMachine {
     }
 
     fn has_slow_batches(&self) -> bool {
-        self.extensions.may_be_slow() || self.may_expire_cold_rows()
+        self.extensions.may_be_slow()
+            || self.may_expire_cold_rows()
+            || self.slow_commands.are_expected()
     }
 
     fn reserve(&self, frames: &[Frame], log_time: LogTime) -> Option<Box<dyn fmt::Debug + Send>> {

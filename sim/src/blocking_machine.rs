@@ -48,7 +48,7 @@ impl BlockingMachine {
         disk: &SimDisk,
         seed: u64,
     ) -> Box<dyn StateMachine> {
-        if !workload.has_jobs() {
+        if !workload.has_blocking_machine() {
             return machine;
         }
         let disk = (workload == Workload::Database).then(|| disk.clone());

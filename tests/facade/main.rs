@@ -30,6 +30,7 @@ mod sessions;
 mod signed_access;
 #[cfg(all(feature = "audit", feature = "local", feature = "quorum"))]
 mod single_validator;
+mod slow_commands;
 mod slow_machine;
 #[cfg(all(feature = "local", feature = "quorum", feature = "raft"))]
 mod stored_cursors;

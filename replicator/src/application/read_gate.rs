@@ -43,6 +43,11 @@ impl ReadGate {
         self.run.get_or_init(|| run);
     }
 
+    /// Returns whether the host has other threads for the application's code.
+    pub fn has_threads(&self) -> bool {
+        self.run.get().is_some()
+    }
+
     /// Runs a read within the gate, on another thread if the host has one.
     ///
     /// # Errors

@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use quorate_replicator::{Frame, LogTime, Outcomes, ShardKey};
 
 use super::ShardMachine;
-use crate::ShardView;
 use crate::access::{Attributed, Right, operation_of};
 use crate::effort::SLOW_ROWS;
 use crate::group::occupancy::Occupied;
 use crate::limits::DUE_MAX;
+use crate::state::wire::KINDS as TYPE_KINDS;
+use crate::{Extension, ShardView};
 
 /// An operation with a larger reply is charged to its principal. So is an operation that uses the
 /// batch's budget for bulk work.
@@ -49,10 +50,15 @@ impl ShardMachine {
                 names.insert(shard.clone());
             }
         };
+        let is_slow_type = |extension: &dyn Extension| {
+            self.slow_commands.are_expected() && extension.kinds() == TYPE_KINDS
+        };
         let due = || self.core.deadlines.iter().take_while(|it| it.at <= now).take(DUE_MAX);
         for due in due() {
             let (table, key) = (due.table, due.key.as_slice());
-            match self.extensions.of_table(table).and_then(|extension| extension.effort()) {
+            let extension = self.extensions.of_table(table);
+            match extension.and_then(|extension| extension.effort()) {
+                _ if extension.is_some_and(is_slow_type) => add(&due.shard, Some(&|_| SLOW_ROWS)),
                 Some(effort) => add(&due.shard, Some(&|view| effort.of_deadline(table, key, view))),
                 None => add(&due.shard, None),
             }
@@ -61,6 +67,7 @@ impl ShardMachine {
             let found = self.extensions.of_op(operation_of(payload)).ok();
             match found.and_then(|(extension, kind, body)| Some((extension.effort()?, kind, body)))
             {
+                _ if found.is_some_and(|it| is_slow_type(it.0)) => add(shard, Some(&|_| SLOW_ROWS)),
                 Some((effort, kind, body)) => {
                     add(shard, Some(&|view| effort.of_request(kind, body, view)))
                 }

@@ -33,6 +33,11 @@ impl RecentSteps {
         self.0.push_back((index, name, prefix));
     }
 
+    /// Returns whether the newest step is in the batch at `index`.
+    pub(crate) fn has(&self, index: u64) -> bool {
+        self.0.back().is_some_and(|it| it.0 == index)
+    }
+
     /// Names the steps in these batches. Of forgotten ones, it names the types.
     pub(crate) fn describe(
         &self,
