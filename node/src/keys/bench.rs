@@ -1,5 +1,6 @@
 //! `quorate bench`: measures throughput and latency as clients see them.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -51,20 +52,21 @@ async fn measure(
         arguments: arguments.clone(),
         shards: (0..arguments.namespaces).map(namespace).collect(),
         within,
-        begun: Instant::now(),
         stopped: AtomicBool::new(false),
         failed: AtomicU64::new(0),
         measured: Mutex::new(Measured::new()),
     });
-    let mut callers = JoinSet::new();
-    let mut kv = target.kv().clone();
-    for number in 0..arguments.clients {
-        if number > 0 && number % SESSION_CALLERS == 0 {
-            let session = Session::new(target.kv_replicator()).map_err(Failure::service)?;
-            kv = Kv::with_reads(Arc::new(session), Arc::clone(kv.reads()));
-        }
-        callers.spawn(Arc::clone(&run).call(kv.clone()));
+    let mut sessions = vec![target.kv().clone()];
+    for _ in 1..arguments.clients.div_ceil(SESSION_CALLERS) {
+        let session = Session::new(target.kv_replicator()).map_err(Failure::service)?;
+        sessions.push(Kv::with_reads(Arc::new(session), Arc::clone(target.kv().reads())));
     }
+    JoinSet::from_iter(sessions.iter().map(|kv| Arc::clone(&run).open(kv.clone())))
+        .join_all()
+        .await;
+    let begun = Instant::now();
+    let call = |number: usize| Arc::clone(&run).call(sessions[number / SESSION_CALLERS].clone());
+    let mut callers = JoinSet::from_iter((0..arguments.clients).map(call));
     // A caller returns early only if it lacks a right.
     if let Ok(Some(denied)) = tokio::time::timeout(arguments.time, callers.join_next()).await {
         denied.map_err(Failure::service)??;
@@ -74,7 +76,7 @@ async fn measure(
         ended.map_err(Failure::service)??;
     }
     let whole = run.measured();
-    let elapsed = run.begun.elapsed();
+    let elapsed = begun.elapsed();
     let failed = run.failed.load(Ordering::Relaxed);
     let status = target.replicator().status();
     print_as(
@@ -96,7 +98,6 @@ struct Run {
     arguments: BenchArgs,
     shards: Vec<ShardKey>,
     within: Duration,
-    begun: Instant,
     stopped: AtomicBool,
     failed: AtomicU64,
     /// Shared, because a histogram for each caller would not fit into the CPU's cache.
@@ -106,6 +107,21 @@ struct Run {
 impl Run {
     fn measured(&self) -> MutexGuard<'_, Measured> {
         self.measured.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Opens a session in each group, with a put. The callers report any failure.
+    async fn open(self: Arc<Self>, kv: Kv) {
+        let BenchArgs { keys, value_bytes, reads, .. } = self.arguments;
+        let (value, mut groups) = (vec![b'x'; value_bytes], BTreeSet::new());
+        for (number, shard) in (0..keys).zip(&self.shards).filter(|_| reads < 100) {
+            let (key, options) =
+                (format!("{number:012}"), PutOptions::default().within(self.within));
+            if groups.insert(kv.session().replicator().group(shard))
+                && kv.put(shard, key.as_bytes(), &value, options).await.is_err()
+            {
+                return;
+            }
+        }
     }
 
     /// Sends one call at a time until the run ends.
