@@ -4,6 +4,7 @@ pub(crate) mod compaction;
 pub(crate) mod exports;
 pub(crate) mod local_metadata;
 pub(crate) mod recovered;
+mod worth;
 
 use bytes::Bytes;
 use quorate_driver_api::{Input, Now};
@@ -104,10 +105,11 @@ impl Checkpoints {
         self.schedule.applied(index, extents[0], extents[1], now);
     }
 
-    /// Records that a snapshot replaced all entries up to `index`.
-    pub(crate) fn installed(&mut self, now: Now, index: Index, mark: Bytes) {
+    /// Records that a snapshot replaced all entries up to those of `state`.
+    pub(crate) fn installed(&mut self, now: Now, state: &GroupState, mark: Bytes) {
+        let index = state.applied();
         self.mark = mark;
-        self.schedule.installed(index, now);
+        self.schedule.installed(index, state.extent().state_bytes, now);
         self.exports.iter_mut().for_each(|exports| exports.installed(now, index));
     }
 
@@ -212,7 +214,7 @@ mod tests {
         let schedule = Compaction::new(policy, Retain::default(), 0, Vec::new(), now);
         let mut checkpoints = Checkpoints::new(schedule, "".into());
         checkpoints.exports = Some(Box::default());
-        checkpoints.installed(now, 1, "".into());
+        checkpoints.installed(now, &state_at(1), "".into());
         assert!(!checkpoints.lacks_export());
         assert!(!checkpoints.begin(now, &state_at(1)));
         assert!(checkpoints.lacks_export());

@@ -37,6 +37,9 @@ pub struct CoreConfig {
     /// How far a [large state](quorate_replicator::StateMachine::checkpoint_bytes) may raise the
     /// policy's `log_bytes`, to eight times its size. With the default of 0, it does not.
     pub checkpoint_log_bytes_max: u64,
+    /// Above this size of the state, a timed checkpoint waits for about as many bytes of log. It
+    /// never waits with `None`, or if the state has replicated types or a database.
+    pub checkpoint_deferred_above: Option<u64>,
     /// How much log to keep for subscribers after a checkpoint has made it unnecessary.
     pub retain: Retain,
     /// How far ahead of this node's own estimate the log time of another proposer's batch may be.
@@ -70,6 +73,7 @@ impl CoreConfig {
             sessions: SessionLimits::default(),
             checkpoint: CheckpointPolicy::default(),
             checkpoint_log_bytes_max: 0,
+            checkpoint_deferred_above: None,
             retain: Retain::default(),
             log_time_drift_max: Duration::from_millis(500),
             witness_after: Duration::from_millis(100),

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use quorate_replicator::{GroupId, OpenError, StateMachine};
 use quorate_storage::{
-    CheckpointError, CheckpointMode, CheckpointStore, DataDir, DataDirError, DataMode, Disk, Group,
-    Identity, Log, LogConfig, LogError, Recovered, Summary, shell_word,
+    Body, CheckpointError, CheckpointMode, CheckpointStore, DataDir, DataDirError, DataMode, Disk,
+    Group, Identity, Log, LogConfig, LogError, Recovered, Summary, shell_word,
 };
 
 use crate::checkpoints::recovered::RecoveredCheckpoint;
@@ -18,6 +18,9 @@ use crate::database::OpenDatabase;
 
 /// Minimum size of each group's checkpoint page cache.
 const CACHE_BYTES_MIN: usize = 64 << 10;
+
+/// A start reports its progress after this many bytes of checkpoints, or of log to replay.
+const PROGRESS_BYTES: u64 = 64 << 20;
 
 /// How the stores of a node are opened.
 #[derive(Clone, Debug)]
@@ -164,8 +167,15 @@ impl Stores {
         };
         let cache_bytes = (checkpoint_cache_bytes / groups as usize).max(CACHE_BYTES_MIN);
         let checkpoint_error = |error| checkpoint_error(directory, error);
-        let mut checkpoints = BTreeMap::new();
+        let (mut checkpoints, mut unreported) = (BTreeMap::new(), 0);
         for group in (0..groups).map(Group::new) {
+            let bytes = CheckpointStore::file_bytes(&*opened.disk(), group).unwrap_or(0);
+            unreported += bytes;
+            if unreported >= PROGRESS_BYTES {
+                let (group, mib) = (group.number(), bytes >> 20);
+                tracing::info!(target: "quorate::progress", "checking the checkpoint of g{group}: {mib} MiB");
+                unreported = 0;
+            }
             let store = CheckpointStore::open(opened.disk(), group, checkpoint_mode, cache_bytes)
                 .map_err(checkpoint_error)?;
             checkpoints.insert(group, store);
@@ -203,6 +213,13 @@ impl Stores {
             }
             (_, error) => refused(error),
         })?;
+        let entries = recovered.values().flat_map(|it| &it.entries);
+        let bytes: u64 = entries
+            .map(|it| if let Body::Frames(it) = &it.body { it.len() as u64 } else { 0 })
+            .sum();
+        if bytes >= PROGRESS_BYTES {
+            tracing::info!(target: "quorate::progress", "read {} MiB of log to replay", bytes >> 20);
+        }
         let mut groups = Vec::with_capacity(checkpoints.len());
         for (group, mut checkpoints) in checkpoints {
             let recovered = recovered.remove(&group).unwrap_or_default();

@@ -52,6 +52,8 @@ pub struct HostConfig {
     pub checkpoint: CheckpointPolicy,
     /// See [`CoreConfig::checkpoint_log_bytes_max`].
     pub checkpoint_log_bytes_max: u64,
+    /// See [`CoreConfig::checkpoint_deferred_above`].
+    pub checkpoint_deferred_above: Option<u64>,
     /// How much log to keep for subscribers.
     pub retain: Retain,
     /// Whether to trim retained log when the disk is nearly full. With `false`, the node keeps it
@@ -96,6 +98,7 @@ impl Default for HostConfig {
             subscriptions_max: core.subscriptions_max,
             checkpoint: core.checkpoint,
             checkpoint_log_bytes_max: core.checkpoint_log_bytes_max,
+            checkpoint_deferred_above: core.checkpoint_deferred_above,
             retain: core.retain,
             trim_on_low_space: true,
             log_time_drift_max: core.log_time_drift_max,
@@ -125,6 +128,7 @@ impl HostConfig {
         core.checkpoint = CheckpointPolicy { stored: !volatile, ..self.checkpoint };
         // Without a disk, the log is in memory, and a checkpoint costs nothing.
         core.checkpoint_log_bytes_max = if volatile { 0 } else { self.checkpoint_log_bytes_max };
+        core.checkpoint_deferred_above = self.checkpoint_deferred_above.filter(|_| !volatile);
         core.retain = self.retain;
         core.log_time_drift_max = self.log_time_drift_max;
         core.forward = self.forward;

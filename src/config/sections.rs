@@ -242,6 +242,8 @@ pub struct CheckpointConfig {
     /// The default of 0 means 512 MiB, unless `log_bytes` was changed, which then always holds.
     pub log_bytes_max: u64,
     /// Approximate time between checkpoints, if anything was applied since the last one.
+    ///
+    /// With the default, a state above 1 MiB also waits for about as many bytes of log.
     #[serde(with = "crate::duration")]
     pub interval: Duration,
 }

@@ -2,10 +2,15 @@
 
 use quorate_host::{CheckpointPolicy, HostConfig, LogConfig, ProtocolVersion, Retain};
 
-use crate::{CheckpointConfig, Config};
+use crate::{CheckpointConfig, Config, Origin};
 
 /// Limits the checkpoints that a node's timers trigger per `checkpoint.interval`, over all groups.
 const GROUPS_PER_INTERVAL: u32 = 128;
+
+/// The state that timed checkpoints may rewrite however little has changed: in all groups together,
+/// and at least in each.
+const SMALL_STATE_BYTES: u64 = 1 << 20;
+const SMALL_GROUP_BYTES: u64 = 32 << 10;
 
 pub(crate) fn host_config(config: &Config) -> HostConfig {
     let Config { node, shard, limits, checkpoint, snapshot, log, retain, .. } = config;
@@ -34,6 +39,8 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
         ..CheckpointPolicy::default()
     };
     host.checkpoint_log_bytes_max = log_bytes_max(checkpoint);
+    host.checkpoint_deferred_above = defers_checkpoints(config)
+        .then(|| SMALL_GROUP_BYTES.max(SMALL_STATE_BYTES / u64::from(groups)));
     host.snapshots.bytes_per_second = Some(snapshot.bytes_per_second).filter(|bytes| *bytes > 0);
     host.snapshots.sends_max = count(snapshot.sends_max);
     host.snapshots.bytes_max = snapshot.bytes_max;
@@ -48,6 +55,13 @@ pub(crate) fn host_config(config: &Config) -> HostConfig {
 fn log_bytes_max(config: &CheckpointConfig) -> u64 {
     let is_default = config.log_bytes == CheckpointConfig::default().log_bytes;
     if is_default && config.log_bytes_max == 0 { 512 << 20 } else { config.log_bytes_max }
+}
+
+/// An operator who sets the interval wants it, and a namespace cools only after a checkpoint.
+fn defers_checkpoints(config: &Config) -> bool {
+    config.checkpoint.interval == CheckpointConfig::default().interval
+        && matches!(config.origin("checkpoint.interval"), Origin::Default)
+        && !config.cold.enabled
 }
 
 fn log_config(log: &crate::LogConfig) -> LogConfig {
@@ -80,6 +94,14 @@ mod tests {
             (host.retain.bytes >> 20, host.checkpoint.interval.as_secs())
         };
         assert_eq!([1, 64, 1024].map(of_each), [(64, 30), (64, 30), (4, 240)]);
+    }
+
+    #[test]
+    fn configured_interval_is_never_deferred() {
+        let deferred_above =
+            |text| host_config(&Config::from_toml(text).unwrap()).checkpoint_deferred_above;
+        let found = ["", "shard.groups = 4", "checkpoint.interval = '30s'"].map(deferred_above);
+        assert_eq!(found, [Some(1 << 20), Some(256 << 10), None]);
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod encodings;
 mod hidden_fields;
 mod idempotency;
 mod joining;
+mod large_state;
 mod leadership;
 mod misdelivery;
 mod mistakes;

@@ -12,7 +12,8 @@
 //!    others, so several nodes can attest to a snapshot.
 //! 2. A larger state has a larger power of two, so that checkpoints write a bounded share of what
 //!    the log writes. The size of the state is replicated, too.
-//! 3. An idle group has a checkpoint at its last index.
+//! 3. An idle group has a checkpoint at its last index. That one, and those by log time, wait much
+//!    longer unless they are [worth](Worth) their cost.
 //! 4. A requested checkpoint is at an index of its own. It moves none of the boundaries.
 //! 5. An *eager* schedule takes one soon after the group falls idle, so that an edited program has
 //!    no old command to replay.
@@ -27,6 +28,7 @@ use quorate_replicator::planted;
 use quorate_storage::Index;
 use serde::{Deserialize, Serialize};
 
+use super::worth::Worth;
 use crate::config::{CheckpointPolicy, Retain};
 
 /// The log is tracked in pieces of at least this weight, and trimmed in whole pieces.
@@ -43,6 +45,10 @@ const ENTRY_BYTES: u64 = 256;
 /// The log between two checkpoints is at least this many times as large as the state.
 const LOG_PER_STATE: u64 = 8;
 
+/// A timed checkpoint that is not worth its cost waits for this many intervals. It then still
+/// removes deleted data from the file, and trims the log by age. This must be a power of two.
+const DEFERRED_INTERVALS: u32 = 1024;
+
 /// An eager checkpoint begins when the group has been idle for this long, and for this part of the
 /// interval.
 const EAGER_AFTER: Duration = Duration::from_millis(250);
@@ -56,6 +62,7 @@ pub(crate) struct Compaction {
     policy: CheckpointPolicy,
     /// The largest step that the size of the state can cause.
     log_bytes_max: u64,
+    worth: Worth,
     retain: Retain,
     /// The newest stored checkpoint.
     stored: Index,
@@ -169,6 +176,7 @@ impl Compaction {
         Self {
             policy,
             log_bytes_max: 0,
+            worth: Worth::new(u64::MAX, 0),
             retain,
             stored,
             running: None,
@@ -198,6 +206,17 @@ impl Compaction {
         Self { log_bytes_max, ..self }
     }
 
+    /// Defers the timed checkpoints of a state above `small_bytes`, which now has `state_bytes`.
+    pub(crate) fn deferring_above(self, small_bytes: u64, state_bytes: u64) -> Self {
+        Self { worth: Worth::new(small_bytes, state_bytes), ..self }
+    }
+
+    /// Returns how many intervals a timed checkpoint waits.
+    #[inline]
+    const fn intervals(&self) -> u32 {
+        if self.worth.holds() { 1 } else { DEFERRED_INTERVALS }
+    }
+
     /// Returns the index of the newest stored checkpoint, or 0 if there is none.
     pub(crate) const fn stored(&self) -> Index {
         self.stored
@@ -210,10 +229,12 @@ impl Compaction {
 
     /// Records an applied batch, which advanced the group's extent from `from` to `to`.
     pub(crate) fn applied(&mut self, index: Index, from: Extent, to: Extent, now: Now) {
-        // Skip a time-based checkpoint shortly after a size-based one.
-        let is_time = passes(from.log_time.as_ms(), to.log_time.as_ms(), self.time_step)
-            && now.saturating_sub(self.begun_at) >= self.policy.interval / 2;
         let (from_weight, to_weight) = (from.weight(index - 1), to.weight(index));
+        self.worth.applied([from_weight, to_weight], to.state_bytes);
+        let time_step = self.time_step.saturating_mul(self.intervals().into());
+        // Skip a time-based checkpoint shortly after a size-based one.
+        let is_time = passes(from.log_time.as_ms(), to.log_time.as_ms(), time_step)
+            && now.saturating_sub(self.begun_at) >= self.policy.interval / 2;
         let for_state = to.state_bytes.saturating_mul(LOG_PER_STATE).min(self.log_bytes_max);
         let step = self.step.max(power_of_two(for_state));
         self.is_at_step = is_time || passes(from_weight, to_weight, step);
@@ -271,6 +292,8 @@ impl Compaction {
     #[inline]
     pub(crate) fn take_wanted(&mut self) -> Option<(Index, bool)> {
         let index = self.wanted.take_if(|_| self.running.is_none())?;
+        // A peer needs a snapshot. It may need a newer one, or one that other nodes have, too.
+        self.worth.earn();
         Some((index, self.stores() && index > 0 && index == self.stored))
     }
 
@@ -289,7 +312,8 @@ impl Compaction {
     #[inline]
     pub(crate) fn wake_at(&self, applied: Index) -> Option<Now> {
         (self.running.is_none() && applied > self.stored && self.frames_since).then(|| {
-            let usual = self.applied_at.max(self.begun_at).saturating_add(self.policy.interval);
+            let wait = self.policy.interval.saturating_mul(self.intervals());
+            let usual = self.applied_at.max(self.begun_at).saturating_add(wait);
             if !self.is_eager {
                 return usual;
             }
@@ -304,6 +328,7 @@ impl Compaction {
     pub(crate) fn begin(&mut self, running: Running, now: Now) {
         assert!(self.running.is_none(), "one checkpoint at a time");
         self.running = Some(running);
+        self.worth.on_checkpoint();
         self.begun_at = now;
         (self.weight_since, self.frames_since) = (0, false);
     }
@@ -342,7 +367,9 @@ impl Compaction {
     }
 
     /// Records that a snapshot replaced all entries up to `index`.
-    pub(crate) fn installed(&mut self, index: Index, now: Now) {
+    pub(crate) fn installed(&mut self, index: Index, state_bytes: u64, now: Now) {
+        self.worth.applied([0, 0], state_bytes);
+        self.worth.on_checkpoint();
         self.stored = index;
         // Abandon any checkpoint that was waiting for disk space.
         self.running = None;
@@ -467,6 +494,43 @@ mod tests {
         }
         let both = slow[0].iter().filter(|index| slow[1].contains(index)).count();
         assert!(2 * both >= slow[1].len(), "{slow:?}");
+    }
+
+    /// Returns the checkpoints of 40 batches of 1 MiB, each of which ends an interval. The state
+    /// begins with 15 MiB, and the engine asks for a seal after the batch `sealed`.
+    fn timed(state_mib: impl Fn(Index) -> u64, sealed: Index) -> Vec<Index> {
+        let (policy, retain) = Default::default();
+        let mut compaction = Compaction::new(policy, retain, 0, Vec::new(), Now::ZERO)
+            .deferring_above(1 << 20, 15 << 20);
+        let at = |index: Index| Extent {
+            bytes: ((1 << 20) - ENTRY_BYTES) * index,
+            log_time: LogTime::from_ms(index << 15),
+            state_bytes: state_mib(index) << 20,
+        };
+        let is_due = |&index: &Index| {
+            let now = Duration::from_millis(index << 15);
+            compaction.applied(index, at(index - 1), at(index), now);
+            let is_due = compaction.is_due(index, now);
+            assert_eq!(compaction.is_due(index, now + policy.interval), is_due, "when idle");
+            if is_due {
+                compaction.begin(Running { index, mark: Bytes::new(), state: [0; 32] }, now);
+                compaction.finish(index, now);
+            }
+            if index == sealed {
+                compaction.want(compaction.stored());
+                compaction.take_wanted();
+            }
+            is_due
+        };
+        (1..=40).filter(is_due).collect()
+    }
+
+    #[test]
+    fn timed_checkpoint_waits_for_as_much_log_as_state_unless_that_shrinks_or_a_peer_needs_it() {
+        assert_eq!(timed(|_| 15, 0), [16, 32]);
+        assert_eq!(timed(|_| 15, 16), [16, 17, 32]);
+        assert_eq!(timed(|index| if index < 35 { 15 } else { 7 }, 0), [16, 32, 35, 40]);
+        assert_eq!(timed(|_| 1, 0).len(), 40);
     }
 
     #[test]

@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use quorate_replicator::{CheckpointReader, RestoreError};
-use quorate_storage::{CheckpointError, CheckpointMeta, PairReader, Pin};
+use quorate_storage::{CheckpointError, CheckpointMeta, PairReader, Pin, Tally};
 
 use crate::start::StoredCheckpoint;
+
+/// Reading reports its progress after this many bytes of pairs.
+const PROGRESS_BYTES: usize = 128 << 20;
 
 /// A checkpoint that is being read.
 pub struct RecoveredCheckpoint {
@@ -44,8 +47,11 @@ impl RecoveredCheckpoint {
     pub fn new(pin: Pin) -> Self {
         Self {
             meta: pin.meta().clone(),
-            machine: Box::new(CheckedPairs(PairReader::machine(&pin))),
-            host: Box::new(CheckedPairs(PairReader::host(&pin))),
+            machine: Box::new(CheckedPairs(
+                PairReader::machine(&pin),
+                Progress::of(pin.summary().machine),
+            )),
+            host: Box::new(CheckedPairs(PairReader::host(&pin), Progress::of(pin.summary().host))),
         }
     }
 
@@ -84,7 +90,7 @@ impl RecoveredCheckpoint {
 
 /// The pairs of one table, which end with an error unless they match the checkpoint's digest.
 #[derive(Debug)]
-struct CheckedPairs(PairReader);
+struct CheckedPairs(PairReader, Progress);
 
 impl CheckedPairs {
     fn check_digest(&mut self) -> Result<(), RestoreError> {
@@ -103,6 +109,7 @@ impl CheckpointReader for CheckedPairs {
         match self.0.next_pair().map_err(unreadable)? {
             // A machine may keep a pair, which must not keep a whole chunk alive.
             Some((key, value)) => {
+                self.1.count(key, value);
                 Ok(Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))))
             }
             None => self.check_digest().map(|()| None),
@@ -114,9 +121,33 @@ impl CheckpointReader for CheckedPairs {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), RestoreError>,
     ) -> Result<(), RestoreError> {
         while let Some((key, value)) = self.0.next_pair().map_err(unreadable)? {
+            self.1.count(key, value);
             visit(key, value)?;
         }
         self.check_digest()
+    }
+}
+
+#[derive(Debug)]
+struct Progress {
+    pairs: u64,
+    total: u64,
+    unreported_bytes: usize,
+}
+
+impl Progress {
+    const fn of(table: Tally) -> Self {
+        Self { pairs: 0, total: table.pairs, unreported_bytes: 0 }
+    }
+
+    fn count(&mut self, key: &[u8], value: &[u8]) {
+        self.pairs += 1;
+        self.unreported_bytes += key.len() + value.len();
+        if self.unreported_bytes >= PROGRESS_BYTES {
+            let Self { pairs, total, .. } = self;
+            tracing::info!(target: "quorate::progress", "loaded {pairs} of {total} pairs");
+            self.unreported_bytes = 0;
+        }
     }
 }
 

@@ -66,9 +66,13 @@ impl<C: Responders> HostCore<C> {
             pieces.push(Piece::unknown(log_first, state.log_time()));
         }
         let mark = known.as_ref().map_or_else(Bytes::new, |known| known.mark.clone());
+        // The members compare an application's values at checkpoints, and an edit meets their log.
+        let has_application = state.application().is_some() || state.has_database();
+        let small_bytes = config.checkpoint_deferred_above.filter(|_| !has_application);
         let schedule =
             Compaction::new(config.checkpoint, config.retain, state.applied(), pieces, now)
-                .growing_to(config.checkpoint_log_bytes_max);
+                .growing_to(config.checkpoint_log_bytes_max)
+                .deferring_above(small_bytes.unwrap_or(u64::MAX), state.extent().state_bytes);
 
         let attempts = Attempts::new(state.applied(), &log.entries);
         let mut out = Output::default();

@@ -210,7 +210,7 @@ impl<C: Responders> HostCore<C> {
         let mark = self.log.take_install(index);
         self.observe_log_time(now, self.state.log_time(), true);
         self.log.installed(index);
-        self.checkpoints.installed(now, index, mark);
+        self.checkpoints.installed(now, &self.state, mark);
         self.pool.skip_to(index);
         self.reads.markers.release(|marker| marker.index <= index);
         self.subscriptions.gap();

@@ -161,7 +161,8 @@ impl Forwarder {
         if let Some(stream) = copy_stream {
             self.send_copies(now, stream, &to[1..], pool, sends);
         }
-        // The proposer serves its groups in turn. Reports would let validators take it for a censor.
+        // The proposer serves its groups in turn. Reports would let validators take it for a
+        // censor.
         let is_excused = pool.share.rivals.groups > 0 && self.outgoing.is_in_time(now);
         self.outgoing.take_report(now)
             || is_stuck

@@ -26,6 +26,7 @@ static QUEUE: Mutex<Option<SyncSender<Vec<u8>>>> = Mutex::new(None);
 pub(crate) fn log_layer(verbose: u8, is_long_running: bool) -> impl Layer<Registry> {
     // Each command reports a stopped group itself.
     let default = match verbose {
+        0 if is_long_running => "warn,quorate::progress=info,quorate::fault=off",
         0 => "warn,quorate::fault=off",
         1 => "quorate=info,warn,quorate::fault=off",
         _ => "debug",

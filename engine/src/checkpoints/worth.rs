@@ -1,0 +1,43 @@
+//! Decides whether a timed checkpoint is worth its cost.
+//!
+//! A few scattered writes touch most pages of the file, so a checkpoint can cost as much as the
+//! whole state. The rules use replicated numbers, so nodes leave out the same checkpoints.
+
+#[derive(Debug)]
+pub(super) struct Worth {
+    /// Each timed checkpoint of a state up to this size is worth it.
+    small_bytes: u64,
+    /// The size of the state at the last checkpoint, and now.
+    stored_bytes: u64,
+    state_bytes: u64,
+    is_earned: bool,
+}
+
+impl Worth {
+    pub(super) const fn new(small_bytes: u64, state_bytes: u64) -> Self {
+        Self { small_bytes, stored_bytes: state_bytes, state_bytes, is_earned: false }
+    }
+
+    /// Records a batch, which has advanced the weight of the log.
+    #[inline]
+    pub(super) const fn applied(&mut self, [from, to]: [u64; 2], state_bytes: u64) {
+        self.state_bytes = state_bytes;
+        // The weight has crossed a multiple of the first power of two above the size of the state.
+        self.is_earned |= (from ^ to).leading_zeros() < state_bytes.leading_zeros();
+    }
+
+    /// Makes the next timed checkpoint worth it.
+    pub(super) const fn earn(&mut self) {
+        self.is_earned = true;
+    }
+
+    pub(super) const fn on_checkpoint(&mut self) {
+        (self.stored_bytes, self.is_earned) = (self.state_bytes, false);
+    }
+
+    #[inline]
+    pub(super) const fn holds(&self) -> bool {
+        let (stored, state) = (self.stored_bytes, self.state_bytes);
+        state <= self.small_bytes || self.is_earned || state / 2 > stored || stored / 2 > state
+    }
+}
