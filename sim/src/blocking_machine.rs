@@ -48,7 +48,7 @@ impl BlockingMachine {
         disk: &SimDisk,
         seed: u64,
     ) -> Box<dyn StateMachine> {
-        if !workload.has_blocking_machine() {
+        if !workload.has_jobs() {
             return machine;
         }
         let disk = (workload == Workload::Database).then(|| disk.clone());

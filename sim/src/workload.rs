@@ -37,13 +37,8 @@ impl Workload {
     ];
 
     /// Returns whether the state machine works in jobs, whose durations the simulator draws.
-    pub(crate) const fn has_blocking_machine(self) -> bool {
-        matches!(self, Self::Slow | Self::Database)
-    }
-
-    /// Returns whether jobs apply all batches, or some.
     pub(crate) const fn has_jobs(self) -> bool {
-        self.has_blocking_machine() || matches!(self, Self::Types)
+        matches!(self, Self::Slow | Self::Database)
     }
 
     /// Returns the name of the workload on the command line.
