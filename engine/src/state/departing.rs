@@ -14,6 +14,10 @@ impl GroupState {
             return true;
         }
         self.suspect(self.witnessed, index);
+        // The engine or the next batch can notice the difference first, and each has its own
+        // record. The last hash that has matched names the log in both cases.
+        let agreed = self.history.at(self.witnessed).filter(|_| self.witnessed > 0);
+        let recorded = agreed.as_ref().map_or(recorded, |it| &it[..]);
         let id = format!("{}/{index}/{:.8}", self.group, blake3::hash(recorded).to_hex());
         let Departure { is_tolerated, first, after_suspects } = &mut self.departure;
         first.get_or_insert_with(|| OtherOutcomes {
